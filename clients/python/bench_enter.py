@@ -10,7 +10,8 @@ from contextlib import AbstractAsyncContextManager
 from leasehold import Handler, Lease, Lost
 from leasehold.testkit import TestShards
 
-SHARDS, ROUNDS = 64, 31
+SHARDS = 64
+ROUNDS = 31
 KEYS = [f"tenant-{number}" for number in range(10_000)]
 
 
@@ -47,7 +48,9 @@ async def main() -> None:
         for shard in range(SHARDS):
             await test.assign(shard)
         rounds = [(await microseconds(test.shards.enter), await microseconds(Empty)) for _ in range(ROUNDS)]
-    value, baseline = (round(statistics.median(times), 3) for times in zip(*rounds, strict=True))
+    enter_times, empty_times = zip(*rounds, strict=True)
+    value = round(statistics.median(enter_times), 3)
+    baseline = round(statistics.median(empty_times), 3)
     print(json.dumps({"value": value, "baseline": baseline}))
 
 

@@ -53,11 +53,13 @@ class ProgramsHook(BuildHookInterface[Any]):
 
 def build(checkout: Path) -> Path:
     """Makes a release build, and returns its folder."""
-    cargo, protoc = os.environ.get("CARGO") or "cargo", os.environ.get("PROTOC") or "protoc"
+    cargo = os.environ.get("CARGO") or "cargo"
+    protoc = os.environ.get("PROTOC") or "protoc"
     if not shutil.which(cargo):
         sys.exit(f"leasehold: {cargo} was not found. Install Rust, or install a wheel that `make wheel` has built.")
     if not shutil.which(protoc):
         sys.exit(f"leasehold: {protoc} was not found. On Debian: apt-get install protobuf-compiler libprotobuf-dev")
+
     target = checkout / (os.environ.get("CARGO_TARGET_DIR") or "target")
     command = [cargo, "build", "--locked", "--release", "--bins", "--target-dir", str(target)]
     # Huge pages make the compiler about a tenth faster.
@@ -88,7 +90,10 @@ def platform_tag(programs: list[Path]) -> str:
     """On Linux: the programs' processor, and the newest glibc that they need."""
     if sys.platform == "darwin":
         return f"macosx_{platform.mac_ver()[0].split('.')[0]}_0_{platform.machine()}"
-    machines, libraries, versions = set(), set(), set()
+
+    machines = set()
+    libraries = set()
+    versions = set()
     for program in programs:
         with program.open("rb") as file:
             elf = ELFFile(file)
@@ -98,6 +103,7 @@ def platform_tag(programs: list[Path]) -> str:
                     libraries |= {vars(tag)["needed"] for tag in section.iter_tags("DT_NEEDED")}
                 elif isinstance(section, GNUVerNeedSection):
                     versions |= {version.name for _, needed in section.iter_versions() for version in needed}
+
     if len(machines) != 1:
         sys.exit(f"leasehold: the programs are for different processors: {sorted(machines)}")
     machine = MACHINES.get(machines.pop(), platform.machine())

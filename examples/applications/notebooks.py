@@ -53,12 +53,14 @@ class Notebooks(leasehold.Handler[dict[str, Notebook]]):
     async def add_note(self, title: str, pages: list[str], context: Context[None, Request]) -> int:
         """Indexes a note page by page, saves it, and returns its id."""
         lease, notebook = await self.open(context)
+
         note = await lease.write(self.fenced(BEGIN, lease, notebook.name, title))
         words: set[str] = set()
         for done, page in enumerate(pages, 1):
             await asyncio.sleep(0.25)  # Your slow work goes here, such as a call to a model.
             words.update(page.lower().split())
             await context.report_progress(done, len(pages))
+
         # The SDK cancels a tool whose caller has left. That must not leave memory behind the database.
         with anyio.CancelScope(shield=True):
             await lease.write(self.fenced(SAVE, lease, note, list(words)))
@@ -74,7 +76,8 @@ class Notebooks(leasehold.Handler[dict[str, Notebook]]):
         """The middleware has entered the notebook's shard, so a hand-over waits for this call."""
         request = context.request_context.request
         assert request is not None, "the server runs over HTTP"
-        entry, name = request.state.entry, request.path_params["key"]
+        entry = request.state.entry
+        name = request.path_params["key"]
         notebook = entry.state.setdefault(name, Notebook(name))
         if not notebook.loaded:
             for note, title, words in await self.pool.fetch(LOAD, name):
@@ -96,6 +99,7 @@ async def main(managers: str, address: str, database: str) -> None:
     host, _, port = address.rpartition(":")
     listener = socket.create_server((host, int(port)), backlog=1024)
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+
     async with asyncpg.create_pool(database, min_size=1, command_timeout=30) as pool:
         await pool.execute(SCHEMA)
         notebooks = Notebooks(pool)
@@ -103,6 +107,7 @@ async def main(managers: str, address: str, database: str) -> None:
         server = MCPServer("notebooks", subscriptions=False, log_level="WARNING")
         server.add_tool(notebooks.add_note)
         server.add_tool(notebooks.search)
+
         app = server.streamable_http_app(streamable_http_path="/notebooks/{key}/mcp", stateless_http=True, host=host)
         shards = leasehold.join(managers, address=address, handler=notebooks)
         app.add_middleware(ShardMiddleware, shards=shards, key=key_from_path("/notebooks/{key}", allow_slash=False))

@@ -90,8 +90,13 @@ def main(managers: str | None = None, address: str | None = None, store: str | N
     shards = leasehold.join(
         managers, address=address, store=store, service="bank", kinds=[accounts], strict_idempotency=True
     )
+
     # The port opens before the first shard comes, so that no caller is sent to a closed one.
-    host, port = address.rsplit(":", 1) if address else (os.environ["HOST"], os.environ["PORT"])
+    if address:
+        host, port = address.rsplit(":", 1)
+    else:
+        host = os.environ["HOST"]
+        port = os.environ["PORT"]
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listener = socket.create_server((host, int(port)), family=family, backlog=1024)
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)

@@ -35,7 +35,8 @@ ACQUIRE = """INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shar
 ADD = """WITH next AS (UPDATE like_shard SET position = $4
         WHERE shard = $1 AND epoch = $2 AND writer = $3 AND position < $4 RETURNING position)
     INSERT INTO like_log SELECT $1, position, $2, $3, $5, $6 FROM next RETURNING true"""
-# Uses a position up. It waits for a write that is committing there, and ADD refuses one that arrives later.
+# Uses up the position of a write whose outcome is unknown. This waits if that write is committing, and makes ADD refuse
+# it if it arrives later.
 CLOSE = """UPDATE like_shard SET position = greatest(position, $4)
     WHERE shard = $1 AND epoch = $2 AND writer = $3 RETURNING true"""
 READ = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND position > $2 ORDER BY position"
@@ -153,6 +154,7 @@ async def main(managers: str, address: str, database: str) -> None:
     host, _, port = address.rpartition(":")
     listener = socket.create_server((host, int(port)), backlog=1024)
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+
     async with asyncpg.create_pool(database, min_size=1) as pool:
         await pool.execute(SCHEMA)
         likes = Likes(pool, load_time=int(os.environ.get("LIKES_LOAD_MS", "0")) / 1000)

@@ -24,7 +24,8 @@ class Visits(leasehold.Handler[Counter[str]]):
         print(f"lost {lease}: {why}", flush=True)
 
 
-pod, ip = os.environ["POD_NAME"], os.environ["POD_IP"]
+pod = os.environ["POD_NAME"]
+ip = os.environ["POD_IP"]
 shards = leasehold.join(
     os.environ["MANAGERS"],
     handler=Visits(),

@@ -18,8 +18,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 VOCABULARY = ("a", "lease", "shard", "owner", "moves", "holds", "every", "key", "until", "the", "next", "turn", "ends")
-WORDS, WORD_S, LONGEST_HOLD_S = 20, 0.5, 600
-USUAL_PRICE, CARD_LIMIT, FAILURES = 20, 100, 2
+WORDS = 20
+WORD_S = 0.5
+LONGEST_HOLD_S = 600
+USUAL_PRICE = 20
+CARD_LIMIT = 100
+FAILURES = 2
 CALLS_KEPT = 10_000
 
 
@@ -48,6 +52,7 @@ class Handler(BaseHTTPRequestHandler):
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"] or 0)) or "{}")
         except ValueError:
             return self.reply(400, "the body is not JSON")
+
         call = {"id": self.headers["Idempotency-Key"], "caller": self.client_address[0]}
         match self.command, self.path, body:
             case "POST", "/answers", {"context": [*_, str()]}:
@@ -72,6 +77,7 @@ class Handler(BaseHTTPRequestHandler):
         purchase = re.search(r"\bbuy\b\D*(\d{0,9})", call["context"][-1], re.IGNORECASE)
         call |= {"text": "".join(words), "state": "running"}
         self.server.answers.append(call)
+
         try:
             self.reply(200)
             for number, word in enumerate(words, 1):
@@ -86,7 +92,12 @@ class Handler(BaseHTTPRequestHandler):
 
     def charge(self, call: dict[str, Any]) -> None:
         earlier = sum(it["id"] == call["id"] for it in list(self.server.payments))
-        status = 402 if call["price"] > CARD_LIMIT else 503 if earlier < FAILURES else 200
+        if call["price"] > CARD_LIMIT:
+            status = 402
+        elif earlier < FAILURES:
+            status = 503
+        else:
+            status = 200
         self.server.payments.append(call | {"status": status})
         self.reply(status, {"receipt": f"R-{call['id']}"} if status == 200 else None)
 

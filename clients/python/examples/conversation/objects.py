@@ -13,7 +13,7 @@ from . import provider
 from .provider import Answer
 
 APPROVAL_TIME = timedelta(minutes=1)
-# The model sees the prompts and answers among so many of the last events.
+# The model sees the prompts and answers among this many of the last events.
 CONTEXT = 30
 
 Status = Literal["new", "idle", "answering", "offering", "paying"]

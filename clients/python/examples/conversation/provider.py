@@ -20,8 +20,9 @@ class Answer:
 
 
 def client(idempotency_key: str) -> httpx2.AsyncClient:
-    """It needs no timeout, because each task has one."""
-    url, headers = os.environ["PROVIDER_URL"], {"Idempotency-Key": idempotency_key}
+    """An HTTP client for the provider. It needs no timeout, because each task has one."""
+    url = os.environ["PROVIDER_URL"]
+    headers = {"Idempotency-Key": idempotency_key}
     return httpx2.AsyncClient(base_url=url, headers=headers, timeout=None, verify=TLS, trust_env=False)
 
 

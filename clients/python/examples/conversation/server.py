@@ -21,7 +21,8 @@ from .mock import Mock
 
 Prompt = Annotated[str, Body(embed=True, min_length=1, max_length=1000)]
 OptionalHeader = Annotated[str | None, Header()]
-HEARTBEAT, HEARTBEAT_S = ServerSentEvent("{}", event="heartbeat"), 5
+HEARTBEAT = ServerSentEvent("{}", event="heartbeat")
+HEARTBEAT_S = 5
 
 app = FastAPI()
 
@@ -71,8 +72,9 @@ async def answer(key: str, id: str, after: str = "", last_event_id: OptionalHead
 
 def stream(events: AsyncIterator[dict[str, Any]]) -> EventSourceResponse:
     async def messages() -> AsyncIterator[ServerSentEvent]:
-        with contextlib.suppress(leasehold.CursorLost, leasehold.NotRun):  # The browser asks again, and is told.
-            async for event in events:  # The next one is taken when this one is sent, so nothing piles up.
+        # After these errors the stream just ends. The browser then connects again, and gets the error as a status.
+        with contextlib.suppress(leasehold.CursorLost, leasehold.NotRun):
+            async for event in events:  # The next event is taken only when this one is sent, so none pile up.
                 yield ServerSentEvent(json.dumps(event), id=event["cursor"], retry=500)
 
     return EventSourceResponse(messages(), ping=HEARTBEAT_S, ping_message_factory=lambda: HEARTBEAT, send_timeout=60)
@@ -86,7 +88,12 @@ def main(managers: str | None = None, address: str | None = None, store: str | N
     shards = leasehold.join(
         managers, address=address, store=store, kinds=kinds, service="conversation", strict_idempotency=True
     )
-    host, port = address.rsplit(":", 1) if address else (os.environ["HOST"], os.environ["PORT"])
+
+    if address:
+        host, port = address.rsplit(":", 1)
+    else:
+        host = os.environ["HOST"]
+        port = os.environ["PORT"]
     app.add_middleware(ShardMiddleware, shards=shards)
     uvicorn.run(app, host=host, port=int(port), log_level="warning")
 

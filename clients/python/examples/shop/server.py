@@ -56,7 +56,12 @@ def main(managers: str | None = None, address: str | None = None, store: str | N
     shards = leasehold.join(
         managers, address=address, store=store, kinds=KINDS, service="shop", strict_idempotency=True
     )
-    host, port = address.rsplit(":", 1) if address else (os.environ["HOST"], os.environ["PORT"])
+
+    if address:
+        host, port = address.rsplit(":", 1)
+    else:
+        host = os.environ["HOST"]
+        port = os.environ["PORT"]
     app.add_middleware(ShardMiddleware, shards=shards)
     uvicorn.run(app, host=host, port=int(port))
 

@@ -30,7 +30,8 @@ class Entry(Generic[S]):
 
     async def __aenter__(self) -> Self:
         membership = self._executor.membership
-        return self._begin(membership.admit(self.shard) or await membership.admit_within(self.shard, self._patience))
+        call = membership.admit(self.shard) or await membership.admit_within(self.shard, self._patience)
+        return self._begin(call)
 
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
         self._call.end()
@@ -43,5 +44,8 @@ class Entry(Generic[S]):
 
     def _begin(self, call: AdmittedCall) -> Self:
         held = call.held
-        self._call, self.state, self.epoch, self.lease = call, held.state, held.epoch, held.lease
+        self._call = call
+        self.state = held.state
+        self.epoch = held.epoch
+        self.lease = held.lease
         return self

@@ -66,7 +66,9 @@ class NoHandler(Handler[None]):
 def callback(handler: object, name: str) -> Callable[..., Any] | None:
     """The handler's own method `name`, or `None` if it has only the default. It need not inherit from `Handler`."""
     found = getattr(handler, name, None)
-    return None if getattr(found, "__func__", None) is getattr(Handler, name) else found
+    if getattr(found, "__func__", None) is getattr(Handler, name):
+        return None
+    return found
 
 
 def checked_handler(handler: Handler[Any] | None) -> Handler[Any]:

@@ -24,7 +24,8 @@ class Lease:
     __slots__ = ("_assignment", "_shards")
 
     def __init__(self, assignment: Assignment, shards: Shards[Any]) -> None:
-        self._assignment, self._shards = assignment, shards
+        self._assignment = assignment
+        self._shards = shards
 
     @property
     def shard(self) -> int:
@@ -44,7 +45,8 @@ class Lease:
     @property
     def valid_for(self) -> float:
         """Seconds that the shard stays yours without a renewal. In a hand-over, at most the rest of the grace."""
-        if not (left := self._assignment.time_left()):
+        left = self._assignment.time_left()
+        if not left:
             self._assignment.note_seen_over()
         return left
 

@@ -1,4 +1,9 @@
-"""The options of `join` and `connect`, and their form in the holder's `hello`."""
+"""The options of `join` and `connect`, and their form in the holder's `hello`.
+
+An option comes from the service's own arguments, or else from the unit that has started the process, or else from a
+default. The annotations of `Options` decide how each value is checked and converted. For example, a `float` is a
+duration in seconds, which the holder gets in milliseconds under the name with `_ms`.
+"""
 
 import difflib
 import json
@@ -16,9 +21,9 @@ Addresses = str | Sequence[str]
 FilePath = str | os.PathLike[str]
 
 DEFAULT_MAX_PREPARING = 8
-# The holder is not told of these.
+# Only the package uses these options, so they are not sent to the holder.
 PACKAGE_OPTIONS = ("socket", "cache_objects", "cache_bytes", "cache_idle_ms")
-# `shard-manager up` and `dev` set it to a JSON object of options, in the holder's form.
+# `shard-manager up` and `dev` set this variable to a JSON object of options, in the holder's form.
 JOIN_VARIABLE = "LEASEHOLD_JOIN"
 NO_CLUSTER = (
     "give managers or via, or start this program by `shard-manager up -- COMMAND` or `shard-manager dev -- COMMAND`"
@@ -186,11 +191,14 @@ def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
     """Checks the options' names and types, and fills in the package's defaults. The holder checks the ranges."""
     checked = _checked(given, _EXECUTOR_TYPES)
     if checked.keys().isdisjoint(("managers", "via", "address", "name")) and not os.environ.get(JOIN_VARIABLE):
-        # A test imports a program that is meant for `up`. It may declare objects, and only joining fails.
+        # No cluster is known, as when a test imports a program that is meant for `up`. The program may still declare
+        # objects, and only joining fails.
         return {"name": "test", "store": "", **checked}
+
     inherited = _inherited(checked)
     defaults = {
-        # Two services may both be `main.py`, so a unit must know that nobody chose this name.
+        # Under a unit, the script's name is sent as `program`. Two services may both be `main.py`, so the unit must
+        # know that nobody chose this name.
         "program" if "unit" in inherited else "service": program_name(sys.argv[0] if sys.argv else ""),
         "max_preparing": DEFAULT_MAX_PREPARING if callback(handler, "on_prepare") else 0,
     }
@@ -198,7 +206,7 @@ def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
 
 
 def for_worker(given: Mapping[str, object]) -> dict[str, Any]:
-    """The same for a worker."""
+    """Like `for_holder`, for the options of a worker."""
     checked = _checked(given, _WORKER_TYPES)
     known = {*_WORKER_TYPES, "calls_ca_file", "calls_server_name"}  # Only a unit sets these two.
     inherited = {name: value for name, value in _inherited(checked).items() if name in known}
@@ -213,6 +221,7 @@ def _inherited(checked: Mapping[str, object]) -> dict[str, Any]:
         return {}
     if not (text := os.environ.get(JOIN_VARIABLE)):
         raise InvalidOption(NO_CLUSTER)
+
     # The text may hold a password, so no error quotes it or has it as its context.
     try:
         options = json.loads(text)
@@ -220,6 +229,7 @@ def _inherited(checked: Mapping[str, object]) -> dict[str, Any]:
         options = None
     if not isinstance(options, dict):
         raise InvalidOption(f"{JOIN_VARIABLE} must be a JSON object; `shard-manager up` and `dev` set it")
+
     options = {name: value for name, value in options.items() if value is not None}
     for name in (f"{duration}_ms" for duration in _DURATIONS):
         if type(options.get(name, 0)) is not int:
@@ -228,17 +238,20 @@ def _inherited(checked: Mapping[str, object]) -> dict[str, Any]:
 
 
 def _checked(given: Mapping[str, object], known: Mapping[str, object]) -> dict[str, Any]:
+    """Checks the names and types of the `given` options, and returns them in the holder's form."""
     options = {}
     for name, value in given.items():
         if name not in known:
             hint = "".join(f"; did you mean {near}?" for near in difflib.get_close_matches(name, known, n=1))
             raise InvalidOption(f"there is no option {name}{hint}")
         if value is not None:
-            options[f"{name}_ms" if name in _DURATIONS else name] = _convert(name, value)
+            holders_name = f"{name}_ms" if name in _DURATIONS else name
+            options[holders_name] = _convert(name, value)
     return options
 
 
 def _complete(options: dict[str, Any], needed: tuple[str, str]) -> dict[str, Any]:
+    """Returns `options`, or raises unless they have `managers` or `via`, and one of the two `needed`."""
     for one, other in (("managers", "via"), needed):
         if not options.get(one) and not options.get(other):
             raise InvalidOption(f"give {one} or {other}")
@@ -248,6 +261,7 @@ def _complete(options: dict[str, Any], needed: tuple[str, str]) -> dict[str, Any
 def _convert(name: str, value: object) -> object:
     if name == "store":
         return _store_address(value)
+
     kind = _TYPES[name]
     try:
         if name in _DURATIONS:
@@ -256,12 +270,13 @@ def _convert(name: str, value: object) -> object:
             return whole_number(name, value)
     except ValueError as error:
         raise InvalidOption(str(error)) from None
+
     if kind == bool | None:
         if isinstance(value, bool):
             return value
         raise InvalidOption(f"{name} must be True or False, not {value!r}")
     if kind == FilePath | None and isinstance(value, str | os.PathLike):
-        # A sidecar has another working directory.
+        # The path is made absolute, because a sidecar has another working directory.
         return os.path.abspath(value)
     if kind == Addresses | None and isinstance(value, list | tuple) and all(isinstance(item, str) for item in value):
         return ",".join(value)
@@ -272,9 +287,10 @@ def _convert(name: str, value: object) -> object:
 
 def _store_address(value: object) -> str:
     if not isinstance(value, str):
-        # The value may hold a password.
+        # The error names only the type, because the value may hold a password.
         raise InvalidOption(f"store must be a string, not {type(value).__name__}")
-    # A sidecar has another working directory.
+
+    # A relative SQLite path is made absolute, because a sidecar has another working directory.
     relative = re.fullmatch(r"sqlite:(?://)?([^/:].*)", value)
     return f"sqlite:{os.path.abspath(relative[1])}" if relative else value
 

@@ -75,10 +75,12 @@ def join(
     def connect(member: Member, store: Store) -> Link:
         if "managers" not in checked and "via" not in checked:
             raise InvalidOption(NO_CLUSTER)
+
         told = {name: value for name, value in checked.items() if name not in PACKAGE_OPTIONS}
         told["grace_ms"] = holders_grace_ms(checked, flushes=member.service.has("on_revoked"))
         if not told.get("strict_idempotency"):
             told.pop("strict_idempotency", None)  # An older holder does not know it.
+
         second = StoreLink(store) if "store" in checked else None
         return Link(member, told, sidecar=checked.get("socket"), second=second, rename_options=in_our_names)
 
@@ -88,10 +90,11 @@ def join(
 
 
 class HandlerService:
-    """Gives a handler to the membership, as its `Service`."""
+    """Implements `assignment.Service` with the service's handler and its objects."""
 
     def __init__(self, handler: Handler[Any], shards: Shards[Any]) -> None:
-        self._handler, self._shards = handler, shards
+        self._handler = handler
+        self._shards = shards
 
     def has(self, name: str) -> bool:
         return callback(self._handler, name) is not None
@@ -121,7 +124,8 @@ class Shards(Generic[S]):
     ) -> None:
         self.handler = handler
         """The handler that `join` got, or one that does nothing."""
-        self._options, self._connect = options, connect
+        self._options = options
+        self._connect = connect
         self._kinds: list[Kind[Any]] = []
         self._executor = Executor(HandlerService(handler, self), options, self._begin_membership)
         self._objects = Runtime(self._executor.membership, options, in_our_names)
@@ -134,6 +138,7 @@ class Shards(Generic[S]):
             raise InvalidOption('objects need the option store, such as leasehold.join(…, store="sqlite:objects.db")')
 
     def _serve(self, kinds: Iterable[Kind[Any]]) -> None:
+        """Declares `kinds`, and makes their calls and turns use this process."""
         self._kinds = checked_kinds(kinds)
         for kind in self._kinds:
             self._check_store()
@@ -143,6 +148,7 @@ class Shards(Generic[S]):
     def _declare(self, kind: Definition) -> None:
         self._objects.declare(kind)
         member = self._executor.member
+        # Claims list the declared kinds, so send a new claim.
         if member.channel.write is not None:
             member.on_loop(member.changed)
 

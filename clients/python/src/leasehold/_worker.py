@@ -1,4 +1,8 @@
-"""A process that holds no shards, and calls objects."""
+"""A worker: a process that holds no shards, and calls objects.
+
+A worker starts a holder of its own, which takes its calls and reads to the owners of the objects. It has no lease, and
+sends no claims. A `Session` is that holder with its connection, and belongs to one process and one event loop.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +33,10 @@ log = logging.getLogger("leasehold")
 
 CONNECT_TIMEOUT_S = 30.0
 PAUSE_S = 0.02
-# A worker's holder speaks only when it is asked. It refuses this read at once, which shows that it is not frozen.
-PROBE_LINE, PROBE_S = 0, 1.0
+# A worker's holder sends nothing unless it is asked. So the worker sends it this invalid read every PROBE_S. The holder
+# refuses it at once, which shows that it is not frozen.
+PROBE_LINE = 0
+PROBE_S = 1.0
 PROBE = encode({"type": "read", "line": PROBE_LINE})
 
 
@@ -55,14 +61,23 @@ class Session:
     """A worker's holder in one process, on one event loop. Implements `requests.Place` and `link.Receiver`."""
 
     def __init__(self, options: dict[str, Any]) -> None:
-        self.loop, self.pid, self._thread = asyncio.get_running_loop(), os.getpid(), threading.get_ident()
+        self.loop = asyncio.get_running_loop()
+        self.pid = os.getpid()
+        self._thread = threading.get_ident()
         self.ended = False
-        self._hello = {"type": "hello", "version": VERSION, "application": uuid.uuid4().hex, "channel": "calls"}
-        self._hello |= {"pid": self.pid, "options": options}
+        self._hello = {
+            "type": "hello",
+            "version": VERSION,
+            "application": uuid.uuid4().hex,
+            "channel": "calls",
+            "pid": self.pid,
+            "options": options,
+        }
         self._channel = StoreChannel(DEFAULT_TIMEOUT_S, lambda _: False, lambda: self.ended)
         self.requests = Requests(self, self._channel, Pacer())
         self._process = HolderProcess()
         self._greeted: asyncio.Future[None] = self.loop.create_future()
+
         watching = self._process.kill_when_frozen(lambda: self.pid == os.getpid())
         self._tasks = [start_task(work, context=Context()) for work in (self._run(), self._probe(), watching)]
 
@@ -74,7 +89,9 @@ class Session:
             raise
 
     async def _run(self) -> None:
-        give_up, logged = now() + CONNECT_TIMEOUT_S, ""
+        """Keeps the holder running and connected. It gives up only before the first connection has been made."""
+        give_up = now() + CONNECT_TIMEOUT_S
+        logged = ""
         while not self._greeted.cancelled():
             try:
                 self._process.keep_running()
@@ -84,10 +101,12 @@ class Session:
             except (OSError, EOFError, LeaseholdError) as error:
                 if isinstance(error, LeaseholdError):
                     self._process.heard()
+
                 is_final = isinstance(error, LeaseholdError) and error.code in FINAL_CODES
                 if not self._greeted.done() and (is_final or now() > give_up):
                     self._greeted.set_exception(_refusal(error))
                     return
+
                 if self._greeted.done() and repr(error) != logged:
                     logged = repr(error)
                     log.warning("no connection to the worker's holder; trying again: %r", error)
@@ -142,7 +161,8 @@ class Worker:
     """
 
     def __init__(self, options: dict[str, Any], kinds: list[Kind[Any]]) -> None:
-        self._options, self._kinds = options, kinds
+        self._options = options
+        self._kinds = kinds
         self._session: Session | None = None
         self._thread: threading.Thread | None = None
         # A lock that was held at a fork stays held in the child, so each process has its own.
@@ -154,7 +174,8 @@ class Worker:
         return self
 
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
-        session, self._session = self._session, None
+        session = self._session
+        self._session = None
         if session is not None and session.pid == os.getpid():
             await session.close()
 
@@ -172,7 +193,10 @@ class Worker:
 
     def close(self) -> None:
         """Ends what `start` began."""
-        session, thread, self._session, self._thread = self._session, self._thread, None, None
+        session = self._session
+        thread = self._thread
+        self._session = None
+        self._thread = None
         if session is not None and thread is not None and session.pid == os.getpid():
             try:
                 asyncio.run_coroutine_threadsafe(session.close(), session.loop).result(3 * STOP_S)
@@ -201,6 +225,7 @@ class Worker:
         loop = asyncio.new_event_loop()
         thread = threading.Thread(target=run, name="leasehold-worker", daemon=True)
         thread.start()
+
         try:
             asyncio.run_coroutine_threadsafe(self._open(), loop).result(2 * CONNECT_TIMEOUT_S)
         except BaseException:
@@ -209,6 +234,7 @@ class Worker:
         self._thread = thread
 
     def _requests(self) -> Requests:
+        """The requests of this process's session. In a forked child, the first call starts a new session."""
         if self._session is not None and self._session.pid != (pid := os.getpid()):
             with self._locks.setdefault(pid, threading.Lock()):
                 if self._session.pid != pid:
@@ -219,7 +245,8 @@ class Worker:
         return self._session.requests
 
 
-# The sessions of a parent process. Collecting one would close sockets through the event loop that both processes share.
+# The sessions that a forked child has inherited. They are kept here, because collecting one would close sockets through
+# the event loop that both processes share.
 _inherited: list[Session] = []
 
 

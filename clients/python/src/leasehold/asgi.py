@@ -25,9 +25,10 @@ __all__ = ["ShardMiddleware", "key_from_cookie", "key_from_header", "key_from_pa
 
 KeyFunction = Callable[[Scope], str | None]
 
-# With the value `added`, the request's `Expect` is the gateway's own.
+# If this header has the value `added`, the gateway has added the request's `Expect` header.
 EXPECT_HEADER = b"leasehold-expect"
-# A gateway asks again by itself. It must hear a refusal before its deadline, and while it holds back a long body.
+# The longest that a gateway's request waits for its shard, since the gateway retries by itself. It must get the refusal
+# before its deadline, and while it still holds back a long body.
 MAX_GATEWAY_PATIENCE_S = 0.5
 
 
@@ -46,7 +47,9 @@ def key_from_header(name: str = "Leasehold-Key", *, decode: bool = True) -> KeyF
     def key(scope: Scope) -> str | None:
         values = header_values(scope, wanted)
         plain = one_key(wanted, values, decode=False)
-        return one_key(wanted, values) if decode and plain and "%" in plain and plain != gateway_key(scope) else plain
+        if decode and plain and "%" in plain and plain != gateway_key(scope):
+            return one_key(wanted, values)
+        return plain
 
     return key
 
@@ -72,13 +75,15 @@ def key_from_path(pattern: str, *, allow_slash: bool = True) -> KeyFunction:
 
     def key(scope: Scope) -> str | None:
         for found in paths(scope):
-            if len(found) >= len(wanted) and all(
-                part in ("*", "{key}", unquote(segment)) for part, segment in zip(wanted, found, strict=False)
-            ):
-                segments = found[index:] if takes_rest else [found[index]]
-                if not allow_slash and any("/" in unquote(segment) for segment in segments):
-                    raise BadKey("path: the key has %2F; expected a key without a slash")
-                return one_key("path", [b"/".join(segments)])
+            if len(found) < len(wanted):
+                continue
+            if not all(part in ("*", "{key}", unquote(segment)) for part, segment in zip(wanted, found, strict=False)):
+                continue
+
+            segments = found[index:] if takes_rest else [found[index]]
+            if not allow_slash and any("/" in unquote(segment) for segment in segments):
+                raise BadKey("path: the key has %2F; expected a key without a slash")
+            return one_key("path", [b"/".join(segments)])
         return None
 
     return key
@@ -90,7 +95,8 @@ def key_from_query(name: str) -> KeyFunction:
         raise ValueError("name must be the name of a query parameter")
 
     def key(scope: Scope) -> str | None:
-        pairs = (pair.partition(b"=") for pair in scope.get("query_string", b"").replace(b"+", b" ").split(b"&"))
+        query = scope.get("query_string", b"").replace(b"+", b" ")
+        pairs = (pair.partition(b"=") for pair in query.split(b"&"))
         return one_key(name, [value for found, _, value in pairs if unquote(found) == name])
 
     return key
@@ -105,7 +111,8 @@ def key_from_cookie(name: str) -> KeyFunction:
     def key(scope: Scope) -> str | None:
         pairs = (pair.strip() for line in header_values(scope, "cookie") for pair in line.split(b";"))
         value = next((pair.removeprefix(start) for pair in pairs if pair.startswith(start)), b"")
-        return one_key(name, [value[1:-1] if len(value) > 1 and value[:1] == value[-1:] == b'"' else value])
+        is_quoted = len(value) > 1 and value[:1] == value[-1:] == b'"'
+        return one_key(name, [value[1:-1] if is_quoted else value])
 
     return key
 
@@ -150,7 +157,12 @@ class ShardMiddleware:
         self._max_upload_pause = (
             math.inf if max_upload_pause is None else milliseconds("max_upload_pause", max_upload_pause) / 1000
         )
-        self._app, self._shards, self._key, self._patience, self._linger = app, shards, key, patience, linger
+        self._app = app
+        self._shards = shards
+        self._key = key
+        self._patience = patience
+        self._linger = linger
+
         django.install_hooks()
         starlette.install_hooks()
         probes.hide_from_access_log()
@@ -166,13 +178,15 @@ class ShardMiddleware:
         if scope["type"] == "lifespan":
             await Lifespan(self._executor, self._linger, self._end_followers, receive, send).run(self._app, scope)
             return
+
         membership = self._executor.membership
-        # A mounted application may have a middleware of its own.
+        # A mounted application may have a middleware of its own, which then shares the outer one's `Request`.
         is_nested = "leasehold.request" in scope
         request = scope.setdefault("leasehold.request", Request(membership))
         reply = Reply(scope, send, request, membership.id)
         names = {name for name, _ in scope.get("headers", ())}
         request.is_from_gateway |= MEMBER_HEADER in names
+
         token = current.set(request)
         try:
             if MEMBER_HEADER in names and not await self._check_member(scope, reply):
@@ -181,17 +195,21 @@ class ShardMiddleware:
                 await calls.serve(scope, receive, reply, self._shards._objects.requests.serve)
             else:
                 Latest.caller = now()
-                # A gateway can send a long body elsewhere only before it is read, so do not let `new_key` refuse it later.
+
+                # A gateway can send a long body elsewhere only before it is read. So if this process serves no shard,
+                # refuse such a request without a key now, rather than let `new_key` refuse it later.
                 if not membership.serves_any and {MEMBER_HEADER, b"expect"} <= names and b"leasehold-key" not in names:
                     raise no_shard("this process serves no shard now")
+
                 if MEMBER_HEADER in names or EXPECT_HEADER in names:
                     _hide_gateway_headers(scope)
-                await (
-                    self._serve(scope, receive, reply, request) if self._key else self._app(scope, receive, reply.send)
-                )
+                if self._key:
+                    await self._serve(scope, receive, reply, request)
+                else:
+                    await self._app(scope, receive, reply.send)
         except Exception as error:
             ours = answerable_in(error)
-            if ours is None or reply.begun and not reply.is_websocket:
+            if ours is None or (reply.begun and not reply.is_websocket):
                 await reply.flush()
                 raise
             await reply.answer_error(ours)
@@ -202,10 +220,13 @@ class ShardMiddleware:
         await reply.flush()
 
     async def _check_member(self, scope: Scope, reply: Reply) -> bool:
-        """F7: answers probes, and requests that are meant for another member. Returns whether this is neither."""
+        """Answers a gateway's probe, or a request that is meant for another executor.
+
+        Returns `True` if the request is neither, and so still needs an answer.
+        """
         membership = self._executor.membership
         meant = {value.decode("latin-1") for name, value in scope.get("headers", ()) if name == MEMBER_HEADER}
-        # An older holder does not tell the id.
+        # An older holder does not report this process's id. Once the process has joined, any id is then accepted.
         if meant != {membership.id} and (membership.id is not None or not membership.has_joined):
             body = problem_body(421, "WRONG_MEMBER", "the request is meant for another member", {})
             await reply.answer(421, PROBLEM_HEADERS | {"leasehold-member": membership.id or "none"}, body)
@@ -214,7 +235,10 @@ class ShardMiddleware:
         return not reply.begun
 
     def _key_of(self, scope: Scope, request: Request) -> str | None:
-        """F9: the application must not get a request with two keys, of which a check may have seen the other."""
+        """The request's key. Raises `BadKey` if a gateway has routed the request by another key.
+
+        The application must not get such a request, because a check on its way may have seen only the other key.
+        """
         key = self._key(scope) if self._key else None
         if key is not None and request.is_from_gateway and gateway_key(scope) not in (None, key):
             raise BadKey(
@@ -224,15 +248,18 @@ class ShardMiddleware:
         return key
 
     async def _serve(self, scope: Scope, receive: Receive, reply: Reply, request: Request) -> None:
+        """Enters the shard of the request's key, if it has a key, and runs the application."""
         try:
             key = self._key_of(scope, request)
         except (UnicodeDecodeError, BadKey) as error:
             why = error if isinstance(error, BadKey) else "the key is not percent-encoded UTF-8"
             await reply.answer(400, {"content-type": "text/plain"}, f"{why}\n".encode())
             return
+
         if key is None:
             await self._app(scope, receive, reply.send)
             return
+
         patience = min(self._patience, MAX_GATEWAY_PATIENCE_S) if request.is_from_gateway else self._patience
         try:
             if not self._executor.membership.has_joined:
@@ -241,6 +268,7 @@ class ShardMiddleware:
         except NotMine as refusal:
             await reply.answer(refusal.status, refusal.headers, refusal.body)
             return
+
         scope["state"] = {**scope.get("state", {}), "entry": entry}
         entered = EnteredRequest(self._executor.membership, entry._call, receive, reply, self._max_upload_pause)
         request.may_go_on = entered.may_go_on
@@ -248,7 +276,12 @@ class ShardMiddleware:
 
 
 def _hide_gateway_headers(scope: Scope) -> None:
-    """F10: the server has noted `Expect` by now, and sends `100 Continue` when the body is first read."""
+    """Removes the headers that a gateway has added for the middleware, so that the application does not see them.
+
+    Removing `Expect` is safe: the server has noted it by now, and sends `100 Continue` when the body is first read.
+    """
     fields = [(name, value) for name, value in scope["headers"]]
-    hidden = {MEMBER_HEADER, EXPECT_HEADER} | ({b"expect"} if (EXPECT_HEADER, b"added") in fields else set())
-    scope["headers"] = [field for field in fields if field[0] not in hidden]
+    hidden = {MEMBER_HEADER, EXPECT_HEADER}
+    if (EXPECT_HEADER, b"added") in fields:
+        hidden.add(b"expect")
+    scope["headers"] = [(name, value) for name, value in fields if name not in hidden]

@@ -103,11 +103,13 @@ class TestShards(Generic[S]):
         handler = checked_handler(handler)
         if not 1 <= shard_count <= 65_536:
             raise ValueError(f"shard_count must be 1 to 65536, not {shard_count}")
+
         options = {"name": "test", "store": "memory", "grace_ms": grace * 1000}
         flushes = callback(handler, "on_revoked") is not None
         self._holder = PretendHolder(shard_count, holders_grace_ms(options, flushes=flushes))
         self._holder.database.strict_idempotency = strict_idempotency
         self._holder.database.exact_time = exact_time
+
         self.shards: Shards[S] = Shards(handler, options, self._holder.attach)
         """The shards to give to the code under test."""
         self.shards._serve(kinds)
@@ -119,6 +121,7 @@ class TestShards(Generic[S]):
 
     @property
     def _last(self) -> dict[int, Assignment]:
+        """The latest assignment of each shard that the test has assigned."""
         return self._holder.last_assignments
 
     async def __aenter__(self) -> Self:
@@ -137,9 +140,11 @@ class TestShards(Generic[S]):
         """
         self._check_unassigned(shard)
         await self._until(lambda: self._is_released(shard), f"the release of shard {shard}")
+
         self._holder.assign(shard)
         if shard not in self._member.assignments:
             raise ValueError("the process is frozen or leaving")
+
         assignment = self._last[shard] = self._member.assignments[shard]
         await self._until(lambda: assignment.stage is not Stage.LOADING or assignment.ended, f"loading shard {shard}")
         if assignment.stage is Stage.LOADING:
@@ -185,6 +190,7 @@ class TestShards(Generic[S]):
         self._check_unassigned(shard)
         self.call_off(shard)
         self._holder.prepare(shard, coming=True)
+
         preparing = self._member.preparing
         await self._until(
             lambda: shard in preparing.states or shard in preparing.failures or shard not in preparing.jobs,
@@ -203,7 +209,8 @@ class TestShards(Generic[S]):
         Nothing is admitted, but no callback has run yet. Write through an earlier entry to check that your storage
         refuses it. The first use of `guard`, `write` or a quota notices the loss.
         """
-        self._holder.frozen, self._member.deadline = True, -math.inf
+        self._holder.frozen = True
+        self._member.deadline = -math.inf
         if self._member.watch is not None:
             self._member.watch.cancel()
 
@@ -250,9 +257,12 @@ class TestShards(Generic[S]):
         step = by if isinstance(by, timedelta) else timedelta(seconds=by)
         if step < timedelta(0):
             raise ValueError(f"by must not be negative, but is {by!r}")
+
         database = self._holder.database
-        end, deadline = database.unix_ms + step // MILLISECOND, now() + self._timeout
+        end = database.unix_ms + step // MILLISECOND
+        deadline = now() + self._timeout
         await self._run_due(deadline, alarms=database.exact_time, tasks=wait_for_tasks)
+
         while True:
             database.move_clock(end)
             await self._run_due(deadline, alarms=True, tasks=wait_for_tasks)
@@ -260,7 +270,9 @@ class TestShards(Generic[S]):
                 return
 
     async def _run_due(self, deadline: float, *, alarms: bool, tasks: bool) -> None:
-        database, too_long = self._holder.database, f"took longer than {self._timeout:g} s"
+        """Runs the due messages and timers. The flags say whether it also waits for alarms and for task functions."""
+        database = self._holder.database
+        too_long = f"took longer than {self._timeout:g} s"
 
         def unfinished() -> str | None:
             if not database.outbox.is_idle():
@@ -273,8 +285,9 @@ class TestShards(Generic[S]):
 
         database.start_due()
         if not tasks:
-            # Functions get their chance to begin before the clock moves on.
+            # Let the functions of due tasks begin before the clock moves on.
             await asyncio.sleep(0)
+
         await self._member.changes.until(lambda: database.failure or not unfinished(), deadline - now())
         database.raise_failure()
         if why := unfinished():
@@ -364,13 +377,18 @@ def without_manager(
         raise TypeError(f"shards must be the result of leasehold.join, not {shards!r}")
     if shards._executor.in_use:
         raise ValueError("shards have joined already; use without_manager before the application starts")
+
     count = shards._options.get("shard_count", 16) if shard_count is None else shard_count
-    grace, is_strict = shards._options.get("grace_ms", 10_000) / 1000, shards._options.get("strict_idempotency", False)
+    grace = shards._options.get("grace_ms", 10_000) / 1000
+    is_strict = shards._options.get("strict_idempotency", False)
     test = TestShards(shards.handler, count, grace=grace, strict_idempotency=is_strict, exact_time=exact_time)
-    # A worker or another test may have had the kinds since `join`.
+
+    # Bind the kinds to these shards again, since a worker or another test may have had them since `join`.
     shards._serve(shards._kinds)
-    test.shards, connect = shards, shards._connect
+    test.shards = shards
+    connect = shards._connect
     shards._connect = lambda member, store: test._holder.attach(member, store, range(count))
+
     try:
         yield test
     finally:

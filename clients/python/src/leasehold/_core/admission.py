@@ -1,4 +1,9 @@
-"""Admits calls to the shards of one membership, on the event loop or in a thread."""
+"""Admits calls to the shards of one membership, on the event loop or in a thread.
+
+A call may run only while its shard is served here and the lease is valid. Checking that takes no lock and no I/O. Each
+admitted call is counted, so that a hand-over can wait for it. If a call cannot be admitted at once, `locating` waits
+for the shard or finds out why it is refused.
+"""
 
 import asyncio
 import secrets
@@ -16,9 +21,10 @@ from .locating import Locator, owner_in
 from .member import Member
 from .not_mine import NotMine, Owner, no_shard
 
-# What a thread gives the event loop, beyond its patience, to say why a shard is not served.
+# How long a thread waits, beyond its call's patience, for the event loop to say why a shard is not served.
 LOOP_TIMEOUT_S = 5.0
-# `new_key` tries this many keys for each shard of the cluster. With one shard here, it misses once in e^32 calls.
+# `new_key` tries this many keys for each shard of the cluster. Even if only one shard is served here, all tries then
+# fail only once in e^32 calls.
 KEY_TRIES_PER_SHARD = 32
 
 
@@ -28,10 +34,12 @@ class AdmittedCall:
     __slots__ = ("_caller", "held")
 
     def __init__(self, held: Assignment, caller: Caller | None) -> None:
-        self.held, self._caller = held, caller
+        self.held = held
+        self._caller = caller
 
     def end(self) -> None:
-        # An application may use one entry in several blocks at once, and then only the last caller is known.
+        # The service may use one `Entry` in several blocks at once. The entry keeps only its last call, so that call
+        # may end more than once.
         if self._caller is not None and self.held in self._caller.held:
             self._caller.held.remove(self.held)
         self.held.end_work()
@@ -41,7 +49,8 @@ class Admission:
     """Implements `interface.Membership`, whose comments say what each method promises."""
 
     def __init__(self, member: Member, name: str) -> None:
-        self._member, self._locator = member, Locator(member, name)
+        self._member = member
+        self._locator = Locator(member, name)
         self._entries_without_caller: dict[int, float] = {}
 
     @property
@@ -78,7 +87,9 @@ class Admission:
 
     def why_unusable(self) -> str | None:
         member = self._member
-        return None if member.shard_count and not member.forked else member.unusable() or "this process has not joined"
+        if member.shard_count and not member.forked:
+            return None
+        return member.unusable() or "this process has not joined"
 
     def is_loop_thread(self) -> bool:
         return self._member.is_loop_thread()
@@ -90,7 +101,8 @@ class Admission:
         self._member.on_loop(function)
 
     def shard_of(self, key: str) -> int:
-        return xxh3_64_intdigest(key.encode()) % (self._member.shard_count or self._member.known_shard_count())
+        shard_count = self._member.shard_count or self._member.known_shard_count()
+        return xxh3_64_intdigest(key.encode()) % shard_count
 
     def held(self, shard: int) -> Assignment | None:
         return self._member.assignments.get(shard)
@@ -105,24 +117,29 @@ class Admission:
         return find()
 
     def admit(self, shard: int) -> AdmittedCall | None:
-        member, caller = self._member, current.get()
+        member = self._member
+        caller = current.get()
         assignment = member.serving.get(shard)
         if assignment is None:
             assignment = member.assignments.get(shard)
             if assignment is None or not _may_enter_again(caller, assignment):
                 return None
-        # Count first, then check. A hand-over does the reverse, so threads need no lock.
+
+        # Count the call first, and then check for a hand-over. A hand-over sets `ending` first, and then looks at the
+        # count. So one of the two always sees the other, and threads need no lock.
         assignment.running.append(None)
         moment = now()
-        if moment >= member.deadline or assignment.ending and not _may_enter_again(caller, assignment):
+        if moment >= member.deadline or (assignment.ending and not _may_enter_again(caller, assignment)):
             assignment.end_work()
             return None
+
         if caller is not None:
             caller.entered = True
             if caller.barred_until and now() < caller.barred_until:
                 assignment.end_work()
                 raise self._locator.not_ready(shard, "this request was refused already, and may be repeated")
             caller.held.append(assignment)
+
         assignment.calls += 1
         Latest.entry = moment
         member.called.add(shard)
@@ -141,20 +158,26 @@ class Admission:
         give_up = now() + patience
         if self._member.is_loop_thread() and not self._member.forked:
             raise RuntimeError("`with shards.enter()` would block the event loop; use `async with` here")
+
         while (call := self.admit(shard)) is None:
             if refusal := self._wait_in_thread(shard, give_up):
                 raise noted(refusal)
+
         if current.get() is None:
             self._entries_without_caller[shard] = now()
         return call
 
     def _wait_in_thread(self, shard: int, give_up: float) -> NotMine | None:
-        locator, member = self._locator, self._member
+        """Runs `Locator.wait_or_refuse` on the event loop, and blocks until it returns."""
+        locator = self._locator
+        member = self._member
         if member.unusable() or not member.loop.is_running():
             return locator.not_ready(shard, member.unusable() or "the event loop has stopped")
+
         waiting = asyncio.run_coroutine_threadsafe(locator.wait_or_refuse(shard, give_up), member.loop)
         try:
-            return waiting.result(min(max(give_up - now(), 0) + LOOP_TIMEOUT_S, threading.TIMEOUT_MAX))
+            timeout = max(give_up - now(), 0) + LOOP_TIMEOUT_S
+            return waiting.result(min(timeout, threading.TIMEOUT_MAX))
         except (TimeoutError, CancelledError):
             waiting.cancel()
             return locator.not_ready(shard, "the event loop is blocked or has stopped")
@@ -168,15 +191,19 @@ class Admission:
 
     def new_key(self) -> str:
         """A random key on a shard that admits calls now. Raises `NotMine` if there is none."""
-        member, prefix = self._member, secrets.token_hex(16).encode()
-        serving, count = member.serving, member.shard_count
+        member = self._member
+        prefix = secrets.token_hex(16).encode()
+        serving = member.serving
+        count = member.shard_count
         if serving and now() < member.deadline:
             for number in range(KEY_TRIES_PER_SHARD * count):
                 key = b"%b%x" % (prefix, number)
-                if (shard := xxh3_64_intdigest(key) % count) in serving:
+                shard = xxh3_64_intdigest(key) % count
+                if shard in serving:
                     if caller := current.get():
                         caller.new_key_shards.add(shard)
                     return key.decode()
+
         raise noted(no_shard(member.unusable() or "this process serves no shard now"))
 
     async def wait_after_stall(self) -> None:
@@ -187,4 +214,5 @@ class Admission:
 
 
 def _may_enter_again(caller: Caller | None, assignment: Assignment) -> bool:
+    """Whether `caller` has entered the shard already, and the hand-over still waits for calls."""
     return caller is not None and assignment in caller.held and assignment.awaits_calls()

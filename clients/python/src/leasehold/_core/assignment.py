@@ -1,4 +1,14 @@
-"""The life of one assignment: load, serve, then hand over or lose."""
+"""The life of one assignment, which is one shard under one epoch.
+
+An assignment loads its shard, serves calls, and ends in one of three ways:
+
+- A hand-over admits no new calls, waits for the running calls and the spawned tasks, and then lets the service flush
+  its state in `on_revoked`. All that must fit into a time limit, the grace.
+- A loss cancels the shard's work at once and does not flush, because another process may own the shard already.
+- A refusal gives up a shard that could not be loaded.
+
+The shard is released to the holder only when its work has stopped, or the grace is over.
+"""
 
 from __future__ import annotations
 
@@ -33,16 +43,16 @@ class Service(Protocol):
         """Whether the service implements an optional callback."""
 
     def callback(self, name: str) -> Callable[..., Any]:
-        """The callback of that name."""
+        """The service's callback `name`, such as `on_assigned`."""
 
     def lease_of(self, assignment: Assignment) -> Any:
-        """Makes the handle for a new assignment."""
+        """Makes the `Lease` that the service's callbacks get for a new assignment."""
 
     def drop_cache(self, number: int) -> None:
         """Forgets the cached objects, unless that was done for the holder's `drop_cache` with this number."""
 
     def kinds(self) -> list[str]:
-        """The names of the kinds of object that it has declared so far."""
+        """The names of the kinds of object that the service has declared so far."""
 
     def metrics(self) -> str:
         """The metrics of objects that only this process knows, as OpenMetrics text."""
@@ -58,32 +68,47 @@ class Stage(Enum):
 
 
 class Assignment(Scope):
-    """Implements `interface.HeldShard`. It is in the claim from its creation until `Member.release`."""
+    """Implements `interface.HeldShard`. Claims list the assignment from its creation until `Member.release`."""
 
     def __init__(self, member: Member, shard: int, epoch: int, prepared: tuple[Any, ...]) -> None:
-        """`prepared` holds the prepared state, or nothing."""
+        """Begins to load the shard. `prepared` is `(state,)` if `on_prepare` has loaded a state, and else empty."""
         super().__init__()
-        self.member, self.shard, self.epoch, self.writer = member, shard, epoch, member.writer
+        self.member = member
+        self.shard = shard
+        self.epoch = epoch
+        self.writer = member.writer
         self.lease = member.service.lease_of(self)
         self.state: Any = None
+
+        # How far the assignment has come. `interface.HeldShard` explains `ending`, `ending_since` and `grace_end`.
         self.stage = Stage.LOADING
         self.over: Over | None = None
         self.ending = False
-        self.ending_since = self.grace_end = math.inf
+        self.ending_since = math.inf
+        self.grace_end = math.inf
         # The seconds that the holder allows beyond `grace_end`.
         self.reserve = member.reserve
-        # One item for each call that runs. Threads can append and pop atomically, but not add to a number.
+
+        # One item for each call that runs. This is a list because `append` and `pop` are atomic, and `+=` is not.
         self.running: list[None] = []
         self.watchers: set[Callable[[], None]] = set()
+        # The calls and costs that were counted under this epoch, for placement by load.
         self.calls = 0
+
+        # The value of `grace_end` for which `_grace_timer` was set.
         self._timed_end = math.inf
-        self._begun = self._seen_over = False
+        # Whether the load has begun. Otherwise the service has never heard of the shard, and gets no `on_lost`.
+        self._begun = False
+        # Whether the service was told that the lease has no time left.
+        self._seen_over = False
         self._may_spawn = True
+        # Whether the handler's `load` has raised an error, which is logged only once.
         self._load_failed = False
         self._spawned: set[asyncio.Task[Any]] = set()
         self._grace_timer: asyncio.TimerHandle | None = None
         self._tasks_timer: asyncio.TimerHandle | None = None
         self._winding_down: asyncio.Task[None] | None = None
+
         self.start(self._serve([*prepared]), without_caller())
 
     def __str__(self) -> str:
@@ -96,6 +121,7 @@ class Assignment(Scope):
     def alive(self) -> bool:
         if self.member.forked:
             return False
+
         if not self.member.check_time():
             self.lose(Lost.LEASE_ENDED)
         elif now() >= self.grace_end:
@@ -112,17 +138,21 @@ class Assignment(Scope):
         await self.member.stall.wait()
 
     def may_resume(self) -> bool:
-        """Whether it can go on after a stall."""
+        """Whether the assignment may continue after a stall, if the holder has kept the shard."""
         return not self.ending and not self._spawned and not self._seen_over
 
     def time_left(self) -> float:
         """Seconds until the lease or the grace ends. Any thread may ask."""
-        # The deadline is read first: one of a later lease is set only after this one has ended.
+        # The deadline is read before `ended`, because the deadline of a later lease is set only after this assignment
+        # has ended.
         end = min(self.member.deadline, self.grace_end)
         return 0.0 if self.ended or self._seen_over else max(end - now(), 0.0)
 
     def note_seen_over(self) -> None:
-        """The service was told that no time is left, so no answer may revive this. Any thread may call it."""
+        """Notes that the service was told that no time is left, so the assignment must not resume after a stall.
+
+        Any thread may call this.
+        """
         member = self.member
         if member.stall.holder_answers and not (self.ended or self._seen_over or member.forked):
             self._seen_over = True
@@ -143,21 +173,27 @@ class Assignment(Scope):
         self.running.append(None)
 
     def end_work(self) -> None:
-        """Any thread may call it."""
+        """Ends one call or one `begin_work`, and wakes a hand-over that waits for it. Any thread may call this."""
         self.running.pop()
         if self.ending and not self.running and not self.member.forked and not self.member.loop.is_closed():
             self.member.on_loop(self.changes.notify)
 
     async def _serve(self, prepared: list[Any]) -> None:
+        """Takes the assignment through its stages. A loss cancels this task."""
         await self._load(prepared)
         if not await self.confirm():
             return
+
         self.stage = Stage.CALLS
         self.member.begin_serving(self)
+
+        # Serve until a hand-over has begun, and its last call has ended.
         await self.changes.until(lambda: self.ending and not self.running)
         self.stage = Stage.TASKS
         await self.changes.until(lambda: all(task.done() for task in self._spawned))
-        self.stage, self._may_spawn = Stage.FLUSH, False
+        self.stage = Stage.FLUSH
+        self._may_spawn = False
+
         if self.alive():
             await self._flush()
         if self.alive():
@@ -176,7 +212,7 @@ class Assignment(Scope):
             log.warning("%s is refused: %s", self.lease, fenced)
             self.member.raise_floor(self.shard, fenced.recorded)
             self._end(Over(refused=str(fenced)))
-        except BaseException as error:  # noqa: BLE001 - costs only this shard
+        except BaseException as error:  # noqa: BLE001 - a failed callback ends only this assignment
             if self._is_failure(error, "could not be loaded") and self.alive():
                 self.member.refusals[self.shard] = (self.epoch, reason_text(error))
                 self._end(Over(refused=reason_text(error)))
@@ -187,12 +223,15 @@ class Assignment(Scope):
                 await call(self.member.service.callback("on_revoked"), self.lease, self.state)
         except Fenced as fenced:
             self.fenced(fenced.recorded)
-        except BaseException as error:  # noqa: BLE001 - costs only this shard
+        except BaseException as error:  # noqa: BLE001 - a failed callback ends only this assignment
             if self._is_failure(error, "could not be flushed") and self.alive():
                 self.lose(Lost.CALLBACK_FAILED)
 
     def _is_failure(self, error: BaseException, what: str) -> bool:
-        """Logs `error`, unless it is only how the end of the lease interrupted the work."""
+        """Logs `error` and returns `True`, unless the error only shows that the end of the lease stopped the work.
+
+        An error that ends the process is raised again.
+        """
         if isinstance(error, SystemExit | KeyboardInterrupt | GeneratorExit):
             raise error
         if self.ended and isinstance(error, asyncio.CancelledError | LeaseOver):
@@ -201,9 +240,10 @@ class Assignment(Scope):
         return True
 
     def sample_load(self) -> int:
-        """What the handler's `load` says, or 0 if it fails."""
+        """The number that the handler's `load` reports for this shard, or 0 if that raises an error."""
         try:
-            return min(whole_number("load", self.member.service.callback("load")(self.state)), MAX_LOAD)
+            load = self.member.service.callback("load")(self.state)
+            return min(whole_number("load", load), MAX_LOAD)
         except Exception:
             if not self._load_failed:
                 log.exception("the handler's load() failed for %s", self.lease)
@@ -216,6 +256,7 @@ class Assignment(Scope):
             self._spawned.add(task)
             task.add_done_callback(self._spawned_task_ended)
             return
+
         discard(work)
         if not self.ended:
             log.warning("a task of %s was spawned late in the hand-over, and does not run", self.lease)
@@ -237,6 +278,7 @@ class Assignment(Scope):
             task.cancel()
 
     def give_back(self, why: object) -> None:
+        """Refuses the shard in the next claim, and begins a hand-over."""
         if self.alive() and not self.ending:
             self.member.refusals[self.shard] = (self.epoch, reason_text(why))
             self.revoke(now() + self.member.grace + self.reserve)
@@ -248,9 +290,13 @@ class Assignment(Scope):
         self.lose(Lost.FENCED)
 
     def revoke(self, grace_end: float) -> None:
-        """Admits no more calls, and takes the end of the grace that was named last. `begin_hand_over` must follow."""
+        """Stops admitting calls, and sets or moves the end of the grace. `begin_hand_over` must follow.
+
+        The argument is the holder's limit, which includes the reserve.
+        """
         if self.ended:
             return
+
         self.grace_end = grace_end - self.reserve
         if self.stage is Stage.LOADING:
             self.lose(Lost.MOVED_WHILE_LOADING)
@@ -258,13 +304,16 @@ class Assignment(Scope):
             self._stop_admitting()
 
     def use_reserve(self) -> None:
-        self.grace_end, self.reserve = self.grace_end + self.reserve, 0.0
+        self.grace_end += self.reserve
+        self.reserve = 0.0
 
     def begin_hand_over(self) -> bool:
         """Wakes the work of a revoked shard, and sets its timers. Returns whether there was anything to do."""
         if self.ended or self.grace_end >= self._timed_end:
             return False
+
         if self._tasks_timer is None:
+            # Spawned tasks are cancelled at half the grace.
             self._tasks_timer = self.member.loop.call_later((self.grace_end - now()) / 2, self._cancel_spawned)
             self.changes.notify()
         self._watch_grace()
@@ -272,7 +321,7 @@ class Assignment(Scope):
         return True
 
     def _watch_grace(self) -> None:
-        """Ends the lease if the grace is over. Else it sets the timer, since an answer may have moved the end."""
+        """Loses the shard if the grace is over, and else checks again then. The holder's answers may move that time."""
         if self._grace_timer is not None:
             self._grace_timer.cancel()
         if now() >= self.grace_end:
@@ -283,22 +332,26 @@ class Assignment(Scope):
 
     def _stop_admitting(self) -> None:
         self.member.stop_serving(self.shard)
-        self.ending, self.ending_since = True, min(self.ending_since, now())
+        self.ending = True
+        self.ending_since = min(self.ending_since, now())
 
     def lose(self, why: Lost) -> None:
-        """E2: a loss interrupts whatever runs. The first cause counts."""
+        """Ends the assignment without a flush, and cancels whatever runs for it. Only the first cause is reported."""
         if self.ended or self.member.forked:
             return
+
         if self.ending and self.stage is not Stage.LOADING:
             message = "a hand-over ended without its flush; buffered writes may be lost: %s, %s while waiting for %s"
             log.error(message, self.lease, why, self.stage.value)
             self.member.unflushed += 1
+
         self.member.lost.add(self.shard)
         self._end(Over(lost=why))
 
     def _end(self, over: Over) -> None:
         if self.ended:
             return
+
         self.over = over
         self._stop_admitting()
         self.close()
@@ -306,6 +359,7 @@ class Assignment(Scope):
         for timer in (self._grace_timer, self._tasks_timer):
             if timer is not None:
                 timer.cancel()
+
         self._winding_down = start_task(self._wind_down(over), context=without_caller())
         self._tell_watchers()
 
@@ -314,13 +368,15 @@ class Assignment(Scope):
             watcher()
 
     async def _wind_down(self, over: Over) -> None:
-        """E1: keeps the shard until its calls, tasks and callbacks have ended, or the grace has."""
+        """Releases the shard once its calls, tasks and callbacks have ended, or the grace is over."""
         if over.lost is not None and self._begun:
             self.start(self._announce(over.lost))
+
         left = max(min(self.grace_end - now(), self.member.grace), LOST_NOTICE_S)
         if not await self.changes.until(lambda: not self.tasks and not self.running, left):
             log.warning("a call or a callback of %s outlasted the grace; the shard is released anyway", self.lease)
             self.close()
+
         self.state = None
         self.member.release(self)
 

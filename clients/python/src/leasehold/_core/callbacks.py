@@ -10,7 +10,7 @@ from typing import Any
 
 
 async def call(function: Callable[..., Any], *arguments: object) -> Any:
-    """Runs a callback of either kind."""
+    """Awaits an `async def` on the event loop, or runs a plain function in a thread of its own."""
     if inspect.iscoroutinefunction(function):
         return await function(*arguments)
     result = await _in_thread(function, arguments)
@@ -19,7 +19,8 @@ async def call(function: Callable[..., Any], *arguments: object) -> Any:
 
 
 async def _in_thread(function: Callable[..., Any], arguments: tuple[object, ...]) -> Any:
-    # No pool: callbacks that hang would fill it and stop other shards, and it would keep the process from ending.
+    # Each call gets its own thread. Callbacks that hang would fill a pool and so stop other shards, and a pool would
+    # keep the process from ending.
     outcome: Future[tuple[Any, BaseException | None]] = Future()
 
     def run() -> None:
@@ -29,13 +30,17 @@ async def _in_thread(function: Callable[..., Any], arguments: tuple[object, ...]
             outcome.set_result((None, error))
 
     finished = asyncio.wrap_future(outcome)
-    threading.Thread(target=contextvars.copy_context().run, args=(run,), name="leasehold-callback", daemon=True).start()
+    context = contextvars.copy_context()
+    threading.Thread(target=context.run, args=(run,), name="leasehold-callback", daemon=True).start()
+
     try:
         result, error = await asyncio.shield(finished)
     except asyncio.CancelledError:
-        # The thread runs on, so the shard is not free yet. A second cancellation gives it up.
+        # A thread cannot be cancelled, and the shard must not be released while it runs. So wait for the thread, unless
+        # a second cancellation comes.
         await asyncio.shield(finished)
         raise
+
     if error is not None:
         raise error
     return result

@@ -1,4 +1,8 @@
-"""What one caller, such as a request, has entered. A refusal may say that nothing ran only if that is nothing."""
+"""Tracks which shards a caller, such as an HTTP request, has entered.
+
+A refusal promises that nothing of the request has run, so that a gateway may send it again. That is true only if the
+request has entered no shard. A context variable carries the caller's record to all its tasks and threads.
+"""
 
 from contextvars import Context, ContextVar, copy_context
 from typing import TypeVar
@@ -12,23 +16,31 @@ E = TypeVar("E", bound=BaseException)
 
 
 class Latest:
-    """When this process last admitted a call and last refused one, in whatever context."""
+    """The times of the latest events in this whole process, whichever caller they belong to."""
 
-    entry = refusal = 0.0
-    # When a request, a call, a block or a read last came that was no background work.
+    # When a call was last admitted to a shard.
+    entry = 0.0
+    # When a call was last refused with `NotMine`.
+    refusal = 0.0
+    # When a request, a call, a turn or a read last arrived that was not background work.
     caller = 0.0
 
 
 class Caller:
-    """Its tasks and threads share it through `current`. It may enter again what it holds, also in a hand-over."""
+    """The record of one caller. Its tasks and threads share the record through `current`."""
 
     def __init__(self) -> None:
+        # Whether the caller has ever entered a shard or called a method.
         self.entered = False
+        # The shards that the caller is in now. It may enter these again, even during a hand-over.
         self.held: list[HeldShard] = []
+        # The shards of the keys that `new_key` has given to the caller.
         self.new_key_shards: set[int] = set()
-        # Whether `NotMine` was raised in it; and whether that or another error with a response was.
-        self.saw_refusal = self.saw_error = False
-        # Until this time it may enter nothing, because it was refused and may be repeated elsewhere.
+        # Whether `NotMine` was raised for the caller.
+        self.saw_refusal = False
+        # Whether any error that has an HTTP response was raised for the caller, including `NotMine`.
+        self.saw_error = False
+        # Until this time the caller may enter no shard, because it was refused and may be repeated elsewhere.
         self.barred_until = 0.0
 
 
@@ -43,7 +55,7 @@ def without_caller() -> Context:
 
 
 def noted(error: E) -> E:
-    """Tells the current caller that `error` is about to be raised in it."""
+    """Records in the current caller that `error` is about to be raised, and returns `error`."""
     if isinstance(error, NotMine):
         Latest.refusal = now()
     if caller := current.get():

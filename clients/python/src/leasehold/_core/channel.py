@@ -1,4 +1,8 @@
-"""Numbers the lines to the holder, and matches requests with their answers."""
+"""Numbers the lines to the holder, and matches requests with their answers.
+
+A line is one message of the holder's protocol: a JSON object on a line of text. An answer names its request's line
+number in the field `to`. docs/reference/holder.md describes the protocol.
+"""
 
 import asyncio
 import itertools
@@ -8,13 +12,13 @@ from typing import Any
 
 Message = dict[str, Any]
 
-# How long the holder may take for an answer that it has at hand.
+# How long the holder may take to answer a request for which it need not wait itself.
 ASK_TIMEOUT_S = 1.0
 MAX_OPEN_REQUESTS = 65_536
 
 
 class ShardNumbers:
-    """A number for each of many shards. They are kept as JSON, because every claim repeats nearly all of them."""
+    """A map from shards to numbers. Each item is kept as JSON text, because every claim repeats nearly all items."""
 
     def __init__(self) -> None:
         self._fields: dict[int, str] = {}
@@ -36,10 +40,11 @@ class ShardNumbers:
 
 
 def encode(message: Message) -> bytes:
-    """One line for the holder."""
+    """Encodes `message` as one line for the holder. The text of a `ShardNumbers` is spliced in as it is."""
     plain = {name: value for name, value in message.items() if not isinstance(value, ShardNumbers)}
     rest = "".join(f',"{name}":{value.as_json()}' for name, value in message.items() if name not in plain)
-    return (json.dumps(plain, separators=(",", ":")).removesuffix("}") + rest + "}\n").encode()
+    start = json.dumps(plain, separators=(",", ":")).removesuffix("}")
+    return (start + rest + "}\n").encode()
 
 
 def failure(code: str, message: str) -> Message:
@@ -48,9 +53,10 @@ def failure(code: str, message: str) -> Message:
 
 
 class Channel:
-    """It outlives connections, since line numbers rise for as long as the process lives."""
+    """The open requests to the holder. A channel outlives connections, since line numbers must keep rising."""
 
     def __init__(self) -> None:
+        # Writes to the current connection. It is `None` while there is no connection.
         self.write: Callable[[Message], None] | None = None
         self._lines = itertools.count(1)
         self._open: dict[int, asyncio.Future[Message]] = {}
@@ -63,18 +69,24 @@ class Channel:
         return line
 
     def ask(self, request: Message, timeout: float | None = ASK_TIMEOUT_S) -> tuple[int, asyncio.Future[Message]]:
-        """Returns the request's line and its answer to come. Every failure arrives as an answer of the type `error`."""
+        """Sends `request`, and returns its line number and a future for its answer.
+
+        The future never raises: every failure arrives as an answer of the type `error`.
+        """
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[Message] = loop.create_future()
+
         if self.write is None:
             answer.set_result(failure("SHARDING_NOT_READY", "this process has no connection to its holder"))
         elif len(self._open) >= MAX_OPEN_REQUESTS:
             answer.set_result(failure("OVERLOADED", f"{MAX_OPEN_REQUESTS} requests wait for the holder already"))
         if answer.done():
             return next(self._lines), answer
+
         line = self.send(request)
         self._open[line] = answer
         answer.add_done_callback(lambda _: self._open.pop(line))
+
         if timeout is not None:
             late = failure("SHARDING_NOT_READY", f"the holder did not answer within {timeout:g} s")
             timer = loop.call_later(timeout, self.answer, line, late)

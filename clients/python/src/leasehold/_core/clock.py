@@ -1,4 +1,4 @@
-"""The clock that deadlines are counted on. It runs on while the machine sleeps."""
+"""The clock on which deadlines are counted. It keeps running while the machine sleeps, as a lease does."""
 
 import sys
 import time

@@ -97,7 +97,7 @@ class LeaseOver(LeaseholdError):
 
 
 def reason_text(why: object) -> str:
-    """Makes a reason that the holder accepts: short, not empty, and valid UTF-8."""
+    """Turns `why` into a reason that the holder accepts: short, not empty, and valid UTF-8."""
     text = str(why) or (type(why).__name__ if isinstance(why, BaseException) else "no reason given")
     return text[:MAX_REASON_CHARS].encode(errors="replace").decode()
 
@@ -110,7 +110,7 @@ def whole_number(name: str, value: object) -> int:
 
 
 def milliseconds(name: str, seconds: object) -> int:
-    """Converts a duration for the holder."""
+    """Checks a duration in seconds, and converts it to the milliseconds that the holder expects."""
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 <= seconds <= MAX_SECONDS:
         raise ValueError(f"{name} must be a number of seconds from 0 to 10^9, not {seconds!r}")
     return round(seconds * 1000)

@@ -1,4 +1,8 @@
-"""This process as an executor: it joins, leaves, and may join again."""
+"""This process as an executor: it joins, leaves, and may join again.
+
+A connector runs in a task of its own, and passes the holder's messages to the `Member`. Joining and leaving wait for
+the member to reach the right state. Both have a time limit, in case the holder hangs.
+"""
 
 import asyncio
 import logging
@@ -16,16 +20,17 @@ from .tasks import start_task
 
 log = logging.getLogger("leasehold")
 
-# What the holder gets beyond join_timeout to report its own error, and beyond the drain and the grace to leave.
+# Joining waits this much longer than `join_timeout`, so that the holder can report its own error first.
 JOIN_MARGIN_S = 10.0
+# Leaving waits this much longer than the drain and the grace.
 LEAVE_MARGIN_S = 25.0
-# Beyond its grace, the holder waits for the attempts of tasks for so many times the drain.
+# When the process leaves, the holder waits for running tasks for the grace plus this many times `stop_drain`.
 DRAINS_PER_STOP = 1.5
 UNFLUSHED = re.compile(r"^(leasehold_executor_unflushed_handovers_total\S* )\d+$", re.MULTILINE)
 
 
 class Connector(Protocol):
-    """What connects a member to a holder, real or pretended."""
+    """Connects a member to a holder: to a real one, or to the testkit's."""
 
     async def run(self) -> None: ...
     async def close(self) -> None: ...
@@ -38,7 +43,9 @@ class Executor:
         self, service: Service, options: dict[str, Any], connect: Callable[[Member, Membership], Connector]
     ) -> None:
         """`options` have the holder's names. `connect` is called at each join."""
-        self._service, self._options, self._connect = service, options, connect
+        self._service = service
+        self._options = options
+        self._connect = connect
         self.quotas = Quotas(lambda: self.member)
         self.in_use = False
         self._leave_timer: asyncio.TimerHandle | None = None
@@ -51,6 +58,7 @@ class Executor:
     async def __aenter__(self) -> None:
         if self.in_use:
             raise RuntimeError("these shards have joined already; end their `async with`, or call leasehold.join again")
+
         if self.member.started:
             self._new_member()
         member = self.member
@@ -58,6 +66,7 @@ class Executor:
         self.in_use = True
         member.start()
         self._running = start_task(self._run())
+
         try:
             limit = self._options.get("join_timeout_ms", 60_000) / 1000 + JOIN_MARGIN_S
             if not await member.changes.until(lambda: member.joined or member.ended, limit):
@@ -100,6 +109,7 @@ class Executor:
             self.member.end(None)
             if self._leave_timer is not None:
                 self._leave_timer.cancel()
+
             self._running.cancel()
             try:
                 await asyncio.wait([self._running])
@@ -112,6 +122,7 @@ class Executor:
         if not member.leave and not member.ended:
             member.leave = True
             member.changed()
+
             drain = self._options.get("stop_drain_ms", 10_000) / 1000
             limit = DRAINS_PER_STOP * drain + member.grace + LEAVE_MARGIN_S
             late = LeaseholdError("FAILED", f"the holder did not leave the cluster within {limit:g} s")
@@ -128,16 +139,19 @@ class Executor:
         member = self.member
         async with asyncio.TaskGroup() as group:
             waits = [group.create_task(stop.wait()), group.create_task(member.changes.until(lambda: member.ended))]
-            for pending in (await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED))[1]:
-                pending.cancel()
+            _, unfinished = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            for wait in unfinished:
+                wait.cancel()
         await self.leave()
 
     async def metrics(self) -> str:
         """The holder's metrics, as OpenMetrics text."""
-        answer = await self.usable_member().channel.ask({"type": "metrics"})[1]
+        _, pending = self.usable_member().channel.ask({"type": "metrics"})
+        answer = await pending
         if answer["type"] == "error":
             raise LeaseholdError(answer["code"], answer["message"])
-        # Only this process knows whether a flush has ended.
+
+        # The holder cannot know whether a flush has finished, so this process fills in its own count.
         return UNFLUSHED.sub(rf"\g<1>{self.member.unflushed}", answer["text"])
 
     def usable_member(self) -> Member:

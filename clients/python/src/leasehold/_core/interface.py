@@ -1,6 +1,9 @@
 """What objects and middleware see of the membership, and what the membership sees of them.
 
-Times are those of `clock.now`. Use it all on the event loop, unless a comment allows other threads.
+Times are those of `clock.now`. Use everything on the event loop, unless a docstring allows other threads.
+
+A stall is a time in which the event loop was blocked. If the lease's deadline has passed during a stall, the process
+asks the holder whether it still has its shards, and work waits for the answer.
 """
 
 import asyncio
@@ -21,38 +24,42 @@ class HeldShard(Protocol):
 
     shard: int
     epoch: int
-    # Whether a hand-over has begun or the lease is over; and whether the lease is over.
+    # Whether a hand-over has begun or the lease is over.
     ending: bool
+    # Whether the lease is over.
     ended: bool
     # When the hand-over began, and when its grace ends. Both are infinite until it begins.
     ending_since: float
     grace_end: float
     # The seconds that `use_reserve` adds to the grace.
     reserve: float
-    # Called when a hand-over begins, when its grace gets shorter, and at the end.
+    # Functions that are called when a hand-over begins, when its grace gets shorter, and when the lease ends.
     watchers: set[Callable[[], None]]
 
     @property
     def admits(self) -> bool:
-        """Whether it is loaded and not ending. It does not read the clock."""
+        """Whether the shard is loaded and not ending. This does not read the clock."""
 
     def alive(self) -> bool:
-        """Reads the clock, and ends the lease if its time is over. Where you can wait, use `confirm`."""
+        """Whether the lease is valid. This reads the clock, and ends the lease if its time is over.
+
+        Code that can await should use `confirm`, which lets the shard survive a stall.
+        """
 
     def must_wait(self) -> bool:
         """Reads the clock, and says whether the holder has yet to decide on the lease after a stall."""
 
     async def confirm(self) -> bool:
-        """Like `alive`, but it first waits for that decision."""
+        """Like `alive`, but after a stall it first waits for the holder's decision."""
 
     async def guard(self, work: Awaitable[T]) -> T:
         """Awaits `work` while the lease is valid. Else it cancels it and raises `error`."""
 
     def error(self) -> Exception:
-        """Says how the lease has ended."""
+        """The error to raise for work that the end of the lease has stopped."""
 
     def awaits_calls(self) -> bool:
-        """Whether the lease is valid, and a hand-over has not got past the calls."""
+        """Whether the lease is valid, and a hand-over, if there is one, still waits for calls."""
 
     def count_call(self, cost: int = 1) -> None:
         """Adds calls that were not admitted, such as a cached read, to the shard's load."""
@@ -72,14 +79,14 @@ class Call(Protocol):
 
     @property
     def held(self) -> HeldShard:
-        """The shard that has admitted it."""
+        """The shard that has admitted the call."""
 
     def end(self) -> None:
-        """Call it once. Any thread may."""
+        """Ends the call. Call this once, from any thread."""
 
 
 class Membership(Protocol):
-    """One stay of this process in the cluster. A process that joins again has a new one."""
+    """The time from one join until the process has left. A process that joins again has a new membership."""
 
     @property
     def id(self) -> str | None:
@@ -107,14 +114,14 @@ class Membership(Protocol):
 
     @property
     def time_to_flush(self) -> float:
-        """The seconds that a hand-over needs after its last call was broken off."""
+        """The seconds that a hand-over needs after its last call was cancelled."""
 
     @property
     def entries_without_caller(self) -> Mapping[int, float]:
         """A copy of the times at which a thread without a `Caller` last entered each shard."""
 
     def why_unusable(self) -> str | None:
-        """Why this process cannot look for a key's shard, if that is so."""
+        """Why this process cannot look up a key's shard, or `None` if it can."""
 
     def is_loop_thread(self) -> bool:
         """Whether the caller runs on `loop`. Any thread may ask."""
@@ -144,18 +151,18 @@ class Membership(Protocol):
         """Returns at once, unless the holder has yet to decide on the lease after a stall."""
 
     def defer_after_stall(self, callback: Callable[[], None]) -> bool:
-        """If that decision is awaited, it calls `callback` afterwards and returns `True`."""
+        """If the holder has yet to decide after a stall, arranges for `callback` to run then, and returns `True`."""
 
 
 class Lifecycle(Protocol):
-    """Joining and leaving, for a server that does both for its application. All raise `LeaseholdError`."""
+    """Joining and leaving, for a server that does both for its application. Each step may raise `LeaseholdError`."""
 
     # Whether the process is within its `async with`.
     in_use: bool
 
     @property
     def membership(self) -> Membership:
-        """The current membership, or else the next or the last."""
+        """The current membership. Before the first join it is the coming one, and after leaving it is the last."""
 
     async def __aenter__(self) -> object:
         """Joins."""
@@ -178,7 +185,7 @@ class HolderAddress:
     """How to open another connection to the holder that keeps the lease."""
 
     path: str
-    # The id that it answers with.
+    # The id that the holder must give in its `hello`.
     holder: str
     # The fields of a `hello` that name this process.
     hello: Message
@@ -190,7 +197,7 @@ class SecondConnection(Protocol):
     """A part that talks to the holder on a connection of its own, so that it cannot delay a renewal."""
 
     async def run(self, address: HolderAddress) -> None:
-        """Begins when the holder has joined. It is cancelled when the first connection ends."""
+        """Starts when the holder has joined the cluster, and is cancelled when the first connection ends."""
 
     def after_fork(self) -> None:
         """Runs in a forked child, which must send nothing."""

@@ -1,4 +1,8 @@
-"""The connection to the holder: it connects, greets, reads lines, and connects again."""
+"""The connection to the holder, which carries the claims and the answers that renew the lease.
+
+`Link` starts the holder unless that is a sidecar, exchanges `hello` with it, and passes each further message to the
+`Member`. When the connection breaks, it connects again after a growing pause.
+"""
 
 import asyncio
 import json
@@ -24,10 +28,13 @@ VERSION = 1
 MAX_LINE_BYTES = 8 * 1024 * 1024
 MAX_UNSENT_BYTES = 2 * MAX_LINE_BYTES
 HELLO_TIMEOUT_S = 10.0
-MIN_PAUSE_S, MAX_PAUSE_S = 0.01, 0.25
+MIN_PAUSE_S = 0.01
+MAX_PAUSE_S = 0.25
 REJOIN_S = 5.0
+# After an error with one of these codes, connecting again does not help.
 FINAL_CODES = ("UNSUPPORTED_VERSION", "INVALID_OPTION", "REJECTED", "FAILED")
 
+# The links that run in this process. A forked child must disconnect from all of them.
 _links: set["Link"] = set()
 
 
@@ -52,41 +59,47 @@ class Link:
         second: SecondConnection | None,
         rename_options: Callable[[str], str],
     ) -> None:
-        """`options` go to the holder. `rename_options` gives them the service's names in the holder's errors."""
-        self._member, self._options, self._second, self._rename_options = member, dict(options), second, rename_options
+        """`options` go to the holder. `rename_options` puts the service's option names into the holder's errors."""
+        self._member = member
+        self._options = dict(options)
+        self._second = second
+        self._rename_options = rename_options
         self._process = None if sidecar else HolderProcess(options.get("identity_file"))
         self._path = self._process.socket if self._process else str(sidecar)
         self._application = uuid.uuid4().hex
         self._join_by = now() + options.get("join_timeout_ms", 60_000) / 1000
         self._sockets: set[socket.socket] = set()
         self._pause = MIN_PAUSE_S
+        # The last error that was logged, so that each retry does not log it again.
         self._logged = ""
         self._watching: asyncio.Task[None] | None = None
         self._second_task: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
-        """Returns or raises `LeaseholdError` when no connection is of use any more."""
+        """Keeps connecting until the membership ends. Raises `LeaseholdError` if connecting again cannot help."""
         _links.add(self)
         member = self._member
         if self._process is not None:
             self._watching = start_task(self._process.kill_when_frozen(self._may_replace_holder))
+
         while not member.ended and not member.forked:
             try:
                 await self._connect()
             except (OSError, EOFError, LeaseholdError) as error:
                 if member.ended or member.forked:
                     return
-                self._judge(error)
+                self._raise_or_log(error)
                 await asyncio.sleep(self._pause)
                 self._pause = min(2 * self._pause, MAX_PAUSE_S)
             else:
                 log.warning("the holder was stopped and has left the cluster; joining again in %g s", REJOIN_S)
                 await member.changes.until(lambda: member.leave, REJOIN_S)
+
             if member.leave and not member.assignments and not member.check_time():
                 return
 
     def _may_replace_holder(self) -> bool:
-        """A new holder costs every shard, so the old one has until they are lost anyway."""
+        """Replacing the holder loses every shard, so a silent one is kept until the lease has ended anyway."""
         member = self._member
         return now() >= member.deadline and not member.ended and not member.forked
 
@@ -102,16 +115,21 @@ class Link:
         self._process = None
         if self._second is not None:
             self._second.after_fork()
+
         for number in {connection.fileno() for connection in self._sockets} - {-1}:
-            # Closing would free the number, and the inherited transport might then write to another file.
+            # Point the descriptor at /dev/null. Closing it would free its number, and the inherited transport might
+            # then write to another file.
             with open(os.devnull, "rb") as nothing:
                 os.dup2(nothing.fileno(), number, inheritable=False)
 
-    def _judge(self, error: Exception) -> None:
-        """Raises unless another attempt may help."""
+    def _raise_or_log(self, error: Exception) -> None:
+        """Raises if connecting again cannot help. Otherwise it logs `error`, unless that is expected or a repeat."""
         member = self._member
         if isinstance(error, LeaseholdError):
-            if error.code in FINAL_CODES or not member.joined and (error.code != "BUSY" or now() > self._join_by):
+            if error.code in FINAL_CODES:
+                raise error
+            # Until the process has joined, it retries only a holder that is busy with another application.
+            if not member.joined and (error.code != "BUSY" or now() > self._join_by):
                 raise error
         elif not member.joined:
             exit_code = self._process.exit_code() if self._process else None
@@ -119,13 +137,14 @@ class Link:
                 raise LeaseholdError("FAILED", f"the holder ended with {exit_code} at its start; see its output")
             if now() > self._join_by:
                 raise LeaseholdError("UNREACHABLE", f"no holder answered at {self._path} within join_timeout: {error}")
+
         starting = self._process is not None and isinstance(error, FileNotFoundError | ConnectionRefusedError)
         if not starting and str(error) != self._logged:
             self._logged = str(error)
             log.warning("no connection to the holder at %s; trying again: %s", self._path, error)
 
     async def _connect(self) -> None:
-        """Serves one connection. Returns if the holder has left without being asked to."""
+        """Runs one connection to its end. It returns only if the holder has left the cluster without being asked."""
         self._start_holder()
         with self._new_socket() as connection:
             async with asyncio.timeout(HELLO_TIMEOUT_S):
@@ -145,22 +164,25 @@ class Link:
             self._second_task = start_task(self._second.run(address))
 
     async def _stop_second(self) -> None:
-        task, self._second_task = self._second_task, None
+        task = self._second_task
+        self._second_task = None
         if task is not None:
             task.cancel()
             await asyncio.wait([task])
 
     def _start_holder(self) -> None:
         process = self._process
-        # Before the first hello, `_judge` must get to see a holder that cannot start.
-        if process is None or self._member.holder is None and (process.exit_code() or 0) > 0:
+        if process is None:
             return
+        # A holder that failed before its first `hello` is not restarted, so that `_raise_or_log` sees its exit code.
+        if self._member.holder is None and (process.exit_code() or 0) > 0:
+            return
+
         try:
             process.keep_running()
         except OSError as error:
-            raise LeaseholdError(
-                "UNREACHABLE" if self._member.joined else "FAILED", f"cannot start the holder: {error}"
-            )
+            code = "UNREACHABLE" if self._member.joined else "FAILED"
+            raise LeaseholdError(code, f"cannot start the holder: {error}")
 
     @contextmanager
     def _new_socket(self) -> Iterator[socket.socket]:
@@ -185,22 +207,27 @@ class Link:
             # A key's shard never changes, so a later holder must not join a cluster with another count.
             self._options["shard_count"] = member.shard_count
         write(hello | {"pid": os.getpid(), "options": self._options})
+
         async with asyncio.timeout(HELLO_TIMEOUT_S):
-            while (greeting := await self._read(reader))["type"] != "hello":
-                pass
+            greeting = await self._read(reader)
+            while greeting["type"] != "hello":
+                greeting = await self._read(reader)
         if self._options.get("strict_idempotency") and "strict_idempotency" not in greeting.get("features", ()):
             raise InvalidOption("the holder lacks the feature 'strict_idempotency'; upgrade shard-executor")
         member.connected(greeting, write)
+
         while True:
             if self._process is not None:
                 self._process.heard()
             message = await self._read(reader)
-            # After `left` the connection stays only to name the new owners.
+            # Once the process has left, the connection stays open only for looking up the new owners of shards.
             if member.ended and message["type"] == "shards":
                 continue
             member.receive(message)
+
             if message["type"] == "shards":
-                self._pause, self._logged = MIN_PAUSE_S, ""
+                self._pause = MIN_PAUSE_S
+                self._logged = ""
                 if message.get("left") and not member.leave:
                     return
                 if message.get("left"):
@@ -209,16 +236,18 @@ class Link:
                     self._start_second(greeting["holder"], hello)
 
     async def _read(self, reader: asyncio.StreamReader) -> Message:
-        """The next message. An error that closes the connection is raised."""
+        """Reads the next message. An `error` that answers no request ends the connection, so it is raised."""
         try:
             message = json.loads(await reader.readuntil())
         except asyncio.IncompleteReadError:
             raise EOFError("it closed the connection") from None
         except (ValueError, asyncio.LimitOverrunError) as error:
             raise LeaseholdError("BAD_LINE", f"the holder sent a bad line: {error}") from error
+
         if not isinstance(message, dict) or "type" not in message:
             raise LeaseholdError("BAD_LINE", "the holder sent a line without a type")
         if message["type"] == "error" and message.get("to") is None:
-            code, text = message["code"], self._rename_options(message["message"])
+            code = message["code"]
+            text = self._rename_options(message["message"])
             raise InvalidOption(text) if code == "INVALID_OPTION" else LeaseholdError(code, text)
         return message

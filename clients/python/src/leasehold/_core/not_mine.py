@@ -75,7 +75,7 @@ class NotMine(ErrorWithResponse):
 
 
 def no_shard(why: str) -> NotMine:
-    """The refusal that names no shard. The gateway tries any member again."""
+    """A refusal that names no shard. A gateway may retry the request on any executor."""
     return NotMine(NO_SHARD, "SHARDING_NOT_READY", why)
 
 

@@ -1,4 +1,8 @@
-"""The shards that this process loads ahead of a move, without an epoch."""
+"""Loads shards ahead of a move, while their owners still serve them.
+
+The handler's `on_prepare` reads a coming shard's state without an epoch. When the shard is assigned here, that state is
+promoted: `on_promoted` gets it, and has only to catch up.
+"""
 
 from __future__ import annotations
 
@@ -32,19 +36,22 @@ class Preparing:
             self.jobs[shard] = start_task(self._prepare(shard), context=without_caller())
 
     def take(self, shard: int) -> tuple[Any, ...]:
-        """Ends the preparation of `shard`. The result holds its state, or nothing if that is not ready."""
+        """Ends the preparation of `shard`. Returns `(state,)` if its state is ready, and else an empty tuple."""
         if job := self.jobs.pop(shard, None):
             job.cancel()
         self.failures.pop(shard, None)
         return (self.states.pop(shard),) if shard in self.states else ()
 
     def keep(self, wanted: Container[int]) -> None:
+        """Calls off the preparation of every shard that is not in `wanted`."""
         for shard in [shard for shard in self.jobs if shard not in wanted]:
             self.take(shard)
 
     async def _prepare(self, shard: int) -> None:
         if not self._member.check_time():
             return
+
+        # The outcome counts only if this task is still the shard's job. The move may be called off meanwhile.
         job = asyncio.current_task()
         try:
             if not self._member.service.has("on_prepare"):

@@ -1,4 +1,8 @@
-"""The holder as a child process."""
+"""Runs the holder as a child process.
+
+The holder listens on a Unix socket in a private temporary folder. It is restarted when it ends, with a growing pause,
+and killed when it has been silent for too long.
+"""
 
 import asyncio
 import functools
@@ -19,13 +23,16 @@ log = logging.getLogger("leasehold")
 
 # A socket's path must fit 104 bytes on macOS, and 108 on Linux.
 MAX_FOLDER_BYTES = 88
-MIN_PAUSE_S, MAX_PAUSE_S = 0.05, 5.0
+MIN_PAUSE_S = 0.05
+MAX_PAUSE_S = 5.0
 # A holder that has lived this long is restarted without a pause.
 STABLE_S = 10.0
 STOP_S = 5.0
 POLL_S = 0.01
-# A holder answers every second, so one that is silent for this long is frozen. A new one may be slow to start.
-FROZEN_S, FROZEN_AT_START_S = 5.0, 20.0
+# A holder answers every second, so one that is silent for this long is frozen.
+FROZEN_S = 5.0
+# A new holder gets longer, because it may be slow to start.
+FROZEN_AT_START_S = 20.0
 WATCH_S = 0.25
 
 
@@ -57,7 +64,11 @@ def _from_wheel() -> str | None:
 
 @functools.cache
 def _open_alive_file(identity_file: str) -> int:
-    """The holder locks this file, which only a unit makes. Never close it: a free lock proves this process's end."""
+    """Opens the file whose lock shows a unit that this process still runs. Only a unit creates that file.
+
+    The holder gets the descriptor as its standard input, and locks it. Never close it: a free lock means that this
+    process has ended.
+    """
     try:
         return os.open(f"{identity_file}.alive", os.O_RDONLY)
     except (OSError, ValueError):  # The holder reports a bad path, and records that there is no lock.
@@ -81,11 +92,15 @@ class HolderProcess:
         self._silence_left = FROZEN_AT_START_S
 
     def heard(self) -> None:
-        """Notes a sign of life."""
+        """Notes that the holder has sent something, and so is not frozen."""
         self._silence_left = FROZEN_S
 
     async def kill_when_frozen(self, may_replace: Callable[[], bool]) -> None:
-        """Runs until it is cancelled. It counts its own turns, so a pause of this process is not the holder's fault."""
+        """Kills a holder that stays silent, once `may_replace` allows it. This runs until it is cancelled.
+
+        Silence is counted in iterations of this loop and not by the clock, so a pause of this process does not count
+        against the holder.
+        """
         while True:
             await asyncio.sleep(WATCH_S)
             self._silence_left -= WATCH_S
@@ -106,7 +121,9 @@ class HolderProcess:
                 return
             log.warning("the holder ended with %s; starting another", self.exit_code())
             self._pause = 0.0 if lived > STABLE_S else min(max(2 * self._pause, MIN_PAUSE_S), MAX_PAUSE_S)
-        self._started_at, self._silence_left = now(), FROZEN_AT_START_S
+
+        self._started_at = now()
+        self._silence_left = FROZEN_AT_START_S
         self._make_folder()
         # Not asyncio's subprocess: that kills the child when the loop closes, and the holder must end last.
         self._child = subprocess.Popen(
@@ -124,8 +141,9 @@ class HolderProcess:
             raise LeaseholdError("FAILED", f"the holder's folder {self._folder} is no longer private")
 
     async def stop(self) -> None:
-        """Ends the holder and removes its folder. A holder that is killed frees nothing early."""
-        child, deadline = self._child, now() + STOP_S
+        """Ends the holder and removes its folder. If the holder must be killed, its shards wait for their lease."""
+        child = self._child
+        deadline = now() + STOP_S
         try:
             if child is not None:
                 child.terminate()

@@ -1,4 +1,9 @@
-"""Reservations from the limits that the manager defines for the whole cluster."""
+"""Reservations from the limits that the manager defines for the whole cluster.
+
+The process asks its holder for each reservation, lists it in every claim, and finally settles it by reporting how much
+was used. Slots, which limit concurrency, are valid only while the lease is. What a rate or a capacity has granted stays
+valid after the lease has ended.
+"""
 
 from __future__ import annotations
 
@@ -19,19 +24,22 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 NO_LEASE = "this process holds no live lease"
-# A task asks again after these refusals, this often.
-TRANSIENT, RETRY_S = ("SHARDING_NOT_READY", "OVERLOADED"), 0.25
+# After a refusal with one of these codes, a task waits for RETRY_S and asks again.
+TRANSIENT = ("SHARDING_NOT_READY", "OVERLOADED")
+RETRY_S = 0.25
 
 
-class _Hold(Scope):
-    """One reservation, from its request to its end. `slots` is `None` while it waits."""
+class _ReservationState(Scope):
+    """One reservation, from its request to its end. Its id is the number of the `line` that asked for it."""
 
     def __init__(self, member: Member, line: int) -> None:
         super().__init__()
-        self.member, self.line = member, line
+        self.member = member
+        self.line = line
+        # Whether the reservation is for slots. It is `None` until the reservation is granted.
         self.slots: bool | None = None
         self.lost = False
-        # That of the task which holds it.
+        # The stopwatch of the task that has the reservation, if a task has it.
         self.stopwatch: Stopwatch | None = None
 
     def alive(self) -> bool:
@@ -48,21 +56,30 @@ class Ledger:
 
     def __init__(self, member: Member) -> None:
         self._member = member
-        # Weak: a reservation that the service has dropped is missing from the next claim, which ends it as spent.
-        self.open: WeakValueDictionary[int, _Hold] = WeakValueDictionary()
+        # The references are weak. A reservation that the service has dropped is then missing from the next claim, and
+        # the holder ends it as spent.
+        self.open: WeakValueDictionary[int, _ReservationState] = WeakValueDictionary()
         self._unsent: list[Message] = []
 
-    def settle(self, hold: _Hold, used: int | None) -> None:
+    def settle(self, hold: _ReservationState, used: int | None) -> None:
+        """Ends a reservation, and tells the holder. If `used` is `None`, all of it counts as spent."""
         if self.open.pop(hold.line, None) is not None:
-            self._unsent.append({"type": "settle", "reservation": hold.line} | ({} if used is None else {"used": used}))
+            settlement: Message = {"type": "settle", "reservation": hold.line}
+            if used is not None:
+                settlement["used"] = used
+            self._unsent.append(settlement)
             self.send_settlements()
+
         if hold.stopwatch is not None:
             hold.stopwatch.reservations.discard(hold)
             hold.stopwatch.has_lost_slots |= hold.lost
         hold.close()
 
     def send_settlements(self) -> None:
-        """While there is no connection they wait for the next. No reservation begins meanwhile, which bounds them."""
+        """Sends the waiting settlements, if there is a connection.
+
+        They cannot pile up without one, because no reservation begins then.
+        """
         if self._member.channel.write is not None:
             for message in self._unsent:
                 self._member.channel.send(message)
@@ -75,7 +92,7 @@ class Ledger:
             self.settle(hold, 0 if hold.slots is None else None)
 
     def lose_slots(self) -> None:
-        """The lease has ended: slots are lost, and nobody waits on. What a rate or a capacity has granted stays."""
+        """Loses all slots, and all reservations that still wait. Grants of a rate or a capacity stay valid."""
         self.lose([line for line, hold in self.open.items() if hold.slots is not False])
 
     def lose_all(self) -> None:
@@ -89,7 +106,7 @@ class Reservation:
     A reservation that is garbage-collected is released within a second.
     """
 
-    def __init__(self, hold: _Hold) -> None:
+    def __init__(self, hold: _ReservationState) -> None:
         self._hold = hold
 
     def used(self, amount: int) -> None:
@@ -126,14 +143,19 @@ class PendingReservation:
     """What `Quotas.reserve` returns. Await it, or use it in an `async with`."""
 
     def __init__(self, member: Member, request: Message, timeout: float | None) -> None:
-        self._member, self._request, self._timeout = member, request, timeout
+        self._member = member
+        self._request = request
+        self._timeout = timeout
 
     async def _reserve(self) -> Reservation:
         if (stopwatch := current_stopwatch()) is None:
             return Reservation(await self._ask(self._request, self._timeout))
-        # Two tasks that each hold what the other wants must time out.
+
+        # A task's timeout pauses while it waits for a quota, unless it has another reservation. Otherwise two tasks
+        # that each have what the other wants would wait for ever.
         if stopwatch.reservations:
             return await self._reserve_in_task(stopwatch)
+
         stopwatch.quota_waits += 1
         try:
             with stopwatch.paused():
@@ -142,8 +164,9 @@ class PendingReservation:
             stopwatch.quota_waits -= 1
 
     async def _reserve_in_task(self, stopwatch: Stopwatch) -> Reservation:
-        """It waits through an outage, until its own deadline or the end of the attempt."""
-        request, left = self._request | {"task": True}, self._timeout
+        """Asks for the reservation, and retries through an outage until its timeout or the end of the attempt."""
+        request = self._request | {"task": True}
+        left = self._timeout
         deadline = math.inf if left is None else now() + left
         while True:
             try:
@@ -155,18 +178,20 @@ class PendingReservation:
                 hold.stopwatch = stopwatch
                 stopwatch.reservations.add(hold)
                 return Reservation(hold)
+
             with stopwatch.paused():
                 await asyncio.sleep(min(RETRY_S, deadline - now()))
             if left is not None:
                 left = max(0.0, deadline - now())
                 request["wait_ms"] = round(left * 1000)
 
-    async def _ask(self, request: Message, timeout: float | None) -> _Hold:
+    async def _ask(self, request: Message, timeout: float | None) -> _ReservationState:
         member = self._member
         if not member.check_time() or member.channel.write is None:
             raise QuotaError("SHARDING_NOT_READY", member.unusable() or NO_LEASE)
+
         line, pending = member.channel.ask(request, None if timeout is None else timeout + ASK_TIMEOUT_S)
-        hold = member.ledger.open[line] = _Hold(member, line)
+        hold = member.ledger.open[line] = _ReservationState(member, line)
         try:
             answer = await pending
             if answer["type"] == "error":
@@ -178,6 +203,7 @@ class PendingReservation:
         except BaseException:
             member.ledger.settle(hold, 0)
             raise
+
         hold.slots = bool(answer.get("slots"))
         return hold
 

@@ -1,4 +1,9 @@
-"""Work that may run only while a lease or a reservation lasts."""
+"""Work that may run only while a lease or a reservation lasts.
+
+Cancelling the work by a timer is not enough: after a pause of the process, the work may wake before the timer does. So
+a scope drives each coroutine itself, and reads the clock before every step. A step is the code between two awaits that
+suspend the coroutine.
+"""
 
 import asyncio
 import inspect
@@ -43,10 +48,13 @@ class Scope(ABC):
 
     @abstractmethod
     def alive(self) -> bool:
-        """Reads the clock, and ends the scope if its time is over. Where you can wait, use `confirm`."""
+        """Whether the scope still lasts. This reads the clock, and ends the scope if its time is over.
+
+        Code that can await should use `confirm`.
+        """
 
     def must_wait(self) -> bool:
-        """Reads the clock, and says whether the scope's fate is open after a stall."""
+        """Reads the clock, and says whether the holder has yet to decide on the scope after a stall."""
         return False
 
     async def wait_after_stall(self) -> None:
@@ -69,6 +77,8 @@ class Scope(ABC):
         self.changes.notify()
 
     def start(self, work: Awaitable[T], context: Context | None = None) -> asyncio.Task[T]:
+        """Runs `work` in a task that is cancelled when the scope ends."""
+
         async def run() -> T:
             return await self._step_through(work)
 
@@ -83,47 +93,55 @@ class Scope(ABC):
         return task
 
     async def guard(self, work: Awaitable[T]) -> T:
+        """Awaits `work`. If the scope ends first, the work is cancelled and `error` is raised."""
         try:
             if not await self.confirm():
                 raise self.error()
         except BaseException:
             discard(work)
             raise
+
         caller = asyncio.current_task()
         assert caller is not None
         cancellations = caller.cancelling()
         try:
             result = await self.start(work)
         except asyncio.CancelledError:
+            # A cancellation becomes `error` only if the end of the scope has caused it.
             if caller.cancelling() > cancellations or await self.confirm():
                 raise
             raise self.error() from None
+
         if not await self.confirm():
             raise self.error()
         return result
 
     @types.coroutine
     def _step_through(self, work: Awaitable[T]) -> Generator[Any, None, T]:
-        """Awaits `work`. A timer is not enough: after a pause of the process, the work may wake first."""
+        """Awaits `work`, and checks before each of its steps that the scope still lasts."""
         steps = work.__await__()
         thrown: BaseException | None = None
         while True:
-            # A cancellation waits too, since the work may catch it and go on.
+            # After a stall, wait for the holder's decision. Even a cancellation is held back until then, since the work
+            # may catch it and go on.
             while not isinstance(thrown, GeneratorExit) and self.must_wait():
                 try:
                     yield from self.wait_after_stall().__await__()
                 except asyncio.CancelledError as cancelled:
                     thrown = cancelled
+
             try:
                 if not self.ended and not self.alive():
                     yield  # Receives the cancellation that `alive` has just caused.
             except asyncio.CancelledError as cancelled:
                 thrown = cancelled
+
             try:
                 awaited = steps.send(None) if thrown is None else steps.throw(thrown)
             except StopIteration as stop:
                 result: T = stop.value
                 return result
+
             try:
                 thrown = None
                 yield awaited

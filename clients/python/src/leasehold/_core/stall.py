@@ -1,4 +1,8 @@
-"""W13: a process that wakes past its deadline asks its holder whether its assignments go on."""
+"""Lets shards survive a stall, which is a time in which the event loop was blocked.
+
+A process that wakes past its deadline may still own its shards, because the holder may have kept them. So it asks the
+holder before it gives them up, and work waits for the answer. A stall is recognised by a timer that fires late.
+"""
 
 from __future__ import annotations
 
@@ -17,29 +21,40 @@ log = logging.getLogger("leasehold")
 
 # A timer that runs this late shows a stall.
 LATE_S = 0.05
-# The holder has a second for its answer. That is counted in timer runs, so a further stall does not use it up.
-WAIT_TICKS, TICK_S = 10, 0.1
+# The holder has a second for its answer. That second is counted in ticks of a timer, so a further stall does not use it
+# up.
+WAIT_TICKS = 10
+TICK_S = 0.1
 
 
 class Stall:
-    """While it is `asking`, the deadline stays in the past, so nothing is admitted. Use it on the event loop only."""
+    """Recognises a stall, and waits for the holder's answer. Use it on the event loop only."""
 
     def __init__(self, member: Member, give_up: Callable[[], None]) -> None:
-        self._member, self._give_up = member, give_up
-        self.holder_answers = self.asking = False
+        self._member = member
+        self._give_up = give_up
+        # Whether the holder is new enough to be asked.
+        self.holder_answers = False
+        # Whether the answer is awaited. Meanwhile the deadline stays in the past, so no call is admitted.
+        self.asking = False
         # When the timer that watches the deadline is due.
         self.watch_due = math.inf
+        # When the last stall ended.
         self._woke_at = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         self._deferred: list[Callable[[], None]] = []
 
     def notice(self) -> None:
-        """Notes a stall if the watching timer is late."""
+        """Notes a stall if the timer that watches the deadline is late."""
         if (time := now()) > self.watch_due + LATE_S:
             self._woke_at = time
 
     def may_ask(self, renewed_at: float) -> bool:
-        """Whether a stall since the last answered claim explains the deadline. Else the loss must not wait (E2)."""
+        """Whether the holder can be asked, and a stall since `renewed_at` explains why the deadline has passed.
+
+        Without a stall, the holder has failed or lost its lease. The shards may then have other owners, so their work
+        must stop at once.
+        """
         self.notice()
         return self.holder_answers and self._member.channel.write is not None and self._woke_at > renewed_at
 
@@ -55,10 +70,11 @@ class Stall:
             self._give_up()
 
     def end(self) -> None:
-        """Call it when each assignment either goes on or is lost."""
+        """Ends the wait for the holder. Call this once each assignment either continues or is lost."""
         if self._timer is not None:
             self._timer.cancel()
-        self.asking, self._timer = False, None
+        self.asking = False
+        self._timer = None
         for callback in self._deferred:
             self._member.loop.call_soon(callback)
         self._deferred.clear()
@@ -73,7 +89,7 @@ class Stall:
             await self._member.changes.until(lambda: not self.asking)
 
     def defers(self, callback: Callable[[], None]) -> bool:
-        """If the holder's answer is awaited, it calls `callback` afterwards and returns `True`."""
+        """If the holder's answer is awaited, arranges for `callback` to run after it, and returns `True`."""
         if not self.must_wait():
             return False
         self._deferred.append(callback)

@@ -1,7 +1,8 @@
-"""J12: measures the time that a task uses itself, which is what its timeout limits.
+"""Measures the time that a task uses itself, which is what its timeout limits.
 
-A stopwatch runs while its work computes, or waits for something of its own. It stands still while the work waits for
-Leasehold, and while other work keeps it from running. A method that a task has called has one too.
+A stopwatch runs while its work computes, or waits for something other than Leasehold. It stands still while the work
+waits for Leasehold, and while other work keeps it from running. That last delay is called lag. A method that a task has
+called has a stopwatch too.
 """
 
 from __future__ import annotations
@@ -23,30 +24,45 @@ _NO_PAUSE = nullcontext()
 
 
 class Stopwatch:
-    """Any thread may use it."""
+    """The time of one attempt of a task, or of one run of a method. Any thread may use it."""
 
     def __init__(self, lag: Callable[[], float], attempt: int | None) -> None:
         """`lag` gives the seconds for which others have delayed the work so far. A method has no `attempt`."""
-        self.attempt, self._lag, self._lock = attempt, lag, threading.RLock()
-        self.is_over = self.has_lost_slots = False
-        # The reservations that the work holds, and for how many it waits with the stopwatch paused.
+        self.attempt = attempt
+        self._lag = lag
+        self._lock = threading.RLock()
+        self.is_over = False
+        self.has_lost_slots = False
+        # The reservations that the work has.
         self.reservations: WeakSet[object] = WeakSet()
+        # For how many reservations the work waits with the stopwatch paused.
         self.quota_waits = 0
-        self._unreported_s, self._counted = 0.0, (now(), lag())
-        self._pauses = self._steps = 0
+
+        self._unreported_s = 0.0
+        # The time and the lag up to which `_unreported_s` has been counted.
+        self._counted = (now(), lag())
+        # How many pauses, and how many steps of the work, are under way.
+        self._pauses = 0
+        self._steps = 0
 
     def _update(self, *, pauses: int = 0, steps: int = 0) -> None:
         """Counts the time up to now, and then applies the change."""
         with self._lock:
-            (since, lag_before), (time, lag) = self._counted, (now(), self._lag())
+            since, lag_before = self._counted
+            time = now()
+            lag = self._lag()
+
             if self._steps:
                 self._unreported_s += time - since
             elif not self._pauses:
                 self._unreported_s += max(0.0, time - since - max(0.0, lag - lag_before))
-            self._counted, self._pauses, self._steps = (time, lag), self._pauses + pauses, self._steps + steps
+
+            self._counted = (time, lag)
+            self._pauses += pauses
+            self._steps += steps
 
     def take_ms(self) -> int:
-        """The time that it has counted since the last call."""
+        """The milliseconds that were counted since the last call."""
         self._update()
         with self._lock:
             ms = int(self._unreported_s * 1000)
@@ -54,10 +70,11 @@ class Stopwatch:
         return ms
 
     def set_lag(self, lag: Callable[[], float]) -> None:
-        """For work that moves to another thread."""
+        """Measures the lag with another function from now on. This is for work that moves to another thread."""
         self._update()
         with self._lock:
-            self._lag, self._counted = lag, (now(), lag())
+            self._lag = lag
+            self._counted = (now(), lag())
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -76,12 +93,13 @@ class Stopwatch:
             self._update(steps=-1)
 
     async def time(self, work: Awaitable[T]) -> T:
-        """Awaits `work`. For it, and for what it starts, this is the current stopwatch."""
+        """Awaits `work`. This becomes the current stopwatch for the work, and for the tasks that it starts."""
         _current.set(self)
         return await self._time_steps(work)
 
     @types.coroutine
     def _time_steps(self, work: Awaitable[T]) -> Generator[Any, None, T]:
+        """Awaits `work`, and counts each of its steps as computing."""
         steps = work.__await__()
         thrown: BaseException | None = None
         while True:
@@ -93,6 +111,7 @@ class Stopwatch:
                 return result
             finally:
                 self._update(steps=-1)
+
             try:
                 thrown = None
                 yield awaited
@@ -106,5 +125,5 @@ def current_stopwatch() -> Stopwatch | None:
 
 
 def held_back() -> AbstractContextManager[None]:
-    """Surrounds a wait for Leasehold."""
+    """A context manager for a wait for Leasehold. It pauses the current stopwatch, if there is one."""
     return _NO_PAUSE if (stopwatch := current_stopwatch()) is None else stopwatch.paused()

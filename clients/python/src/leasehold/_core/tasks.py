@@ -11,11 +11,12 @@ T = TypeVar("T")
 def start_task(work: Coroutine[Any, Any, T], context: Context | None = None) -> asyncio.Task[T]:
     """Like `asyncio.create_task`, but `work` never begins before this returns, even with an eager task factory.
 
-    Callers note the task after this call, and the task may look for that note.
+    Callers store the task after this call, and `work` may rely on finding it there.
     """
     loop = asyncio.get_running_loop()
     if loop.get_task_factory() is None:
         return loop.create_task(work, context=context)
+
     has_returned = False
 
     async def deferred() -> T:

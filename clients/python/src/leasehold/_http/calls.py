@@ -1,4 +1,8 @@
-"""M1: passes the calls of other processes on to the objects of this one. The holder checks their proof (M4)."""
+"""Serves the reserved path at which other processes call and read this one's objects.
+
+The middleware only passes each request's body and its proof to the holder. The proof is a header that shows that the
+sender knows the secret of calls, and the holder checks it.
+"""
 
 from collections.abc import Awaitable, Callable
 
@@ -21,19 +25,27 @@ def is_call(scope: Scope) -> bool:
 async def serve(
     scope: Scope, receive: Receive, reply: Reply, answer: Callable[[str, str], Awaitable[tuple[int, str]]]
 ) -> None:
-    """`answer` takes the proof and the body, and gives the status and the body of the response."""
-    proofs, body, has_more = header_values(scope, "leasehold-proof"), bytearray(), True
+    """Answers one request. `answer` takes the proof and the body, and gives the status and the body of the response."""
+    proofs = header_values(scope, "leasehold-proof")
+    body = bytearray()
+    has_more = True
     while proofs and has_more and len(body) <= MAX_BODY_BYTES:
         event = await receive()
         if event["type"] != "http.request":
             return
         body += event.get("body", b"")
         has_more = event.get("more_body", False)
+
+    if not proofs:
+        await reply.answer(403, HEADERS, b"")
+        return
+    if len(body) > MAX_BODY_BYTES:
+        await reply.answer(413, HEADERS, b"")
+        return
+
     try:
-        if not proofs or len(body) > MAX_BODY_BYTES:
-            status, text = 413 if proofs else 403, ""
-        else:
-            status, text = await answer(proofs[0].decode("latin-1"), body.decode())
+        status, text = await answer(proofs[0].decode("latin-1"), body.decode())
     except UnicodeDecodeError:
-        status, text = 400, ""
+        status = 400
+        text = ""
     await reply.answer(status, HEADERS, text.encode())

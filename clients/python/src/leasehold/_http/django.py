@@ -1,4 +1,9 @@
-"""Hooks into Django, which hides our errors in a 500, and runs plain middleware in threads that cannot be cancelled."""
+"""Hooks that make the middleware work with Django.
+
+Django turns an uncaught exception into a 500, so one hook notes this package's errors, and the middleware sends their
+proper responses. Django also runs plain middleware in threads, which cannot be cancelled, so another hook keeps a view
+from beginning once its request has been ended.
+"""
 
 import functools
 import logging
@@ -20,7 +25,7 @@ def install_hooks() -> None:
 
 @functools.cache
 def _guard_views(handler: Any) -> None:
-    """Django calls this method just before each view."""
+    """Wraps `make_view_atomic`, which Django calls just before each view. The cache makes this happen only once."""
     make_view_atomic = handler.make_view_atomic
 
     def checked(self: object, view: object) -> object:
@@ -36,7 +41,10 @@ def _note_exception(**_: object) -> None:
 
 
 def _is_failure(record: logging.LogRecord) -> bool:
-    """Keeps what is not answered with 500 out of Django's error log, which mails the administrators."""
+    """Whether a record belongs in Django's error log, which is mailed to the administrators.
+
+    An error that the middleware answers with another status than 500 does not.
+    """
     request = current_request()
     error = answerable_in(record.exc_info[1]) if record.exc_info else None
     if request is None or error is None:

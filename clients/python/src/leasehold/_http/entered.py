@@ -1,4 +1,11 @@
-"""F5: runs a request that the middleware has entered, and ends it when its shard goes."""
+"""Runs a request whose shard the middleware has entered, and ends the request when its shard goes.
+
+An ordinary request may use the whole grace of a hand-over. After that, or when the shard is lost, it is broken off: the
+application is cancelled, and the caller gets a 504 or a broken connection.
+
+A subscription, which is a WebSocket or the event stream of a GET, would never finish. So it is ended as soon as the
+hand-over begins, and its client can connect to the next owner.
+"""
 
 import asyncio
 import logging
@@ -17,37 +24,50 @@ from .types import App, Event, Receive, Scope
 log = logging.getLogger("leasehold")
 
 SERVICE_RESTART = 1012
-# How long a hand-over waits for the silent client of a subscription.
+# How long a hand-over gives a subscription to read its last messages, or to notice the disconnect.
 SILENCE_S = 1.0
 # How long a cancelled request may take to unwind before its entry is released anyway.
 UNWIND_S = 0.05
-# The turns of the event loop in which a framework acts on a disconnect. Django cancels its view only on a disconnect,
-# and leaves it running if it is cancelled itself.
+# How many iterations of the event loop a framework gets to act on a disconnect before it is cancelled. Django cancels
+# its view only on a disconnect, and leaves the view running if Django itself is cancelled.
 DISCONNECT_TURNS = 8
 
 
 class EnteredRequest(work.Scope):
-    """The application runs in a task of its own, so one that resists cancellation holds up neither caller nor flush."""
+    """One request inside its shard.
+
+    The application runs in a task of its own. So if it resists cancellation, it delays neither the answer to the caller
+    nor the shard's flush.
+    """
 
     _task: asyncio.Task[None]
 
     def __init__(
         self, membership: Membership, call: Call, receive: Receive, reply: Reply, max_upload_pause: float
     ) -> None:
-        """Takes over `call`, which `run` ends."""
+        """Takes over the admitted `call`, and ends it when the application is done or is given up."""
         super().__init__()
-        self._membership, self._admitted, self._assignment = membership, call, call.held
-        self._server_receive, self._reply = receive, reply
-        self._uploading, self._max_upload_pause = not reply.is_websocket, max_upload_pause
-        # The calls of `receive` that wait, and since when.
+        self._membership = membership
+        self._admitted = call
+        self._assignment = call.held
+        self._server_receive = receive
+        self._reply = reply
+        self._uploading = not reply.is_websocket
+        self._max_upload_pause = max_upload_pause
+
+        # The calls of `receive` that wait now. Each has a timeout by which it can be interrupted, and its start time.
         self._receiving: dict[asyncio.Timeout, float] = {}
-        self._disconnected = self._released = False
+        # Whether the application is told that its client has gone.
+        self._disconnected = False
+        # Whether the admitted call has been ended, so that a hand-over does not wait for this request.
+        self._released = False
         self._timer: asyncio.TimerHandle | None = None
         self._reserve_timer: asyncio.TimerHandle | None = None
+        # Why the request was broken off.
         self._why = ""
 
     def alive(self) -> bool:
-        self._assignment.alive()  # A loss calls `_review`.
+        self._assignment.alive()  # A loss calls `_check_hand_over`.
         return not self.ended
 
     def may_go_on(self) -> bool:
@@ -67,18 +87,21 @@ class EnteredRequest(work.Scope):
         context = copy_context()
         self._task = self.start(self._call(app, scope), context)
         self._task.add_done_callback(lambda _: self._release())
-        self._assignment.watchers.add(self._review)
-        self._review()
+        self._assignment.watchers.add(self._check_hand_over)
+        self._check_hand_over()
+
         try:
             await self.changes.until(lambda: self._released or self.ended)
         except asyncio.CancelledError:
             self._task.cancel()
             await self.changes.until(lambda: self._released)
             raise
+
         if self.ended:
             await self._end_answer()
             await self.changes.until(lambda: self._released)
             return
+
         # Outer middleware may read what the application has set.
         for variable, value in context.items():
             variable.set(value)
@@ -96,22 +119,27 @@ class EnteredRequest(work.Scope):
                 log.exception("%s failed after it was ended", self._reply)
 
     async def _send(self, event: Event) -> None:
+        """The application's `send`. Once the request has been ended, events are dropped."""
         if await self.confirm():
             await self._reply.send(event)
-            self._review()
+            self._check_hand_over()
             return
+
         await asyncio.sleep(0)  # A loop that only sends must be cancellable.
         if event["type"] == "websocket.send":
             raise SocketClosed("the WebSocket is closed")
 
     async def _receive(self) -> Event:
+        """The application's `receive`. Once the request has been ended, it reports a disconnect."""
         event = None if self._disconnected else await self._next_event()
         if not await self.confirm() and self._assignment.ended:
             self._disconnect()
+
         if event is not None and not self._disconnected:
             self._uploading &= bool(event.get("more_body"))
             self._reply.complete |= event["type"] == "websocket.disconnect"
             return event
+
         if self._reply.is_websocket:
             return {"type": "websocket.disconnect", "code": SERVICE_RESTART}
         if self._uploading and not self._reply.is_subscription:
@@ -125,7 +153,7 @@ class EnteredRequest(work.Scope):
         try:
             async with interruption:
                 self._receiving[interruption] = now()
-                self._review()
+                self._check_hand_over()
                 return await self._server_receive()
         except TimeoutError:
             if not interruption.expired():
@@ -134,36 +162,40 @@ class EnteredRequest(work.Scope):
         finally:
             del self._receiving[interruption]
 
-    def _review(self) -> None:
-        """Ends the request if it is due. Else it sets the timer."""
-        assignment, reply = self._assignment, self._reply
+    def _check_hand_over(self) -> None:
+        """If the shard is going, ends the request when its time is up, or sets a timer to check again."""
+        assignment = self._assignment
+        reply = self._reply
         if not assignment.ending or self.ended or self._released:
             return
+
         if self._timer is not None:
             self._timer.cancel()
         if self._reserve_timer is None and not assignment.ended:
             # Only a request that runs into the last quarter lengthens the hand-over.
             last_quarter = assignment.grace_end - self._grace() / 4
             self._reserve_timer = self._membership.loop.call_later(last_quarter - now(), assignment.use_reserve)
+
         if reply.is_subscription and not reply.complete:
             self._end_subscription()
         elif assignment.ended:
-            # Work behind a complete answer may go on: no flush follows that it could disturb.
+            # If the answer is complete, the application may work on: no flush follows that it could disturb.
             if not reply.complete:
-                self._cut("the lease ended while the request ran")
-        elif now() >= self._limit():
-            self._cut("the request outlasted the grace of a hand-over")
-        elif now() >= self._upload_limit():
-            self._cut("the upload stalled during a hand-over")
+                self._break_off("the lease ended while the request ran")
+        elif now() >= self._cancel_at():
+            self._break_off("the request outlasted the grace of a hand-over")
+        elif now() >= self._upload_deadline():
+            self._break_off("the upload stalled during a hand-over")
         else:
-            due = min(self._limit(), self._upload_limit())
-            self._timer = self._membership.loop.call_later(due - now(), self._review)
+            due = min(self._cancel_at(), self._upload_deadline())
+            self._timer = self._membership.loop.call_later(due - now(), self._check_hand_over)
 
     def _grace(self) -> float:
+        """The seconds that this hand-over gives to requests."""
         assignment = self._assignment
         return self._membership.grace if assignment.ended else assignment.grace_end - assignment.ending_since
 
-    def _limit(self) -> float:
+    def _cancel_at(self) -> float:
         """When the request is cancelled: at the end of the grace, or sooner if the reserve is too short for a flush."""
         assignment = self._assignment
         whole = self._grace() + (0 if assignment.ended else assignment.reserve)
@@ -173,21 +205,28 @@ class EnteredRequest(work.Scope):
     def _silence(self) -> float:
         return min(SILENCE_S, self._grace() / 4)
 
-    def _upload_limit(self) -> float:
+    def _upload_deadline(self) -> float:
+        """When an upload that has paused is broken off. This is infinite unless the application waits for the body."""
         # Once the answer has begun, frameworks call `receive` only to hear of a disconnect.
         if not self._receiving or not self._uploading or self._reply.begun:
             return math.inf
         return max(self._assignment.ending_since, *self._receiving.values()) + self._max_upload_pause
 
-    def _cut(self, why: str) -> None:
+    def _break_off(self, why: str) -> None:
+        """Breaks the request off. If the application listens for a disconnect, it gets that before the cancellation."""
         log.warning("%s on %s is broken off: %s", self._reply, self._assignment, why)
-        self.ended, self._why = True, why
+        self.ended = True
+        self._why = why
         self.changes.notify()
+
         listens = bool(self._receiving) and not self._uploading and not self._reply.is_websocket
         self._disconnect()
-        if not listens:
-            self._task.cancel()  # Before its next step, in which an endpoint might begin.
-        self.start(self._cancel_after_disconnect() if listens else self._release_when_unwound())
+        if listens:
+            self.start(self._cancel_after_disconnect())
+        else:
+            # Cancel the application before its next step, in which an endpoint might begin.
+            self._task.cancel()
+            self.start(self._release_when_unwound())
 
     async def _cancel_after_disconnect(self) -> None:
         for _ in range(DISCONNECT_TURNS):
@@ -203,9 +242,9 @@ class EnteredRequest(work.Scope):
         self.start(self._wind_down_subscription(listens=bool(self._receiving)))
 
     async def _wind_down_subscription(self, *, listens: bool) -> None:
-        """The application gets time to clean up as it does when a client goes."""
+        """Gives the application time to clean up, as it would when its client goes, and then cancels it."""
         if self._reply.is_websocket:
-            # It may still read the messages that have arrived.
+            # The application may still read the messages that have arrived.
             await self._wait(self._silence())
             self._disconnect()
             await self._wait(math.inf)
@@ -215,7 +254,7 @@ class EnteredRequest(work.Scope):
         await self._cancel_after_disconnect()
 
     async def _wait(self, seconds: float) -> None:
-        await asyncio.wait([self._task], timeout=min(seconds, self._limit() - now()))
+        await asyncio.wait([self._task], timeout=min(seconds, self._cancel_at() - now()))
 
     def _disconnect(self) -> None:
         if not self._disconnected:
@@ -230,13 +269,15 @@ class EnteredRequest(work.Scope):
     def _release(self) -> None:
         if not self._released:
             self._released = True
-            self._assignment.watchers.remove(self._review)
-            for timer in filter(None, (self._timer, self._reserve_timer)):
-                timer.cancel()
+            self._assignment.watchers.remove(self._check_hand_over)
+            for timer in (self._timer, self._reserve_timer):
+                if timer is not None:
+                    timer.cancel()
             self._admitted.end()
             self.changes.notify()
 
     async def _end_answer(self) -> None:
+        """Finishes the response of a request that the middleware has ended."""
         reply = self._reply
         if reply.complete:
             return

@@ -1,4 +1,8 @@
-"""Hypercorn's main process stops its worker through a shared event, which the worker polls. No signal arrives."""
+"""Delays the shutdown of a Hypercorn worker until its shards are handed over.
+
+Hypercorn's main process sends its worker no signal. It sets a shared event, which the worker polls. So the event's
+`is_set` is replaced by one that stays false until the hand-over is done.
+"""
 
 import asyncio
 import multiprocessing
@@ -8,15 +12,20 @@ from contextlib import contextmanager
 
 @contextmanager
 def delaying_shutdown(asked: asyncio.Event) -> Iterator[Callable[[], None] | None]:
-    """Turns that event into `asked`. Yields the function that stops the worker, or `None` if this is no such worker."""
-    # ASGI has no notice before a server closes its port, and hypercorn has no hook.
+    """Sets `asked` when Hypercorn wants to stop. Yields the function that lets the worker stop.
+
+    It yields `None` if this process is not a Hypercorn worker.
+    """
+    # This uses private attributes, because neither ASGI nor Hypercorn gives notice before the port is closed.
     process = multiprocessing.current_process()
     is_worker = getattr(getattr(process, "_target", None), "__module__", None) == "hypercorn.asyncio.run"
     event = getattr(process, "_kwargs", {}).get("shutdown_event")
     if not is_worker or event is None:
         yield None
         return
-    was_set, drained = event.is_set, asyncio.Event()
+
+    was_set = event.is_set
+    drained = asyncio.Event()
 
     def is_set() -> bool:
         if was_set():

@@ -13,13 +13,16 @@ class BadKey(ValueError):
 
 
 def header_values(scope: Scope, name: str) -> list[bytes]:
-    """Its different values: a proxy may repeat a header unchanged. `name` is in lower case."""
+    """The distinct values of the header `name`, which is in lower case. A proxy may repeat a header unchanged."""
     wanted = name.encode()
     return list({value: None for found, value in scope.get("headers", ()) if found == wanted})
 
 
 def one_key(field: str, values: list[bytes], *, decode: bool = True) -> str | None:
-    """An empty value is no key. Beside another it is an error, because frameworks differ in which one they take."""
+    """The key among the `values` of `field`, or `None` if all of them are empty.
+
+    Several values raise `BadKey`, even if one is empty, because frameworks differ in which one they take.
+    """
     if not any(values):
         return None
     if len(values) > 1:

@@ -1,4 +1,8 @@
-"""The membership of an ASGI application, from its start-up to its shutdown."""
+"""Makes an ASGI application join after its start-up code, and leave before its shutdown code.
+
+A server that is asked to stop closes its port at once, but the process must serve its shards until they have moved. So
+the stop signal is caught here, and the server learns of it only after the hand-over.
+"""
 
 import asyncio
 import logging
@@ -19,19 +23,26 @@ log = logging.getLogger("leasehold")
 
 
 class Lifespan:
-    """Puts the membership between the application's start-up and its shutdown."""
+    """Sits between the server and the application in ASGI's lifespan protocol."""
 
     def __init__(
         self, executor: Lifecycle, linger: float, on_stop: Callable[[], None], receive: Receive, send: Send
     ) -> None:
         """`on_stop` is called before the server is told to stop, and so before it waits for its connections."""
         self._on_stop = on_stop
-        self._executor, self._linger, self._server_receive, self._server_send = executor, linger, receive, send
+        self._executor = executor
+        self._linger = linger
+        self._server_receive = receive
+        self._server_send = send
+        # Whether the middleware joins. Otherwise the service has joined by itself.
         self._joins = False
         self._stop_worker: Callable[[], None] | None = None
         self._exits = AsyncExitStack()
+        # The server's start-up event, until the application receives it.
         self._startup: Event | None = None
-        self._answered = self._serving = False
+        # Whether the application has sent any lifespan event.
+        self._answered = False
+        self._serving = False
         self._failure: str | None = None
 
     async def run(self, app: App, scope: Scope) -> None:
@@ -44,6 +55,8 @@ class Lifespan:
                 if self._answered:
                     raise
                 log.debug("the application's lifespan ended with an exception", exc_info=True)
+
+            # The application does not speak the lifespan protocol, so play its part.
             if not self._answered:
                 self._startup = None
                 await self._send({"type": "lifespan.startup.complete"})
@@ -51,9 +64,11 @@ class Lifespan:
                 await self._send({"type": "lifespan.shutdown.complete"})
 
     async def _receive(self) -> Event:
-        event, self._startup = self._startup, None
+        event = self._startup
+        self._startup = None
         if event is not None:
             return event
+
         # After a failed join the server sends no shutdown, but the application must still close what it has opened.
         event = {"type": "lifespan.shutdown"} if self._failure else await self._server_receive()
         try:
@@ -79,30 +94,35 @@ class Lifespan:
         await self._server_send(event)
 
     async def _begin(self) -> None:
+        """Takes over the stop signals, joins if necessary, and starts the task that waits for a stop."""
         stop = self._exits.enter_context(catching_stop())
         self._stop_worker = self._exits.enter_context(delaying_shutdown(stop.asked))
         server = uvicorn_of(stop.previous.get(signal.SIGTERM))
         if stop.previous and server is None:
             self._exits.enter_context(stop.hiding_from_loop())
+
         self._joins = not self._executor.in_use
         if self._joins:
             if server is not None and server.should_exit:
                 return  # The signal came during the application's start-up code, and the server ends by itself.
             if not await self._join(stop):
-                return _stop_before_joining(stop)
+                _stop_before_joining(stop)
+                return
         elif self._executor.membership.ended:
             await self._executor.wait_until_ended()
             raise LeaseholdError("FAILED", "these shards have left the cluster; end their `async with` first")
         else:
             self._exits.push_async_callback(self._executor.leave)
+
         self._serving = True
         self._exits.callback(start_task(self._drain_then_stop(stop)).cancel)
 
     async def _join(self, stop: Stop) -> bool:
-        """Joining may take a minute, so a signal breaks it off. Returns whether it has joined."""
+        """Joins, and returns whether it has. Joining may take a minute, so a stop signal breaks it off."""
         joining = start_task(self._exits.enter_async_context(self._executor))
         asked = start_task(stop.asked.wait())
         asked.add_done_callback(lambda _: joining.cancel())
+
         try:
             await joining
         except asyncio.CancelledError:
@@ -114,22 +134,25 @@ class Lifespan:
         return True
 
     async def _drain_then_stop(self, stop: Stop) -> None:
-        """E5: the server hears of the stop only after the hand-over."""
+        """Waits for a stop, hands every shard over, and only then tells the server to stop."""
         failed = False
         try:
             await self._executor.run_until(stop.asked)
             await asyncio.sleep(self._linger)
         except LeaseholdError:
-            # The shutdown reports the error. Unless the service's own `async with` raises it, the exit code must tell.
+            # The lifespan's shutdown reports the error. If the service has joined by itself, its `async with` raises
+            # the error too. Otherwise only the exit code can show the failure.
             failed = self._joins
+
         self._on_stop()
         handler: Any = stop.previous.get(signal.SIGTERM)
         if (server := uvicorn_of(handler)) is not None and not failed:
             if stop.asked.is_set():
-                handler(signal.SIGTERM, None)  # Libraries and subclasses hook into it.
+                # Call the handler itself, because libraries and subclasses hook into it.
+                handler(signal.SIGTERM, None)
             else:
                 server.should_exit = True
-            # Uvicorn raises a signal that it has seen again at its end, which makes the exit code 143.
+            # When uvicorn ends, it raises the signals that it has seen again, which would make the exit code 143.
             getattr(server, "_captured_signals", []).clear()
         elif self._stop_worker is not None and not failed:
             self._stop_worker()

@@ -1,4 +1,12 @@
-"""The answer to one ASGI request: it is marked with the member's id, and a refusal in it is checked."""
+"""The response to one ASGI request.
+
+The response is marked with this executor's id, and a refusal in it is checked. A refusal, which is a 421 or a 503 with
+`Leasehold-Shard`, lets a gateway send the request again. So if the request has had an effect already, the refusal is
+replaced by a 500.
+
+A framework may also turn one of this package's errors into its own error page. That page is held back until its cause
+is known, and is then replaced by the error's proper response.
+"""
 
 import logging
 import sys
@@ -14,7 +22,9 @@ log = logging.getLogger("leasehold")
 MEMBER_HEADER = b"leasehold-member"
 TRY_AGAIN_LATER = 1013
 # The longest error page that is held back until its cause is known.
-MAX_HELD_BYTES, MAX_HELD_EVENTS = 4 * 1024 * 1024, 256
+MAX_HELD_BYTES = 4 * 1024 * 1024
+MAX_HELD_EVENTS = 256
+# The types of the events that begin a response, and of those that carry its body.
 HEADS = ("http.response.start", "websocket.http.response.start", "websocket.accept")
 BODIES = ("http.response.body", "http.response.pathsend", "http.response.zerocopysend", "websocket.http.response.body")
 
@@ -29,13 +39,20 @@ def header(fields: Iterable[tuple[bytes, bytes]], wanted: bytes) -> bytes | None
 
 
 class Reply:
-    """Passes on what the application sends, and knows how far it has come."""
+    """Passes on what the application sends, and tracks whether the response has begun or is complete."""
 
     def __init__(self, scope: Scope, send: Send, request: Request, member_id: str | None) -> None:
-        self._scope, self._send, self._request, self._member_id = scope, send, request, member_id
+        self._scope = scope
+        self._send = send
+        self._request = request
+        self._member_id = member_id
         self.is_websocket = scope["type"] == "websocket"
-        self.begun = self.complete = self.is_subscription = False
+        self.begun = False
+        self.complete = False
+        self.is_subscription = False
+        # Whether the middleware has answered in place of the application.
         self._replaced = False
+        # The events of an error page that is held back.
         self._held: list[Event] = []
 
     def __str__(self) -> str:
@@ -47,7 +64,8 @@ class Reply:
             return
         if self._held:
             self._held.append(event)
-            if len(self._held) > MAX_HELD_EVENTS or sum(len(it.get("body", b"")) for it in self._held) > MAX_HELD_BYTES:
+            held_bytes = sum(len(it.get("body", b"")) for it in self._held)
+            if len(self._held) > MAX_HELD_EVENTS or held_bytes > MAX_HELD_BYTES:
                 await self.flush()
         elif event["type"] in HEADS:
             await self._check_head({**event, "headers": list(event.get("headers") or ())})
@@ -55,7 +73,9 @@ class Reply:
             await self._write(event)
 
     async def _check_head(self, head: Event) -> None:
-        request, status = self._request, head.get("status")
+        """Sends the first event of the response, unless the response must be replaced or held back."""
+        request = self._request
+        status = head.get("status")
         if status in (421, 503) and (named := header(head["headers"], b"leasehold-shard")) is not None:
             if await self._correct_refusal(int(named) if named.isdigit() else NO_SHARD, None):
                 return
@@ -67,11 +87,13 @@ class Reply:
                 # Starlette sends its error page first, and then raises the cause.
                 self._held.append(head)
                 return
+
         await self._write(head)
 
     async def flush(self) -> None:
         """Sends an error page that was held back."""
-        held, self._held = self._held, []
+        held = self._held
+        self._held = []
         for event in held:
             await self._write(event)
 
@@ -97,12 +119,15 @@ class Reply:
         return self._replaced
 
     async def answer(self, status: int, headers: dict[str, str], body: bytes) -> None:
-        """Answers in place of the application. What that has sent or sends is dropped."""
-        self._replaced, self._held = True, []
+        """Answers in place of the application. A page that is held back is dropped, and so is all that follows."""
+        self._replaced = True
+        self._held = []
         prefix = "websocket." if self.is_websocket else ""
-        if prefix and (self.begun or "websocket.http.response" not in (self._scope.get("extensions") or {})):
+        can_send_http = "websocket.http.response" in (self._scope.get("extensions") or {})
+        if self.is_websocket and (self.begun or not can_send_http):
             await self._write({"type": "websocket.close", "code": TRY_AGAIN_LATER})
             return
+
         fields = [(name.encode(), value.encode()) for name, value in headers.items()]
         if body:
             fields.append((b"content-length", b"%d" % len(body)))
@@ -115,13 +140,16 @@ class Reply:
             if kind == "websocket.close":
                 return
             raise SocketClosed("the WebSocket is closed")
+
         if kind in HEADS:
-            self.begun, self.is_subscription = True, kind == "websocket.accept" or self._is_event_stream(event)
+            self.begun = True
+            self.is_subscription = kind == "websocket.accept" or self._is_event_stream(event)
             if self._member_id is not None:
                 others = [field for field in event["headers"] if field[0].lower() != MEMBER_HEADER]
                 event["headers"] = [*others, (MEMBER_HEADER, self._member_id.encode())]
-        elif kind == "websocket.close" or kind in BODIES and not event.get("more_body"):
-            self.begun = self.complete = True
+        elif kind == "websocket.close" or (kind in BODIES and not event.get("more_body")):
+            self.begun = True
+            self.complete = True
         await self._send(event)
 
     def _is_event_stream(self, head: Event) -> bool:

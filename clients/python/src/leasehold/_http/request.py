@@ -1,4 +1,4 @@
-"""One request as a caller. The middleware needs it to decide whether a refusal is true."""
+"""Tracks what one request has done, so that the middleware knows whether a refusal may say that nothing ran."""
 
 import asyncio
 from collections.abc import Callable
@@ -9,8 +9,8 @@ from .._core.interface import Membership
 from .._core.not_mine import NotMine
 from .._core.responses import ErrorWithResponse
 
-# How long the leftover tasks of a refused request may enter nothing. It has an end, because a task that lives as long
-# as the process may have been started by that request.
+# How long the leftover tasks of a refused request may enter no shard. The time is limited, because that request may
+# also have started a task that lives as long as the process.
 BARRED_S = 10.0
 
 
@@ -21,16 +21,18 @@ def _always() -> bool:
 class Request(Caller):
     def __init__(self, membership: Membership) -> None:
         super().__init__()
-        self._membership, self._began = membership, now()
+        self._membership = membership
+        self._began = now()
         self.is_from_gateway = False
-        # It turns false when the middleware has ended the request.
+        # Returns false once the middleware has ended the request.
         self.may_go_on: Callable[[], bool] = _always
         # An error of ours that the application did not catch, and that its framework turned into a 500.
         self.uncaught: ErrorWithResponse | None = None
 
     def try_refuse(self, shard: int) -> bool:
-        """F1: returns whether a refusal of `shard` may promise that nothing ran. If so, later entries are barred."""
-        # Set before `entered` is read. A thread that enters does the reverse, so one sees the other.
+        """Whether a refusal of `shard` may promise that nothing ran. If so, the request is barred from all shards."""
+        # Set the bar first, and then read `entered`. A thread that enters a shard does the reverse, so one of the two
+        # always sees the other.
         self.barred_until = now() + BARRED_S
         if self.entered or self._last_possible_entry(shard) >= self._began:
             self.barred_until = 0.0
@@ -53,15 +55,20 @@ def current_request() -> Request | None:
 
 
 def stop_if_ended() -> None:
-    """F5: called before an endpoint, so that none begins once the middleware has ended its request."""
+    """Cancels the current request if the middleware has ended it. Hooks call this before each endpoint."""
     if (request := current_request()) and not request.may_go_on():
         raise asyncio.CancelledError  # A framework would log an ordinary exception as a failure.
 
 
 def answerable_in(error: BaseException | None) -> ErrorWithResponse | None:
-    """`error` if it has an HTTP response. Of a group that holds only such errors, the one that promises least."""
+    """Returns `error` if it has an HTTP response, and else `None`.
+
+    For a group that holds only such errors, it returns the one with the highest status. `NotMine` comes last, because
+    its response promises that nothing ran.
+    """
     if not isinstance(error, BaseExceptionGroup):
         return error if isinstance(error, ErrorWithResponse) else None
+
     found = [it for it in map(answerable_in, error.exceptions) if it is not None]
     if len(found) < len(error.exceptions):
         return None

@@ -15,7 +15,7 @@ MAX_SIGNALS_PER_READ = 4096
 
 
 class Stop:
-    """`asked` is set by SIGTERM or SIGINT. `previous` has the handlers that they had before."""
+    """A request to stop. SIGTERM or SIGINT sets `asked`, and `previous` has the earlier handlers of those signals."""
 
     def __init__(self) -> None:
         self.asked = asyncio.Event()
@@ -39,7 +39,7 @@ class Stop:
         reader, writer = socket.socketpair()
 
         def forward_others() -> None:
-            # If the event loop's buffer is full, they are dropped as they would be without us.
+            # If the event loop's buffer is full, the other signals are dropped, as they would be without this code.
             with suppress(BlockingIOError):
                 others = reader.recv(MAX_SIGNALS_PER_READ).translate(None, bytes(STOP_SIGNALS))
                 if others and wakeup >= 0:
@@ -58,8 +58,14 @@ class Stop:
                 loop.remove_reader(reader)
 
     def _show_to_loop(self) -> None:
-        wakeup, self._loop_wakeup = self._loop_wakeup, None
-        if wakeup is not None and (found := signal.set_wakeup_fd(-1)) >= 0:
+        """Gives the wake-up descriptor back to the event loop, unless other code has replaced it meanwhile."""
+        wakeup = self._loop_wakeup
+        self._loop_wakeup = None
+        if wakeup is None:
+            return
+
+        found = signal.set_wakeup_fd(-1)
+        if found >= 0:
             signal.set_wakeup_fd(wakeup if found == self._own_wakeup else found)
 
 
@@ -72,19 +78,25 @@ def uvicorn_of(handler: object) -> Any:
 @contextmanager
 def catching_stop() -> Iterator[Stop]:
     """Takes SIGTERM and SIGINT over, if this is the main thread. A second Ctrl-C goes to the earlier handler."""
-    stop, loop, pid = Stop(), asyncio.get_running_loop(), os.getpid()
+    stop = Stop()
+    loop = asyncio.get_running_loop()
+    pid = os.getpid()
 
     def on_signal(_owner: object, number: int, _: FrameType | None) -> None:
-        if os.getpid() != pid or number == signal.SIGINT and stop.asked.is_set():
+        is_forked_child = os.getpid() != pid
+        is_second_interrupt = number == signal.SIGINT and stop.asked.is_set()
+        if is_forked_child or is_second_interrupt:
             stop.pass_on(number)
         else:
             loop.call_soon_threadsafe(stop.asked.set)
 
-    # Libraries such as sse-starlette find the server as the owner of the handler, and end their streams with it.
+    # Libraries such as sse-starlette find the server through the handler's `__self__`, to end their streams when it
+    # stops. So the new handler is bound to the server too.
     handle = MethodType(on_signal, uvicorn_of(signal.getsignal(signal.SIGTERM)) or stop)
     if threading.current_thread() is threading.main_thread():
         for number in STOP_SIGNALS:
             stop.previous[number] = signal.signal(number, handle) or signal.SIG_DFL
+
     try:
         yield stop
     finally:

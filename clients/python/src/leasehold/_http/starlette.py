@@ -1,4 +1,8 @@
-"""`BaseHTTPMiddleware` runs the routes in a task of its own, which can wake first after a pause past the lease."""
+"""Keeps a Starlette or FastAPI route from beginning once the middleware has ended its request.
+
+`BaseHTTPMiddleware` runs the routes in a task of its own, which the middleware does not drive. After a pause past the
+lease, that task can wake first. So a hook in the router checks the lease.
+"""
 
 import functools
 import sys

@@ -1,4 +1,8 @@
-"""The requests of the connection for objects. One write carries many, and one timer watches all their deadlines."""
+"""Matches the requests on the holder's connection for objects with their answers.
+
+There can be many thousands of requests at a time. So they are queued and sent together in one write, and a single timer
+watches all their deadlines.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +21,17 @@ from .errors import RESPONSES
 
 log = logging.getLogger("leasehold")
 
-# What the holder gets beyond a request's own time to report its own error.
+# A request waits this much longer than its timeout, so that the holder can report its own error first.
 ANSWER_MARGIN_S = 2.0
 WATCH_S = 0.1
-# So many requests do not wait for the end of a long iteration of the event loop: the database works on them meanwhile.
+# Once this many requests are queued, they are sent without waiting for the next iteration of the event loop. The
+# database can then work on them meanwhile.
 FLUSH_AT = 16
-# Requests for the database have their own count, so that calls and long polls cannot crowd them out.
-MAX_OPEN_REQUESTS, MAX_OPEN_CALLS, MAX_OPEN_BYTES = 16_384, 32_768, 256 * 1024 * 1024
-# These may have had an effect once they are sent.
+# Requests for the database are counted apart from calls and long polls, so that those cannot crowd them out.
+MAX_OPEN_REQUESTS = 16_384
+MAX_OPEN_CALLS = 32_768
+MAX_OPEN_BYTES = 256 * 1024 * 1024
+# Requests of these types may have had an effect once they are sent.
 WRITES = ("commit", "operate", "call", "attempt_call", "serve")
 
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
@@ -32,9 +39,12 @@ _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=
 
 @dataclass(slots=True, eq=False)
 class Pending:
+    """A request that has no answer yet."""
+
     message: Message
+    # This becomes `None` when the request is finished.
     on_answer: Callable[[Message], None] | None
-    # `None` for a request that the owner answers, and not the database.
+    # The shard for which the request uses the database. It is `None` for a request to an object's owner.
     assignment: HeldShard | None
     size: int
     # The feature that the holder must have, if any.
@@ -44,13 +54,15 @@ class Pending:
 
 
 class StoreChannel:
-    """It outlives connections: a request waits for the next one."""
+    """The open requests about objects. The channel outlives connections, and a request waits for the next one."""
 
     def __init__(
         self, timeout: float, defer_after_stall: Callable[[Callable[[], None]], bool], has_ended: Callable[[], bool]
     ) -> None:
-        """Once `has_ended`, no further connection comes."""
-        self.timeout, self._defer_after_stall, self._has_ended = timeout, defer_after_stall, has_ended
+        """`timeout` is `store_timeout` in seconds. Once `has_ended` returns true, no further connection comes."""
+        self.timeout = timeout
+        self._defer_after_stall = defer_after_stall
+        self._has_ended = has_ended
         self.write: Callable[[bytes], None] | None = None
         self.features: Collection[str] = ()
         self._lines = itertools.count(1)
@@ -58,7 +70,9 @@ class StoreChannel:
         self._sent: dict[int, Pending] = {}
         self._notices: list[Message] = []
         self._unnumbered: list[Message] = []
-        self._bytes = self._open_requests = self._open_calls = 0
+        self._bytes = 0
+        self._open_requests = 0
+        self._open_calls = 0
         self._flush_due = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -72,9 +86,13 @@ class StoreChannel:
         needs: str = "",
         timeout: float | None = None,
     ) -> Pending:
-        """Calls `on_answer` once, and not before it returns. Every failure is an answer of the type `error`."""
+        """Queues a request. `on_answer` is called once, and never before this returns.
+
+        Every failure is an answer of the type `error`.
+        """
         pending = Pending(message, on_answer, assignment, size, needs, now() + (timeout or self.timeout))
         self._count(pending, 1)
+
         if self._open_requests > MAX_OPEN_REQUESTS and assignment is not None:
             self._refuse_soon(pending, "too many loads and commits wait for the database")
         elif self._open_calls > MAX_OPEN_CALLS and assignment is None and message["type"] != "emit":
@@ -103,7 +121,7 @@ class StoreChannel:
             self._open_requests += sign
 
     def abandon(self, pending: Pending) -> None:
-        """Nobody waits for a request any more. One that was not sent never will be."""
+        """Drops a request that nobody waits for any more. If it has not been sent, it never will be."""
         if pending.on_answer is not None:
             self._finish(pending, None)
             line = pending.message.get("line", 0)
@@ -117,7 +135,7 @@ class StoreChannel:
             self._flush_soon()
 
     def tell_unnumbered(self, message: Message) -> None:
-        """Like `tell`, for a line that would get an answer if it had a number. No later line overtakes it."""
+        """Like `tell`, for a line that would get an answer if it had a number. It is sent before any later line."""
         if self.write is not None:
             self._unnumbered.append(message)
             self._flush_soon()
@@ -126,25 +144,32 @@ class StoreChannel:
         if pending := self._sent.pop(message["to"], None):
             self._finish(pending, message)
         elif message["type"] == "error":
-            # A call or a read that was abandoned may still fail as calls do.
+            # A call or a read that was abandoned may still fail in one of the usual ways, which needs no warning.
             is_usual = message["code"] in RESPONSES and message["code"] != "INVALID_FIELD"
             level = logging.DEBUG if is_usual else logging.WARNING
             log.log(level, "the holder refused a line that nobody waits for: %s", message["message"])
 
     def connect(self, write: Callable[[bytes], None], features: Collection[str]) -> None:
-        self.write, self.features = write, features
+        self.write = write
+        self.features = features
         self._flush_soon()
 
     def disconnect(self) -> None:
-        """What was sent and may have had an effect becomes unknown. The other requests get one more try."""
-        sent, self._sent, self._notices, self.write = self._sent, {}, [], None
+        """A sent request that may have had an effect gets `OUTCOME_UNKNOWN`. The others are sent once more."""
+        sent = self._sent
+        self._sent = {}
+        self._notices = []
+        self.write = None
         self._unnumbered.clear()
-        # The number of an attempt is void on the next connection.
+
+        # The calls and items of a task name its attempt by a number that means nothing on the next connection.
         for pending in (*sent.values(), *self._unsent):
             if pending.message["type"] in ("attempt_call", "emit"):
                 self._finish(pending, failure("ATTEMPT_ENDED", "the connection to the holder broke"))
+
         for pending in reversed(sent.values()):
-            if pending.message["type"] in WRITES or pending.resent or pending.assignment is None and self._has_ended():
+            cannot_be_sent = pending.assignment is None and self._has_ended()
+            if pending.message["type"] in WRITES or pending.resent or cannot_be_sent:
                 self._give_up(pending, "the connection to the holder broke")
             else:
                 pending.resent = True
@@ -156,6 +181,7 @@ class StoreChannel:
             asyncio.get_running_loop().call_soon(self._flush)
 
     def _waits_after_stall(self, again: Callable[[], None]) -> bool:
+        """Whether sending must wait for the holder's decision after a stall. If so, `again` is called afterwards."""
         return bool(self._unsent) and self._defer_after_stall(again)
 
     def _flush(self) -> None:
@@ -164,6 +190,7 @@ class StoreChannel:
         self._flush_due = False
         if self.write is None:
             return
+
         lines = list(map(_encode, self._unnumbered))
         self._unnumbered.clear()
         while self._unsent:
@@ -174,12 +201,15 @@ class StoreChannel:
                 line = pending.message["line"] = next(self._lines)
                 self._sent[line] = pending
                 lines.append(_encode(pending.message))
-        lines += [_encode(notice | {"line": next(self._lines)}) for notice in self._notices]
+
+        for notice in self._notices:
+            lines.append(_encode(notice | {"line": next(self._lines)}))
         self._notices.clear()
         if lines:
             self.write("\n".join([*lines, ""]).encode())
 
     def _refuse_if_late(self, unsent: Pending) -> bool:
+        """Fails an unsent request whose lease or time has run out. Returns whether the request is finished."""
         if unsent.assignment is not None and not unsent.assignment.alive():
             self._finish(unsent, failure("TURN_CANCELLED", "the lease has ended"))
         elif self.write is None and self._has_ended():
@@ -190,24 +220,30 @@ class StoreChannel:
         return unsent.on_answer is None
 
     def _watch(self) -> None:
+        """Fails the requests that are past their deadlines, and sets the timer again while any are open."""
         if self._waits_after_stall(self._watch):
             return
         for _ in range(len(self._unsent)):
-            if not self._refuse_if_late(pending := self._unsent.popleft()):
+            pending = self._unsent.popleft()
+            if not self._refuse_if_late(pending):
                 self._unsent.append(pending)
+
         overdue = now() - ANSWER_MARGIN_S
         for line in [line for line, sent in self._sent.items() if sent.deadline <= overdue]:
             if sent := self._sent.pop(line, None):
                 limit = "its timeout" if sent.assignment is None else "store_timeout"
                 self._give_up(sent, f"the holder did not answer within {limit}")
+
         is_busy = self._unsent or self._sent
         self._timer = asyncio.get_running_loop().call_later(WATCH_S, self._watch) if is_busy else None
 
     def _give_up(self, sent: Pending, why: str) -> None:
-        self._finish(sent, failure("OUTCOME_UNKNOWN" if sent.message["type"] in WRITES else _unavailable(sent), why))
+        code = "OUTCOME_UNKNOWN" if sent.message["type"] in WRITES else _unavailable(sent)
+        self._finish(sent, failure(code, why))
 
     def _finish(self, pending: Pending, answer: Message | None) -> None:
-        on_answer, pending.on_answer = pending.on_answer, None
+        on_answer = pending.on_answer
+        pending.on_answer = None
         if on_answer is not None:
             self._count(pending, -1)
             if answer is not None:

@@ -1,4 +1,4 @@
-"""The objects of one process. Their kinds outlive its memberships, and their cache does not."""
+"""The objects of one process. The declared kinds last as long as the process, but each join gets a new cache."""
 
 from collections.abc import Callable
 from typing import Any
@@ -18,7 +18,8 @@ class Runtime:
 
     def __init__(self, membership: Membership, options: dict[str, Any], rename_options: Callable[[str], str]) -> None:
         """`rename_options` rewrites a message of the holder, so that it names options as the service does."""
-        self._options, self._rename_options = options, rename_options
+        self._options = options
+        self._rename_options = rename_options
         self._kinds: dict[str, Definition] = {}
         self.store = Store(membership, options, self._kinds, rename_options)
 
@@ -27,7 +28,7 @@ class Runtime:
         return self.store.requests
 
     def store_for(self, membership: Membership) -> Store:
-        """A new membership gets a new store, with an empty cache."""
+        """The store of `membership`. A new membership gets a new store, with an empty cache."""
         if membership is not self.store.membership:
             self.store = Store(membership, self._options, self._kinds, self._rename_options)
         return self.store
@@ -37,6 +38,7 @@ class Runtime:
             self._check_room_for_tasks(len(kind.tasks))
         if self._kinds.setdefault(kind.name, kind) is not kind:
             raise InvalidOption(f"kind {kind.name} is declared already; keep what the first call returned")
+
         store = self.store
         if store.channel.write is not None:
             store.membership.on_loop(lambda: store.alarms.subscribe(kind))
@@ -58,7 +60,8 @@ class Runtime:
         """The metrics that the holder cannot know, in the OpenMetrics text format."""
         if not self._kinds:
             return ""
-        store, cache = self.store, self.store.cache
+        store = self.store
+        cache = self.store.cache
         turns = {
             f'_total{{kind="{kind.name}",outcome="{outcome}"}}': count
             for kind in list(self._kinds.values())
@@ -71,6 +74,7 @@ class Runtime:
             ("cached_bytes", "gauge", "Encoded size of the objects in memory.", {"": cache.bytes}),
             ("evictions", "counter", "Objects that left a full cache or were idle.", {"_total": cache.evictions}),
         ]
+
         lines = []
         for name, form, meaning, samples in families:
             lines += [f"# HELP leasehold_objects_{name} {meaning}\n", f"# TYPE leasehold_objects_{name} {form}\n"]

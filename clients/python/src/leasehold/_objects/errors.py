@@ -3,7 +3,8 @@
 from .._core.responses import PROBLEM_HEADERS, ErrorWithResponse, problem_body
 
 RETRY_AFTER_MS = 200
-# The status and the detail of each response. An error's own message may quote the database's address, or a state.
+# The status and the detail of the HTTP response for each code. An error's own message is not sent, because it may quote
+# the database's address or a state.
 RESPONSES = {
     "OVERLOADED": (429, "too many calls wait for this key or for the database"),
     "STORE_UNAVAILABLE": (503, "the database is unavailable"),
@@ -62,7 +63,8 @@ class ObjectError(ErrorWithResponse):
     @property
     def body(self) -> bytes:
         """The body of the HTTP response, as `application/problem+json`."""
-        status, detail = self._status, self._detail
+        status = self._status
+        detail = self._detail
         if status == 504:
             # A cancelled block stored nothing, but it may have had other effects.
             return problem_body(status, "OUTCOME_UNKNOWN", detail, {"may_have_run": True})
@@ -127,17 +129,21 @@ class CursorLost(ObjectError):
 
 
 def remote_error(code: str, message: str) -> ObjectError:
-    """What the caller of a method, or of a read at the owner, gets."""
+    """The error to raise for the holder's answer to a call, or to a read from any process."""
     if code == "OUTCOME_UNKNOWN":
         return OutcomeUnknown(code, message)
     if code == "ATTEMPT_ENDED":
         return AttemptEnded(code, message)
     if code == "NOT_FOUND":
         return NotFound(code, message, "the output does not exist")
+    if code in LOST_CURSOR:
+        return CursorLost(code, message)
     detail = message if code in ("INVALID_ARGUMENT", "INVALID_FIELD") else None
-    return (CursorLost if code in LOST_CURSOR else NotRun)(code, message, detail)
+    return NotRun(code, message, detail)
 
 
 def object_error(code: str, message: str) -> ObjectError:
     """An error of the class that `code` calls for."""
-    return (OutcomeUnknown if code == "OUTCOME_UNKNOWN" else ObjectError)(code, message)
+    if code == "OUTCOME_UNKNOWN":
+        return OutcomeUnknown(code, message)
+    return ObjectError(code, message)

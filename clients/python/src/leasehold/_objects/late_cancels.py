@@ -1,7 +1,11 @@
-"""Keeps a result ahead of a cancellation that comes while the scheduler holds that result back.
+"""Keeps background work from losing a result to a cancellation that comes while the scheduler delays the work.
 
-Without pacing, the work would have got its result first. So it does, and is cancelled at its next `await`, unless it has
-left the timeout or the task group by then. Who has cancelled decides whether that is possible.
+Suppose that a task awaits something under a timeout. The result arrives in time, but the scheduler makes the task wait
+for its next slice, and the timeout fires meanwhile. Without the scheduler, the task would have got its result.
+
+So such a cancellation is postponed. The work gets its result, and is cancelled at its next `await`, unless it has left
+the timeout or the task group by then. Whether postponing is safe depends on who has cancelled, which the call stack
+shows.
 """
 
 import asyncio
@@ -11,10 +15,11 @@ from typing import Any
 
 
 class Wakeup(asyncio.Future[bool]):
-    """What a job waits for. With `holds_result`, cancelling its task wakes it instead."""
+    """The future on which a job waits for a slice. With `holds_result`, a cancellation wakes the job instead."""
 
-    holds_result = was_cancelled = False
-    # The message of a cancellation that must be repeated.
+    holds_result = False
+    was_cancelled = False
+    # The message of the postponed cancellation, in a tuple because the message may be `None`.
     _owed: tuple[Any] | None = None
 
     def cancel(self, msg: Any = None) -> bool:
@@ -22,8 +27,9 @@ class Wakeup(asyncio.Future[bool]):
         package = canceller.f_globals.get("__name__", "").partition(".")[0]
         if not self.holds_result or not _can_wait(package, canceller):
             return super().cancel(msg)
+
         self.was_cancelled = True
-        # anyio repeats it by itself, and knows when the work is shielded.
+        # anyio repeats a cancellation by itself, and knows when the work is shielded from it.
         if package != "anyio":
             self._owed = (msg,)
         if not self.done():
@@ -31,7 +37,10 @@ class Wakeup(asyncio.Future[bool]):
         return True
 
     def owed_cancellation(self) -> asyncio.CancelledError | None:
-        """Ask it after the step. A timeout that was left has taken its cancellation back."""
+        """The postponed cancellation, if it is still due after the work's step.
+
+        It is not if the work has left its timeout meanwhile, because a timeout then takes its cancellation back.
+        """
         task = asyncio.current_task()
         if self._owed is None or task is None or not task.cancelling():
             return None
@@ -39,7 +48,7 @@ class Wakeup(asyncio.Future[bool]):
 
 
 def cancel_again(owed: asyncio.CancelledError) -> None:
-    """Cancels what the current task awaits next. It stays one cancellation in the task's count."""
+    """Cancels what the current task awaits next, without raising the task's count of cancellations."""
     task = asyncio.current_task()
     assert task is not None
     task.uncancel()
@@ -47,14 +56,16 @@ def cancel_again(owed: asyncio.CancelledError) -> None:
 
 
 def _canceller(frame: FrameType) -> FrameType:
-    """Skips `Task.cancel`, where that is written in Python."""
+    """The frame that has asked for the cancellation. This skips `Task.cancel`, where that is written in Python."""
     return frame.f_back if frame.f_code.co_qualname == "Task.cancel" and frame.f_back else frame
 
 
 def _can_wait(package: str, canceller: FrameType) -> bool:
-    """After the end of a lease or an attempt, no further step may run.
+    """Whether a cancellation from `package` may be postponed.
 
-    The timeouts of other libraries, such as aiohttp, take no cancellation back. It would hit the code after them.
+    One from Leasehold may not, because no further step may run after the end of a lease or an attempt. Nor may one from
+    another library's context manager, such as a timeout of aiohttp. That would not take the cancellation back, which
+    would then hit the code after the `with`.
     """
     if package in ("asyncio", "anyio"):
         return True

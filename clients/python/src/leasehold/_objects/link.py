@@ -1,4 +1,8 @@
-"""The second connection to the holder, which carries the lines about objects."""
+"""The second connection to the holder, which carries the lines about objects.
+
+Objects have a connection of their own, so that no renewal of the lease waits behind a large state. A worker uses the
+same kind of connection for its calls.
+"""
 
 import asyncio
 import logging
@@ -16,16 +20,18 @@ from .values.json import from_json
 log = logging.getLogger("leasehold")
 
 MAX_LINE_BYTES = 32 * 1024 * 1024
-# Escapes can double a state. More than this is left over from requests that a frozen holder never read.
+# JSON's escapes can double the size of a state. If even more than this is unsent, the holder has stopped reading.
 MAX_UNSENT_BYTES = 3 * MAX_OPEN_BYTES
 READ_BYTES = 256 * 1024
 HELLO_TIMEOUT_S = 10.0
+# The optional parts of the protocol that this client announces in its `hello`.
 ABILITIES = {"runs": True, "operations": True, "peeks": True, "ends_at_commit": True, "stopwatches": True}
-MIN_PAUSE_S, MAX_PAUSE_S = 0.01, 0.25
+MIN_PAUSE_S = 0.01
+MAX_PAUSE_S = 0.25
 
 
 class Receiver(Protocol):
-    """Who uses a connection: the objects of an executor, or a worker."""
+    """The user of a connection: the objects of an executor, or a worker."""
 
     def connected(self, write: Callable[[bytes], None], features: Collection[str]) -> None: ...
     def receive(self, message: Message) -> None: ...
@@ -36,11 +42,14 @@ class StoreLink:
     """Implements `interface.SecondConnection`."""
 
     def __init__(self, store: Store) -> None:
-        self._store, self._forked = store, False
+        self._store = store
+        self._forked = False
 
     async def run(self, address: HolderAddress) -> None:
         """Runs until it is cancelled, or the membership has ended."""
-        pause, logged, membership = MIN_PAUSE_S, "", self._store.membership
+        pause = MIN_PAUSE_S
+        logged = ""
+        membership = self._store.membership
         hello = address.hello | {"channel": "objects"} | ABILITIES
         while not membership.ended and not self._forked:
             connection = Connection(self._store, address.path, hello, address.holder)
@@ -48,35 +57,46 @@ class StoreLink:
                 with address.new_socket() as unconnected:
                     await connection.run(unconnected)
             except (OSError, EOFError, LeaseholdError) as error:
-                pause, logged = (MIN_PAUSE_S, "") if connection.greeted else (min(2 * pause, MAX_PAUSE_S), logged)
-                # The pause comes first: if the holder has ended, the first connection reports that.
+                if connection.greeted:
+                    pause = MIN_PAUSE_S
+                    logged = ""
+                else:
+                    pause = min(2 * pause, MAX_PAUSE_S)
+
+                # Pause before logging. If the holder has ended, the first connection reports that.
                 await asyncio.sleep(pause)
                 if repr(error) != logged and not membership.ended:
                     logged = repr(error)
                     log.warning("no connection for objects to the holder at %s; trying again: %r", address.path, error)
 
     def after_fork(self) -> None:
-        self._forked, self._store.channel.write = True, None
+        self._forked = True
+        self._store.channel.write = None
 
 
 class Connection(asyncio.BufferedProtocol):
-    """Applies each answer as it is read, with no task between the socket and the callers."""
+    """One connection. It passes each line on as soon as that is read, with no task between socket and receiver."""
 
     _transport: asyncio.Transport
 
     def __init__(self, receiver: Receiver, path: str, hello: Message, holder: str | None = None) -> None:
-        """With `holder`, only the holder with that id will do."""
-        self._receiver, self._path, self._hello, self._holder = receiver, path, hello, holder
+        """If `holder` is given, the connection fails unless the holder with that id answers."""
+        self._receiver = receiver
+        self._path = path
+        self._hello = hello
+        self._holder = holder
         self.greeted = False
-        self._buffer, self._received = memoryview(bytearray(READ_BYTES)), bytearray()
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        self._received = bytearray()
         self._closed: asyncio.Future[Exception] = asyncio.get_running_loop().create_future()
 
     async def run(self, unconnected: socket.socket) -> None:
-        """Raises what ended the connection."""
+        """Connects, and runs until the connection ends. It then raises the cause."""
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(HELLO_TIMEOUT_S):
             await loop.sock_connect(unconnected, self._path)
         self._transport, _ = await loop.create_unix_connection(lambda: self, sock=unconnected)
+
         try:
             self._write(encode(self._hello))
             await asyncio.wait([self._closed], timeout=HELLO_TIMEOUT_S)
@@ -93,9 +113,11 @@ class Connection(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         if self._closed.done():
             return
+
         received = self._received
         received += self._buffer[:nbytes]
         end = received.rfind(b"\n", len(received) - nbytes)
+
         try:
             if end >= 0:
                 for line in received[:end].decode().split("\n"):

@@ -1,4 +1,8 @@
-"""K8: spreads the work of many watchers over iterations of the event loop."""
+"""Spreads the work of many watchers over iterations of the event loop.
+
+One commit can wake thousands of watchers or followers. If all ran at once, they would block the event loop. So they may
+run only for a short time in each iteration, which is called a slice, and the rest wait for the next one.
+"""
 
 import asyncio
 from collections import deque
@@ -11,18 +15,19 @@ MIN_WOKEN = 8
 
 
 class Pacer:
-    """Lets callers pass in order of arrival. A slice also counts what they do before their next `await`."""
+    """Lets watchers run in order of arrival. A slice also counts the time that they use until their next `await`."""
 
     def __init__(self) -> None:
         self._waiting: deque[asyncio.Future[None]] = deque()
-        # Those who were woken, and found the slice used up. They come first in the next one.
+        # The watchers that were woken and found the slice used up. They come first in the next slice.
         self._late: deque[asyncio.Future[None]] = deque()
         self._slice_end: float | None = None
+        # How many watchers have run in this slice.
         self._passed = 0
         self._is_scheduled = False
 
     async def wait(self) -> None:
-        """Returns without a pause while the slice lasts and nobody waits."""
+        """Waits until the caller may run. It returns at once while the slice lasts and nobody else waits."""
         if not self._waiting and not self._late and self._pass():
             return
         await self.wait_in(self._waiting)
@@ -43,6 +48,7 @@ class Pacer:
         return queue[-1]
 
     def _pass(self) -> bool:
+        """Whether one more watcher may run now. The first one begins the slice."""
         if self._slice_end is None:
             self._slice_end = now() + SLICE_S
             self._schedule()
@@ -57,11 +63,16 @@ class Pacer:
             asyncio.get_running_loop().call_soon(self._next_slice)
 
     def _next_slice(self) -> None:
-        """Wakes about as many as fit. To wake all of them each time would take quadratic time."""
+        """Wakes twice as many watchers as ran in the last slice. Waking all each time would take quadratic time."""
         count = max(2 * self._passed, MIN_WOKEN)
-        self._is_scheduled, self._slice_end, self._passed = False, None, 0
+        self._is_scheduled = False
+        self._slice_end = None
+        self._passed = 0
+
         for _ in range(min(count, len(self._late) + len(self._waiting))):
-            if not (woken := (self._late or self._waiting).popleft()).done():
+            queue = self._late or self._waiting
+            woken = queue.popleft()
+            if not woken.done():
                 woken.set_result(None)
         if self._late or self._waiting:
             self._schedule()

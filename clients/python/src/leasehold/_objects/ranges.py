@@ -1,4 +1,7 @@
-"""What a turn's logs and maps have in common with those that are read from afar: names, positions and ranges."""
+"""Checks and encodes the names, positions and ranges of logs and maps, for turns and for reads from any process.
+
+A position is an entry's number in a log, or its key in a map.
+"""
 
 from functools import partial
 from typing import Any
@@ -23,10 +26,13 @@ class Named:
     __slots__ = ("_parse", "form", "migrate", "name", "owner", "values")
 
     def __init__(self, owner: object, form: str, name: str, of: Any, migrate: Migrate | None) -> None:
-        """`owner` names the object in errors."""
+        """`form` is "log", "map" or "output", and `of` is the entries' type. `owner` names the object in errors."""
         check_name(form, name)
-        self.owner, self.form, self.name = owner, form, name
-        self.migrate, self._parse = migrate, parser(migrate, from_json_with_bytes)
+        self.owner = owner
+        self.form = form
+        self.name = name
+        self.migrate = migrate
+        self._parse = parser(migrate, from_json_with_bytes)
         try:
             self.values = values_of(of)
         except (TypeError, NameError) as error:
@@ -39,10 +45,12 @@ class Named:
             check_number(field or "number", position, -MAX_NUMBER, MAX_NUMBER)
 
     def only(self, position: Position) -> Message:
+        """The fields of a request for the one entry at `position`."""
         self.check(position)
         return {self.form: self.name, "only": _not_negative(position)}
 
     def range(self, after: Position | None, before: Position | None, limit: int, most: int = MAX_PAGE) -> Message:
+        """The fields of a request for a range of entries."""
         check_number("limit", limit, 1, most)
         fields: Message = {self.form: self.name, "limit": limit}
         for field, bound in (("after", after), ("before", before)):
@@ -52,7 +60,7 @@ class Named:
         return fields
 
     def encode(self, position: Position, value: object, rules: Rules, key: str, unknown: Node | None) -> str:
-        """`unknown` is what `unknown_fields` gave for the entry that `value` was made from."""
+        """The JSON text of an entry. It keeps `unknown`, which `unknown_fields` gave for the entry that was read."""
         try:
             text = self.values.encode(value, rules, key, f"{self.name}[]", self._parse)
             if unknown is None:
@@ -75,12 +83,13 @@ class Named:
             raise self.invalid(f"{position!r:.64}]{error.path} cannot be decoded: {error}") from error
 
     def invalid(self, rest: str) -> ObjectError:
+        """The error for a bad entry. `rest` continues the message after `name[`, so it begins with the position."""
         detail = "an entry of the object is too large or invalid; see the service's log"
         return ObjectError("INVALID_STATE", f"{self.owner}: {self.form} {self.name}[{rest}", detail)
 
 
 def _not_negative(position: Position) -> Position:
-    """`log.last - 1000` is a fair bound, also while the log is short."""
+    """Raises a negative number to 0, so that a bound such as `log.last - 1000` also works while the log is short."""
     return max(position, 0) if isinstance(position, int) else position
 
 

@@ -1,4 +1,8 @@
-"""A pickle names the module of its class. So public classes keep the module names of 0.1.3, wherever they are."""
+"""Keeps the pickles of public classes readable across releases.
+
+A pickle names the module of its class. So these classes report the modules that they had in release 0.1.3, and those
+module names are aliases of the real ones.
+"""
 
 import sys
 

@@ -1,4 +1,12 @@
-"""M15: messages, timers, tasks and alarms share the time that callers and the heartbeat leave on the event loop."""
+"""Keeps background work from starving callers and the lease's renewals on the event loop.
+
+Background work is messages, timers, tasks and alarms. Each piece of it is a `Job`, which runs in steps, from one
+`await` to the next. Steps may run only for a short time in each iteration of the event loop, which is called a slice.
+Each step also earns a pause, which is as long as the step itself while callers are active.
+
+The jobs of one method, one task or one kind's alarms wait in one `Lane`. Each slice goes to the lane that has used the
+least time.
+"""
 
 from __future__ import annotations
 
@@ -21,22 +29,26 @@ T = TypeVar("T")
 
 # How long background work may run in one iteration of the event loop.
 SLICE_S = 0.005
-# Callers count as active for so long after the last one came. It must outlast a call on a busy machine.
+# Callers count as active for this long after the last one came. The time must outlast a call on a busy machine.
 ACTIVE_S = 2.0
-# The pause that follows each second of work. Even without callers, a heartbeat needs several iterations.
-PAUSE_WITH_CALLERS, PAUSE_ALONE, MAX_PAUSE_S = 1.0, 0.02, 1.0
+# The seconds of pause that follow each second of work. There is a pause even without callers, because renewing the
+# lease takes several iterations of the event loop.
+PAUSE_WITH_CALLERS = 1.0
+PAUSE_ALONE = 0.02
+MAX_PAUSE_S = 1.0
 MIN_WOKEN = 4
-# So many steps of a job go before new jobs. Without a limit, one that keeps yielding would shut those out.
+# A job that has begun goes before new jobs for this many steps. Without a limit, a job that keeps yielding would shut
+# new ones out.
 PREFERRED_STEPS = 32
-# A lane in which jobs have been waiting for so long has a backlog.
+# A lane that has not been empty for this long has a backlog.
 BACKLOG_MS = 1000
 
-# The background work that this task does, or that has started it.
+# The job that the current asyncio task runs, or that has started that task.
 _job: ContextVar[Job | None] = ContextVar("leasehold.job", default=None)
 
 
 def note_activity() -> Job | None:
-    """Returns the job that the running code belongs to. Without one, it counts as an active caller."""
+    """Returns the job that the running code belongs to. If there is none, it notes that a caller is active."""
     if (job := _job.get()) is not None and job.is_running:
         return job
     Latest.caller = now()
@@ -44,12 +56,13 @@ def note_activity() -> Job | None:
 
 
 class Waiter(NamedTuple):
-    """Jobs that have begun sort first, and then the oldest."""
+    """A job's place in its lane. Jobs that have begun sort first, and then those that have waited longest."""
 
+    # False for a job that is preferred because it has begun.
     is_ordinary: bool
     ticket: int
     tie_break: int
-    # When it fell due, if it has not begun.
+    # When the job fell due, or `None` if it has begun.
     due: int | None
     chosen: Wakeup
 
@@ -58,25 +71,31 @@ class Waiter(NamedTuple):
 class Lane:
     """The jobs of one method or task, or of one kind's alarms."""
 
-    # A heap, which may still have some that were woken.
+    # A heap, which may still contain waiters that were woken already.
     waiting: list[Waiter] = field(default_factory=list)
     was_empty_at_ms: int = 0
     jobs_begun: int = 0
     used_s: float = 0.0
-    # How many steps it has run since its last slice began.
+    # How many steps its jobs have run since the lane's last slice began.
     steps: int = 0
 
     def in_order(self, now_ms: int) -> Iterator[Waiter]:
-        """Yields whom to wake. During a backlog, every other new job is the one that fell due last."""
+        """Yields the waiters in the order to wake them.
+
+        During a backlog, every other new job is the one that fell due last, so that fresh work need not wait for the
+        whole backlog.
+        """
         has_backlog = now_ms - self.was_empty_at_ms >= BACKLOG_MS
         new = sorted((it.due, it) for it in self.waiting if it.due is not None) if has_backlog else []
-        # A woken job may find no room, so only those that began count from slice to slice.
+
+        # A woken job may find the slice used up, so the alternation goes by the jobs that have really begun.
         turn = self.jobs_begun
         while self.waiting:
             takes_latest = new and turn % 2 and self.waiting[0].is_ordinary
             waiter = new.pop()[1] if takes_latest else heapq.heappop(self.waiting)
             if not waiter.chosen.done():
-                turn += waiter.due is not None
+                if waiter.due is not None:
+                    turn += 1
                 yield waiter
 
 
@@ -87,35 +106,43 @@ class Scheduler:
         # The clock of timers. In the testkit it stands still, so a slow machine causes no backlog there.
         self.unix_ms = unix_ms
         self.lanes: defaultdict[object, Lane] = defaultdict(Lane)
-        # For the jobs that hold a key for which a caller waits.
+        # The lane of the jobs that have the turn of a key for which a caller waits.
         self.express = Lane()
         self.tickets = itertools.count(1)
         self._waiting: dict[Lane, None] = {}
-        self._slice_used_s = self._least_used_s = self._pause_end = 0.0
+        self._slice_used_s = 0.0
+        self._least_used_s = 0.0
+        self._pause_end = 0.0
         self._is_scheduled = False
 
     def has_room(self, *, is_chosen: bool) -> bool:
+        """Whether a step may run now. While jobs wait, only one that was chosen for this slice may run."""
         return (is_chosen or not self._waiting) and self._slice_used_s < SLICE_S and self._pause_end - now() < SLICE_S
 
     def enqueue(self, lane: Lane, ticket: int, due: int | None, *, is_preferred: bool) -> Wakeup:
-        """The future becomes true when a slice is offered."""
+        """Queues a job in `lane`. The returned future gets the result `True` when the job is offered a slice."""
         chosen = Wakeup()
         if not lane.waiting:
             lane.was_empty_at_ms = self.unix_ms()
         heapq.heappush(lane.waiting, Waiter(not is_preferred, ticket, next(self.tickets), due, chosen))
-        # A lane saves up no time while it is idle.
-        self._waiting[lane], lane.used_s = None, max(lane.used_s, self._least_used_s)
+
+        # A lane saves up no credit while it is idle.
+        lane.used_s = max(lane.used_s, self._least_used_s)
+        self._waiting[lane] = None
         self._schedule()
         return chosen
 
     def charge(self, lane: Lane, began: float) -> None:
+        """Accounts for a step of `lane` that ran from `began` until now."""
         spent = now() - began
         pause = spent * (PAUSE_WITH_CALLERS if began - Latest.caller < ACTIVE_S else PAUSE_ALONE)
         self._pause_end = max(self._pause_end, began) + spent + min(pause, MAX_PAUSE_S)
+
         self._slice_used_s += spent
         lane.steps += 1
-        # Time that nobody else wanted is not held against a lane.
-        lane.used_s += min(spent, MAX_PAUSE_S) if self._waiting else 0
+        # Time that no other job was waiting for does not count against the lane.
+        if self._waiting:
+            lane.used_s += min(spent, MAX_PAUSE_S)
         self._schedule()
 
     def _schedule(self) -> None:
@@ -128,14 +155,17 @@ class Scheduler:
         if self._waiting and (pause := self._pause_end - now()) >= SLICE_S:
             asyncio.get_running_loop().call_later(pause, self._next_slice)
             return
+
         self._is_scheduled = False
         if self._waiting:
             self._offer_slice(min(self._waiting, key=lambda lane: lane.used_s))
             self._schedule()
 
     def _offer_slice(self, lane: Lane) -> None:
-        """Wakes about as many as fit. To wake all of them each time would take quadratic time."""
-        count, lane.steps, self._least_used_s = max(2 * lane.steps, MIN_WOKEN), 0, lane.used_s
+        """Wakes twice as many jobs as the lane ran steps last time. Waking all each time would take quadratic time."""
+        count = max(2 * lane.steps, MIN_WOKEN)
+        lane.steps = 0
+        self._least_used_s = lane.used_s
         for waiter in itertools.islice(lane.in_order(self.unix_ms()), count):
             waiter.chosen.set_result(True)
         if not lane.waiting:
@@ -143,7 +173,7 @@ class Scheduler:
 
 
 class Job:
-    """The background work of one task. Each step is `may_run`, with a `wait` after each refusal, and then `charge`."""
+    """One piece of background work. Before each step, `wait` until `may_run` is true. After the step, `charge`."""
 
     __slots__ = ("_chosen", "_due", "_is_chosen", "_lane", "_own_lane", "_scheduler", "_steps", "_ticket", "is_running")
 
@@ -151,16 +181,22 @@ class Job:
         self._scheduler = scheduler
         self._due = scheduler.unix_ms() if due is None else due
         self._lane = self._own_lane = scheduler.lanes[lane]
-        # Whether it is within `run`, and whether a slice was offered to it.
-        self.is_running = self._is_chosen = False
-        self._ticket = self._steps = 0
+        # Whether the job is within `run`.
+        self.is_running = False
+        # Whether the job was offered the current slice.
+        self._is_chosen = False
+        self._ticket = 0
+        self._steps = 0
         self._chosen: Wakeup | None = None
 
     def may_run(self) -> bool:
         return self._scheduler.has_room(is_chosen=self._is_chosen)
 
     async def wait(self, *, holds_result: bool = False) -> Wakeup:
-        """It may return early. The job keeps its place until it has run."""
+        """Waits for a slice, and may return early. The job keeps its place in the queue until it has run.
+
+        `holds_result` says that the work has a result waiting for it. `late_cancels` explains why that matters.
+        """
         self._ticket = self._ticket or next(self._scheduler.tickets)
         is_preferred = self.is_running and self._steps < PREFERRED_STEPS
         due = None if self._steps else self._due
@@ -175,26 +211,29 @@ class Job:
             self._chosen.set_result(False)
 
     def set_urgent(self, is_urgent: bool) -> None:
-        """Says whether it holds up a caller."""
+        """Moves the job to the express lane while it holds up a caller, and back afterwards."""
         lane = self._scheduler.express if is_urgent else self._own_lane
         if lane is not self._lane:
             self._lane = lane
             self.wake()
 
     def charge(self, began: float) -> None:
-        self._ticket, self._is_chosen = 0, False
-        self._lane.jobs_begun += self._steps == 0
+        self._ticket = 0
+        self._is_chosen = False
+        if self._steps == 0:
+            self._lane.jobs_begun += 1
         self._steps += 1
         self._scheduler.charge(self._lane, began)
 
     @types.coroutine
     def run(self, work: Awaitable[T]) -> Generator[Any, None, T]:
-        """Awaits `work`, whose first step may run now. Each later one waits for a slice, since any of them may block."""
+        """Awaits `work`, whose first step may run now. Each later step waits for a slice, since any may be slow."""
         steps = work.__await__()
         thrown: BaseException | None = None
         cancelled: Wakeup | None = None
         self.is_running = True
         _job.set(self)
+
         try:
             while True:
                 began = now()
@@ -208,6 +247,7 @@ class Job:
                 finally:
                     if not isinstance(thrown, GeneratorExit):  # The event loop may be gone.
                         self.charge(began)
+
                 if cancelled and (owed := cancelled.owed_cancellation()):
                     cancel_again(owed)
                 thrown, cancelled = yield from self._between_steps(awaited)
@@ -215,9 +255,9 @@ class Job:
             self.is_running = False
 
     def _between_steps(self, awaited: object) -> Generator[Any, None, tuple[BaseException | None, Wakeup | None]]:
-        """Returns what must be raised in the work, and a cancellation that must follow it.
+        """Waits for `awaited`, and then for a slice. Work that is being cancelled waits for no slice.
 
-        Work that is being cancelled waits for no slice.
+        Returns the exception to raise in the work, if any, and the wake-up that has postponed a cancellation, if any.
         """
         failure = None
         try:
@@ -225,8 +265,12 @@ class Job:
                 yield awaited
             except Exception as error:  # noqa: BLE001 - thrown into the work
                 failure = error
-            while not self.may_run() and not ((task := asyncio.current_task()) and task.cancelling()):
-                if (wakeup := (yield from self.wait(holds_result=True).__await__())).was_cancelled:
+            while not self.may_run():
+                task = asyncio.current_task()
+                if task is not None and task.cancelling():
+                    break
+                wakeup = yield from self.wait(holds_result=True).__await__()
+                if wakeup.was_cancelled:
                     return failure, wakeup
         except BaseException as error:  # noqa: BLE001 - thrown into the work
             return error, None

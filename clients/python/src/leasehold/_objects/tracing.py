@@ -1,4 +1,8 @@
-"""M12: spans, if the application uses OpenTelemetry. The package does not import it."""
+"""Makes OpenTelemetry spans for calls, methods and tasks, if the application uses OpenTelemetry.
+
+The package does not depend on OpenTelemetry, and only uses it if the application has imported and configured it. A
+trace passes between processes in a line's field `trace`.
+"""
 
 import importlib
 import sys
@@ -11,7 +15,10 @@ from .._core.channel import Message
 
 
 def _api() -> Any:
-    """The module `opentelemetry.trace`, if the application has given it a provider. Frameworks import it anyway."""
+    """The module `opentelemetry.trace`, or `None` unless the application has set a tracer provider.
+
+    That the module is imported proves nothing, because frameworks import it anyway.
+    """
     api: Any = sys.modules.get("opentelemetry.trace")
     if api is None or isinstance(api.get_tracer_provider(), (api.ProxyTracerProvider, api.NoOpTracerProvider)):
         return None
@@ -40,11 +47,12 @@ def current_trace() -> str | None:
 
 @contextmanager
 def call_span(line: Message) -> Iterator[None]:
-    """Around a call, whose line gets the span's context."""
+    """A span around a call. Its context is added to the call's `line`."""
     if (api := _api()) is None:
         yield
         return
-    name, tracer = f"call {line['kind']}.{line['method']}", api.get_tracer("leasehold")
+    name = f"call {line['kind']}.{line['method']}"
+    tracer = api.get_tracer("leasehold")
     with tracer.start_as_current_span(name, kind=api.SpanKind.CLIENT, attributes=_attributes(line)):
         line["trace"] = current_trace()
         yield
@@ -52,11 +60,12 @@ def call_span(line: Message) -> Iterator[None]:
 
 @contextmanager
 def attempt_span(line: Message) -> Iterator[None]:
-    """Around the function of a task. It continues the trace of the turn that started the task."""
+    """A span around the function of a task. It continues the trace of the turn that started the task."""
     if (api := _api()) is None:
         yield
         return
-    name, tracer = f"task {line['kind']}.{line['task']}", api.get_tracer("leasehold")
+    name = f"task {line['kind']}.{line['task']}"
+    tracer = api.get_tracer("leasehold")
     attributes = {**_attributes(line), "leasehold.attempt": line["count"]}
     with tracer.start_as_current_span(name, _parent(line), api.SpanKind.CONSUMER, attributes):
         yield
@@ -66,7 +75,9 @@ class RunTrace:
     """The spans of one run at its owner. Times are those of `time.time_ns`."""
 
     def __init__(self, api: Any, line: Message) -> None:
-        self._api, self._tracer, self._waiting_since = api, api.get_tracer("leasehold"), time.time_ns()
+        self._api = api
+        self._tracer = api.get_tracer("leasehold")
+        self._waiting_since = time.time_ns()
         parent = _parent(line)
         kind = api.SpanKind.CONSUMER if line.get("message") else api.SpanKind.SERVER
         self._span = self._tracer.start_span(f"run {line['kind']}.{line['method']}", parent, kind, _attributes(line))
@@ -81,10 +92,16 @@ class RunTrace:
 
     @contextmanager
     def method(self, load: tuple[int, int] | None) -> Iterator[None]:
-        """Ends the wait for the turn, in which the object may have been loaded."""
+        """A span around the method. It first records the wait for the turn, and the `load` within that wait.
+
+        `load` has the times at which the object's load began and ended.
+        """
         self.step("wait", self._waiting_since)
-        if load is not None and load[1] > self._waiting_since:
-            self.step("load", max(load[0], self._waiting_since), load[1])
+        if load is not None:
+            load_began, load_ended = load
+            if load_ended > self._waiting_since:
+                self.step("load", max(load_began, self._waiting_since), load_ended)
+
         try:
             with self._tracer.start_as_current_span("method", self._context):
                 yield

@@ -1,4 +1,4 @@
-"""K7: the testkit's alarms. Each is sent when it is due and its shard is served, until a commit clears it."""
+"""The testkit's alarms. Each is sent when it is due and its shard is served, until a commit clears it."""
 
 from collections import Counter
 from collections.abc import Hashable
@@ -10,7 +10,7 @@ from .timetable import Timetable
 
 
 class Alarms:
-    """Their times and pauses outlive memberships."""
+    """The alarms of all objects. Their times and pauses outlive memberships."""
 
     _runner: Runner
 
@@ -48,6 +48,7 @@ class Alarms:
     def done(self, name: Name, *, failed: bool) -> None:
         if name not in self._running:
             return
+
         last_pause = self._running.pop(name)
         self._slots[name[0]] += 1
         if (time := self._times.get(name)) is None:
@@ -69,4 +70,8 @@ class Alarms:
             self._runner.tell({"type": "alarm", "kind": kind, "key": key, "epoch": epoch, "alarm": self._times[name]})
 
     def _obstacle_of(self, name: Name) -> Hashable:
-        return self._runner.missing_shard(name[1]) or (name[0] if self._slots[name[0]] <= 0 else None)
+        """What keeps the alarm from running: its missing shard, or its kind if that has no free slot."""
+        kind, key = name
+        if shard := self._runner.missing_shard(key):
+            return shard
+        return kind if self._slots[kind] <= 0 else None

@@ -1,4 +1,8 @@
-"""M2: carries out the calls of the code under test, with one effect each, through moves and unknown commits."""
+"""Carries out the calls of the code under test, as the real holder would.
+
+A call waits until its shard is served, and is repeated through moves and after a commit with an unknown outcome. Its
+outcome is stored with the commit, so that it has only one effect.
+"""
 
 from __future__ import annotations
 
@@ -9,38 +13,41 @@ from decimal import Decimal
 
 from .._core.assignment import Assignment
 from .._core.channel import Message, failure
-from .runner import PASSING, Runner, not_served
+from .runner import RETRY_CODES, Runner, not_served
 from .tables import Name, Tables, name_in
 
 log = logging.getLogger("leasehold")
 
-# How long a call that was withdrawn at its deadline waits to hear that it has not run.
-# It waits in steps, so that one pause of a busy machine cannot use it up.
-MARGIN_STEPS, MARGIN_STEP_S = 10, 0.01
-# The call of an attempt is repeated after these, with a pause in real time.
-OUTAGES, OUTAGE_PAUSE_S = ("OUTCOME_UNKNOWN", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE"), 0.05
+# A call that is withdrawn at its deadline waits a little, to hear that it has not run. It waits in steps, so that one
+# pause of a busy machine cannot use the time up.
+MARGIN_STEPS = 10
+MARGIN_STEP_S = 0.01
+# After an error with one of these codes, the call of a task's attempt is repeated, with a pause in real time.
+OUTAGES = ("OUTCOME_UNKNOWN", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE")
+OUTAGE_PAUSE_S = 0.05
 ATTEMPT_ENDED = ("ATTEMPT_ENDED", "the attempt has ended, or its task was cancelled or replaced")
 
 
 def _json_value(text: str) -> object:
-    """Numbers are wrapped, because Python takes `true` for 1."""
+    """Parses `text` for comparing. Each number is wrapped in a tuple, because Python takes `True` for 1."""
     return json.loads(text, parse_int=lambda it: (Decimal(it),), parse_float=lambda it: (Decimal(it),))
 
 
 class Calls:
-    """It belongs to one membership. Deadlines go by real time."""
+    """The calls of one membership. Their deadlines go by real time."""
 
     def __init__(self, tables: Tables, runner: Runner) -> None:
-        self.tables, self.runner = tables, runner
-        # Those without an answer, in order of arrival.
+        self.tables = tables
+        self.runner = runner
+        # The calls without an answer, in order of arrival.
         self.open: dict[PretendCall, None] = {}
-        # The idempotency keys that have a run.
+        # The idempotency keys under which a call is running, each with its object and its method.
         self.running: set[tuple[Name, str, str]] = set()
         # The methods whose idempotency keys were reused with other arguments.
         self.warned: set[str] = set()
 
     def receive(self, line: Message, of_attempt: set[PretendCall] | None = None) -> None:
-        """The call of a task's attempt has no deadline, and is in `of_attempt` until it is answered."""
+        """Begins a call. That of a task's attempt has no deadline, and is in the set `of_attempt` until its answer."""
         call = PretendCall(self, line, of_attempt)
         self.open[call] = None
         call.try_to_start()
@@ -58,14 +65,21 @@ class PretendCall:
     """Implements `runner.Job`."""
 
     def __init__(self, calls: Calls, line: Message, of_attempt: set[PretendCall] | None) -> None:
-        self._calls, self._line, self._of_attempt = calls, line, of_attempt
+        self._calls = calls
+        self._line = line
+        self._of_attempt = of_attempt
         self._id = (name_in(line), line["method"], line["idempotency_key"]) if "idempotency_key" in line else None
+
         self._outcome: str | None = None
         self._run: int | None = None
-        self._may_have_run = self._is_late = self._attempt_has_ended = self._pauses = False
-        # Where it was last tried. A shard that is leaving gets one attempt.
+        self._may_have_run = False
+        self._is_late = False
+        self._attempt_has_ended = False
+        self._pauses = False
+        # The assignment on which the call was last tried. A shard that is leaving gets only one try.
         self._tried: Assignment | None = None
         self._timer: asyncio.TimerHandle | None = None
+
         if of_attempt is None:
             self._timer = calls.runner.loop.call_later(line["timeout_ms"] / 1000, self._withdraw)
         else:
@@ -76,7 +90,7 @@ class PretendCall:
             self._timer.cancel()
 
     def end_attempt(self) -> None:
-        """J2: from now on, no commit completes it."""
+        """Ends a call whose task's attempt is over. From now on, no commit may complete the call."""
         self._attempt_has_ended = True
         if self._run is None:
             self._answer(failure(*ATTEMPT_ENDED))
@@ -84,22 +98,30 @@ class PretendCall:
             self._calls.runner.withdraw(self._run)
 
     def try_to_start(self) -> None:
-        calls, line = self._calls, self._line
-        if self._run is not None or self._id in calls.running or (held := calls.runner.held(line["key"])) is None:
+        calls = self._calls
+        line = self._line
+        if self._run is not None or self._id in calls.running:
             return
-        if self._pauses or held.ending and (not line.get("holds") or held is self._tried):
+        held = calls.runner.held(line["key"])
+        if held is None or self._pauses:
             return
+        if held.ending and (not line.get("holds") or held is self._tried):
+            return
+
         outcome = self._outcome if self._id is None else calls.tables.result(*self._id)
         if outcome is not None:
             self._repeat(outcome)
             return
+
         if self._id is not None:
             calls.running.add(self._id)
         self._tried = held
         self._run = calls.runner.start(self, line, held.epoch, {"keep": self._may_have_run or self._id is not None})
 
     def _repeat(self, outcome: str) -> None:
-        calls, line = self._calls, self._line
+        """Answers with the stored outcome of an earlier run."""
+        calls = self._calls
+        line = self._line
         if self._id is not None and _json_value(calls.tables.arguments[self._id]) != _json_value(line["args"]):
             method = f"{line['kind']}.{line['method']}"
             why = f"{method}: the idempotency key was used before with other arguments"
@@ -121,18 +143,21 @@ class PretendCall:
             self._calls.tables.arguments[self._id] = self._line["args"]
 
     def ran(self, line: Message) -> None:
+        """Handles the end of a run. Unless the call is answered here, `try_to_start` runs it again."""
         self._run = None
         if self._id is not None:
             self._calls.running.remove(self._id)
+
         if "outcome" in line:
             self._answer({"type": "outcome", "outcome": line["outcome"]})
         elif self._attempt_has_ended:
             self._answer(failure(*ATTEMPT_ENDED))
         elif self._of_attempt is not None and line["code"] in OUTAGES:
-            self._pauses, self._timer = True, self._calls.runner.loop.call_later(OUTAGE_PAUSE_S, self._end_pause)
+            self._pauses = True
+            self._timer = self._calls.runner.loop.call_later(OUTAGE_PAUSE_S, self._end_pause)
         elif line["code"] == "OUTCOME_UNKNOWN" and not self._may_have_run and not self._is_late:
             self._may_have_run = True
-        elif line["code"] not in PASSING:
+        elif line["code"] not in RETRY_CODES:
             self._fail(line["code"], line["message"])
         elif self._is_late:
             self._fail("UNREACHABLE", line["message"])
@@ -142,7 +167,9 @@ class PretendCall:
         self.try_to_start()
 
     def _withdraw(self) -> None:
-        runner, self._is_late = self._calls.runner, True
+        """Ends the call, because its deadline has come."""
+        runner = self._calls.runner
+        self._is_late = True
         if self._run is not None:
             runner.withdraw(self._run)
             self._wait_for_refusal(MARGIN_STEPS)

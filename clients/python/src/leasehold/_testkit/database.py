@@ -20,13 +20,15 @@ FEATURES = ("entries", "calls", "messages", "follow", "tasks", "keys", "outputs"
 
 
 class PretendStore(Tables):
-    """Rows, messages, tasks and the clock outlive memberships."""
+    """The simulated database. Its rows, messages, tasks and clock outlive memberships."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.alarms, self.outbox, self._outputs = Alarms(self), Outbox(self), Outputs(self)
+        self.alarms = Alarms(self)
+        self.outbox = Outbox(self)
+        self._outputs = Outputs(self)
         self.tasks = Tasks(self, self.outbox, self._outputs)
-        # For each of the next commits that end as unknown: whether it lands.
+        # For each of the next commits whose outcome is to be unknown: whether it is stored all the same.
         self.unknown_commits: deque[bool] = deque()
         self._runner: Runner | None = None
 
@@ -34,10 +36,12 @@ class PretendStore(Tables):
         def write(lines: bytes) -> None:
             member.loop.call_soon(self._read, runner, lines, context=context)
 
-        # As with a socket, a method does not see the context of its caller.
+        # Lines are handled in this context. As with a real socket, a method then does not see its caller's context.
         context = copy_context()
         runner = self._runner = Runner(member, store)
-        self._calls, self._reads = Calls(self, runner), Reads(self, self._outputs, runner)
+        self._calls = Calls(self, runner)
+        self._reads = Reads(self, self._outputs, runner)
+
         self.alarms.connect(runner)
         self.outbox.connect(runner)
         self.tasks.connect(runner, self._calls)
@@ -52,7 +56,7 @@ class PretendStore(Tables):
             self._reads.close()
 
     def start_due(self) -> None:
-        """Comes after each change of the rows, the shards or the clock."""
+        """Starts all that can run now. Call it after each change of the rows, the shards or the clock."""
         if self._runner is not None:
             self.alarms.start_due()
             self.outbox.start_due()
@@ -61,7 +65,7 @@ class PretendStore(Tables):
             self._reads.answer_waiting()
 
     def move_clock(self, end: int) -> None:
-        """Moves it to the next time at which something is due, but not beyond `end`."""
+        """Moves the clock to the next time at which something is due, but not beyond `end`."""
         alarm = self.alarms.timetable.next_time() if self.exact_time else None
         times = (end, alarm, self.outbox.timetable.next_time(), self.tasks.next_time())
         by = max(0, min(it for it in times if it is not None) - self.unix_ms)
@@ -123,6 +127,7 @@ class PretendStore(Tables):
         assert self._runner is not None
         name = name_in(request)
         completed = [(self._runner.jobs[it["run"]], it["outcome"]) for it in request.get("runs", ())]
+
         if request["version"] != self.row(name)["version"]:
             return failure("VERSION_CONFLICT", "somebody else has changed the row")
         if not all(job.is_wanted() for job, _ in completed):
@@ -131,6 +136,7 @@ class PretendStore(Tables):
             return failure("VERSION_CONFLICT", "an attempt's call shares the commit that ends the attempt")
         if why := self.outbox.overflow(request):
             return failure("BACKLOG_FULL", why)
+
         is_unknown = bool(self.unknown_commits)
         if not is_unknown or self.unknown_commits.popleft():
             for job, outcome in completed:
@@ -139,6 +145,7 @@ class PretendStore(Tables):
             self.outbox.commit(request)
             self.alarms.commit(request)
             self.tasks.commit(request)
+
         if is_unknown:
             return failure("OUTCOME_UNKNOWN", "the test has called fail_next_commit")
         return {"type": "committed", "version": self.row(name)["version"]}

@@ -1,4 +1,4 @@
-"""The testkit's holder. It speaks the protocol's messages in memory."""
+"""The testkit's side of the holder's first connection: it assigns shards and grants quotas as the test says."""
 
 import asyncio
 import uuid
@@ -14,7 +14,7 @@ from .._core.member import Member
 from .._objects.owner.store import Store
 from .database import PretendStore
 
-# Long, so that a test can stop at a breakpoint.
+# The lease is long, so that a test can stop at a breakpoint.
 VALID_MS = 24 * 3600 * 1000
 # How long a process that leaves may still deliver what is due, so that a failing message is not missed.
 LAST_DELIVERIES_S = 1.0
@@ -30,13 +30,14 @@ class PretendQuota:
 
 
 class PretendHolder:
-    """Its public methods apply their change to the member before they return."""
+    """The simulated holder. Its public methods apply their change to the member before they return."""
 
     _member: Member
     _store: Store
 
     def __init__(self, shard_count: int, grace_ms: float) -> None:
-        self._shard_count, self._grace_ms = shard_count, grace_ms
+        self._shard_count = shard_count
+        self._grace_ms = grace_ms
         self.database = PretendStore()
         self._epochs: dict[int, int] = {}
         self._quotas: dict[str, PretendQuota] = {}
@@ -44,25 +45,33 @@ class PretendHolder:
         self._begin_membership()
 
     def _begin_membership(self) -> None:
-        self.frozen = self._starting = False
+        self.frozen = False
+        # Whether the shards that `attach` has offered are still loading.
+        self._starting = False
         self.last_assignments: dict[int, Assignment] = {}
         self._writer = str(uuid.uuid4())
         self._answers = 0
         self._claim: Message = {}
         self._claimed_at = 0.0
+
         self._own: dict[int, int] = {}
         self._leaving: dict[int, float] = {}
         self._why: dict[int, str] = {}
         self._coming: set[int] = set()
+        # What the last answer said, so that an unchanged one is not sent again.
         self._said: Message = {}
+
+        # The reservations that wait, by their line.
         self._waiting: dict[int, Message] = {}
         self._asked_to_leave = asyncio.Event()
+        # Whether the process is leaving and its last deliveries are over, so that all its shards are revoked.
         self._lets_go = False
 
     def attach(self, member: Member, store: Store, shards: Iterable[int] = ()) -> Self:
         """Begins a membership, which is ready once `shards` are loaded or refused. Epochs and quotas carry over."""
         self._begin_membership()
-        self._member, self._store = member, store
+        self._member = member
+        self._store = store
         for shard in shards:
             self._starting = True
             self._offer(shard)
@@ -71,11 +80,13 @@ class PretendHolder:
     async def run(self) -> None:
         self._member.connected({"holder": "test", "grace_ms": self._grace_ms}, self._read)
         self.database.connect(self._member, self._store)
+
         await self._asked_to_leave.wait()
         if not self._lets_go:
             await self._member.changes.until(self.database.outbox.is_idle, LAST_DELIVERIES_S)
             self._lets_go = True
             self._take_claim(self._claim)
+        # Run until the task is cancelled.
         await asyncio.Future()
 
     async def close(self) -> None:
@@ -91,7 +102,7 @@ class PretendHolder:
         self._answer()
 
     def _offer(self, shard: int) -> None:
-        # The next odd number above the other process's epoch and the floor.
+        # This process gets odd epochs, and the imaginary other process gets the even ones between them.
         self._own[shard] = self._epochs[shard] = (self._epochs.get(shard, 0) + 1) | 1
         self._coming.discard(shard)
         self._why.pop(shard, None)
@@ -106,11 +117,16 @@ class PretendHolder:
         self._answer()
 
     def prepare(self, shard: int, *, coming: bool) -> None:
-        self._coming = self._coming | {shard} if coming else self._coming - {shard}
+        if coming:
+            self._coming.add(shard)
+        else:
+            self._coming.discard(shard)
         self._answer()
 
     def thaw(self) -> None:
-        self.frozen, self._writer, self._coming = False, str(uuid.uuid4()), set()
+        self.frozen = False
+        self._writer = str(uuid.uuid4())
+        self._coming = set()
         for shard in [*self._own, *self._leaving]:
             self._drop(shard)
         self._answer()
@@ -137,7 +153,8 @@ class PretendHolder:
         line = message["line"]
         match message["type"]:
             case "claim":
-                self._claim, self._claimed_at = message, sent_at
+                self._claim = message
+                self._claimed_at = sent_at
                 self._take_claim(message)
                 self.database.start_due()
             case "locate":
@@ -154,28 +171,35 @@ class PretendHolder:
 
     def _take_claim(self, claim: Message) -> None:
         if claim["seen"] < self._answers:
-            return  # It may speak of an earlier assignment, and the next claim is on its way.
+            return  # The claim may describe an earlier assignment, and a newer claim is on its way.
+
         for shard, floor in claim.get("fenced", {}).items():
             self._epochs[shard] = max(self._epochs[shard], floor)
             self._drop(shard)
             if self._starting:
                 self._offer(shard)
+
         if claim.get("leave"):
             self._lets_go |= self.database.outbox.is_idle()
             self._asked_to_leave.set()
-        for shard in [*self._own] if self._lets_go else claim.get("refuse", ()):
+        to_revoke = [*self._own] if self._lets_go else claim.get("refuse", ())
+        for shard in to_revoke:
             self._begin_leaving(shard)
+
         for shard in self._leaving.keys() - claim["have"]:
             self._drop(shard)
         for line in self._granted.keys() - set(claim.get("reservations", ())):
             self._settle(line, None)
+
         if self._starting and self._own.keys() <= self._member.serving.keys():
-            self._starting, self.last_assignments = False, dict(self._member.serving)
+            self._starting = False
+            self.last_assignments = dict(self._member.serving)
         if self.frozen and claim.get("leave"):
             self.thaw()
         self._answer()
 
     def _answer(self) -> None:
+        """Sends the member a `shards` answer, if anything has changed since the last one."""
         left = self._claim.get("leave") and not self._own and not self._leaving
         said = {"own": dict(self._own), "leaving": dict(self._leaving), "prepare": sorted(self._coming)}
         ready = not self._starting
@@ -188,7 +212,9 @@ class PretendHolder:
         }
         if self.frozen or self._member.ended or truth == self._said:
             return
-        self._said, self._answers = truth, self._answers + 1
+
+        self._said = truth
+        self._answers += 1
         leaving = {shard: (end - self._claimed_at) * 1000 for shard, end in self._leaving.items()}
         answer = {"type": "shards", "answer": self._answers, "valid_ms": VALID_MS, "leaving": leaving}
         self._reply(self._claim["line"], truth | answer | {"shard_count": self._shard_count, "settled": ready})
@@ -210,7 +236,8 @@ class PretendHolder:
         return location | {"reason": "WRONG_OWNER", "message": f"shard {shard} is owned by other", "owner": other}
 
     def _reserve(self, line: int, request: Message) -> None:
-        name, quota = request["quota"], self._quotas.get(request["quota"])
+        name = request["quota"]
+        quota = self._quotas.get(request["quota"])
         if quota is None:
             self._reply(line, failure("QUOTA_UNKNOWN", f"there is no quota {name}; call define_quota"))
         elif request["amount"] > quota.limit:
@@ -228,6 +255,7 @@ class PretendHolder:
             self._grant()
 
     def _grant(self) -> None:
+        """Grants the waiting reservations in order. One that does not fit blocks the later ones of its quota."""
         blocked = set()
         for line, request in list(self._waiting.items()):
             quota = self._quotas[request["quota"]]
@@ -252,6 +280,9 @@ class PretendHolder:
         self._waiting.pop(line, None)
         if request := self._granted.pop(line, None):
             quota = self._quotas[request["quota"]]
-            spent = 0 if quota.slots else request["amount"] if used is None else used
+            if quota.slots:
+                spent = 0
+            else:
+                spent = request["amount"] if used is None else used
             quota.taken += spent - request["amount"]
         self._grant()

@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 class Names(Generic[T]):
-    """Work by the object that has set it, and by its name, which may be `None`."""
+    """An index of timers or tasks: by the object that has set each, and then by its name, which may be `None`."""
 
     def __init__(self) -> None:
         self._objects: dict[Name, dict[str | None, dict[T, None]]] = {}
@@ -29,7 +29,7 @@ class Names(Generic[T]):
             del self._objects[owner]
 
     def ended_by(self, commit: Message) -> list[T]:
-        """What it deletes, cancels or replaces."""
+        """The timers or tasks that `commit` deletes, cancels or replaces."""
         names = self._objects.get(name_in(commit), {})
         named = [*commit.get("cancels", ()), *(send["name"] for send in commit.get("sends", ()) if "name" in send)]
         ended = names if commit.get("delete") else dict.fromkeys(named)

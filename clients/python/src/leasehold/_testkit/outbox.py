@@ -1,4 +1,7 @@
-"""M8-M10: the testkit's messages and timers. Each runs when it is due, and its sender and receiver are served here."""
+"""The testkit's messages and timers. Each runs when it is due, and its sender and receiver are served here.
+
+The messages from one sender to one receiver, which are called a pair, are delivered in order and one at a time.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +12,14 @@ from collections.abc import Hashable
 
 from .._core.channel import Message
 from .names import Names
-from .runner import PASSING, Runner, message_with_causes
+from .runner import RETRY_CODES, Runner, message_with_causes
 from .tables import MIN_BACKOFF_MS, Name, Tables, name_in, next_pause
 from .timetable import Timetable
 
 log = logging.getLogger("leasehold")
 
-MAX_BACKLOG, MAX_SPARE_BACKLOG = 1000, 10_000
+MAX_BACKLOG = 1000
+MAX_SPARE_BACKLOG = 10_000
 MAX_FOR_ONE_RECEIVER = 128
 
 # A sender and a receiver.
@@ -23,13 +27,13 @@ Pair = tuple[Name, Name]
 
 
 class Outbox:
-    """What it holds outlives memberships."""
+    """The stored messages and timers. They outlive memberships."""
 
     _runner: Runner
 
     def __init__(self, tables: Tables) -> None:
         self.tables = tables
-        # The first message of each pair, and all timers, unless they run.
+        # The timetable has the first message of each pair and all timers, except those that are running.
         self.timetable = Timetable(self._obstacle_of)
         self._pairs: dict[Pair, deque[Stored]] = {}
         self._timers = Names[Stored]()
@@ -45,27 +49,32 @@ class Outbox:
     def overflow(self, commit: Message) -> str | None:
         """Why the commit would make a pair's backlog too long, if it would."""
         added = Counter[Pair]()
-        for send in (it for it in commit.get("sends", ()) if "at" not in it and not it.get("task")):
-            pair, most = (name_in(commit), name_in(send)), MAX_SPARE_BACKLOG if send.get("spare") else MAX_BACKLOG
+        for send in commit.get("sends", ()):
+            if "at" in send or send.get("task"):
+                continue
+            pair = (name_in(commit), name_in(send))
+            most = MAX_SPARE_BACKLOG if send.get("spare") else MAX_BACKLOG
             added[pair] += 1
             if len(self._pairs.get(pair, ())) + added[pair] > most:
                 return f"{most} of its messages to {send['kind']} {send['key']!r} wait already"
         return None
 
     def commit(self, commit: Message) -> None:
-        # A new task does not replace the end of an earlier one.
+        # When a task has ended, its `then` or `on_failure` waits here as a timer with the task's name. A new task of
+        # that name does not replace that timer, unless the name is also cancelled.
         spared = {it.get("name") for it in commit.get("sends", ()) if it.get("task")} - {*commit.get("cancels", ())}
         for timer in self._timers.ended_by(commit):
             if not (timer.send.get("task") and timer.send.get("name") in spared):
                 self.remove(timer)
                 if timer in self._running:
                     self._runner.withdraw(self._running[timer])
+
         for send in commit.get("sends", ()):
             if not send.get("task"):
                 self.add(name_in(commit), send)
 
     def add(self, sender: Name, send: Message) -> None:
-        """With `task`, it is the `then` or the `on_failure` of one."""
+        """Stores a message or a timer. One with the field `task` is the `then` or the `on_failure` of a task."""
         stored = Stored(self, sender, send)
         if "at" in send or stored.pair not in self._pairs:
             self.timetable.add(stored, stored.time)
@@ -113,8 +122,10 @@ class Stored:
     """A message or a timer. Implements `runner.Job`."""
 
     def __init__(self, outbox: Outbox, sender: Name, send: Message) -> None:
-        self._outbox, self.send, self.pair = outbox, send, (sender, name_in(send))
-        # When it is next tried.
+        self._outbox = outbox
+        self.send = send
+        self.pair = (sender, name_in(send))
+        # When the next delivery is tried.
         self.time: int = send.get("at", outbox.tables.unix_ms)
         self.is_gone = False
         self._pause = 0
@@ -128,13 +139,14 @@ class Stored:
             log.warning("%s was rejected, and is consumed: %s: %s", self, rejected["code"], rejected["message"])
 
     def ran(self, line: Message) -> None:
-        tables, code = self._outbox.tables, line.get("code")
+        tables = self._outbox.tables
+        code = line.get("code")
         if code == "OVERLOADED":
             self.time = tables.unix_ms + MIN_BACKOFF_MS
         elif code == "OUTCOME_UNKNOWN":
             if tables.exact_time:
                 self._back_off()
-        elif code not in PASSING and self.is_wanted():
+        elif code not in RETRY_CODES and self.is_wanted():
             self._back_off()
             error = {"name": code, "message": line["message"]} if code else json.loads(line["outcome"])["error"]
             tables.note_failure(f"{self} failed: {error['name']}: {message_with_causes(error)}")
@@ -145,6 +157,7 @@ class Stored:
         self.time = self._outbox.tables.unix_ms + self._pause
 
     def __str__(self) -> str:
-        (kind, key), send = self.pair[0], self.send
+        kind, key = self.pair[0]
+        send = self.send
         what = "timer" if "at" in send else "message"
         return f"the {what} {send['kind']}.{send['method']} from {kind} {key!r} to {send['key']!r}"

@@ -1,4 +1,4 @@
-"""J13: the outputs of the testkit's tasks. Each item is stored as soon as it arrives."""
+"""The outputs of the testkit's tasks. Each item is stored as soon as it arrives."""
 
 import itertools
 import json
@@ -8,20 +8,20 @@ from dataclasses import dataclass, field
 from .._core.channel import Message, failure
 from .tables import FOLLOW_PAGE, Name, Tables, name_in
 
-# How many events the reader has had, the life of the object, and the task's id.
+# A cursor has the number of events that the reader has had, the object's `life`, and the task's id.
 CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,18})-task([0-9]{1,19})")
 
 
 @dataclass
 class Output:
-    # The name of its task's definition.
+    # The name of the task's definition.
     definition: str
     keep_ms: int
-    # Whether each is an item, and its JSON text.
+    # For each event: whether it is an item, and its JSON text.
     events: list[tuple[bool, str]] = field(default_factory=list)
-    # How many of them came before the latest attempt's first item.
+    # How many events came before the latest attempt's first item.
     start: int = 0
-    # Set when the task ends.
+    # When the output is removed. This is set when the task ends.
     expires: int | None = None
 
     def add(self, items: list[str]) -> None:
@@ -38,23 +38,27 @@ class Output:
 
 @dataclass
 class ObjectOutputs:
+    # A number that changes when the object is deleted and made anew.
     life: int = 0
     by_id: dict[str, Output] = field(default_factory=dict)
     id_by_name: dict[str, str] = field(default_factory=dict)
 
 
 class Outputs:
-    """They outlive memberships."""
+    """The outputs of all objects. They outlive memberships."""
 
     def __init__(self, tables: Tables) -> None:
-        self._tables, self._lives = tables, itertools.count(1)
+        self._tables = tables
+        self._lives = itertools.count(1)
         self._objects: dict[Name, ObjectOutputs] = {}
 
     def commit(self, commit: Message) -> dict[str, Output]:
-        """Returns the new outputs by the ids of their tasks."""
+        """Applies a commit, and returns its new outputs by the ids of their tasks."""
         if commit.get("delete"):
             self._objects.pop(name_in(commit), None)
-        new, started = {}, {send.get("id") for send in commit.get("sends", ())}
+
+        new = {}
+        started = {send.get("id") for send in commit.get("sends", ())}
         for declared in commit.get("outputs", ()):
             outputs = self._objects.setdefault(name_in(commit), ObjectOutputs(next(self._lives)))
             task_id = declared["id"]
@@ -67,19 +71,25 @@ class Outputs:
 
     def appended(self, line: Message) -> Message:
         """Answers the line `follow`."""
-        outputs, wanted = self._objects.get(name_in(line), ObjectOutputs()), line["output"]
+        outputs = self._objects.get(name_in(line), ObjectOutputs())
+        wanted = line["output"]
         owner = f"{line['kind']} {line['key']!r}"
         not_found = failure("NOT_FOUND", f"{owner} has no such output")
+
         if line.get("cursor") is None:
             task_id = wanted.get("id") or outputs.id_by_name.get(wanted["name"], "")
             output = self._kept(outputs, task_id)
             if output is None or output.definition != line["task"]:
                 return not_found
             return _page(output, output.start, outputs.life, task_id)
+
         cursor = CURSOR.fullmatch(line["cursor"])
         if cursor is None or wanted.get("id", cursor[3]) != cursor[3]:
             return failure("INVALID_FIELD", "after: expected a cursor of this task's output")
-        seen, life, task_id = int(cursor[1]), int(cursor[2]), cursor[3]
+        seen = int(cursor[1])
+        life = int(cursor[2])
+        task_id = cursor[3]
+
         if life != outputs.life:
             return failure("OBJECT_DELETED", f"{owner} was deleted")
         if (output := self._kept(outputs, task_id)) is None:
@@ -98,6 +108,7 @@ class Outputs:
 def _page(output: Output, seen: int, life: int, task_id: str) -> Message:
     if output.expires is not None:
         seen = min(seen, len(output.events) - 1)  # A reader that has had the end gets it again.
-    events, rest = output.events[seen : seen + FOLLOW_PAGE], f"-{life}-task{task_id}"
+    events = output.events[seen : seen + FOLLOW_PAGE]
+    rest = f"-{life}-task{task_id}"
     entries = [[f"{at}{rest}", at if is_item else 0, text] for at, (is_item, text) in enumerate(events, seen + 1)]
     return {"type": "appended", "cursor": f"{seen + len(events)}{rest}", "entries": entries}

@@ -1,4 +1,4 @@
-"""M7: answers the lines `read`, `page` and `follow`. They wait for their shard, and long polls wait for news."""
+"""Answers the lines `read`, `page` and `follow`. Each waits for its shard, and a long poll also waits for news."""
 
 import asyncio
 import re
@@ -10,7 +10,8 @@ from .outputs import Outputs
 from .runner import Runner, not_served
 from .tables import FOLLOW_PAGE, Life, Tables, name_in
 
-# The number of an entry, and the life of its object. The holder's third part tells that the database has gone back.
+# A cursor has an entry's number and the id of its object's `Life`. The real holder uses the third part to notice that
+# the database has gone back.
 CURSOR = re.compile(r"(\d{1,19})-([0-9a-f]{1,16})-[0-9a-f]{1,16}")
 
 
@@ -18,15 +19,17 @@ CURSOR = re.compile(r"(\d{1,19})-([0-9a-f]{1,16})-[0-9a-f]{1,16}")
 class Read:
     line: Message
     timer: asyncio.TimerHandle
-    # The row in which it has last found no news. An output changes without its row.
+    # The row in which the read last found nothing new. It is not set for an output, which changes without its row.
     row: Message | None = None
 
 
 class Reads:
-    """It belongs to one membership."""
+    """The open reads of one membership."""
 
     def __init__(self, tables: Tables, outputs: Outputs, runner: Runner) -> None:
-        self._tables, self._outputs, self._runner = tables, outputs, runner
+        self._tables = tables
+        self._outputs = outputs
+        self._runner = runner
         self._open: dict[int, Read] = {}
 
     def receive(self, line: Message) -> None:
@@ -47,12 +50,17 @@ class Reads:
             self.abandon(number)
 
     def _try(self, read: Read) -> None:
-        line, row = read.line, self._tables.rows.get(name_in(read.line))
-        if row is not None and row is read.row or not self._runner.held(line["key"]):
+        line = read.line
+        row = self._tables.rows.get(name_in(read.line))
+        has_same_row = row is not None and row is read.row
+        if has_same_row or not self._runner.held(line["key"]):
             return
-        answer, read.row = self._answer(line), None if "output" in line else row
+
+        answer = self._answer(line)
+        read.row = None if "output" in line else row
         has_seen_state = "seen" in line and line["seen"] == answer["tag"]
-        if not has_seen_state and not (line.get("wait") and line["cursor"] == answer.get("cursor")):
+        has_no_entries = line.get("wait") and line["cursor"] == answer.get("cursor")
+        if not has_seen_state and not has_no_entries:
             self._reply(line, answer)
 
     def _time_out(self, line: Message) -> None:
@@ -73,19 +81,25 @@ class Reads:
         return {"type": "state", "tag": str(hash(tuple(state.items()))), **state}
 
     def _appended(self, line: Message) -> Message:
-        life, of = self._tables.life(name_in(line)), {name: line[name] for name in ("kind", "key", "log")}
-        seen, last = life.logs.get(line["log"], 0), line.get("last")
+        """Answers the line `follow` for a log."""
+        life = self._tables.life(name_in(line))
+        of = {name: line[name] for name in ("kind", "key", "log")}
+        seen = life.logs.get(line["log"], 0)
+        last = line.get("last")
+
         if line.get("cursor") is not None:
             if (cursor := CURSOR.fullmatch(line["cursor"])) is None:
                 return failure("INVALID_FIELD", "after: expected a cursor that `follow` has given")
             seen = after = int(cursor[1])
             if loss := _loss(seen, int(cursor[2], 16), life, line["log"]):
-                return failure(loss[0], f"{line['kind']} {line['key']!r}, log {line['log']}: {loss[1]}")
+                code, why = loss
+                return failure(code, f"{line['kind']} {line['key']!r}, log {line['log']}: {why}")
         elif last is None:
             after = 0
         else:
             tail = self._tables.entries(of | {"limit": last, "reverse": True, "keys_only": True})
             after = tail[-1][0] - 1 if tail else seen
+
         found = self._tables.entries(of | {"after": after, "limit": FOLLOW_PAGE})
         entries = [[_cursor(number, life), number, text] for number, text in found]
         return {"type": "appended", "cursor": entries[-1][0] if entries else _cursor(seen, life), "entries": entries}
@@ -96,8 +110,9 @@ def _cursor(number: int, life: Life) -> str:
 
 
 def _loss(number: int, life_id: int, life: Life, log: str) -> tuple[str, str] | None:
-    """The code and the reason, if a cursor no longer holds."""
-    last, entries = life.logs.get(log, 0), life.entries.get(("log", log), {})
+    """The error's code and message if a follower cannot go on from its cursor, and else `None`."""
+    last = life.logs.get(log, 0)
+    entries = life.entries.get(("log", log), {})
     if life_id not in (0, life.id):
         return "OBJECT_DELETED", "the object was deleted"
     if number > last:

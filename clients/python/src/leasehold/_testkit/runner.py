@@ -9,7 +9,7 @@ from .._core.member import Member
 from .._objects.owner.store import Store
 
 # After a `ran` with one of these codes nothing was stored, and the holder simply tries again.
-PASSING = ("NOT_MINE", "TURN_CANCELLED", "VERSION_CONFLICT", "WITHDRAWN")
+RETRY_CODES = ("NOT_MINE", "TURN_CANCELLED", "VERSION_CONFLICT", "WITHDRAWN")
 
 
 class Job(Protocol):
@@ -22,27 +22,29 @@ class Job(Protocol):
         """A commit has completed it."""
 
     def ran(self, line: Message) -> None:
-        """Its run has ended."""
+        """The job's run has ended with the line `ran`."""
 
 
 class Runner:
-    """It belongs to one membership."""
+    """Talks to the executor during one membership."""
 
     def __init__(self, member: Member, store: Store) -> None:
-        self._member, self._store, self.loop = member, store, member.loop
+        self._member = member
+        self._store = store
+        self.loop = member.loop
         self.changes = member.changes
         self._numbers = itertools.count(1)
         self.jobs: dict[int, Job] = {}
 
     def held(self, key: str) -> Assignment | None:
-        """The shard of `key`, if it is loaded under a valid lease. It may be leaving."""
+        """The assignment of `key`, if its shard is loaded under a valid lease. The shard may be leaving."""
         assignment = self._member.assignments.get(self._store.membership.shard_of(key))
         if assignment is None or not assignment.time_left():
             return None
         return assignment if assignment.admits or assignment.ending else None
 
     def missing_shard(self, key: str) -> str | None:
-        """Names the shard of `key`, unless it is held and is not leaving."""
+        """A name for the shard that `key` waits for, or `None` if that shard admits calls."""
         if not self._member.serving:
             return "any shard"
         assignment = self.held(key)
@@ -56,7 +58,7 @@ class Runner:
         return self._member.assignments[self._store.membership.shard_of(key)].epoch
 
     def start(self, job: Job, of: Message, epoch: int, fields: Message) -> int:
-        """`of` is a call or a send. Returns the number of the run."""
+        """Starts a run of the call or the message `of`, and returns the run's number."""
         number = next(self._numbers)
         self.jobs[number] = job
         line = {name: of[name] for name in ("kind", "key", "method", "args", "holds", "trace") if name in of}

@@ -1,4 +1,4 @@
-"""What the testkit's database holds, except what falls due: rows, entries and results, with the clock."""
+"""The rows, entries and stored results of the testkit's database, and its clock."""
 
 import itertools
 from dataclasses import dataclass, field
@@ -11,7 +11,8 @@ from .._objects.owner.draft import Collection
 from .._objects.values.json import size_of
 
 KEEP_RESULTS_MS = 24 * 3600 * 1000
-MIN_BACKOFF_MS, MAX_BACKOFF_MS = 1000, 300_000
+MIN_BACKOFF_MS = 1000
+MAX_BACKOFF_MS = 300_000
 MAX_PAGE_BYTES = 4 * 1024 * 1024
 FOLLOW_PAGE = 256
 
@@ -30,7 +31,10 @@ def next_pause(last_pause: int) -> int:
 
 @dataclass
 class Life:
-    """The entries of an object, until its row is deleted. Its id is 0 if it never had any."""
+    """The entries of an object, from its first entry until its row is deleted.
+
+    Each life has a new id, by which a cursor notices a deletion. The id is 0 for an object that has no life yet.
+    """
 
     id: int = 0
     entries: dict[Collection, dict[Any, str]] = field(default_factory=dict)
@@ -39,7 +43,7 @@ class Life:
 
 
 class Tables:
-    """It outlives memberships. The clock moves only when the test moves it."""
+    """The stored data, which outlives memberships. The clock moves only when the test moves it."""
 
     def __init__(self) -> None:
         self.unix_ms = time_ns() // 1_000_000
@@ -48,7 +52,8 @@ class Tables:
         self._lives: dict[Name, Life] = {}
         # The arguments of the call that stored each result, as JSON text.
         self.arguments: dict[tuple[Name, str, str], str] = {}
-        self.strict_idempotency = self.exact_time = False
+        self.strict_idempotency = False
+        self.exact_time = False
         # The first failure that no step of the test has raised yet.
         self.failure: LeaseholdError | None = None
         self._life_ids = itertools.count(1)
@@ -58,8 +63,9 @@ class Tables:
         self.failure = self.failure or LeaseholdError("FAILED", why)
 
     def raise_failure(self) -> None:
-        """M13."""
-        failure, self.failure = self.failure, None
+        """Raises the noted failure of a message, a timer or a task, once, so that the test does not miss it."""
+        failure = self.failure
+        self.failure = None
         if failure is not None:
             raise failure
 
@@ -74,7 +80,7 @@ class Tables:
         return self._lives.get(name) or Life()
 
     def result(self, name: Name, method: str | None, idempotency_key: str) -> str | None:
-        """`method` is `None` for a turn of `open`."""
+        """The stored result under an idempotency key, unless it has expired. `method` is `None` for `open`."""
         result, kept_until = self._results.get((name, method, idempotency_key), ("", 0))
         return result if self.unix_ms < kept_until else None
 
@@ -82,24 +88,27 @@ class Tables:
         self._results[name, method, idempotency_key] = (result, self.unix_ms + KEEP_RESULTS_MS)
 
     def entries(self, request: Message) -> list[list[Any]]:
-        """The entries in the range of a line `entries` or `page`, after the changes that it brings."""
+        """The entries in the range of a line `entries` or `page`, with the line's own `changes` applied."""
         of = _collection_in(request)
         merged = self.life(name_in(request)).entries.get(of, {}) | dict(request.get("changes", ()))
         if "only" in request:
             text = merged.get(request["only"])
             return [] if text is None else [[request["only"], text]]
-        after, before = request.get("after"), request.get("before")
+
+        after = request.get("after")
+        before = request.get("before")
+        in_range = [
+            position
+            for position, text in merged.items()
+            if text is not None and (after is None or after < position) and (before is None or position < before)
+        ]
         # Python orders strings as the database orders their bytes in UTF-8.
-        positions = sorted(
-            (
-                position
-                for position, text in merged.items()
-                if text is not None and (after is None or after < position) and (before is None or position < before)
-            ),
-            reverse=request.get("reverse", False),
-        )[: request["limit"]]
+        in_range.sort(reverse=request.get("reverse", False))
+        positions = in_range[: request["limit"]]
+
         if request.get("keys_only"):
             return [[position, None] for position in positions]
+        # A page ends with the entry that reaches MAX_PAGE_BYTES.
         sizes = itertools.accumulate((size_of(merged[position]) for position in positions), initial=0)
         return [[position, merged[position]] for position, size in zip(positions, sizes) if size < MAX_PAGE_BYTES]
 
@@ -107,6 +116,7 @@ class Tables:
         name = name_in(request)
         if "idempotency_key" in request:
             self.keep_result(name, None, request["idempotency_key"], request["result"])
+
         changes = {field: request[field] for field in ("json", "bytes", "alarm") if field in request}
         if request.get("delete"):
             self.rows.pop(name, None)
@@ -115,6 +125,7 @@ class Tables:
             replaced = {"json": None, "bytes": None} if changes.keys() - {"alarm"} else {}
             row = self.row(name) | replaced | changes | {"version": self.row(name)["version"] + 1}
             self.rows[name] = {field: value for field, value in row.items() if value is not None}
+
         for changed in request.get("entries", ()):
             self._change_entries(name, changed)
 

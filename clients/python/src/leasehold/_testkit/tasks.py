@@ -1,4 +1,8 @@
-"""J1-J6: the testkit's tasks. It begins their attempts, counts their tries, and sends their ends as timers."""
+"""The testkit's tasks. It begins their attempts, counts their tries, and sends `then` or `on_failure` as timers.
+
+Each running attempt takes a slot of its definition's `limit`. An attempt that is told to stop is called signalled, and
+keeps its slot until its function has ended.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +25,7 @@ from .tables import Name, Tables, name_in, next_pause
 from .timetable import Timetable
 
 MAX_ATTEMPTS = 16_384
-# How long a function that ignores its signal keeps its slot, in real time.
+# How long a function that ignores the signal to stop keeps its slot, in real time.
 SIGNALLED_SLOT_S = 10.0
 
 
@@ -35,42 +39,48 @@ class StoredTask:
     pause: int = 0
 
     @property
-    def routine(self) -> tuple[str, str]:
+    def definition_id(self) -> tuple[str, str]:
+        """The kind and the name of the task's definition."""
         return self.send["kind"], self.send["method"]
 
     def __str__(self) -> str:
-        return f"the task {'.'.join(self.routine)} of {self.send['key']!r}"
+        return f"the task {'.'.join(self.definition_id)} of {self.send['key']!r}"
 
 
 @dataclass(eq=False)
 class Attempt:
     number: int
     task: StoredTask
-    # On the testkit's clock.
+    # When the attempt times out, on the testkit's clock.
     deadline: int
-    # Those without an answer.
+    # The attempt's calls that have no answer yet.
     calls: set[PretendCall] = field(default_factory=set)
 
 
 class Tasks:
-    """Tasks outlive memberships, and attempts do not."""
+    """The tasks of all objects. Tasks outlive memberships, and attempts do not."""
 
     _runner: Runner
     _calls: Calls
 
     def __init__(self, tables: Tables, outbox: Outbox, outputs: Outputs) -> None:
-        self._tables, self._outbox, self._outputs = tables, outbox, outputs
-        self._timetable, self._names = Timetable(self._obstacle_of), Names[StoredTask]()
+        self._tables = tables
+        self._outbox = outbox
+        self._outputs = outputs
+        self._timetable = Timetable(self._obstacle_of)
+        self._names = Names[StoredTask]()
         self._definitions: dict[tuple[str, str], Message] = {}
         self._numbers = itertools.count(1)
-        # Every attempt that has a slot. It is also in one of the next two.
+        # Every attempt that has a slot, by number. Each is also in `_current` or in `_signalled`.
         self._attempts: dict[int, Attempt] = {}
         self._current: dict[StoredTask, Attempt] = {}
         self._signalled: dict[Attempt, asyncio.TimerHandle] = {}
         self._used_slots = Counter[tuple[str, str]]()
 
     def connect(self, runner: Runner, calls: Calls) -> None:
-        self._runner, self._calls, self._definitions = runner, calls, {}
+        self._runner = runner
+        self._calls = calls
+        self._definitions = {}
 
     def disconnect(self) -> None:
         self.interrupt()
@@ -90,8 +100,11 @@ class Tasks:
             self._timetable.remove(task)
             if task in self._current:
                 self._stop(self._current[task], "replaced")
+
         outputs = self._outputs.commit(commit)
-        for send in (it for it in commit.get("sends", ()) if it.get("task")):
+        for send in commit.get("sends", ()):
+            if not send.get("task"):
+                continue
             task_id = send.get("id") or str(1 + secrets.randbits(62))
             task = StoredTask(send, task_id, outputs.get(task_id))
             self._names.add(task, name_in(commit), task.send.get("name"))
@@ -109,10 +122,10 @@ class Tasks:
         """Whether no attempt is about to begin."""
         if self._timetable.has_due(self._tables.unix_ms):
             return False
-        return not any(self._timetable.waits_for(it.task.routine) for it in self._signalled)
+        return not any(self._timetable.waits_for(it.task.definition_id) for it in self._signalled)
 
     def running(self) -> StoredTask | None:
-        """A task whose function can end without a further step of the test."""
+        """A task whose function can end without a further step of the test, if there is one."""
         return next((task for task, it in self._current.items() if not self._waits_for_owner(it)), None)
 
     def next_time(self) -> int | None:
@@ -120,23 +133,26 @@ class Tasks:
         return min((it for it in (self._timetable.next_time(), *deadlines) if it is not None), default=None)
 
     def clock_moved(self, by: int) -> None:
+        """Times out the attempts that are past their deadline. One that waits for Leasehold gets more time instead."""
         for attempt in list(self._current.values()):
             if self._is_held_back(attempt):
                 attempt.deadline += by
             elif attempt.deadline <= self._tables.unix_ms:
                 self._stop(attempt, "timeout")
-                timeout_ms = self._definitions[attempt.task.routine]["timeout_ms"]
+                timeout_ms = self._definitions[attempt.task.definition_id]["timeout_ms"]
                 self._use_try(attempt.task, "Timeout", f"it has not ended within {timeout_ms} ms")
 
     def start_due(self) -> None:
         for task in self._timetable.take_due(self._tables.unix_ms):
-            send, number = task.send, next(self._numbers)
-            deadline = self._tables.unix_ms + self._definitions[task.routine]["timeout_ms"]
+            send = task.send
+            number = next(self._numbers)
+            deadline = self._tables.unix_ms + self._definitions[task.definition_id]["timeout_ms"]
             self._attempts[number] = self._current[task] = Attempt(number, task, deadline)
-            self._used_slots[task.routine] += 1
+            self._used_slots[task.definition_id] += 1
             task.attempts += 1
             if task.output and task.attempts > 1:
                 task.output.restart(task.attempts)
+
             line = {"type": "attempt", "attempt": number, "task": send["method"], "id": task.id, "count": task.attempts}
             self._runner.tell(line | {it: send[it] for it in ("kind", "key", "args", "name", "trace") if it in send})
 
@@ -149,7 +165,8 @@ class Tasks:
             self._calls.receive(line | {"kind": kind, "key": key}, attempt.calls)
 
     def emit(self, line: Message) -> None:
-        attempt, answer = self._attempts.get(line["attempt"]), {"type": "emitted"}
+        attempt = self._attempts.get(line["attempt"])
+        answer = {"type": "emitted"}
         if attempt is None or attempt in self._signalled:
             answer = failure(*ATTEMPT_ENDED)
         elif attempt.task.output:
@@ -162,16 +179,16 @@ class Tasks:
             return
         if attempt not in self._signalled:
             self._end(attempt)
-            self._judge(attempt.task, line)
+            self._apply_outcome(attempt.task, line)
         self._free_slot(attempt)
 
-    def _judge(self, task: StoredTask, done: Message) -> None:
+    def _apply_outcome(self, task: StoredTask, done: Message) -> None:
         if "outcome" not in done:
             self._tables.note_failure(f"{task} cannot begin: {done['code']}: {done['message']}")
             self._back_off(task)
         elif "result" in (outcome := json.loads(escapes_to_marks(done["outcome"]))):
             self._remove(task, "succeeded")
-            self._send_end(task, self._definitions[task.routine].get("then"), outcome["result"])
+            self._send_end(task, self._definitions[task.definition_id].get("then"), outcome["result"])
         elif rejected := outcome.get("rejected"):
             self._give_up(task, "Rejected", rejected["message"], rejected["code"])
         else:
@@ -179,7 +196,7 @@ class Tasks:
 
     def _use_try(self, task: StoredTask, error: str, message: str) -> None:
         task.used_tries += 1
-        if task.used_tries < self._definitions[task.routine]["tries"]:
+        if task.used_tries < self._definitions[task.definition_id]["tries"]:
             self._back_off(task)
         else:
             self._give_up(task, error, message, None)
@@ -189,7 +206,7 @@ class Tasks:
         self._timetable.add(task, self._tables.unix_ms + task.pause)
 
     def _give_up(self, task: StoredTask, error: str, message: str, code: str | None) -> None:
-        method = self._definitions[task.routine].get("on_failure")
+        method = self._definitions[task.definition_id].get("on_failure")
         if method is None:
             self._tables.note_failure(f"{task} failed: {error}: {message}")
         failed = {"id": task.id, "name": task.send.get("name"), "error": error, "message": message, "code": code}
@@ -202,6 +219,7 @@ class Tasks:
             task.output.end(self._tables.unix_ms, status, failed)
 
     def _send_end(self, task: StoredTask, method: str | None, argument: object) -> None:
+        """Sends `argument` to the task's `then` or `on_failure`, if it has that `method`."""
         if method is not None:
             args = marks_to_escapes(json.dumps([argument], ensure_ascii=False, separators=(",", ":")))
             self._outbox.add(
@@ -225,7 +243,7 @@ class Tasks:
 
     def _free_slot(self, attempt: Attempt) -> None:
         del self._attempts[attempt.number]
-        self._used_slots[attempt.task.routine] -= 1
+        self._used_slots[attempt.task.definition_id] -= 1
         if timer := self._signalled.pop(attempt, None):
             timer.cancel()
 
@@ -236,6 +254,6 @@ class Tasks:
         return bool(attempt.calls and self._runner.missing_shard(attempt.task.send["key"]))
 
     def _obstacle_of(self, task: StoredTask) -> Hashable:
-        limit = self._definitions.get(task.routine, {"limit": 0})["limit"]
-        is_full = self._used_slots[task.routine] >= limit or len(self._attempts) >= MAX_ATTEMPTS
-        return self._runner.missing_shard(task.send["key"]) or (task.routine if is_full else None)
+        limit = self._definitions.get(task.definition_id, {"limit": 0})["limit"]
+        is_full = self._used_slots[task.definition_id] >= limit or len(self._attempts) >= MAX_ATTEMPTS
+        return self._runner.missing_shard(task.send["key"]) or (task.definition_id if is_full else None)

@@ -1,4 +1,8 @@
-"""Finds the work that may begin, without looking at all the work that waits."""
+"""Finds the work that may begin, without looking at all the work that waits.
+
+Work first waits for its time, in a heap. If an obstacle then keeps it from beginning, such as a shard that is not
+assigned, it waits in that obstacle's queue. Only the head of each queue is checked again.
+"""
 
 import heapq
 import itertools
@@ -10,7 +14,7 @@ T = TypeVar("T", bound=Hashable)
 
 
 class Timetable(Generic[T]):
-    """Work waits for its time, and then in one queue for each obstacle. Only the head of such a queue is tried."""
+    """The waiting alarms, messages or tasks."""
 
     def __init__(self, obstacle_of: Callable[[T], Hashable]) -> None:
         """`obstacle_of` names what keeps work from beginning, such as a shard, or gives `None`."""
@@ -18,12 +22,12 @@ class Timetable(Generic[T]):
         self._numbers = itertools.count()
         self._work: dict[int, T] = {}
         self._number_of: dict[T, int] = {}
-        # These two may still have the numbers of work that was removed.
+        # The heap and the queues may still have the numbers of work that was removed.
         self._times: list[tuple[int, int]] = []
         self._blocked: dict[Hashable, deque[int]] = {}
 
     def add(self, work: T, time: int) -> None:
-        """Replaces its earlier time."""
+        """Schedules `work` for `time`, in place of any earlier time."""
         self.remove(work)
         number = self._number_of[work] = next(self._numbers)
         self._work[number] = work
@@ -45,23 +49,28 @@ class Timetable(Generic[T]):
         return next(self._due(now), None) is not None
 
     def take_due(self, now: int) -> Iterator[T]:
-        """Begin each before taking the next, since it may become that one's obstacle."""
+        """Removes and yields the work that may begin. Begin each before taking the next, since it may block that."""
         for work in self._due(now):
             self.remove(work)
             yield work
 
     def _due(self, now: int) -> Iterator[T]:
         for obstacle, queue in list(self._blocked.items()):
-            while queue and (queue[0] not in self._work or self._obstacle_of(self._work[queue[0]]) != obstacle):
+            while queue:
+                work = self._work.get(queue[0])
+                if work is not None and self._obstacle_of(work) == obstacle:
+                    break
                 yield from self._unless_blocked(queue[0])
                 queue.popleft()
             if not queue:
                 del self._blocked[obstacle]
+
         while self._times and self._times[0][0] <= now:
             yield from self._unless_blocked(self._times[0][1])
             heapq.heappop(self._times)
 
     def _unless_blocked(self, number: int) -> Iterator[T]:
+        """Yields the work `number`, or queues it behind its obstacle. Work that was removed is skipped."""
         if number in self._work:
             if (obstacle := self._obstacle_of(self._work[number])) is None:
                 yield self._work[number]

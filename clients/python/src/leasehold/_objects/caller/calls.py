@@ -1,4 +1,8 @@
-"""M1, M2: one call of a method, as its caller sees it."""
+"""One call of a method, as its caller sees it.
+
+A call is one line to the holder, which finds the object's owner and repeats the call through moves and crashes. The
+code here checks and encodes the line, and turns the outcome into a result or an exception.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,7 +21,7 @@ from .requests import Exchange, Requests, note_call, timeout_ms
 
 
 def method_line(kind: str, key: str, method: str, arguments: list[str]) -> Message:
-    """What a call and a message have in common. `arguments` are JSON texts."""
+    """The fields that a call and a message have in common. `arguments` are JSON texts."""
     check_argument("key", key, MAX_KEY_BYTES)
     try:
         return {"kind": kind, "key": key, "method": method, "args": bounded(f"[{','.join(arguments)}]")}
@@ -34,7 +38,7 @@ def check_argument(field: str, key: object, limit: int) -> None:
 
 @contextmanager
 def before_sending() -> Iterator[None]:
-    """Around the checks of a call or a read, which has not run if they fail."""
+    """Turns a failed check of a call or a read into `NotRun`, because nothing has been sent yet."""
     try:
         yield
     except ObjectError as error:
@@ -53,13 +57,16 @@ class Call:
     __slots__ = ("_exchange", "_line", "_requests", "_results")
 
     def __init__(self, requests: Requests, line: Message, results: Values) -> None:
-        self._requests, self._line, self._results = requests, line, results
+        self._requests = requests
+        self._line = line
+        self._results = results
         self._exchange: Exchange | None = None
         refuse_inside_turn("call", "use send, or call it after the turn")
 
     def with_options(self, idempotency_key: str | None, timeout: float) -> "Call":
         line = self._line
-        line["type"], line["timeout_ms"] = "call", timeout_ms(timeout)
+        line["type"] = "call"
+        line["timeout_ms"] = timeout_ms(timeout)
         if idempotency_key is not None:
             check_argument("idempotency_key", idempotency_key, MAX_IDEMPOTENCY_KEY_BYTES)
             line["idempotency_key"] = idempotency_key
@@ -67,7 +74,9 @@ class Call:
         return self
 
     def of_attempt(self, exchange: Exchange) -> "Call":
-        self._line["type"], self._exchange = "attempt_call", exchange
+        """Makes this the call of a task's attempt, which `exchange` sends."""
+        self._line["type"] = "attempt_call"
+        self._exchange = exchange
         return self
 
     async def run(self) -> Any:
@@ -81,10 +90,14 @@ class Call:
     def _result(self, answer: Message) -> Any:
         outcome = from_json_with_bytes(answer["outcome"])
         if "rejected" in outcome:
-            code, message = outcome["rejected"]["code"], outcome["rejected"]["message"]
-            raise noted(NotFound("NOT_FOUND", message) if code == NOT_FOUND_CODE else Rejected(message, code))
+            code = outcome["rejected"]["code"]
+            message = outcome["rejected"]["message"]
+            if code == NOT_FOUND_CODE:
+                raise noted(NotFound("NOT_FOUND", message))
+            raise noted(Rejected(message, code))
         if "error" in outcome:
             raise noted(MethodError(outcome["error"]["name"], outcome["error"]["message"]))
+
         try:
             return self._results.from_plain(outcome["result"])
         except BadValue as error:

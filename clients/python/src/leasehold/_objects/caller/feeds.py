@@ -1,4 +1,9 @@
-"""M7: the followers of a log or an output, or the watchers of a state, share one request to its owner."""
+"""Follows logs and outputs, and watches states, from any process.
+
+New entries and states come by long polling: the object's owner holds a request back until it has something new. A
+process may have thousands of followers of one log, so they share a feed. The feed sends one request for all followers
+that are at the same cursor, and decodes the answer, a page, once. The watchers of one state share a feed too.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +30,15 @@ from .requests import ENDED, Requests, checked
 
 log = logging.getLogger("leasehold")
 
-# After these, a follower that has begun asks again, after a pause.
+# After an error with one of these codes, a follower that has begun pauses and asks again.
 TEMPORARY = ("UNREACHABLE", "STORE_UNAVAILABLE", "OVERLOADED", "OUTCOME_UNKNOWN")
 PAUSE_S = 0.2
+# A shared request removes its cancelled waiters once it has at least this many waiters.
 MIN_PRUNED = 1024
 MAX_CURSOR_BYTES = 128
-# What a feed keeps of its last answers, for followers that are a little behind.
-KEPT_PAGES, KEPT_BYTES = 32, 4 * 1024 * 1024
+# How much a feed keeps of its last answers, for followers that are a little behind.
+KEPT_PAGES = 32
+KEPT_BYTES = 4 * 1024 * 1024
 
 
 class Cursor(str):
@@ -59,9 +66,12 @@ V = TypeVar("V")
 
 @contextmanager
 def _shared(requests: Requests, name: tuple[object, ...], make: Callable[[], F]) -> Iterator[F]:
-    """The feed of that name, which ends with its last user."""
+    """Uses the feed `name`, and makes it if necessary. The feed is closed when its last user leaves."""
     requests.check_loop()
-    feed: F = requests.feeds.get(name) or requests.feeds.setdefault(name, make())
+    if name not in requests.feeds:
+        requests.feeds[name] = make()
+    feed: F = requests.feeds[name]
+
     feed.users += 1
     try:
         yield feed
@@ -73,16 +83,18 @@ def _shared(requests: Requests, name: tuple[object, ...], make: Callable[[], F])
 
 
 def _start(work: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
-    """Shared work belongs to no request."""
+    """Starts shared work in an empty context, so that it belongs to none of the callers that share it."""
     return start_task(work, context=Context())
 
 
-async def _insist(requests: Requests, line: Message) -> Message:
+async def _ask_until_answered(requests: Requests, line: Message) -> Message:
     """Asks until the owner answers, or the process stops."""
-    while (answer := await requests.exchange(dict(line))).get("code") in TEMPORARY:
+    while True:
+        answer = await requests.exchange(dict(line))
+        if answer.get("code") not in TEMPORARY:
+            return answer
         log.debug("a follower of %s %r waits for its owner: %s", line["kind"], line["key"], answer["message"])
         await asyncio.sleep(PAUSE_S)
-    return answer
 
 
 class Source:
@@ -91,7 +103,8 @@ class Source:
     shares_first_read = True
 
     def __init__(self, line: Message, named: Named) -> None:
-        self.line, self.named = line, named
+        self.line = line
+        self.named = named
 
     def feed_name(self) -> tuple[object, ...]:
         return self.line["kind"], self.line["key"], self.named.name, self.named.values, self.named.migrate
@@ -101,12 +114,13 @@ class Source:
         return Cursor(cursor), self.named.decode(number, text)
 
     def ends_with(self, entry: object) -> bool:
+        """Whether `entry` is the last that the source will ever have."""
         return False
 
 
 @dataclass(slots=True)
 class Page:
-    """An answer whose entries are decoded. After them, each follower gets `failure`, if there is one."""
+    """An answer with its entries decoded. If one could not be decoded, followers get `failure` after the others."""
 
     answer: Message
     entries: list[Any]
@@ -119,92 +133,107 @@ class Page:
         listed = answer.pop("entries", ())
         page = cls(answer, [], None, sum(len(text) for _, _, text in listed))
         try:
-            page.entries.extend(source.decode(*entry) for entry in listed)
+            for cursor, number, text in listed:
+                page.entries.append(source.decode(cursor, number, text))
         except ObjectError as error:
             page.failure = error
         page.is_last = bool(page.entries) and source.ends_with(page.entries[-1])
         return page
 
 
-class Coming:
-    """A request that followers share. They wake through the pacer, and one that is cancelled leaves it running."""
+class SharedRequest:
+    """A request that several followers wait for. They wake through the pacer, and cancelling one does not cancel it."""
 
     def __init__(self, work: Coroutine[Any, Any, Page], pacer: Pacer) -> None:
-        self.task, self._pacer = _start(work), pacer
+        self.task = _start(work)
+        self._pacer = pacer
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._prune_at = MIN_PRUNED
         self.task.add_done_callback(lambda _: pacer.admit(self._waiting))
 
     def wait(self) -> Awaitable[None]:
-        """Also until the follower may run."""
+        """Waits for the answer, and then until the pacer lets the follower run."""
         if self.task.done():
             return self._pacer.wait()
         if len(self._waiting) >= self._prune_at:
-            # Followers come and go while a log is quiet.
+            # Followers come and go while a log is quiet, so remove the cancelled ones.
             self._waiting = deque(it for it in self._waiting if not it.done())
             self._prune_at = max(2 * len(self._waiting), MIN_PRUNED)
         return self._pacer.wait_in(self._waiting)
 
 
 class LogFeed:
-    """Followers that have come equally far share a request. One that is behind reads pages of its own."""
+    """The requests for one log. Followers at the same cursor share one, and one that is behind reads its own pages."""
 
     def __init__(self, requests: Requests, source: Source) -> None:
-        self._requests, self._source, self.users = requests, source, 0
-        self._first: dict[object, Coming] = {}
-        self._next: dict[str, Coming] = {}
-        # The cursors in `_next` that have their answer, the oldest first, with its size.
+        self._requests = requests
+        self._source = source
+        self.users = 0
+        # The first reads that are under way, by where they start.
+        self._first: dict[object, SharedRequest] = {}
+        # The requests for the entries after each cursor.
+        self._next: dict[str, SharedRequest] = {}
+        # The cursors in `_next` whose answer has come, each with the answer's size. The oldest is first.
         self._kept: dict[str, int] = {}
 
-    def first(self, after: str | None, last: int | None) -> Coming:
+    def first(self, after: str | None, last: int | None) -> SharedRequest:
         source = self._source
         start = (after, last) if source.shares_first_read else object()
 
         async def read() -> Page:
             try:
-                return Page.of(await self._requests.exchange(source.line | {"cursor": after, "last": last}), source)
+                answer = await self._requests.exchange(source.line | {"cursor": after, "last": last})
+                return Page.of(answer, source)
             finally:
                 del self._first[start]
 
         if start not in self._first:
-            self._first[start] = Coming(read(), self._requests.pacer)
+            self._first[start] = SharedRequest(read(), self._requests.pacer)
         return self._first[start]
 
-    def next(self, cursor: str) -> Coming:
+    def next(self, cursor: str) -> SharedRequest:
         if cursor not in self._next:
-            self._next[cursor] = Coming(self._wait_for_entries(cursor), self._requests.pacer)
+            self._next[cursor] = SharedRequest(self._wait_for_entries(cursor), self._requests.pacer)
         return self._next[cursor]
 
     async def _wait_for_entries(self, cursor: str) -> Page:
         line = self._source.line | {"cursor": cursor, "wait": True}
-        while (answer := await _insist(self._requests, line)).get("cursor") == cursor and not answer.get("entries"):
-            pass
+        while True:
+            answer = await _ask_until_answered(self._requests, line)
+            if answer.get("cursor") != cursor or answer.get("entries"):
+                break
         page = Page.of(answer, self._source)
-        # An object without entries has the same cursor in each of its lives, so what followed that must not be kept.
-        # Nor must the end of an output, since an operator may retry its task.
+
+        # Some pages must not be kept for later followers. An empty log has the same cursor again after its object is
+        # deleted and made anew. And the end of an output is not final, since an operator may retry the task.
         if answer["type"] != "appended" or Cursor(cursor).number == 0 or page.is_last:
             del self._next[cursor]
             return page
+
         self._kept[cursor] = page.bytes
-        while len(self._kept) > KEPT_PAGES or len(self._kept) > 1 and sum(self._kept.values()) > KEPT_BYTES:
+        while len(self._kept) > KEPT_PAGES or (len(self._kept) > 1 and sum(self._kept.values()) > KEPT_BYTES):
             oldest = next(iter(self._kept))
             del self._kept[oldest], self._next[oldest]
         return page
 
     def close(self) -> None:
-        for coming in (*self._first.values(), *self._next.values()):
-            coming.task.cancel()
+        for shared in (*self._first.values(), *self._next.values()):
+            shared.task.cancel()
 
 
 class Following:
-    """What stands behind a `Reader`. It shares a feed only while it reads, so one that is never iterated holds none."""
+    """The state of one `Reader`. It uses a feed only while it reads, so a reader that is never iterated keeps none."""
 
     def __init__(
-        self, requests: Requests, source: Source, start: tuple[str | None, int | None], *, raise_on_stop: bool
+        self, requests: Requests, source: Source, *, after: str | None, last: int | None, raise_on_stop: bool
     ) -> None:
-        self._requests, self._source, self._start, self._raise_on_stop = requests, source, start, raise_on_stop
+        self._requests = requests
+        self._source = source
+        self._after = after
+        self._last = last
+        self._raise_on_stop = raise_on_stop
         # The first request, if `check` has had its answer and `entries` has not begun.
-        self._first: Coming | None = None
+        self._first: SharedRequest | None = None
         self._has_begun = False
 
     def _feed(self) -> AbstractContextManager[LogFeed]:
@@ -216,31 +245,36 @@ class Following:
         return checked(answer)
 
     async def check(self) -> None:
+        """Makes the first read early, so that a bad cursor raises an error before the iteration begins."""
         if self._first is None and not self._has_begun:
             with self._feed() as feed:
-                coming = feed.first(*self._start)
-                await coming.wait()
-            self._checked(coming.task.result().answer)
-            self._first = coming
+                shared = feed.first(self._after, self._last)
+                await shared.wait()
+            self._checked(shared.task.result().answer)
+            self._first = shared
 
     async def entries(self) -> AsyncGenerator[Any, None]:
         with self._feed() as feed:
-            coming = self._first or feed.first(*self._start)
-            self._first, self._has_begun = None, True
+            shared = self._first or feed.first(self._after, self._last)
+            self._first = None
+            self._has_begun = True
+
             while True:
-                await coming.wait()
-                page = coming.task.result()
+                await shared.wait()
+                page = shared.task.result()
                 if self._checked(page.answer) is ENDED:
                     return
+
                 for at, entry in enumerate(page.entries):
-                    if at:
+                    if at > 0:
                         await self._requests.pacer.wait()
                     yield entry
+
                 if page.failure is not None:
                     raise noted(ObjectError(page.failure.code, page.failure.message))
                 if page.is_last:
                     return
-                coming = feed.next(page.answer["cursor"])
+                shared = feed.next(page.answer["cursor"])
 
 
 class Reader(AsyncGenerator[E, None]):
@@ -287,7 +321,7 @@ class Follower(Reader[tuple[Cursor, V]]):
 
 
 def checked_cursor(after: str | None) -> str | None:
-    """An empty text is no cursor."""
+    """Checks a cursor from the service. An empty string counts as no cursor."""
     if after is None or after == "":
         return None
     check_argument("after", after, MAX_CURSOR_BYTES)
@@ -295,15 +329,17 @@ def checked_cursor(after: str | None) -> str | None:
 
 
 def state_in(answer: Message) -> Encoded | None:
+    """The encoded state in the answer to a `read`, or `None` if the object has no row."""
     packed = checked(answer).get("bytes")
     return answer.get("json") if packed is None else b64decode(packed)
 
 
 class StateFeed:
-    """Keeps the owner's latest answer. Anything but a state is the last one."""
+    """Polls one object's state, and keeps the latest answer. It stops after an answer that is not a state."""
 
     def __init__(self, requests: Requests, line: Message) -> None:
-        self.users, self.changes = 0, Changes()
+        self.users = 0
+        self.changes = Changes()
         self.latest: Message | None = None
         self._task = _start(self._run(requests, line))
 
@@ -315,7 +351,7 @@ class StateFeed:
                 self.changes.notify()
             if answer["type"] != "state":
                 return
-            answer = await _insist(requests, line | {"seen": answer["tag"]})
+            answer = await _ask_until_answered(requests, line | {"seen": answer["tag"]})
 
     def close(self) -> None:
         self._task.cancel()

@@ -1,4 +1,8 @@
-"""J13: the output of a task, as any process reads it."""
+"""The output of a task, as any process reads it.
+
+An output is followed like a log. An entry with a number from 1 is an item that the task has emitted, and an entry with
+the number 0 is a restart or the end.
+"""
 
 from __future__ import annotations
 
@@ -71,18 +75,20 @@ class OutputReader(Reader[OutputEvent[V]]):
 
 
 class OutputSource(Source):
-    # A name may mean a newer task than it did when an earlier read was sent.
+    # Readers cannot share their first read, because a name may mean a newer task than it did for an earlier read.
     shares_first_read = False
 
     def feed_name(self) -> tuple[object, ...]:
         return *super().feed_name(), *self.line["output"].items()
 
     def decode(self, cursor: str, number: int, text: str) -> OutputEvent[object]:
-        if number:
+        if number != 0:
             return OutputItem(cursor, self.named.decode(number, text))
+
         event = from_json(text)
         if event["type"] == "restart":
             return OutputRestart(cursor, event["attempt"])
+
         failed = event.get("failure")
         failure = TaskFailure(*(failed.get(it.name) for it in fields(TaskFailure))) if failed else None
         return OutputEnd(cursor, event["status"], failure)
@@ -92,7 +98,7 @@ class OutputSource(Source):
 
 
 def output_field(name: str | None, task_id: str | None) -> Message:
-    """Says in the line `follow` which task is meant. Raises `ObjectError`."""
+    """The field `output` of a `follow` line, which says which task is meant. Raises `ObjectError`."""
     if (name is None) == (task_id is None):
         raise ObjectError("INVALID_FIELD", "output takes either name or id")
     if name is not None:

@@ -1,4 +1,4 @@
-"""M7: one object, as any process sees it. Each read goes to its owner, and gives what is committed."""
+"""One object, as any process sees it. Each read goes to the object's owner, and gives what is committed."""
 
 from __future__ import annotations
 
@@ -30,7 +30,9 @@ class RemoteObject(Generic[T]):
 
     def __init__(self, requests: Callable[[], Requests], kind: Definition, key: str) -> None:
         check_argument("key", key, MAX_KEY_BYTES)
-        self._requests, self._kind, self._key = requests, kind, key
+        self._requests = requests
+        self._kind = kind
+        self._key = key
 
     async def read(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> T:
         """The committed state, or the initial one if there is no row.
@@ -54,16 +56,18 @@ class RemoteObject(Generic[T]):
         Args:
             timeout: For how many seconds it waits for the owner.
         """
-        requests, line = self._requests(), self._line("read", timeout)
-        if requests.cache is not None and (cached := requests.cache.at_hand(self._kind, self._key)):
+        requests = self._requests()
+        line = self._line("read", timeout)
+        if requests.cache is not None and (cached := requests.cache.get_if_readable(self._kind, self._key)):
             note_activity()
             cached.shard.assignment.count_call()
             data = cached.data
         else:
             data = feeds.state_in(await requests.ask(line | {"cached": True}))
+
         try:
             return self._decode(data)
-        except ObjectError:  # The row may have been repaired.
+        except ObjectError:  # The cached state cannot be decoded, but its row may have been repaired.
             return await self.read(timeout=timeout)
 
     def read_cached_blocking(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> T:
@@ -75,7 +79,7 @@ class RemoteObject(Generic[T]):
         data = feeds.state_in(self._requests().ask_blocking(self._line("read", timeout) | {"cached": True}))
         try:
             return self._decode(data)
-        except ObjectError:  # The row may have been repaired.
+        except ObjectError:  # The cached state cannot be decoded, but its row may have been repaired.
             return self.read_blocking(timeout=timeout)
 
     def watch(self) -> AsyncGenerator[T, None]:
@@ -141,11 +145,13 @@ class RemoteObject(Generic[T]):
     def _call(self, method: str, arguments: tuple[object, ...]) -> Call:
         with before_sending():
             check_name("method", method)
+
         texts: list[str] = []
-        try:
-            texts.extend(map(bounded_json, arguments))
-        except BadValue as error:
-            raise bad_argument(f"{self._kind.name}.{method}: arguments[{len(texts)}]{error.path}: {error}") from error
+        for index, argument in enumerate(arguments):
+            try:
+                texts.append(bounded_json(argument))
+            except BadValue as error:
+                raise bad_argument(f"{self._kind.name}.{method}: arguments[{index}]{error.path}: {error}") from error
         return Call(self._requests(), method_line(self._kind.name, self._key, method, texts), values_of(Any))
 
     def _line(self, request: str, timeout: float) -> Message:
@@ -161,7 +167,8 @@ class RemoteObject(Generic[T]):
 
 class RemoteEntries(Generic[P, V]):
     def __init__(self, of: RemoteObject[Any], named: Named) -> None:
-        self._object, self._named = of, named
+        self._object = of
+        self._named = named
 
     async def get(self, position: P, /, *, timeout: float = DEFAULT_TIMEOUT_S) -> V | None:
         """The entry with this number or key, or `None`."""
@@ -247,9 +254,13 @@ class RemoteLog(RemoteEntries[int, V]):
         with before_sending():
             if isinstance(after, int):
                 check_number("after", after, 0, MAX_NUMBER)
+                # A cursor begins with its entry's number. The zeros say that nothing else is known about the entry.
                 after = f"{after}-0-0"
             if last is not None:
                 check_number("last", last, 0, MAX_PAGE)
+
         source = Source(self._object._line("follow", DEFAULT_TIMEOUT_S) | {"log": self._named.name}, self._named)
-        start = (checked_cursor(after), last)
-        return Follower(Following(self._object._requests(), source, start, raise_on_stop=raise_on_stop))
+        cursor = checked_cursor(after)
+        return Follower(
+            Following(self._object._requests(), source, after=cursor, last=last, raise_on_stop=raise_on_stop)
+        )

@@ -1,4 +1,8 @@
-"""What an executor or a worker asks of the owners of objects, through its holder."""
+"""Sends the calls and reads of an executor or a worker to its holder, which takes them to the objects' owners.
+
+The connection belongs to one event loop, so a request from another thread or loop is passed to that one. A long poll is
+a request that the owner holds back until it has something new. Long polls end when the process stops.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ NEEDS = {
     "emit": "outputs",
 }
 
-# Stands in for `Requests.exchange`, on the event loop of the process.
+# A function that sends a line in place of `Requests.exchange`. It runs on the process's event loop.
 Exchange = Callable[[Message], Coroutine[Any, Any, Message]]
 
 # The answer to a long poll of a process that is stopping.
@@ -50,7 +54,7 @@ in_alarm: ContextVar[bool] = ContextVar("leasehold.alarm", default=False)
 
 
 class Place(Protocol):
-    """A process that has a holder. `interface.Membership` says what each member means."""
+    """An executor or a worker. `interface.Membership` says what each property and method means."""
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop: ...
@@ -69,7 +73,7 @@ class Binding(Protocol):
     def store(self) -> Store: ...
 
     def add_task(self, task: TaskDefinition[*tuple[Any, ...]]) -> None:
-        """Hears of a task that the kind is about to get. Raises `InvalidOption` to refuse it."""
+        """Is told of a task that the kind is about to get. Raises `InvalidOption` to refuse it."""
 
 
 def timeout_ms(timeout: object) -> int:
@@ -79,23 +83,30 @@ def timeout_ms(timeout: object) -> int:
 
 
 def note_call(line: Message) -> None:
-    """M3: the request that makes a call counts as entered, and says whether it holds up a hand-over."""
+    """Records that the current caller makes a call. A call may have effects, so the caller cannot be refused later."""
     caller = current.get()
     if caller is not None:
         caller.entered = True
         if caller.barred_until and now() < caller.barred_until:
             raise NotRun("UNREACHABLE", "this request was refused already, and may be repeated")
-    if caller is not None and caller.held or in_alarm.get():
+
+    # A hand-over waits for a caller that is inside a shard, and for an alarm. With `holds`, even a leaving shard admits
+    # their call, so that the call and the hand-over do not wait for each other.
+    is_in_shard = caller is not None and bool(caller.held)
+    if is_in_shard or in_alarm.get():
         line["holds"] = True
 
 
 class Requests:
-    """A line without `timeout_ms` has no deadline. Each answer that is an error is raised as an `ObjectError`."""
+    """The calls and reads of one process. A line without `timeout_ms` has no deadline."""
 
     def __init__(self, place: Place, channel: StoreChannel, pacer: Pacer, cache: Cache | None = None) -> None:
         """A worker has no `cache`."""
-        self.place, self._channel, self.pacer, self.cache = place, channel, pacer, cache
-        # What the followers of a log, or the watchers of a state, share.
+        self.place = place
+        self._channel = channel
+        self.pacer = pacer
+        self.cache = cache
+        # The feeds that the followers of a log, or the watchers of a state, share.
         self.feeds: dict[tuple[object, ...], Any] = {}
         self._polls: set[asyncio.Future[Message]] = set()
         self._is_stopping = False
@@ -108,11 +119,11 @@ class Requests:
                 poll.set_result(ENDED)
 
     def is_closed(self) -> bool:
-        """A process that has left the cluster can still call, until its connection ends."""
+        """Whether no request can be sent any more. A process that has left can still call until its connection ends."""
         return self.place.ended and self._channel.write is None
 
     async def ask(self, line: Message, exchange: Exchange | None = None) -> Message:
-        """On any event loop."""
+        """Sends `line` from any event loop, and returns the answer. An `error` is raised as an `ObjectError`."""
         self._check_open()
         note_activity()
         asking = (exchange or self.exchange)(line)
@@ -121,10 +132,12 @@ class Requests:
         return checked(await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asking, self.place.loop)))
 
     def ask_blocking(self, line: Message, exchange: Exchange | None = None) -> Message:
+        """Like `ask`, for a thread."""
         self._check_open()
         note_activity()
         if self.place.is_loop_thread():
             raise RuntimeError("a blocking call would block the event loop; await the call instead")
+
         answer = asyncio.run_coroutine_threadsafe((exchange or self.exchange)(line), self.place.loop)
         patience = line["timeout_ms"] / 1000 + 2 * ANSWER_MARGIN_S if "timeout_ms" in line else None
         try:
@@ -145,10 +158,10 @@ class Requests:
             raise noted(NotRun("UNREACHABLE", why or "this process has left the cluster"))
 
     async def exchange(self, line: Message) -> Message:
-        """Returns errors too. If it is cancelled, a call that was sent goes on."""
+        """Sends `line`, and returns the answer even if that is an `error`. Cancelling does not stop a sent call."""
         answered: asyncio.Future[Message] = self.place.loop.create_future()
         waits = line.get("wait") or "seen" in line
-        # The first read of an output may wait long for its owner, and must not hold up a stop either.
+        # A stop ends long polls. It also ends the first read of an output, which may wait long for its owner.
         if waits or "output" in line:
             if self._is_stopping or self.is_closed():
                 return ENDED
@@ -156,13 +169,19 @@ class Requests:
         elif line["type"] in ("call", "read", "page", "keys") and (stopwatch := current_stopwatch()):
             # The holder adds a method's time to that of this attempt, and notes an outage.
             line["attempt"] = stopwatch.attempt
+
+        def on_answer(answer: Message) -> None:
+            if not answered.done():
+                answered.set_result(answer)
+
         pending = self._channel.ask(
             line,
-            lambda answer: None if answered.done() else answered.set_result(answer),
+            on_answer,
             size=len(line.get("args") or line.get("body") or ""),
             needs="outputs" if "output" in line else NEEDS[line["type"]],
             timeout=line.get("timeout_ms", math.inf) / 1000 + (LONG_POLL_S if waits else 0),
         )
+
         try:
             if waits:
                 return await answered
@@ -176,7 +195,7 @@ class Requests:
         self._channel.tell_unnumbered({"type": "emit", "attempt": attempt, "items": [item]})
 
     async def serve(self, proof: str, body: str) -> tuple[int, str]:
-        """The status and the body that answer another process's request at the reserved path."""
+        """Passes another process's call or read to the holder. Returns the status and the body of the response."""
         if self._channel.write is None:
             return 503, ""
         answer = await self.exchange({"type": "serve", "proof": proof, "body": body, "timeout_ms": LONGEST_SERVE_MS})

@@ -1,4 +1,4 @@
-"""J2: what the function of a task knows about its attempt, its calls to its own object, and its items."""
+"""The `Task` that a task's function gets: facts about its attempt, calls to its own object, and its output."""
 
 from __future__ import annotations
 
@@ -28,15 +28,20 @@ R = TypeVar("R")
 class Task:
     """One attempt of a task. The task's function gets it as its first argument."""
 
-    # Set before its function begins.
+    # This is set before the task's function begins.
     _definition: TaskDefinition[*tuple[Any, ...]]
 
     def __init__(self, requests: Requests, line: Message) -> None:
-        self._requests, self._number, self._kind = requests, line["attempt"], line["kind"]
-        self._task, self._emitted = line["task"], 0
+        self._requests = requests
+        self._number = line["attempt"]
+        self._kind = line["kind"]
+        self._task = line["task"]
+        self._emitted = 0
         self._why_ended: str | None = None
-        # Set when its function begins. A call from a thread of the service lacks the context that would name it.
+        # Pauses the attempt's stopwatch, and is set when the function begins. The stopwatch cannot come from the
+        # context, because a call from one of the service's threads lacks that.
         self._held_back: Callable[[], AbstractContextManager[None]] = nullcontext
+
         self.id: str = line["id"]
         """The same in each attempt, so it suits as an idempotency key for other services."""
         self.key: str = line["key"]
@@ -129,7 +134,8 @@ class Task:
         return Call(self._requests, signature.line(self.key, arguments), signature.result).of_attempt(self._exchange)
 
     async def _exchange(self, call: Message) -> Message:
-        # It may have ended since a thread checked, and another connection may have given its number to another attempt.
+        # The attempt may have ended since a thread last checked. On a new connection, its number may then belong to
+        # another attempt.
         if self._why_ended is not None:
             return failure("ATTEMPT_ENDED", self._why_ended)
         line = {name: value for name, value in call.items() if name not in ("kind", "key")}

@@ -1,4 +1,8 @@
-"""What a service has declared about a kind of object, and the checks on what goes into its rows."""
+"""A kind of object as the service has declared it, and the encoding of its states.
+
+A row that cannot be read again would break its object for good. So a state is checked before it is stored: it must fit
+the size limit, and decoding it must work. Fields of the row that this code does not know are kept.
+"""
 
 import inspect
 import logging
@@ -25,16 +29,19 @@ log = logging.getLogger("leasehold")
 Encoded = str | bytes
 
 NAME = re.compile(r"[A-Za-z0-9._-]{1,128}")
-MAX_KEY_BYTES, MAX_IDEMPOTENCY_KEY_BYTES = 1024, 256
-MAX_STATE_BYTES, MAX_RESULT_BYTES = 4 * 1024 * 1024, 1024 * 1024
+MAX_KEY_BYTES = 1024
+MAX_IDEMPOTENCY_KEY_BYTES = 256
+MAX_STATE_BYTES = 4 * 1024 * 1024
+MAX_RESULT_BYTES = 1024 * 1024
 MAX_ALARMS = 4096
-UNIX_EPOCH, MILLISECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(milliseconds=1)
+UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+MILLISECOND = timedelta(milliseconds=1)
 LAST_TIME = datetime.max.replace(tzinfo=UTC)
 OUTCOMES = ("committed", "unchanged", "repeated", "failed", "refused")
 
 
 class Definition:
-    """It outlives memberships. Its methods take the key only to name it in errors."""
+    """One kind. It outlives memberships. Its methods take the object's key only to name it in errors."""
 
     def __init__(
         self,
@@ -63,23 +70,35 @@ class Definition:
         for option, value in (("strict", strict), ("store_initial", store_initial), ("strict_values", strict_values)):
             if not isinstance(value, bool):
                 raise InvalidOption(f"{option} must be True or False, not {value!r}")
-        self.name, self._initial, self.on_alarm, self.max_alarms = name, initial, on_alarm, max_alarms
+
+        self.name = name
+        self._initial = initial
+        self.on_alarm = on_alarm
+        self.max_alarms = max_alarms
         self.codec = codec or _find_codec(initial)
         self.has_records = isinstance(self.codec, RecordCodec)
         self.has_models = isinstance(self.codec, RecordCodec) and bool(self.codec.models)
-        self._migrate, self.store_initial = migrate, store_initial
+        self._migrate = migrate
+        self.store_initial = store_initial
         self.rules = Rules(name, strict=strict, strict_values=strict_values)
+        # The encoding of the first initial state, which shows whether `initial` always gives the same.
         self._first_initial: Encoded | None = None
+        # How many turns have had each outcome, for the metrics.
         self.turns = dict.fromkeys(OUTCOMES, 0)
         self.methods: dict[str, Method[*tuple[Any, ...], Any]] = {}
         self.tasks: dict[str, TaskDefinition[*tuple[Any, ...]]] = {}
 
     def decode(self, key: str, data: Encoded | None) -> Any:
-        """A state that nobody else has. The initial one is copied too, since `initial` may return a shared value."""
+        """A fresh copy of the state in `data`, or of the initial state if `data` is `None`.
+
+        The initial state is encoded and decoded too, since `initial` may return a shared value.
+        """
         if data is None:
-            data = self.encode(key, state := self._initial())
+            state = self._initial()
+            data = self.encode(key, state)
             if data != self._first_initial:
                 self._check_initial(key, state, data)
+
         try:
             if self.codec is not None:
                 return self.codec.decode(self._parse(data) if isinstance(data, str) else data)
@@ -99,7 +118,10 @@ class Definition:
             raise self._failed(key, "state", "encoded", error) from error
 
     def unknown_fields(self, key: str, state: object, data: Encoded, row: Encoded) -> Node | None:
-        """The outline of a state that was just decoded from `row` and encodes as `data`, if `row` has more fields."""
+        """The fields of `row` that the state's class does not know, as an outline of `state`, or `None`.
+
+        `state` was just decoded from `row`, and encodes as `data`.
+        """
         assert isinstance(data, str) and isinstance(row, str)
         try:
             return unknown_fields(state, from_json(data), self._parse(row))
@@ -120,6 +142,7 @@ class Definition:
         """What `migrate` makes of a row, if that differs from it. It bypasses the codec, and so loses no field."""
         if self._migrate is None or not isinstance(row, str):
             return None
+
         try:
             data = to_json(self._parse(row))
             if is_same_json(data, row):
@@ -128,11 +151,13 @@ class Definition:
                 raise BadValue("migrate changes its own result; it must leave a new row as it is")
         except Exception as error:
             raise self._failed(key, "state", "migrated", error) from error
+
         self._check_size(key, "state", data, MAX_STATE_BYTES)
         self.decode(key, data)
         return data
 
     def check_read_back(self, key: str, state: object, data: Encoded, *, is_written: bool = False) -> None:
+        """Raises unless `state` is the same after decoding `data`. With `is_written`, it also checks constraints."""
         assert isinstance(self.codec, RecordCodec)
         read = self.decode(key, data)
         try:
@@ -143,6 +168,7 @@ class Definition:
             raise self._failed(key, "state", "encoded", error) from error
 
     def _carry(self, key: str, state: object, data: Encoded, before: Node) -> Encoded:
+        """Adds the unknown fields in `before` to `data`, which encodes `state`."""
         assert isinstance(data, str)
         try:
             row = self.rules.carry(key, state, data, before, partial(self.decode, key))
@@ -156,18 +182,18 @@ class Definition:
             self.check_read_back(key, state, data)
         if self._first_initial is None:
             self._first_initial = data
-        elif not self.store_initial and self.rules.is_news("initial"):
+        elif not self.store_initial and self.rules.is_first_warning("initial"):
             message = "%s: initial gives different values, so an unchanged new object does too; set store_initial=True"
             log.warning(message, self.name)
 
     def encode_alarm(self, key: str, time: object) -> int:
         alarm = self.encode_time(key, "alarm", time)
-        if self.on_alarm is None and self.rules.is_news("alarm"):
+        if self.on_alarm is None and self.rules.is_first_warning("alarm"):
             log.warning("%s %r: an alarm is set, but it cannot run here: the kind has no on_alarm", self.name, key)
         return alarm
 
     def warn_after_delete(self, key: str, what: str) -> None:
-        if self.rules.is_news("delete", what):
+        if self.rules.is_first_warning("delete", what):
             log.warning("%s %r: %s after delete() in the same turn is not stored", self.name, key, what)
 
     def encode_result(self, key: str, result: object) -> str:
@@ -223,7 +249,7 @@ def check_name(field: str, name: object) -> None:
 def check_key(field: str, key: object, limit: int) -> None:
     if not isinstance(key, str):
         why = f"{field} must be a string, not {type(key).__name__}"
-    elif "\0" in key or not key.isascii() and SURROGATE.search(key) or not 1 <= size_of(key) <= limit:
+    elif "\0" in key or (not key.isascii() and SURROGATE.search(key)) or not 1 <= size_of(key) <= limit:
         why = f"{field} must be 1 to {limit} bytes of UTF-8, without NUL"
     else:
         return

@@ -26,7 +26,7 @@ log = logging.getLogger("leasehold")
 T = TypeVar("T")
 V = TypeVar("V")
 
-# A watcher's pause after a load that failed with one of these codes.
+# After a load that failed with a TEMPORARY code, a watcher pauses this long and loads again.
 RELOAD_PAUSE_S = 0.2
 TEMPORARY = ("STORE_UNAVAILABLE", "OVERLOADED", "OUTCOME_UNKNOWN")
 
@@ -39,7 +39,8 @@ class Objects(Generic[T]):
     """
 
     def __init__(self, runtime: Binding, kind: Definition) -> None:
-        self._runtime, self._kind = runtime, kind
+        self._runtime = runtime
+        self._kind = kind
 
     def open(self, key: str, *, idempotency_key: str | None = None) -> AbstractAsyncContextManager[Turn[T], None]:
         """A turn, for `async with`. The turns of a key run one at a time, in order of arrival, and cannot be nested.
@@ -61,8 +62,9 @@ class Objects(Generic[T]):
         store = self._runtime.store
         note_activity()
         try:
-            if isinstance(key, str) and (cached := store.cache.at_hand(self._kind, key)):
+            if isinstance(key, str) and (cached := store.cache.get_if_readable(self._kind, key)):
                 return self._serve(cached)
+
             await store.wait_after_stall()
             with closing(self._access(key)) as access:
                 await access.wait_for_commit()
@@ -91,13 +93,16 @@ class Objects(Generic[T]):
         return self._watch(key, Cached.encoded)
 
     async def _watch(self, key: str, view: Callable[[Cached], V]) -> AsyncGenerator[V, None]:
-        seen, pacer = None, self._runtime.store.pacer
+        # The version and the data of the state that was yielded last.
+        seen = None
+        pacer = self._runtime.store.pacer
         try:
             await self._runtime.store.wait_after_stall()
             with closing(self._access(key)) as access:
                 cached = access.cached
                 if not cached.loaded:
                     await access.load()
+
                 while True:
                     if not cached.loaded:
                         await _reload(access)
@@ -108,7 +113,9 @@ class Objects(Generic[T]):
                         await access.assignment.confirm()
                         access.check()
                         if cached.loaded:
-                            seen, access.stays = (cached.version, cached.data), False
+                            seen = (cached.version, cached.data)
+                            # After its first state, a watcher ends as soon as a hand-over begins.
+                            access.stays = False
                             yield view(cached)
                             await access.assignment.confirm()
                             access.check()
@@ -175,7 +182,7 @@ class Objects(Generic[T]):
 
 
 async def _reload(watcher: Access) -> None:
-    """Loads the object, or pauses if that may work later."""
+    """Loads the object. After a temporary failure it only pauses, so that the watcher tries again."""
     try:
         await watcher.load()
     except ObjectError as error:

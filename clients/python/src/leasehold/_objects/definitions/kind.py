@@ -68,7 +68,7 @@ class Unbound:
         self._refuse()
 
     def add_task(self, task: object) -> None:
-        """The process that gets the kind finds its tasks."""
+        """Does nothing. The process that gets the kind later finds its tasks."""
 
 
 class Kind(Objects[T]):
@@ -270,7 +270,7 @@ def _name_of(function: object, given: str | None) -> str:
 
 
 def checked_kinds(kinds: Iterable[Kind[Any]]) -> list[Kind[Any]]:
-    """Reads the types of their methods and tasks now, so that a bad one shows at the start."""
+    """Checks `kinds`, and reads the types of their methods and tasks, so that a bad type fails at the start."""
     listed = list(kinds) if isinstance(kinds, Iterable) else None
     if listed is None or not all(isinstance(kind, Kind) for kind in listed):
         raise InvalidOption("kinds must be a list of leasehold.Kind")

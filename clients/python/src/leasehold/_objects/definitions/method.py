@@ -1,4 +1,4 @@
-"""M1: a function that is one turn of an object, and can be called from anywhere."""
+"""A method: a function that runs as one turn of an object, and that any process can call."""
 
 from __future__ import annotations
 
@@ -33,14 +33,17 @@ class Method(Generic[*Arguments, R]):
         Args:
             must_exist: It does not run on an object without a row.
         """
-        self._kind, self._requests, self._signature = kind, requests, Signature(kind, "method", name, function)
+        self._kind = kind
+        self._requests = requests
+        self._signature = Signature(kind, "method", name, function)
         if not isinstance(must_exist, bool):
             raise InvalidOption(f"{self}: must_exist must be True or False, not {must_exist!r:.64}")
         self.name = name
         """Its name in calls and in stored messages."""
         self.function = function
         """The plain function, which another method can run within its own turn."""
-        self._is_async, self._must_exist = inspect.iscoroutinefunction(function), must_exist
+        self._is_async = inspect.iscoroutinefunction(function)
+        self._must_exist = must_exist
 
     async def call(
         self,
@@ -88,10 +91,11 @@ class Method(Generic[*Arguments, R]):
         return Call(self._requests(), self._signature.line(key, arguments), self._signature.result)
 
     def _check_types(self) -> None:
-        """Raises `InvalidOption`."""
-        _ = self._signature.parameters, self._signature.result
+        """Reads the method's annotations now. Raises `InvalidOption` for a bad one."""
+        _ = self._signature.parameters
+        _ = self._signature.result
 
-    if not TYPE_CHECKING:  # A type checker must go on refusing it.
+    if not TYPE_CHECKING:  # This is hidden from type checkers, so that they report such a call too.
 
         def __call__(self, *_: object, **__: object) -> None:
             raise TypeError(f"{self} is a method: use .call(key, …), turn.send, or .function(turn, …) within a turn")

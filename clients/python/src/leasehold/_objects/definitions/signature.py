@@ -20,14 +20,18 @@ FIRST_PARAMETER = {"method": "a turn", "task": "a leasehold.Task"}
 
 
 def _default(default: Any) -> Any:
-    """Python would pass a `Field(5)` itself, and not its 5."""
-    return (
-        default.get_default(call_default_factory=True) if is_field(default) and not default.is_required() else default
-    )
+    """The value of a parameter's default. For Pydantic's `Field(5)` that is 5, where Python would pass the `Field`."""
+    if is_field(default) and not default.is_required():
+        return default.get_default(call_default_factory=True)
+    return default
 
 
 class Signature:
-    """Types are read late, since they may name a later class. A bad one raises `InvalidOption`."""
+    """The signature of one method or task.
+
+    Its types are read on first use, since they may name a class that is defined later. A bad type raises
+    `InvalidOption`.
+    """
 
     def __init__(self, kind: Definition, form: str, name: str, function: Callable[..., Any]) -> None:
         """`form` is "method" or "task"."""
@@ -35,10 +39,14 @@ class Signature:
             raise InvalidOption(f"{form} takes a function, not {function!r:.128}; give a name as name=")
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise InvalidOption(f"a {form}'s name must be 1 to 128 letters, digits, '.', '_' or '-', not {name!r}")
-        self._kind, self._name, self._function = kind, name, inspect.unwrap(function)
+
+        self._kind = kind
+        self._name = name
+        self._function = inspect.unwrap(function)
         parameters = parameters_of(function)
         if not parameters or any(it.kind not in POSITIONAL for it in parameters):
             raise InvalidOption(f"{self}: a {form} takes {FIRST_PARAMETER[form]}, and then only positional parameters")
+
         self._names = [it.name for it in parameters[1:]]
         self._defaults = [it.default for it in parameters[1:]]
         self._has_fields = any(map(is_field, self._defaults))
@@ -46,7 +54,7 @@ class Signature:
 
     @cached_property
     def parameters(self) -> list[Values]:
-        """Without the first."""
+        """The types of the parameters after the first, which is the turn or the task."""
         return list(map(self._values, self._names, self._defaults))
 
     @cached_property
@@ -60,38 +68,42 @@ class Signature:
         return self._required <= 1 <= len(self._names)
 
     def _values(self, name: str, default: object = None) -> Values:
-        hint, scope = annotations_of(self._function).get(name, Any), getattr(self._function, "__globals__", {})
+        hint = annotations_of(self._function).get(name, Any)
+        scope = getattr(self._function, "__globals__", {})
         try:
             return Values(resolved(hint, scope, extras=True), default)
         except (TypeError, NameError) as error:
             raise InvalidOption(f"{self}: the type of {name}: {error}") from error
 
     def line(self, key: str, arguments: tuple[object, ...]) -> Message:
-        """Raises `NotRun` for what a receiver would refuse."""
+        """The fields of a call or a message with these arguments. Raises `NotRun` if a receiver would refuse them."""
 
         def encode(values: Values, argument: object, name: str) -> str:
             return values.encode(argument, self._kind.rules, key, f"{self._name}({name})")
 
-        for at in range(len(arguments), len(self._defaults)) if self._has_fields else ():
-            if is_field(default := self._defaults[at]) and default.is_required():
-                raise bad_argument(f"{self}: the argument {self._names[at]} is missing")
+        if self._has_fields:
+            for at in range(len(arguments), len(self._defaults)):
+                default = self._defaults[at]
+                if is_field(default) and default.is_required():
+                    raise bad_argument(f"{self}: the argument {self._names[at]} is missing")
         return method_line(self._kind.name, key, self._name, self._converted(encode, arguments))
 
     def arguments(self, key: str, text: str, *, is_stored: bool) -> list[Any]:
-        """Raises `NotRun` if they do not fit."""
+        """Decodes the arguments in `text`. Raises `NotRun` if they do not fit the parameters."""
 
         def decode(values: Values, plain: object, name: str) -> Any:
             argument = values.from_plain(plain)
-            # A caller may lack this definition. What is stored already must be delivered.
+            # Constraints are checked here too, because the caller may not have this definition. But a message that is
+            # stored already must be delivered.
             if not is_stored:
                 values.check_constraints(argument, self._kind.rules, key, f"{self._name}({name})")
             return argument
 
         try:
             given = self._converted(decode, from_json_with_bytes(text))
-            return (
-                given + [converted(_default, it) for it in self._defaults[len(given) :]] if self._has_fields else given
-            )
+            if self._has_fields:
+                given += [converted(_default, it) for it in self._defaults[len(given) :]]
+            return given
         except (ValueError, RecursionError) as error:
             raise bad_argument(f"{self}: the arguments cannot be read: {error}") from error
 
@@ -102,11 +114,13 @@ class Signature:
             raise self._kind.invalid(key, "result", f"{error.path} of {self} cannot be encoded: {error}") from error
 
     def _converted(self, convert: Callable[[Values, object, str], Any], arguments: Any) -> list[Any]:
-        names, results = self._names, []
+        names = self._names
+        results = []
         if len(arguments) < self._required:
             raise bad_argument(f"{self}: the argument {names[len(arguments)]} is missing")
         if len(arguments) > len(names):
             raise bad_argument(f"{self} takes {len(names)} arguments ({', '.join(names)}), not {len(arguments)}")
+
         for name, values, argument in zip(names, self.parameters, arguments, strict=False):
             try:
                 results.append(convert(values, argument, name))

@@ -1,4 +1,4 @@
-"""J1: a function that a turn starts, and that runs outside any turn."""
+"""The definition of a task: a function that a turn starts, and that runs outside any turn."""
 
 from __future__ import annotations
 
@@ -21,8 +21,11 @@ from .signature import Signature
 
 Arguments = TypeVarTuple("Arguments")
 
-MAX_TRIES, MAX_LIMIT, MAX_TIMEOUT_S = 1_000_000, 10_000, 7 * 24 * 3600
-KEEP_OUTPUT_S, MAX_KEEP_OUTPUT_S = 3600, 365 * 24 * 3600
+MAX_TRIES = 1_000_000
+MAX_LIMIT = 10_000
+MAX_TIMEOUT_S = 7 * 24 * 3600
+KEEP_OUTPUT_S = 3600
+MAX_KEEP_OUTPUT_S = 365 * 24 * 3600
 
 
 @dataclass(frozen=True)
@@ -52,14 +55,16 @@ class TaskOptions:
     keep_output: float | timedelta | None
 
     def for_holder(self, kind: Definition, task: str) -> Message:
-        """Raises `InvalidOption`."""
+        """Checks the options, and returns them as fields of the holder's `task` line. Raises `InvalidOption`."""
         for option, count, most in (("tries", self.tries, MAX_TRIES), ("limit", self.limit, MAX_LIMIT)):
             if type(count) is not int or not 1 <= count <= most:
                 raise InvalidOption(f"{task}: {option} must be a whole number from 1 to {most}, not {count!r:.64}")
+
         timeout = self.timeout
         if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not 0.001 <= timeout <= MAX_TIMEOUT_S:
             wanted = f"a number of seconds from 0.001 to {MAX_TIMEOUT_S}"
             raise InvalidOption(f"{task}: timeout must be {wanted}, not {timeout!r:.64}")
+
         fields: Message = {"tries": self.tries, "timeout_ms": round(timeout * 1000), "limit": self.limit}
         for option, method, what in (("then", self.then, "the result"), ("on_failure", self.on_failure, "the failure")):
             if method is None:
@@ -77,7 +82,13 @@ class TaskOptions:
             if keep is not None:
                 raise InvalidOption(f"{task}: keep_output needs output, the type of the items")
             return {}
-        seconds = KEEP_OUTPUT_S if keep is None else keep.total_seconds() if isinstance(keep, timedelta) else keep
+
+        if keep is None:
+            seconds: float = KEEP_OUTPUT_S
+        elif isinstance(keep, timedelta):
+            seconds = keep.total_seconds()
+        else:
+            seconds = keep
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= MAX_KEEP_OUTPUT_S:
             raise InvalidOption(f"{task}: keep_output must be from 1 second to 365 days, not {keep!r:.64}")
         return {"keep_output_ms": round(seconds * 1000)}
@@ -90,7 +101,9 @@ class TaskDefinition(Generic[*Arguments]):
     _needs = "tasks"
 
     def __init__(self, kind: Definition, name: str, function: Callable[..., Any], options: TaskOptions) -> None:
-        self._kind, self._options, self._signature = kind, options, Signature(kind, "task", name, function)
+        self._kind = kind
+        self._options = options
+        self._signature = Signature(kind, "task", name, function)
         self.name = name
         """Its name in stored tasks."""
         self.function = function
@@ -128,15 +141,18 @@ class TaskDefinition(Generic[*Arguments]):
         return self._signature.line(turn.key, arguments) | {"task": True}
 
     def _items(self, key: str) -> Named:
-        """Encodes and decodes the items of its output."""
+        """The encoder and decoder of the output's items. Only a `TaskWithOutput` has them."""
         raise self._no_output()
 
     def _no_output(self) -> NotRun:
         return NotRun("INVALID_FIELD", f"the task {self} has no output; declare one, such as output=str")
 
     def _check_types(self) -> None:
-        """Raises `InvalidOption`."""
-        _ = self._signature.parameters, self._options.then and self._results
+        """Reads the task's annotations now, and checks `on_failure`. Raises `InvalidOption`."""
+        _ = self._signature.parameters
+        if self._options.then is not None:
+            _ = self._results
+
         if (on_failure := self._options.on_failure) is not None:
             sample = to_json([asdict(TaskFailure("1", "name", "Rejected", "message", "CODE"))])
             try:
@@ -146,12 +162,16 @@ class TaskDefinition(Generic[*Arguments]):
 
     @cached_property
     def _results(self) -> Values:
+        """The type of the task's result: its own annotation, or else that of the parameter of `then`."""
         assert self._options.then is not None
         own = self._signature
         return own.result if own.declares_result() else self._options.then._signature.parameters[0]
 
     def _encode_result(self, key: str, result: object) -> str:
-        """Raises `ObjectError` for what `then` would refuse. A result that nobody gets must not fail finished work."""
+        """Encodes the result for `then`. Raises `ObjectError` if `then` would refuse it.
+
+        Without `then` the result is dropped unchecked, so that it cannot fail work that has finished.
+        """
         if (then := self._options.then) is None:
             return "null"
         text = self._signature.encode_result(key, result, self._results)
@@ -161,7 +181,7 @@ class TaskDefinition(Generic[*Arguments]):
             raise self._kind.invalid(key, "result", f" of {self} does not fit its `then`: {error}") from error
         return text
 
-    if not TYPE_CHECKING:  # A type checker must go on refusing them.
+    if not TYPE_CHECKING:  # These are hidden from type checkers, so that they report such calls too.
 
         def output(self, key: str, /, **options: object) -> None:
             """Raises `NotRun`: only a `TaskWithOutput` has one.

@@ -1,4 +1,4 @@
-"""J13: a task that emits items, which any process can read."""
+"""The definition of a task that emits items, which any process can read."""
 
 from __future__ import annotations
 
@@ -80,7 +80,9 @@ class TaskWithOutput(TaskDefinition[*Arguments], Generic[V, *Arguments]):
         with before_sending():
             line = owner._line("follow", DEFAULT_TIMEOUT_S) | {"task": self.name, "output": output_field(name, id)}
         source = OutputSource(line, self._items(key))
-        return OutputReader(Following(owner._requests(), source, (checked_cursor(after), None), raise_on_stop=True))
+        requests = owner._requests()
+        cursor = checked_cursor(after)
+        return OutputReader(Following(requests, source, after=cursor, last=None, raise_on_stop=True))
 
     def _items(self, key: str) -> Named:
         return Named(f"{self._kind.name} {key!r}", "output", self.name, self._options.output, None)

@@ -1,4 +1,9 @@
-"""What turns, reads, watchers and alarms share: they wait for an object, load it and commit it."""
+"""What turns, reads, watchers and alarms share: they wait for an object, load it and commit it.
+
+Each of them has an `Access`, which keeps the object in the cache. An access that changes the object first joins the
+object's queue, and has the turn once it is the first there. Every wait ends with a check of the lease, so nothing goes
+on after its shard has left.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +31,14 @@ log = logging.getLogger("leasehold")
 
 # A turn that has run this long is logged when another has to wait for it.
 LONG_TURN_S = 10
-# After a commit that failed with another code, the row may differ from the cached state.
+# A commit that failed with one of these codes has changed nothing. After any other failure, the row may differ from the
+# cached state.
 ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID_STATE", "BACKLOG_FULL", "UNSUPPORTED")
 DATABASE_IS_AWAY = ("STORE_UNAVAILABLE", "OUTCOME_UNKNOWN")
-# A turn that has waited for this part of `store_timeout` fails with a request. Those who came just after it then do too.
+# When a request fails because the database is away, the turns that have waited for this part of `store_timeout` fail
+# too. It is below 1 so that it includes the turns that arrived just after the request was sent.
 WAITED_ENOUGH = 0.9
-# A caller who has waited so long for a key goes before its background work.
+# A caller that has waited this long for a key goes before the key's background work.
 OVERTAKE_S = 0.1
 
 
@@ -42,29 +49,33 @@ class ShardLeft(Exception):
 class Access:
     """One caller's use of one object, which stays in memory until `close`. Each wait may raise `ShardLeft`."""
 
+    # Whether `cancel` has asked to stop the block or callback.
     cancelled = False
     # Whether `task` was sent a cancellation.
     interrupted = False
     # The task that runs the service's block or callback now.
     task: asyncio.Task[object] | None = None
-    # The name of the method that has its turn. `None` for a block.
+    # The name of the method that has the turn, or `None` for a block of `open`.
     method: str | None = None
-    # The background work that it belongs to. `None` for a caller.
+    # The background work that this access belongs to, or `None` for a caller.
     job: Job | None = None
     _queued = False
     _arrived = 0.0
-    # When the turn began that was last logged as long.
+    # The start time of the last turn that was logged as long, so that each is logged once.
     _logged: float | None = None
-    # The version and the stamp that its commit expects. The object may be loaded again while a block runs (K12).
+    # The version and the stamp that the commit expects the row to have. They are noted when the turn begins, because
+    # the object may be loaded again while a block runs.
     _base: tuple[int, str | None] = (0, None)
     _woken: asyncio.Future[None] | None = None
     _load_failure: Message | None = None
-    # The commit that is under way, its answer to come, and whether the turn goes on afterwards.
+    # The commit that is under way: its change, the future for its answer, and whether the turn goes on afterwards.
     _commit: tuple[Change, asyncio.Future[Message], bool] | None = None
 
     def __init__(self, store: Store, assignment: HeldShard, kind: Definition, key: str, stays: bool) -> None:
-        """`stays` says whether it may go on during a hand-over."""
-        self.store, self.assignment, self.stays = store, assignment, stays
+        """`stays` says whether the access may go on during a hand-over."""
+        self.store = store
+        self.assignment = assignment
+        self.stays = stays
         self.cached = store.cache.pin(assignment, kind, key)
         self.cached.shard.accesses[self] = None
 
@@ -73,11 +84,13 @@ class Access:
         if self._commit is None:
             self.leave_queue()
         else:
-            self._commit = (*self._commit[:2], False)
+            # The turn is kept until the commit's answer comes, and ends then.
+            change, outcome, _ = self._commit
+            self._commit = (change, outcome, False)
         self.store.cache.unpin(self.cached)
 
     def check(self) -> None:
-        if not self.assignment.alive() or self.assignment.ending and not self.stays:
+        if not self.assignment.alive() or (self.assignment.ending and not self.stays):
             raise ShardLeft
 
     def wake(self) -> None:
@@ -90,7 +103,8 @@ class Access:
         """Cancels the block or callback, if one runs."""
         if self.task is not None and not self.cancelled:
             self.cancelled = True
-            # The task itself may be the caller. It would then get the cancellation at an `await` after its block.
+            # The cancellation is sent later, because the task itself may be calling this. It would then get the
+            # cancellation at an `await` after its block.
             self.store.membership.loop.call_soon(self._interrupt)
 
     def _interrupt(self) -> None:
@@ -98,7 +112,7 @@ class Access:
             self.interrupted = self.task.cancel()
 
     async def wait(self) -> None:
-        """Waits for `wake`."""
+        """Waits for `wake`, and then checks that the access may go on."""
         if not self.assignment.must_wait():
             self.check()
         self._woken = self.store.membership.loop.create_future()
@@ -108,7 +122,8 @@ class Access:
 
     async def listen(self) -> None:
         """Waits for the end of a load or a commit. It may return early."""
-        self.cached.listeners[self] = self._load_failure = None
+        self.cached.listeners[self] = None
+        self._load_failure = None
         try:
             await self.wait()
         finally:
@@ -125,32 +140,42 @@ class Access:
             await self.wait()
 
     def join_queue(self) -> None:
-        cached, self._arrived, self._queued = self.cached, now(), True
+        cached = self.cached
+        self._arrived = now()
+        self._queued = True
         if cached.turns:
             self.store.waiting_turns += 1
             cached.turns[0]._log_if_long()
-            if self.job is None and (ahead := cached.turns[0].job) is not None:
-                ahead.set_urgent(True)
+            # A caller now waits for the job that has the turn, so that job must not wait behind other background work.
+            running_job = cached.turns[0].job
+            if self.job is None and running_job is not None:
+                running_job.set_urgent(True)
         cached.turns.append(self)
 
     async def take_turn(self) -> None:
-        """Returns when this is the first in the key's queue, and the object is loaded. It may be there already."""
+        """Joins the key's queue if necessary, and returns when this is the first in it and the object is loaded."""
         cached = self.cached
         if not self._queued:
             self.join_queue()
-        # Those who arrive during a load share its failure. One by one, each would wait for store_timeout.
+
+        # Turns that arrive during a load wait for that load, and share its failure. If each tried its own, each would
+        # wait for `store_timeout`.
         if not cached.loaded and (cached.turns[0] is not self or not self._has_waited_enough()):
             await self.load()
+
         while cached.turns[0] is not self:
             await self.wait()
         if self._has_waited_enough():
             waited = cached.failed_at - self._arrived
             why = f"the database is away, and the turn has waited for {waited:.1f} s; it has not run, so try again"
             raise object_error("STORE_UNAVAILABLE", f"{cached}: {why}")
+
         # The holder answers in order, so a load's answer is never older than the cached state.
         if cached.loading or not cached.loaded:
             await self.load()
-        self.store.long_turns.running[self], self._base = now(), (cached.version, cached.stamp)
+
+        self.store.long_turns.running[self] = now()
+        self._base = (cached.version, cached.stamp)
 
     def is_current(self) -> bool:
         """Whether the cache still has the row that `take_turn` found."""
@@ -169,28 +194,37 @@ class Access:
                 return
 
     def _has_waited_enough(self) -> bool:
-        """K3: whether the database was away for all the time that a turn gives it."""
+        """Whether the database was still away when this turn had waited for nearly all of `store_timeout`."""
         return self.cached.failed_at - self._arrived >= WAITED_ENOUGH * self.store.channel.timeout
 
     def _log_if_long(self) -> None:
         began = self.store.long_turns.running.get(self)
-        if began is not None and began != self._logged and (seconds := now() - began) >= LONG_TURN_S:
+        if began is None or began == self._logged:
+            return
+
+        seconds = now() - began
+        if seconds >= LONG_TURN_S:
             self._logged = began
             message = "%s: a turn holds up others, and has run for %d s; give its waits a timeout"
             log.warning(message, self.cached, seconds)
 
     def leave_queue(self) -> None:
         if self._queued:
-            turns, self._queued = self.cached.turns, False
+            turns = self.cached.turns
+            self._queued = False
             was_first = turns[0] is self
             turns.remove(self)
             self.store.long_turns.running.pop(self, None)
-            self.store.waiting_turns -= bool(turns)
+            if turns:
+                self.store.waiting_turns -= 1
             if was_first:
                 self.pass_turn()
 
     def pass_turn(self) -> None:
-        """Follows each turn. Callers overtake only after one of background work, so that neither side starves."""
+        """Wakes the next in the queue, after a turn has ended.
+
+        Callers that have waited long go first, but only after a turn of background work, so that neither side starves.
+        """
         turns = self.cached.turns
         if self.job is not None:
             self.job.set_urgent(False)
@@ -202,7 +236,10 @@ class Access:
             turns[0].wake()
 
     async def load(self) -> None:
-        """Joins the load that is under way, or begins one. Only the turn's owner may load what is loaded already."""
+        """Waits for the load that is under way, or begins one.
+
+        Only the access that has the turn may load an object that is loaded already.
+        """
         cached = self.cached
         while True:
             self.begin_load()
@@ -213,27 +250,34 @@ class Access:
                 return
 
     def begin_load(self) -> None:
-        """Unless one is under way. It goes on after `close`."""
+        """Begins a load, unless one is under way. The load goes on after `close`."""
         if not self.cached.loading:
             self.cached.loading = True
             self._ask("load", {}, partial(self._loaded, self.store.cache.drops))
 
     def _loaded(self, drops: int, answer: Message) -> None:
-        cached, failed = self.cached, answer["type"] == "error"
+        """Handles the answer to a load. `drops` is how often the cache had been dropped when the load began."""
+        cached = self.cached
+        failed = answer["type"] == "error"
         cached.loading = False
         # A row that was asked for before the cache was dropped may be stale, so it is loaded again.
         if not failed and drops == self.store.cache.drops:
             self._take_row(answer)
+
         for listener in cached.listeners:
             listener._load_failure = answer if failed else None
             listener.wake()
 
     def _take_row(self, row: Message) -> None:
-        cached, packed = self.cached, row.get("bytes")
+        cached = self.cached
+        packed = row.get("bytes")
         self.store.cache.set_data(cached, row.get("json") if packed is None else b64decode(packed))
-        cached.version, cached.stamp, cached.alarm = row["version"], row.get("stamp"), row.get("alarm")
+        cached.version = row["version"]
+        cached.stamp = row.get("stamp")
+        cached.alarm = row.get("alarm")
         cached.logs = row.get("logs", NO_LOGS)
-        cached.loaded, cached.encoded_here = True, False
+        cached.loaded = True
+        cached.encoded_here = False
 
     def replace_row(self, answer: Message) -> None:
         """Takes the row that the holder has changed in this turn. After an error, the object is loaded again."""
@@ -246,7 +290,7 @@ class Access:
             listener.wake()
 
     async def stored_result(self, idempotency_key: str) -> str | None:
-        """K6: the result of an earlier turn under this key, as JSON text."""
+        """The result of an earlier turn under this idempotency key, as JSON text, or `None` if there is none."""
         answers: list[Message] = []
 
         def answered(answer: Message) -> None:
@@ -262,36 +306,51 @@ class Access:
 
     async def entries(self, fields: Message) -> list[list[Any]]:
         """Reads entries for a block that runs. Several reads may be under way."""
-        answered: asyncio.Future[Message] = self.store.membership.loop.create_future()
-        self._ask("entries", fields, lambda answer: None if answered.done() else answered.set_result(answer), "entries")
+        outcome: asyncio.Future[Message] = self.store.membership.loop.create_future()
+
+        def answered(answer: Message) -> None:
+            if not outcome.done():
+                outcome.set_result(answer)
+
+        self._ask("entries", fields, answered, needs="entries")
         with held_back():
-            answer = await answered
+            answer = await outcome
         if answer["type"] == "error":
             raise self._error(answer)
         found: list[list[Any]] = answer["entries"]
         return found
 
     async def commit(self, change: Change, *, keeps_turn: bool = False) -> None:
-        """Ends the turn. The key and the shard are held until the answer comes, even if the caller is cancelled."""
+        """Stores `change`, and ends the turn unless `keeps_turn` is set.
+
+        The key's turn and the shard are kept until the answer comes, even if the caller is cancelled.
+        """
         outcome: asyncio.Future[Message] = self.store.membership.loop.create_future()
         self._commit = (change, outcome, keeps_turn)
         self.assignment.begin_work()
+
         line = self._line("commit")
-        line["version"], stamp = self._base
+        version, stamp = self._base
+        line["version"] = version
         if stamp is not None:
             line["base"] = stamp
         size = change.add_fields(line, knows_tasks="tasks" in self.store.channel.features)
+
         self.cached.begin_commit()
         self.store.channel.ask(line, self._committed, self.assignment, size=size, needs=change.needs())
-        if (answer := await outcome)["type"] == "error":
+        answer = await outcome
+        if answer["type"] == "error":
             raise self._error(answer)
 
     def _committed(self, answer: Message) -> None:
         assert self._commit is not None
-        (change, outcome, keeps_turn), self._commit = self._commit, None
+        change, outcome, keeps_turn = self._commit
+        self._commit = None
+
         self._note_outage(answer)
         self._apply(change, answer)
         self.cached.end_commit()
+
         if not outcome.done():
             outcome.set_result(answer)
         if not keeps_turn:
@@ -300,10 +359,16 @@ class Access:
         self.store.cache.unpin(self.cached)
 
     def _apply(self, change: Change, answer: Message) -> None:
-        """K5: after an unknown outcome nothing is served before a load, which the holder answers once it knows."""
-        cached, cache = self.cached, self.store.cache
+        """Updates the cache with the outcome of a commit.
+
+        If the outcome is unknown, the object must be loaded again before it is served. The holder answers that load
+        once it knows the outcome.
+        """
+        cached = self.cached
+        cache = self.store.cache
         if answer["type"] != "error":
-            cached.version, cached.stamp = answer["version"], answer.get("stamp")
+            cached.version = answer["version"]
+            cached.stamp = answer.get("stamp")
             if change.deletes or change.data is not None:
                 cache.set_data(cached, change.data)
                 cached.encoded_here = True
@@ -315,12 +380,14 @@ class Access:
         else:
             cached.loaded = False
             cache.set_data(cached, None)
-        cached.alarm_sets += change.sets_alarm
+
+        if change.sets_alarm:
+            cached.alarm_sets += 1
         for listener in cached.listeners:
             listener.wake()
 
     def _line(self, request: str) -> Message:
-        """Begins a request. Its answer must unpin the object."""
+        """The common fields of a request. This pins the object, and the handler of the answer must unpin it."""
         cached = self.cached
         cached.pins += 1
         return {"type": request, "kind": cached.kind.name, "key": cached.key, "epoch": self.assignment.epoch}

@@ -1,4 +1,9 @@
-"""K7: calls `on_alarm` for the alarms that the holder finds due, and clears them."""
+"""Runs the alarms that the holder finds due.
+
+The holder sends a line for each due alarm. This process takes the object's turn to check that the alarm is still set,
+gives the turn up, and calls `on_alarm`. Afterwards it clears the alarm by a commit, unless a turn has set it again
+meanwhile. The holder sends an alarm again until it is cleared.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("leasehold")
 
-# How long an alarm waits for its shard, which comes on the other connection and may have to load.
+# How long an alarm waits for its shard. The shard is assigned on the other connection, and may still have to load.
 SHARD_PATIENCE_S = 1.0
 MAX_ERROR_CHARS = 1000
 
@@ -37,16 +42,18 @@ MAX_ERROR_CHARS = 1000
 class _Outcome:
     # Whether the callback ran to its end. One that fails during a hand-over may have been cut short by it.
     finished: bool = False
-    # The holder then gets no answer, so the alarm keeps its crash mark.
+    # Whether the callback is ending the process. The holder then gets no answer, and counts a crash against the alarm.
     ends_process: bool = False
+    # The fields of `alarm_done` that describe the callback's error.
     failure: Message = field(default_factory=dict)
 
 
 class Alarms:
-    """The holder bounds how many run at a time, and sends again what was not cleared."""
+    """The alarms that run in this process. The holder limits how many there are."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
+        # The running alarms by kind, key and epoch.
         self._running: dict[tuple[Definition, str, int], asyncio.Task[None]] = {}
 
     def subscribe(self, kind: Definition) -> None:
@@ -65,21 +72,25 @@ class Alarms:
         outcome = _Outcome()
         try:
             assignment = await self._serving(key, epoch)
-            failed = assignment is not None and await self._fails(assignment, (kind, key, due), outcome)
+            failed = assignment is not None and await self._try_alarm(assignment, kind, key, due, outcome)
         finally:
             del self._running[kind, key, epoch]
-        if not outcome.ends_process:
-            done = {"type": "alarm_done", "kind": kind.name, "key": key, "epoch": epoch, "finished": outcome.finished}
-            self._store.channel.tell(done | {"failed": True, **outcome.failure} if failed else done)
+
+        if outcome.ends_process:
+            return
+        done = {"type": "alarm_done", "kind": kind.name, "key": key, "epoch": epoch, "finished": outcome.finished}
+        if failed:
+            done |= {"failed": True, **outcome.failure}
+        self._store.channel.tell(done)
 
     async def _serving(self, key: str, epoch: int) -> HeldShard | None:
+        """The shard of `key`, if it is served under `epoch` now or soon."""
         membership = self._store.membership
         assignment = await membership.loaded(membership.shard_of(key), epoch, SHARD_PATIENCE_S)
         return assignment if assignment and await assignment.confirm() and not assignment.ending else None
 
-    async def _fails(self, assignment: HeldShard, alarm: tuple[Definition, str, int], outcome: _Outcome) -> bool:
-        """Runs the alarm, while a hand-over waits. Returns whether the holder must pause before the next try."""
-        kind, key, due = alarm
+    async def _try_alarm(self, assignment: HeldShard, kind: Definition, key: str, due: int, outcome: _Outcome) -> bool:
+        """Runs the alarm, and makes a hand-over wait. Returns whether it failed, so that the next try must pause."""
         assignment.begin_work()
         try:
             with closing(Access(self._store, assignment, kind, key, stays=False)) as access:
@@ -98,6 +109,7 @@ class Alarms:
 
 
 def _is_interruption(error: BaseException) -> bool:
+    """Whether `error` may be merely the way in which a hand-over has stopped the callback."""
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_interruption, error.exceptions))
     return isinstance(error, asyncio.CancelledError | LeaseholdError)
@@ -106,12 +118,17 @@ def _is_interruption(error: BaseException) -> bool:
 async def _run(access: Access, due: int, outcome: _Outcome) -> None:
     cached = access.cached
     job = access.job = Job(access.store.scheduler, cached.kind, due)
+
+    # Check that the alarm is still set, since a turn may have changed it while the holder's line was on its way.
     await access.take_turn_to_run()
     if cached.alarm != due:
-        await access.load()  # Either the line is stale, or somebody has repaired the row.
+        # Either the line is stale, or somebody has changed the row by hand.
+        await access.load()
         await access.take_turn_to_run()
     if cached.alarm != due:
         return
+
+    # The callback runs outside a turn.
     access.leave_queue()
     sets_before = cached.alarm_sets
     assert cached.kind.on_alarm is not None
@@ -128,7 +145,9 @@ async def _run(access: Access, due: int, outcome: _Outcome) -> None:
         access.task = None
     if access.cancelled:
         return  # The callback swallowed its cancellation, so its work may be unfinished.
+
     outcome.finished = True
+    # Clear the alarm, even during a hand-over, unless a turn has set it meanwhile.
     access.stays = True
     await access.take_turn()
     if cached.alarm == due and cached.alarm_sets == sets_before:

@@ -1,4 +1,8 @@
-"""J4: runs the functions of tasks. An attempt belongs to this process, so it holds neither a turn nor a shard."""
+"""Runs the functions of tasks.
+
+The holder starts each attempt with a line, may ask to stop it, and gets one `attempt_done` for it. An attempt belongs
+to this process and not to a shard, so it has no turn, and a hand-over does not wait for it.
+"""
 
 from __future__ import annotations
 
@@ -37,32 +41,34 @@ WHY_STOPPED = {
 
 
 class Attempts:
-    """The holder bounds how many run, counts their tries and keeps their timeouts."""
+    """The attempts in this process. The holder limits how many run, counts their tries and enforces their timeouts."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        # Those of this connection that have no answer yet, by number.
+        # The attempts of this connection that have no answer yet, by number.
         self._open: dict[int, tuple[Task, asyncio.Task[Message]]] = {}
-        # Also those of earlier connections.
+        # All attempts that run, including those of earlier connections.
         self.running: set[asyncio.Task[Message]] = set()
         self._context = Context()
         self._threads: defaultdict[object, Threads] = defaultdict(Threads)
 
     def connected(self) -> None:
-        # The context in which the process joined. A line may be read in that of the turn which has caused it.
+        # Attempts run in the context in which the process joined. The context in which their line is read will not do,
+        # because that may belong to the turn that started the task.
         self._context = without_caller()
         for kind in list(self._store.kinds.values()):
             for definition in list(kind.tasks.values()):
                 self.announce(definition)
 
     def announce(self, definition: TaskDefinition[*tuple[Any, ...]]) -> None:
+        """Tells the holder that this process can run the task, or logs that the holder is too old for it."""
         features = self._store.channel.features
         if definition._needs in features:
             self._store.channel.tell(definition._announcement)
         elif "tasks" in features:
-            if definition._kind.rules.is_news(definition._needs, definition.name):
+            if definition._kind.rules.is_first_warning(definition._needs, definition.name):
                 log.error("the task %s cannot run here: %s", definition, lacks_feature(definition._needs))
-        elif definition._kind.rules.is_news("tasks"):
+        elif definition._kind.rules.is_first_warning("tasks"):
             log.error("the tasks of %s cannot run here: %s", definition._kind.name, lacks_feature("tasks"))
 
     def disconnected(self) -> None:
@@ -78,7 +84,7 @@ class Attempts:
         work.add_done_callback(partial(self._answer, line["attempt"], task))
 
     def stop(self, number: int, why: str) -> None:
-        """It cancels only once, so that the function can clean up."""
+        """Cancels an attempt. It does so only once, so that the function can clean up."""
         if number in self._open:
             task, work = self._open[number]
             if not task.has_ended:
@@ -90,25 +96,31 @@ class Attempts:
         if kind is None or (definition := kind.tasks.get(line["task"])) is None:
             why = f"the owner's release lacks the task {line['kind']}.{line['task']}"
             return refusal_fields(ObjectError("UNKNOWN_METHOD", why))
+
         job = Job(self._store.scheduler, definition, None)
         while not job.may_run():
             await job.wait()
+
         with self._store.stopwatches.running("attempt_ms", line["attempt"]) as stopwatch:
-            task._definition, task._held_back = definition, stopwatch.paused
+            task._definition = definition
+            task._held_back = stopwatch.paused
 
             def in_thread(*arguments: object) -> Awaitable[Any]:
                 return self._threads[definition].run(task, partial(definition.function, *arguments), stopwatch)
 
             function = definition.function if inspect.iscoroutinefunction(definition.function) else in_thread
             fields = await job.run(stopwatch.time(_run(definition, function, task, line)))
-        return fields | {"lost_slots": True} if stopwatch.has_lost_slots else fields
+
+        if stopwatch.has_lost_slots:
+            return fields | {"lost_slots": True}
+        return fields
 
     def _answer(self, number: int, task: Task, work: asyncio.Task[Message]) -> None:
         self.running.discard(work)
         if work.cancelled():
             fields = refusal_fields(ObjectError("WITHDRAWN", "it was stopped before it began"))
         elif isinstance(work.exception(), SystemExit | KeyboardInterrupt):
-            return  # The process ends, and without an answer that counts as a crash.
+            return  # The process is ending. The holder gets no answer, and counts a crash.
         else:
             fields = work.result()
         if self._open.get(number) == (task, work):
@@ -119,11 +131,12 @@ class Attempts:
 async def _run(
     definition: TaskDefinition[*tuple[Any, ...]], function: Callable[..., Any], task: Task, line: Message
 ) -> Message:
-    """Returns the fields of `attempt_done`."""
+    """Runs the task's function, and returns the fields of `attempt_done`."""
     try:
         arguments = definition._signature.arguments(task.key, line["args"], is_stored=True)
     except ObjectError as refusal:
         return refusal_fields(refusal)
+
     try:
         with attempt_span(line):
             result = await function(task, *arguments)
@@ -131,20 +144,21 @@ async def _run(
     except GeneratorExit:
         raise
     except BaseException as raised:
-        # In a thread, these end only that thread.
+        # `SystemExit` and `KeyboardInterrupt` end the process, unless the function ran in a thread.
         if isinstance(raised, SystemExit | KeyboardInterrupt) and function is definition.function:
             raise
+
         error = _sole_error(raised)
-        is_signal = task.has_ended and isinstance(error, asyncio.CancelledError)
-        if not is_signal and not isinstance(error, Rejected | AttemptEnded):
+        was_stopped = task.has_ended and isinstance(error, asyncio.CancelledError)
+        if not was_stopped and not isinstance(error, Rejected | AttemptEnded):
             log.exception("%s failed", task)
-        return {"outcome": error_outcome(error, None if is_signal else task_evidence_fields)}
+        return {"outcome": error_outcome(error, None if was_stopped else task_evidence_fields)}
     finally:
         task._end("its function is over")
 
 
 def _sole_error(error: BaseException) -> BaseException:
-    """A `TaskGroup` wraps even a single error, which would hide a rejection."""
+    """Unwraps groups of one error. A `TaskGroup` wraps even a single error, which would hide a rejection."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error

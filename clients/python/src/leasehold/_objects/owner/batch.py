@@ -1,4 +1,11 @@
-"""M5: runs that have one place in the queue of their key. Plain methods share it, and share commits."""
+"""Runs the methods that wait for one key, with as few commits as possible.
+
+A run is one call or message for a method. Runs of plain methods that wait together form a batch, which has one place in
+the key's queue. They run one after another, each on the state that the one before has left, and share a commit. No run
+is answered before that commit is durable. If a shared commit is refused, its runs are repeated one by one.
+
+An `async def` method always has a batch and a commit of its own.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +29,10 @@ from .method_run import Run
 if TYPE_CHECKING:
     from .store import Store
 
-# What ends a shared commit: so many runs, so many characters of their outcomes, or so long on the event loop.
-MAX_RUNS, MAX_OUTCOMES, SLICE_S = 256, 4 * 1024 * 1024, 0.01
+# A shared commit takes no further run after this many runs, this many characters of outcomes, or this much time.
+MAX_RUNS = 256
+MAX_OUTCOMES = 4 * 1024 * 1024
+SLICE_S = 0.01
 
 
 def not_here() -> ObjectError:
@@ -36,10 +45,13 @@ class Uncommitted:
     def __init__(self, cached: Cached) -> None:
         self._cached = cached
         self.data: Encoded | None = cached.data
-        self.alarm, self.encoded_here = cached.alarm, cached.encoded_here
+        self.alarm = cached.alarm
+        self.encoded_here = cached.encoded_here
         self.logs: Mapping[str, int] = cached.logs
         self.change = Change()
+        # The runs whose outcomes the commit stores.
         self._stored: list[Run] = []
+        # The characters of those outcomes.
         self.size = 0
 
     def decode(self) -> Any:
@@ -47,15 +59,19 @@ class Uncommitted:
         return cached.decode() if self.change.data is None else cached.kind.decode(cached.key, self.data)
 
     def add(self, run: Run) -> None:
-        """Raises `OverflowError`, and takes nothing, if that would be too much for one commit."""
-        later, is_stored = run.change, run.must_be_stored()
+        """Adds what `run` has done. Raises `OverflowError`, and adds nothing, if that is too much for one commit."""
+        later = run.change
+        is_stored = run.must_be_stored()
         if later is not None:
             is_stored |= not later.is_empty(self.alarm)
             self.change.add(later)
             if later.data is not None:
-                self.data, self.encoded_here = later.data, True
-            self.alarm = later.alarm if later.sets_alarm else self.alarm
+                self.data = later.data
+                self.encoded_here = True
+            if later.sets_alarm:
+                self.alarm = later.alarm
             self.logs = later.logs_after(self.logs)
+
         if is_stored:
             self._stored.append(run)
             self.size += len(run.outcome)
@@ -68,29 +84,32 @@ class Uncommitted:
 
 
 class Batch(TurnAccess):
-    """It takes further runs until its turn begins. Each run gets its answer through `Runs.answer`."""
+    """Runs that share a place in the queue. More can join until its turn begins. `RunIntake` answers each."""
 
     def __init__(self, store: Store, assignment: HeldShard, kind: Definition, first: Run) -> None:
         super().__init__(store, assignment, kind, first.line["key"], stays=True)
-        # Those that have not begun, by number.
+        # The runs that have not begun, by number.
         self._waiting = {first.line["run"]: first}
         self.job = Job(store.scheduler, first.method, first.line.get("due")) if "message" in first.line else None
         self._is_async = first.method._is_async
         self._takes_more = not self._is_async
         # How many of the next runs get a commit of their own.
         self._alone = 0
+        # How many waiting runs this batch has added to `Cached.sharing`.
         self._shared = 0
+        # When the object's load began and ended, for traces.
         self._load: tuple[int, int] | None = None
 
     def take(self, run: Run) -> bool:
-        """A timer starts a batch of its own, so that it can be withdrawn after the commits before it (M10)."""
-        takes = (
-            self._takes_more and not run.method._is_async and "due" not in run.line and len(self._waiting) < MAX_RUNS
-        )
-        if takes:
-            self._waiting[run.line["run"]] = run
-            self._count_sharing()
-        return takes
+        """Adds `run` to this batch if it can share it, and returns whether it did.
+
+        A timer starts a batch of its own, because a commit before it may cancel the timer, which must then not run.
+        """
+        if not self._takes_more or run.method._is_async or "due" in run.line or len(self._waiting) >= MAX_RUNS:
+            return False
+        self._waiting[run.line["run"]] = run
+        self._count_sharing()
+        return True
 
     def refuse(self, number: int, error: ObjectError) -> None:
         """Ends a run, unless it has begun."""
@@ -103,17 +122,25 @@ class Batch(TurnAccess):
                 self.wake()
 
     def _count_sharing(self) -> None:
-        more, self._shared = -self._shared, max(len(self._waiting) - 1, 0)
-        self.cached.sharing += more + self._shared
-        self.store.waiting_turns += more + self._shared
+        """Updates the counts of waiting turns. The queue counts the first run, and the others are added here."""
+        shared = max(len(self._waiting) - 1, 0)
+        added = shared - self._shared
+        self._shared = shared
+        self.cached.sharing += added
+        self.store.waiting_turns += added
 
     def check(self) -> None:
-        """M3: a hand-over refuses the waiting runs, except those whose callers hold a shard."""
+        """Refuses the waiting runs if the shard is leaving. Raises `ShardLeft` if no run remains.
+
+        For half the grace, runs with `holds` remain. Their callers are inside a shard, so a hand-over may be waiting
+        for them.
+        """
         assignment = self.assignment
         if not assignment.alive() or assignment.ending:
             admits = assignment.awaits_calls() and not self.cached.shard.turns_are_over()
-            for number in [number for number, run in self._waiting.items() if not (admits and "holds" in run.line)]:
-                self.refuse(number, not_here())
+            for number, run in list(self._waiting.items()):
+                if not (admits and "holds" in run.line):
+                    self.refuse(number, not_here())
         if not self._waiting:
             raise ShardLeft
 
@@ -123,14 +150,14 @@ class Batch(TurnAccess):
         self._load = (began, time.time_ns())
 
     async def serve(self) -> None:
-        """It has joined the queue."""
+        """Runs and answers all runs of the batch, which must have joined the queue."""
         failure = not_here()
         try:
             while self._waiting:
                 await self.take_turn_to_run()
                 self._takes_more = False
                 await self._next_commit()
-                # The next commit is a new turn, which goes to the end of the list.
+                # Each commit counts as a turn of its own in the report of long turns.
                 self.store.long_turns.running.pop(self, None)
                 if self._waiting:
                     self.pass_turn()
@@ -145,22 +172,18 @@ class Batch(TurnAccess):
             self.close()
 
     async def _next_commit(self) -> None:
-        """Runs what can share a commit. Nothing that depends on it leaves before it is durable."""
+        """Runs the methods that can share one commit, and answers them once it is durable."""
         begun: list[Run] = []
         self.assignment.begin_work()
         try:
             change = await self._run_methods(begun)
             if change.runs:
                 await self._commit_for(begun, change)
-            else:
-                self.cached.alarm_sets += change.sets_alarm
+            elif change.sets_alarm:
+                self.cached.alarm_sets += 1
         except ObjectError as error:
             if len(begun) > 1 and error.code not in ("OUTCOME_UNKNOWN", "TURN_CANCELLED"):
-                again = {run.line["run"]: run for run in begun if not run.is_successor}
-                self._alone, self._waiting = len(again), again | self._waiting
-                for run in begun:
-                    run.forget_attempt()
-                self._count_sharing()
+                self._repeat_one_by_one(begun)
             else:
                 self._answer(begun, error)
         except BaseException:
@@ -170,6 +193,15 @@ class Batch(TurnAccess):
             self._answer(begun, None)
         finally:
             self.assignment.end_work()
+
+    def _repeat_one_by_one(self, begun: list[Run]) -> None:
+        """Queues the runs of a refused commit again, each for a commit of its own. One bad run then fails alone."""
+        again = {run.line["run"]: run for run in begun if not run.is_successor}
+        self._alone = len(again)
+        self._waiting = again | self._waiting
+        for run in begun:
+            run.forget_attempt()
+        self._count_sharing()
 
     async def _commit_for(self, begun: list[Run], change: Change) -> None:
         began = time.time_ns()
@@ -181,19 +213,15 @@ class Batch(TurnAccess):
                     run.trace.step("commit", began)
 
     async def _run_methods(self, begun: list[Run]) -> Change:
+        """Runs the methods of one commit, adds their runs to `begun`, and returns what they have changed."""
         base = Uncommitted(self.cached)
-        self.method = next(iter(self._waiting.values())).line["method"]
+        first = next(iter(self._waiting.values()))
+        self.method = first.line["method"]
+
         self.begin_block()
         try:
             if self._is_async:
-                begun.append(self._waiting.popitem()[1])
-                attempt = begun[0].attempt_async(self, self._load)
-                if "timed" in begun[0].line:
-                    with self.store.stopwatches.running("run_ms", begun[0].line["run"]) as stopwatch:
-                        await stopwatch.time(attempt)
-                else:
-                    await (attempt if self.job is None else self.job.run(attempt))
-                base.add(begun[0])
+                await self._run_async(base, begun)
             else:
                 self._run_plain(base, begun)
         except asyncio.CancelledError as cancelled:
@@ -202,12 +230,29 @@ class Batch(TurnAccess):
         await self.end_block(None)
         return base.finish()
 
+    async def _run_async(self, base: Uncommitted, begun: list[Run]) -> None:
+        _, run = self._waiting.popitem()
+        begun.append(run)
+
+        attempt = run.attempt_async(self, self._load)
+        if "timed" in run.line:
+            with self.store.stopwatches.running("run_ms", run.line["run"]) as stopwatch:
+                await stopwatch.time(attempt)
+        elif self.job is not None:
+            await self.job.run(attempt)
+        else:
+            await attempt
+        base.add(run)
+
     def _run_plain(self, base: Uncommitted, begun: list[Run]) -> None:
-        most, began = 1 if self._alone else MAX_RUNS, now()
+        most = 1 if self._alone else MAX_RUNS
+        began = now()
         self._alone = max(self._alone - 1, 0)
 
         def has_room() -> bool:
-            return len(begun) < most and not base.change.deletes and base.size <= MAX_OUTCOMES and now() <= began + SLICE_S
+            return (
+                len(begun) < most and not base.change.deletes and base.size <= MAX_OUTCOMES and now() <= began + SLICE_S
+            )
 
         for number, run in list(self._waiting.items()):
             if not self._add_if_it_fits(run, base):
@@ -215,20 +260,27 @@ class Batch(TurnAccess):
             begun.append(self._waiting.pop(number))
             if "successors" in run.line and not run.has_failed:
                 successors = run.successors(self.cached.kind)
-                while has_room() and (successor := next(successors, None)) and self._add_if_it_fits(successor, base):
+                while has_room():
+                    successor = next(successors, None)
+                    if successor is None or not self._add_if_it_fits(successor, base):
+                        break
                     begun.append(successor)
             if not has_room():
                 break
+
         if self.job is not None:
             self.job.charge(began)
         self._count_sharing()
 
     def _add_if_it_fits(self, run: Run, base: Uncommitted) -> bool:
+        """Runs a plain method on `base`, and returns whether it could be added to the commit."""
         if "timed" in run.line:
             with self.store.stopwatches.running("run_ms", run.line["run"]) as stopwatch, stopwatch.computing():
                 run.attempt(self, base, self._load)
         else:
             run.attempt(self, base, self._load)
+
+        # A successor that fails is left out. It runs again in a delivery of its own.
         if not (run.is_successor and run.has_failed):
             with suppress(OverflowError):
                 base.add(run)
@@ -240,6 +292,11 @@ class Batch(TurnAccess):
         self.assignment.count_call(len(begun))
         for run in begun:
             change = None if failure else run.change
-            outcome = "failed" if change is None else "unchanged" if change.is_empty(None) else "committed"
+            if change is None:
+                outcome = "failed"
+            elif change.is_empty(None):
+                outcome = "unchanged"
+            else:
+                outcome = "committed"
             self.cached.kind.turns[outcome] += 1
             self.store.runs.answer(run, failure or run.failure)

@@ -1,4 +1,8 @@
-"""One turn's own copy of an object, and what the turn has changed in it."""
+"""Runs the service's code in a turn, and finds out what that code has changed.
+
+A block is that code: a method, or the body of an `async with objects.open(…)`. It works on its own decoded copy of the
+state. Afterwards the copy is encoded again, and is stored only if it differs from what it was before.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +21,13 @@ from .origins import Origins
 
 MAX_WAITING_TURNS = 1024
 
-# The last turn that began in this task, or in the one that started it. Its block runs while it has a `task`.
+# The last turn that began in this asyncio task, or in the task that started it. The turn's block is still running if
+# the turn has a `task`.
 last_turn: ContextVar[Access | None] = ContextVar("leasehold.turn", default=None)
 
 
 def refuse_inside_turn(what: str, advice: str) -> None:
-    """K9, M3: it comes first, so that the error does not depend on where the key lives."""
+    """Raises `NESTED_TURN` inside a turn. Call it first, so that the error does not depend on who owns the key."""
     if (outer := last_turn.get()) is not None and outer.task is not None:
         raise ObjectError("NESTED_TURN", f"{what} was called inside a turn on {outer.cached}; {advice}")
 
@@ -45,7 +50,7 @@ class TurnAccess(Access):
     _cancellations = 0
 
     def check(self) -> None:
-        """K3: a hand-over refuses a waiting turn at once. If its request holds the shard, it has half the grace."""
+        """Refuses a waiting turn as soon as a hand-over begins, or at half the grace if its caller is in the shard."""
         if self.stays and self.cached.shard.turns_are_over():
             raise self.too_late()
         super().check()
@@ -55,17 +60,22 @@ class TurnAccess(Access):
         return ObjectError("TURN_CANCELLED", f"{self.cached}: the turn outlasted {limit}, and stored nothing")
 
     def begin_block(self) -> None:
-        """The current task runs the service's code from now on."""
+        """Notes that the current task runs the service's code from now on."""
         task = self.task = asyncio.current_task()
         assert task is not None
         self._cancellations = task.cancelling()
         last_turn.set(self)
 
     async def end_block(self, error: BaseException | None) -> None:
-        """Raises if the turn was cancelled. A cancellation that somebody else has asked for goes on as it is."""
-        task, self.task = self.task, None
+        """Ends the block, which has raised `error`, if any. Raises `TURN_CANCELLED` if the turn has run out of time.
+
+        A cancellation that other code has asked for is left as it is.
+        """
+        task = self.task
+        self.task = None
         assert task is not None
         is_only_ours = self.interrupted and task.uncancel() <= self._cancellations
+
         if isinstance(error, asyncio.CancelledError):
             if is_only_ours:
                 raise self.too_late() from error
@@ -77,25 +87,42 @@ class TurnAccess(Access):
 
 
 class Block:
-    """What stands behind a `Turn`."""
+    """The internal state of a `Turn`: what it started from, and what it has done besides changing the state."""
 
-    __slots__ = ("_before", "_unknown", "access", "base", "deletes", "draft", "due", "is_over", "only_change", "origins", "spare")
+    __slots__ = (
+        "_before",
+        "_unknown",
+        "access",
+        "base",
+        "deletes",
+        "draft",
+        "due",
+        "is_from_message",
+        "is_over",
+        "only_change",
+        "origins",
+    )
 
     def __init__(self, access: TurnAccess, base: Base) -> None:
-        self.access, self.base, self.is_over = access, base, False
+        self.access = access
+        self.base = base
+        self.is_over = False
         self.draft: Draft | None = None
         self.origins: Origins | None = None
         self.deletes = False
-        # The time of the timer that began the turn, and whether that or a message did.
+        # The time of the timer that began the turn, if a timer did.
         self.due: int | None = None
-        self.spare = False
-        # If it is set, it is stored in place of what the turn has done.
+        # Whether a message or a timer began the turn.
+        self.is_from_message = False
+        # A migration sets this, and it is stored in place of what the turn has done.
         self.only_change: Change | None = None
         self._unknown: Node | None = None
 
     def note_start(self, state: object) -> None:
-        """`state` was just decoded from `base`."""
-        base, kind, key = self.base, self.access.cached.kind, self.access.cached.key
+        """Remembers how `state`, which was just decoded from `base`, encodes before the turn changes it."""
+        base = self.base
+        kind = self.access.cached.kind
+        key = self.access.cached.key
         if base.data is not None and base.encoded_here and kind.codec is None:
             self._before = base.data
         else:
@@ -124,14 +151,19 @@ class Block:
         return Change(deletes=self.base.data is not None, draft=self.draft)
 
     def change(self, state: object, alarm: tuple[object] | None) -> Change:
-        """`alarm` holds what was assigned to it, if anything was."""
-        base, kind, key = self.base, self.access.cached.kind, self.access.cached.key
-        change, data = Change(draft=self.draft), kind.encode(key, state)
+        """What to store for the turn's final `state`. `alarm` is `(value,)` if the turn has assigned to it."""
+        base = self.base
+        kind = self.access.cached.kind
+        key = self.access.cached.key
+        change = Change(draft=self.draft)
+        data = kind.encode(key, state)
         if alarm is not None:
             change.alarm = None if alarm[0] is None else kind.encode_alarm(key, alarm[0])
             change.sets_alarm = change.alarm is not None or base.alarm is not None
+
+        # A new object gets a row even with an unchanged state, if something else needs that row.
         needs_row = base.data is None and (
-            change.sets_alarm or kind.store_initial or self.draft and self.draft.needs_row()
+            change.sets_alarm or kind.store_initial or (self.draft and self.draft.needs_row())
         )
         if data != self._before or needs_row:
             change.data = kind.row_for(key, state, data, self._unknown)

@@ -1,4 +1,9 @@
-"""K8: the objects in memory, and when they leave it."""
+"""The objects in memory, and when they leave it.
+
+Only a shard's owner writes its rows, so a cached row stays valid for as long as the assignment lasts. An object is
+pinned while an access or a request uses it. Unpinned objects are evicted when the cache is full or they have been idle,
+the least recently used first. All objects of a shard leave when its assignment ends.
+"""
 
 from __future__ import annotations
 
@@ -17,13 +22,13 @@ from ..values.json import size_of
 if TYPE_CHECKING:
     from .access import Access
 
-# Idle objects leave together, at most this often.
+# Idle objects are evicted together, at most this often.
 SWEEP_S = 0.1
 NO_LOGS: Mapping[str, int] = MappingProxyType({})
 
 
 class Cached:
-    """One object under one assignment. While it is `loaded`, `data`, `version`, `alarm` and `logs` are those of its row."""
+    """One object under one assignment. While it is `loaded`, `data`, `version`, `alarm` and `logs` match its row."""
 
     __slots__ = (
         "alarm",
@@ -51,34 +56,45 @@ class Cached:
     )
 
     def __init__(self, shard: CachedShard, kind: Definition, key: str) -> None:
-        self.shard, self.kind, self.key = shard, kind, key
-        self.loaded = self.loading = self.encoded_here = self.undecodable = False
-        # `None` if there is no row.
+        self.shard = shard
+        self.kind = kind
+        self.key = key
+        self.loaded = False
+        self.loading = False
+        self.encoded_here = False
+        self.undecodable = False
+
+        # The encoded state, or `None` if there is no row.
         self.data: Encoded | None = None
         self.alarm: int | None = None
         # The last number of each log.
         self.logs = NO_LOGS
-        self.version = self.size = self.pins = 0
-        # The holder's name for the history that `version` belongs to. An older holder gives none.
+        self.version = 0
+        self.size = 0
+        self.pins = 0
+        # An opaque value from the holder. It tells equal versions apart after the database was restored. An older
+        # holder gives none.
         self.stamp: str | None = None
+
         # How many turns have assigned to the alarm, or may have.
         self.alarm_sets = 0
         self.used_at = 0.0
-        # When its last request failed because the database was away. 0 if it succeeded.
+        # When the object's last request failed because the database was away, or 0 if it did not fail that way.
         self.failed_at = 0.0
         # The decoded state that watchers share, once one has asked for it.
         self.shared: tuple[Any] | None = None
-        # The first has the turn, and the others wait for it.
+
+        # The key's queue. The first access has the turn, and the others wait for it.
         self.turns: list[Access] = []
-        # How many more calls wait there, each in the place of another.
+        # How many more runs wait without a place of their own in `turns`, because they share a batch.
         self.sharing = 0
-        # Those who wait for the next load or commit, in order of arrival.
+        # The accesses that wait for the next load or commit, in order of arrival.
         self.listeners: dict[Access, None] = {}
         # The reads that wait for the commit that is under way. `None` if no commit is.
         self.commit_waiters: list[Callable[[], None]] | None = None
 
     def begin_commit(self) -> None:
-        """K14: the database may show a commit before its answer arrives here, so reads wait until `end_commit`."""
+        """Makes reads wait until `end_commit`. Others may see a commit in the database before its answer is here."""
         self.commit_waiters = []
 
     def end_commit(self) -> None:
@@ -110,49 +126,58 @@ class Cached:
 
 
 class CachedShard:
-    """The objects of one assignment. It tells their users of a hand-over, of half its grace, and of the end."""
+    """The objects of one assignment. It wakes their accesses in a hand-over, and cancels them at half the grace."""
 
     def __init__(self, cache: Cache, assignment: HeldShard) -> None:
-        self._cache, self.assignment = cache, assignment
+        self._cache = cache
+        self.assignment = assignment
         self.objects: set[Cached] = set()
         self.accesses: dict[Access, None] = {}
         self._timer: asyncio.TimerHandle | None = None
-        assignment.watchers.add(self._review)
-        self._review()
+        assignment.watchers.add(self._check_hand_over)
+        self._check_hand_over()
 
     def turns_are_over(self) -> bool:
         """Whether the lease has ended, or half the grace of a hand-over."""
-        return not self.assignment.alive() or self.assignment.ending and now() >= self._half_grace()
+        return not self.assignment.alive() or (self.assignment.ending and now() >= self._half_grace())
 
     def _half_grace(self) -> float:
         return (self.assignment.ending_since + self.assignment.grace_end) / 2
 
-    def _review(self) -> None:
+    def _check_hand_over(self) -> None:
         assignment = self.assignment
         if not assignment.ending:
             return
+
         if self._timer is not None:
             self._timer.cancel()
         left = 0 if assignment.ended else self._half_grace() - now()
         if left > 0:
-            self._timer = self._cache.membership.loop.call_later(left, self._review)
+            self._timer = self._cache.membership.loop.call_later(left, self._check_hand_over)
+
         for access in self.accesses:
             access.wake()
             if left <= 0:
                 access.cancel()
+
         if assignment.ended:
-            assignment.watchers.discard(self._review)
+            assignment.watchers.discard(self._check_hand_over)
             self._cache.drop_shard(self)
 
 
 class Cache:
-    """An object that is pinned stays. The others leave when they are idle or the cache is full, the oldest first."""
+    """The objects of one membership, by kind and key."""
 
     def __init__(self, membership: Membership, max_objects: int, max_bytes: int, max_idle: float) -> None:
         self.membership = membership
-        self._max_objects, self._max_bytes, self._max_idle = max_objects, max_bytes, max_idle
+        self._max_objects = max_objects
+        self._max_bytes = max_bytes
+        self._max_idle = max_idle
         self.objects: dict[tuple[Definition, str], Cached] = {}
-        self.bytes = self.evictions = self.drops = 0
+        self.bytes = 0
+        self.evictions = 0
+        # How often `drop_rows` was called.
+        self.drops = 0
         self._shards: dict[HeldShard, CachedShard] = {}
         self._unpinned: OrderedDict[Cached, None] = OrderedDict()
         self._timer: asyncio.TimerHandle | None = None
@@ -175,18 +200,21 @@ class Cache:
         if cached.pins or cached.shard.assignment.ended:
             return
         cached.shared = None
-        # A row that cannot be decoded is loaded for each use, so that a repair takes effect.
+        # A row that cannot be decoded is not kept, so that a repair in the database takes effect.
         if not cached.loaded or cached.undecodable:
             self._drop(cached)
             return
-        cached.used_at, self._unpinned[cached] = now(), None
+
+        cached.used_at = now()
+        self._unpinned[cached] = None
         self._make_room()
         if self._timer is None:
             self._sweep()
 
-    def at_hand(self, kind: Definition, key: str) -> Cached | None:
+    def get_if_readable(self, kind: Definition, key: str) -> Cached | None:
         """The object, if this thread may read it now without waiting. That counts as a use."""
-        cached, time = self.objects.get((kind, key)), now()
+        cached = self.objects.get((kind, key))
+        time = now()
         if cached is None or not cached.loaded or cached.undecodable or cached.shard.assignment.ending:
             return None
         if cached.commit_waiters is not None or not self.membership.is_valid_on_loop(time):
@@ -200,11 +228,16 @@ class Cache:
         if not cached.shard.assignment.ended:
             size = size_of(data)
             self.bytes += size - cached.size
-            cached.data, cached.size, cached.shared = data, size, None
+            cached.data = data
+            cached.size = size
+            cached.shared = None
             self._make_room()
 
     def drop_rows(self) -> None:
-        """K12: has every object loaded again. One that is in use keeps its data, since a block may run on it."""
+        """Makes every object load again, because the database has gone back to an earlier state.
+
+        An object that is in use keeps its data until then, since a block may be running on it.
+        """
         self.drops += 1
         for cached in list(self._unpinned):
             self._drop(cached)

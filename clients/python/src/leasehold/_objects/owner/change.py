@@ -12,6 +12,9 @@ from .draft import Draft
 
 @dataclass(slots=True)
 class Change:
+    """The change of one turn, or of several that share a commit."""
+
+    # The new state, or `None` if the state is not written.
     data: Encoded | None = None
     sets_alarm: bool = False
     alarm: int | None = None
@@ -19,17 +22,17 @@ class Change:
     draft: Draft | None = None
     idempotency_key: str | None = None
     result: str = ""
-    # The runs of methods that it completes, with their outcomes.
+    # The runs of methods that the commit completes, with their outcomes.
     runs: list[Message] | None = None
 
     def is_empty(self, alarm: int | None) -> bool:
-        """Whether it leaves an object with this alarm as it is, and sends nothing."""
+        """Whether the change sends nothing, and leaves an object whose alarm is `alarm` as it is."""
         return (
             self.data is None and not self.deletes and not self.draft and (not self.sets_alarm or self.alarm == alarm)
         )
 
     def add(self, later: "Change") -> None:
-        """Takes in the change of the next turn. Raises `OverflowError`, and takes nothing, if both are too much."""
+        """Merges in the next turn's change. Raises `OverflowError`, and merges nothing, if the sum is too much."""
         if self.draft is None:
             self.draft = later.draft
         elif later.draft is not None:
@@ -37,9 +40,13 @@ class Change:
         if later.data is not None:
             self.data = later.data
         if later.sets_alarm:
-            self.sets_alarm, self.alarm = True, later.alarm
+            self.sets_alarm = True
+            self.alarm = later.alarm
         if later.deletes:
-            self.deletes, self.data, self.sets_alarm, self.alarm = True, None, False, None
+            self.deletes = True
+            self.data = None
+            self.sets_alarm = False
+            self.alarm = None
             if self.draft is not None:
                 self.draft.keep_messages()
 
@@ -59,7 +66,7 @@ class Change:
         return "messages" if self.draft.sends or self.draft.timers else "entries"
 
     def add_fields(self, commit: Message, *, knows_tasks: bool) -> int:
-        """Returns about how many bytes they have."""
+        """Adds the change to the line `commit`, and returns roughly how many bytes that adds."""
         size = len(self.data or "") + len(self.result)
         if self.deletes:
             commit["delete"] = True
@@ -70,7 +77,9 @@ class Change:
         if self.sets_alarm:
             commit["alarm"] = self.alarm
         if self.idempotency_key is not None:
-            commit["idempotency_key"], commit["result"] = self.idempotency_key, self.result
+            commit["idempotency_key"] = self.idempotency_key
+            commit["result"] = self.result
+
         if self.draft:
             self.draft.add_fields(commit, knows_tasks=knows_tasks)
             size += self.draft.bytes

@@ -1,4 +1,8 @@
-"""M6: the logs and maps of an object, within a turn."""
+"""The logs and maps of an object, within a turn.
+
+Entries are not cached, so each read asks the holder. Changes collect in the turn's draft until the commit, and each
+read takes them into account.
+"""
 
 from typing import Any, Generic, TypeVar, overload
 
@@ -23,7 +27,8 @@ class Entries(Generic[P, V]):
 
     def __init__(self, block: Block, form: str, name: str, of: Any, migrate: Migrate | None = None) -> None:
         self._block: Block = block
-        self._named, self._of = Named(block.access.cached, form, name, of, migrate), (form, name)
+        self._named = Named(block.access.cached, form, name, of, migrate)
+        self._of = (form, name)
 
     @overload
     async def get(self, position: P, /) -> V | None: ...
@@ -31,7 +36,8 @@ class Entries(Generic[P, V]):
     async def get(self, position: P, /, default: D) -> V | D: ...
     async def get(self, position: P, /, default: Any = None) -> Any:
         """The entry with this number or key, or `default`."""
-        only, own = self._named.only(position), self._own_changes()
+        only = self._named.only(position)
+        own = self._own_changes()
         if position in own:
             text = own[position]
         else:
@@ -73,7 +79,8 @@ class Entries(Generic[P, V]):
         return len(found)
 
     def _decode(self, position: P, text: str) -> Any:
-        block, named = self._block, self._named
+        block = self._block
+        named = self._named
         value = named.decode(position, text)
         if named.values.has_records:
             block.origins = block.origins or Origins()
@@ -81,7 +88,9 @@ class Entries(Generic[P, V]):
         return value
 
     def _put(self, position: P, value: object) -> None:
-        cached, origins, place = self._block.access.cached, self._block.origins, (self._of, position)
+        cached = self._block.access.cached
+        origins = self._block.origins
+        place = (self._of, position)
         self._block.refuse_after_delete("entry")
         unknown = origins.unknown_fields(place, value) if origins and self._named.values.has_records else None
         text = self._named.encode(position, value, cached.kind.rules, cached.key, unknown)
@@ -93,6 +102,7 @@ class Entries(Generic[P, V]):
         return self._block.open_draft().entries.get(self._of, {})
 
     def _may_have(self, position: P) -> bool:
+        """Whether an entry at `position` can exist. An object without a row has only those that this turn has put."""
         return self._block.base.data is not None or position in self._own_changes()
 
     async def _read(self, fields: Message) -> list[list[Any]]:
@@ -142,7 +152,8 @@ class Log(Entries[int, V]):
     @property
     def last(self) -> int:
         """The number of the last entry that was appended, also if it was deleted since. 0 before the first."""
-        block, name = self._block, self._named.name
+        block = self._block
+        name = self._named.name
         return (block.draft.logs.get(name) if block.draft else None) or block.base.logs.get(name, 0)
 
     def append(self, value: V, /) -> int:

@@ -1,4 +1,4 @@
-"""V5: the causes and the traceback of an error, for operators. The outcome of a call never has them."""
+"""Describes an error's causes and its traceback for operators. The caller of a method never gets these."""
 
 from asyncio import CancelledError
 from collections.abc import Callable
@@ -17,9 +17,11 @@ def evidence_fields(error: BaseException) -> Message:
 
 
 def task_evidence_fields(error: BaseException) -> Message:
-    """A task's `causes` join the message that `on_failure` and the readers of its output get.
+    """Like `evidence_fields`, for a task.
 
-    So they end at the first error that was merely being handled, which may hold a secret. The rest is `context`.
+    A task's `causes` are added to the message that `on_failure` and the readers of its output get. So they include only
+    explicit causes. An error that was merely being handled may hold a secret, so it and the rest of the chain go into
+    `context`, which only operators see.
     """
     named = _chain_of(error, _named_cause)
     context = _chain_of(error, _printed_cause)[len(named) :]
@@ -34,29 +36,36 @@ def text_of(error: BaseException) -> str:
 
 
 def well_formed(text: str) -> str:
+    """Replaces lone surrogates, which UTF-8 cannot encode."""
     return text.encode(errors="replace").decode()
 
 
 def _texts_of(chain: list[BaseException]) -> list[str]:
-    # Every timeout of asyncio has a cancellation as its cause, which explains nothing. Our own errors quote their `BadValue`.
+    # Two kinds of cause add nothing: the cancellation behind each asyncio timeout, and a `BadValue`, which this
+    # package's errors quote already.
     causes = [it for it in chain if not isinstance(it, CancelledError | BadValue)]
+    # Shorten a long chain, but keep its last item, the root cause.
     del causes[MAX_CAUSES - 1 : -1]
     texts = [f"{type(it).__name__}: {text_of(it)}".removesuffix(": ")[:MAX_CAUSE_CHARS] for it in causes]
     return [well_formed(it) for it in texts]
 
 
 def _chain_of(error: BaseException, cause_of: Callable[[BaseException], BaseException | None]) -> list[BaseException]:
+    """The causes of `error`, the nearest first. The chain ends if it runs in a circle."""
     chain = {id(error): error}
     while (cause := cause_of(error)) is not None and id(cause) not in chain:
-        chain[id(cause)] = error = cause
+        chain[id(cause)] = cause
+        error = cause
     return list(chain.values())[1:]
 
 
 def _named_cause(error: BaseException) -> BaseException | None:
+    """The explicit cause of `error`: that of `raise … from`, or the first error of a group."""
     return error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__
 
 
 def _printed_cause(error: BaseException) -> BaseException | None:
+    """The explicit cause of `error`, or else the error that was being handled, as a traceback shows it."""
     named = _named_cause(error)
     if named is not None or error.__suppress_context__:
         return named

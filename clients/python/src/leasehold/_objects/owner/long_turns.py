@@ -1,9 +1,8 @@
-"""U9: tells the holder which turns have run for long, so that an operator can find a stuck one."""
+"""Tells the holder which turns have run for long, so that an operator can find a stuck one."""
 
 from __future__ import annotations
 
 import asyncio
-from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
 from ..._core.channel import Message
@@ -13,7 +12,8 @@ from ..channel import StoreChannel
 if TYPE_CHECKING:
     from .access import Access
 
-REPORT_S = LONG_S = 1.0
+REPORT_S = 1.0
+LONG_S = 1.0
 MAX_REPORTED = 32
 
 
@@ -35,10 +35,15 @@ class LongTurns:
 
     def _report(self) -> None:
         time = now()
-        long = takewhile(lambda turn: time - turn[1] >= LONG_S, self.running.items())
-        # A block that outlives its lease holds up nobody.
-        turns = (_described(access, time - began) for access, began in long if not access.assignment.ended)
-        listed = list(islice(turns, MAX_REPORTED))
+        listed: list[Message] = []
+        for access, began in self.running.items():
+            if time - began < LONG_S or len(listed) == MAX_REPORTED:
+                break
+            # A block that outlives its lease holds up nobody.
+            if not access.assignment.ended:
+                listed.append(_described(access, time - began))
+
+        # After the last long turn has ended, one empty report clears the holder's list.
         if listed or self._has_reported:
             self._channel.tell({"type": "long_turns", "turns": listed})
         self._has_reported = bool(listed)

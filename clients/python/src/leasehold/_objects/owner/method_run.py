@@ -1,4 +1,11 @@
-"""One run of a method: a call or a message that the holder has given to this process."""
+"""One run of a method: a call or a message that the holder has given to this process.
+
+A run ends with an outcome or with a refusal. An outcome is the method's own result, rejection or error. A refusal says
+that the turn has failed for another reason, such as a database that is away, and it is never stored.
+
+The line of a message may bring successors: the next messages from the same sender to the same object. They can run
+directly after it, and share its commit.
+"""
 
 from __future__ import annotations
 
@@ -28,25 +35,39 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("leasehold")
 
-# When one of these leaves a method, its turn has failed, and not the method's own code.
+# An `ObjectError` with one of these codes means that the turn has failed, and not the method's own code.
 REFUSALS = ("INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED", "UNSUPPORTED")
-# These say "try again", and the holder knows them.
-PASSING = ("BACKLOG_FULL", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE")
+# An error with one of these codes is temporary, so it becomes a refusal. The holder knows these codes.
+RETRY_CODES = ("BACKLOG_FULL", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE")
 
 
 class Run:
-    """`attempt` may come again, if a shared commit was refused."""
+    """One call or message. It may be attempted more than once, if a shared commit was refused."""
 
-    __slots__ = ("_arguments", "_result", "began", "change", "failure", "is_error", "line", "method", "outcome", "trace")
+    __slots__ = (
+        "_arguments",
+        "_result",
+        "began",
+        "change",
+        "failure",
+        "is_error",
+        "line",
+        "method",
+        "outcome",
+        "trace",
+    )
 
     def __init__(self, line: Message, method: Method[*tuple[Any, ...], Any]) -> None:
         """Raises `ObjectError` if the arguments do not fit."""
-        self.line, self.method = line, method
+        self.line = line
+        self.method = method
         self._arguments: list[Any] | None = self._decode_arguments()
         self.trace = RunTrace.of(line)
-        # What the last attempt gave: a refusal, or else an outcome, with a change if the method has returned.
+        # The last attempt has set either `failure`, which is a refusal, or else `outcome`. It has also set `change` if
+        # the method has returned.
         self.failure: ObjectError | None = None
-        self.outcome, self.is_error = "", False
+        self.outcome = ""
+        self.is_error = False
         self.change: Change | None = None
         self.began: float | None = None
 
@@ -56,16 +77,19 @@ class Run:
 
     @property
     def is_successor(self) -> bool:
-        """Whether it only follows a message in its commit, and so has no place in a queue."""
+        """Whether this run is a successor, which follows a message in its commit and has no place in a queue."""
         return "follows" in self.line
 
     @property
     def consumes_message(self) -> bool:
-        """Whether it has a stored message or timer, which only a commit removes. Nobody reads its result."""
+        """Whether this run delivers a stored message or timer, which only a commit removes. Nobody reads its result."""
         return bool(self.line.get("message")) and self.line["method"] not in MIGRATION_METHODS
 
     def successors(self, kind: Definition) -> Iterator[Run]:
-        """They end before the first that cannot share a commit. If that is invalid, its own delivery says so."""
+        """Yields the runs of this message's successors, up to the first that cannot share a commit.
+
+        A successor that is invalid gets its error later, in a delivery of its own.
+        """
         first = {name: self.line[name] for name in ("run", "kind", "key", "message")} | {"follows": True}
         for successor in self.line["successors"]:
             method = kind.methods.get(successor["method"])
@@ -78,17 +102,19 @@ class Run:
             yield run
 
     def forget_attempt(self) -> None:
-        """A successor is then left to a later delivery."""
+        """Ends the trace of a successor whose attempt does not count. The holder delivers it again later."""
         if self.is_successor and self.trace is not None:
             self.trace.end("it is left to a later delivery")
 
     def elapsed_us(self) -> int | None:
-        """The time since its last attempt began. The holder's metrics take the rest for its wait."""
+        """The time since the last attempt began. The holder's metrics count the rest of a run's time as waiting."""
         return None if self.began is None else int((now() - self.began) * 1e6)
 
     def must_be_stored(self) -> bool:
-        """Whether its outcome is committed even if nothing has changed."""
-        return self.failure is None and bool(self.line.get("keep") or self.consumes_message and not self.is_error)
+        """Whether the outcome is committed even if nothing has changed."""
+        if self.failure is not None:
+            return False
+        return bool(self.line.get("keep")) or (self.consumes_message and not self.is_error)
 
     def attempt(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> None:
         """Runs a plain method."""
@@ -112,8 +138,9 @@ class Run:
                     raise RuntimeError(f"{self.method} awaited something that was cancelled") from error
 
     def _take_arguments(self) -> list[Any]:
-        """The method may change them, so another attempt decodes them again."""
-        arguments, self._arguments = self._arguments, None
+        """The arguments for one attempt. The method may change them, so a further attempt decodes them again."""
+        arguments = self._arguments
+        self._arguments = None
         return self._decode_arguments() if arguments is None else arguments
 
     def _decode_arguments(self) -> list[Any]:
@@ -121,13 +148,19 @@ class Run:
 
     @contextmanager
     def _turn(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> Iterator[Turn[Any] | None]:
-        self.failure, self.change, self.is_error, self.began = None, None, False, now()
+        """Surrounds one attempt, and records how it ends. It yields `None` if the method must not run."""
+        self.failure = None
+        self.change = None
+        self.is_error = False
+        self.began = now()
         if self.method._must_exist and base.data is None:
             self.outcome = error_outcome(Rejected(f"{access.cached} does not exist", NOT_FOUND_CODE))
             yield None
             return
+
         block = Block(access, base)
-        block.due, block.spare = self.line.get("due"), "message" in self.line
+        block.due = self.line.get("due")
+        block.is_from_message = "message" in self.line
         try:
             turn = begin_turn(block)
             block.note_start(turn.state)
@@ -135,17 +168,21 @@ class Run:
             self.failure = error
             yield None
             return
+
         try:
             if self.trace is None:
                 yield turn
             else:
                 with self.trace.method(load):
                     yield turn
-            self.outcome, self.change = self._returned(access), change_of(turn)
+            outcome = self._returned(access)
+            self.change = change_of(turn)
+            self.outcome = outcome
         except Exception as error:  # noqa: BLE001 - the caller gets it
             self._raised(access, error)
         finally:
-            block.is_over, self._result = True, None
+            block.is_over = True
+            self._result = None
 
     def _returned(self, access: TurnAccess) -> str:
         if self.consumes_message:
@@ -166,13 +203,16 @@ class Run:
 
 
 def _refusal_for(error: Exception) -> ObjectError | None:
-    """The refusal, if a method that ends with `error` has no outcome. No idempotency key then keeps it."""
+    """The refusal that `error` stands for, or `None` if it is the method's own error.
+
+    A refusal is not stored under an idempotency key, so a retry runs the method again.
+    """
     if isinstance(error, ExceptionGroup):
         refusals = [_refusal_for(it) for it in error.exceptions]
         return refusals[0] if all(refusals) else None
     if not isinstance(error, LeaseholdError) or isinstance(error, Rejected):
         return None
-    if error.code in PASSING or type(error) is ObjectError and error.code in REFUSALS:
+    if error.code in RETRY_CODES or (type(error) is ObjectError and error.code in REFUSALS):
         return ObjectError(error.code, error.message)
     if isinstance(error, NotMine | LeaseOver) or error.code == "SHARDING_NOT_READY":
         return ObjectError("UNREACHABLE", error.message)

@@ -1,4 +1,4 @@
-"""J11: the methods that `objects migrate` runs. Every kind has them."""
+"""The methods that the command `shard-manager objects migrate` runs. Every kind has them."""
 
 from collections.abc import Callable
 from typing import Any
@@ -8,7 +8,7 @@ from .turn import Turn
 
 
 def store_migration(turn: Turn[Any]) -> bool:
-    """Returns whether the row changes."""
+    """Stores what the kind's `migrate` makes of the object's row. Returns whether that changes the row."""
     block = turn._block
     row = block.access.cached.kind.migrated(turn.key, block.base.data)
     block.only_change = Change(data=row)
@@ -16,7 +16,7 @@ def store_migration(turn: Turn[Any]) -> bool:
 
 
 def would_migrate(turn: Turn[Any], rows: list[str]) -> list[bool]:
-    """Returns the same for each of `rows`, and stores nothing."""
+    """Returns for each of `rows` whether `migrate` would change it. Nothing is stored."""
     block = turn._block
     block.only_change = Change(data=None)
     return [block.access.cached.kind.migrated(turn.key, row) is not None for row in rows]

@@ -1,4 +1,4 @@
-"""One turn of `open`: wait for the key, run the block, commit."""
+"""One turn of `Objects.open`: it waits for the key, lets the service's block run, and commits."""
 
 from __future__ import annotations
 
@@ -31,7 +31,11 @@ class TurnContext(Generic[T]):
     _turn: Turn[T]
 
     def __init__(self, store: Store, kind: Definition, key: str, idempotency_key: str | None) -> None:
-        self._store, self._kind, self._key, self._idempotency_key = store, kind, key, idempotency_key
+        self._store = store
+        self._kind = kind
+        self._key = key
+        self._idempotency_key = idempotency_key
+        # The result of an earlier turn under the same idempotency key, as JSON text.
         self._first_result: str | None = None
         self._used = False
 
@@ -39,6 +43,7 @@ class TurnContext(Generic[T]):
         if self._used:
             raise RuntimeError("this turn was used already; call open again")
         self._used = True
+
         try:
             await self._open()
         except BaseException as error:
@@ -54,33 +59,38 @@ class TurnContext(Generic[T]):
         refuse_inside_turn("open", "end that block first, or use send")
         if self._idempotency_key is not None:
             check_key("idempotency_key", self._idempotency_key, MAX_IDEMPOTENCY_KEY_BYTES)
+
         if not store.membership.is_valid_on_loop(now()):
             await store.wait_after_stall()
         assignment, is_held = store.admit(self._key)
         access = self._access = TurnAccess(store, assignment, self._kind, self._key, is_held)
         access.job = note_activity()
+
         try:
             if len(access.cached.turns) + access.cached.sharing > MAX_WAITING_TURNS:
                 raise ObjectError("OVERLOADED", f"{access.cached}: {MAX_WAITING_TURNS} turns wait already")
             await access.take_turn()
+            # Look for an earlier result. If the cache is dropped meanwhile, load the object and look again.
             while self._idempotency_key is not None:
                 self._first_result = await access.stored_result(self._idempotency_key)
                 if access.is_current():
                     break
-                await access.take_turn()  # The cache was dropped meanwhile.
+                await access.take_turn()
             self._begin()
         except BaseException:
             access.close()
             raise
 
     def _begin(self) -> None:
-        """When it returns, the caller has entered the shard."""
+        """Makes the turn, and enters the shard for the caller."""
         access = self._access
         turn = self._turn = begin_turn(Block(access, access.cached))
         if self._first_result is not None:
-            turn.repeated, turn.result = True, self._kind.decode_result(self._key, self._first_result)
+            turn.repeated = True
+            turn.result = self._kind.decode_result(self._key, self._first_result)
         else:
             turn._block.note_start(turn.state)
+
         access.check()
         if (call := self._store.membership.admit(access.assignment.shard)) is None:
             raise ShardLeft
@@ -88,17 +98,21 @@ class TurnContext(Generic[T]):
         access.begin_block()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        outcome, access, turn = "failed", self._access, self._turn
+        outcome = "failed"
+        access = self._access
+        turn = self._turn
         turn._block.is_over = True
+
         try:
             await access.end_block(error)
             if error is not None:
                 return
             if self._first_result is not None:
-                turn.state, turn.result = (
-                    access.cached.decode(),
-                    self._kind.decode_result(self._key, self._first_result),
-                )
+                # A repeated turn stores nothing, so undo what the block has changed.
+                state = access.cached.decode()
+                result = self._kind.decode_result(self._key, self._first_result)
+                turn.state = state
+                turn.result = result
                 outcome = "repeated"
             elif (change := self._change()) is None:
                 outcome = "unchanged"
@@ -114,15 +128,21 @@ class TurnContext(Generic[T]):
             self._call.end()
 
     def _change(self) -> Change | None:
-        """K4: state, alarm and result are stored together. `None` if there is nothing to store."""
-        kind, key, turn, cached = self._kind, self._key, self._turn, self._access.cached
+        """What to commit, or `None` if there is nothing. The state, the alarm and the result are stored together."""
+        kind = self._kind
+        key = self._key
+        turn = self._turn
+        cached = self._access.cached
         change = change_of(turn)
-        # A bad result must fail in tests too, and not only for the callers that send a key.
+
+        # The result is checked even without an idempotency key, so that a bad one also fails in tests that send none.
         result = "null" if turn.result is None else kind.encode_result(key, turn.result)
         if self._idempotency_key is not None:
-            change.idempotency_key, change.result = self._idempotency_key, result
+            change.idempotency_key = self._idempotency_key
+            change.result = result
             turn.result = kind.decode_result(key, result)
         elif change.is_empty(cached.alarm):
-            cached.alarm_sets += change.sets_alarm
+            if change.sets_alarm:
+                cached.alarm_sets += 1
             return None
         return change

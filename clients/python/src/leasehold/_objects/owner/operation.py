@@ -1,4 +1,8 @@
-"""U9: an operator's change of an object. The holder makes it, while this process has the key's turn."""
+"""An operator's change of an object, such as `shard-manager objects delete`.
+
+The holder makes the change. This process only takes the key's turn, so that no method runs meanwhile, and then replaces
+its cached row.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +20,13 @@ if TYPE_CHECKING:
 
 
 class Operation:
-    """It neither loads nor decodes the object, so it also works on a row that no turn can open."""
+    """One operation. It neither loads nor decodes the object, so it also works on a row that no turn can open."""
 
     def __init__(self, store: Store, assignment: HeldShard, line: Message) -> None:
-        """Joins the key's queue. A kind that is not declared here has none."""
-        self.line, self._store, self._assignment = line, store, assignment
+        """Joins the key's queue. If this process has not declared the kind, there is no queue to wait in."""
+        self.line = line
+        self._store = store
+        self._assignment = assignment
         self._refusal: ObjectError | None = None
         kind = store.kinds.get(line["kind"])
         self._access = None if kind is None else Access(store, assignment, kind, line["key"], stays=False)
@@ -28,13 +34,13 @@ class Operation:
             self._access.join_queue()
 
     def refuse(self, number: int, error: ObjectError) -> None:
-        """Ends it, unless it has begun."""
+        """Ends the operation, unless it has begun."""
         self._refusal = error
         if self._access is not None:
             self._access.wake()
 
     async def serve(self) -> None:
-        """Answers the holder once."""
+        """Waits for the turn, lets the holder make the change, and answers the holder once."""
         failure: ObjectError | None = ObjectError("OUTCOME_UNKNOWN", "the process is ending")
         try:
             await self._take_turn()
@@ -54,7 +60,7 @@ class Operation:
             raise ShardLeft
 
     async def _operate(self) -> ObjectError | None:
-        """As with a commit, a hand-over waits for the answer."""
+        """Tells the holder to make the change now. As with a commit, a hand-over and reads wait for the answer."""
 
         def answered(answer: Message) -> None:
             if self._access is not None:

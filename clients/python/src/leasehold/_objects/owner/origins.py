@@ -1,21 +1,26 @@
-"""K11 for entries: what a turn has read, so that an entry that is put back keeps its unknown fields."""
+"""Remembers the entries that a turn has read, so that one that is put back keeps its unknown fields.
+
+Unknown fields are those of a stored entry that its class does not declare, as after a rollback. An entry that is put
+gets them from the entry that was read as the same Python object, or else from the entry that was read at its position.
+"""
 
 from ..values.carry import ids_differ
 from ..values.json import from_json
 from ..values.outline import Node, outline
 from .draft import Collection, Position
 
-# A turn may page through any number of entries. It remembers so many characters of those without unknown fields.
+# A turn may page through any number of entries. Of those without unknown fields, only this many characters are
+# remembered.
 MAX_PLAIN_CHARS = 4 * 1024 * 1024
 
 Place = tuple[Collection, Position]
 
 
 class Origins:
-    """An entry that is put is the one that was read as the same object, or else the one that was read in its place."""
+    """The entries that one turn has read, with their unknown fields."""
 
     def __init__(self) -> None:
-        # It holds each value, so that no other gets its id.
+        # The keys come from `id`. Each value is kept too, so that Python gives its id to no other object.
         self._by_identity: dict[int, tuple[object, Node | None]] = {}
         self._by_place: dict[Place, Node] = {}
         self._plain_chars = 0
@@ -27,7 +32,7 @@ class Origins:
         self.note_change(place, unknown)
 
     def note_put(self, place: Place, value: object, text: str, unknown: Node | None) -> None:
-        """A new record with another id removes the old one from its place, as a delete does."""
+        """Notes a put. If the new record has another `id` field, the old one is forgotten, as after a delete."""
         if unknown and value is not unknown.source and ids_differ(unknown, outline(value, from_json(text))):
             unknown = None
         self.note_change(place, unknown)

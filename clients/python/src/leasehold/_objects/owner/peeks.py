@@ -1,4 +1,7 @@
-"""Cached reads of other processes. What is not in memory, the holder reads from the database."""
+"""Answers peeks, by which the holder serves another process's `read_cached` from this process's memory.
+
+If the object is not in memory, the peek is refused, and the holder reads the database.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def answer_peek(store: Store, line: Message) -> None:
-    """Answers after the object's commit that is under way. One that is not in memory is loaded for the next read."""
+    """Answers once the object's commit that is under way has ended. A missing object is loaded for the next read."""
     kind = store.kinds.get(line["kind"])
     if kind is None:
         _refuse(store, line)
@@ -33,7 +36,7 @@ def answer_peek(store: Store, line: Message) -> None:
 
 
 def _answer_now(store: Store, kind: Definition, line: Message) -> None:
-    cached = store.cache.at_hand(kind, line["key"])
+    cached = store.cache.get_if_readable(kind, line["key"])
     if cached is None:
         _refuse(store, line)
         return

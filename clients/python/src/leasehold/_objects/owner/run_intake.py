@@ -1,4 +1,4 @@
-"""Takes the holder's runs of methods and its operations into the queues of their keys, and answers each of them once."""
+"""Receives the holder's runs of methods and its operations, queues each for its key, and answers each once."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 class RunIntake:
     def __init__(self, store: Store) -> None:
         self._store = store
-        # The runs of this connection that have no answer yet.
+        # The runs of this connection that have no answer yet, by number. Each comes with what can refuse it.
         self._open: dict[int, tuple[Run | Operation, Batch | Operation]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._migrations: dict[tuple[Definition, str], Method[*tuple[Any, ...], Any]] = {}
@@ -42,21 +42,26 @@ class RunIntake:
             self._tell_refusal(line["run"], refusal)
 
     def _enqueue(self, line: Message) -> None:
-        store, key = self._store, line["key"]
+        store = self._store
+        key = line["key"]
         kind = store.kinds.get(line["kind"])
-        if kind is None or (method := self._method(kind, line["method"])) is None:
-            what = (
-                f"the kind {line['kind']} in `kinds` of its join"
-                if kind is None
-                else f"the method {kind.name}.{line['method']}"
-            )
-            raise ObjectError("UNKNOWN_METHOD", f"the owner's release lacks {what}")
-        assignment, cached = self._admit(line, kind), store.cache.objects.get((kind, key))
-        run, is_call = Run(line, method), "message" not in line
+        if kind is None:
+            why = f"the owner's release lacks the kind {line['kind']} in `kinds` of its join"
+            raise ObjectError("UNKNOWN_METHOD", why)
+        method = self._method(kind, line["method"])
+        if method is None:
+            raise ObjectError("UNKNOWN_METHOD", f"the owner's release lacks the method {kind.name}.{line['method']}")
+
+        assignment = self._admit(line, kind)
+        cached = store.cache.objects.get((kind, key))
+        run = Run(line, method)
+        is_call = "message" not in line
         if is_call:
             Latest.caller = now()
-        # Calls share no commit with messages, so that they can overtake those.
-        batch = next((it for it in reversed(cached.turns) if (it.job is None) == is_call), None) if cached else None
+
+        # Calls and messages share no batch, so that calls can overtake messages. Find the last of the same sort.
+        queue = cached.turns if cached else []
+        batch = next((it for it in reversed(queue) if (it.job is None) == is_call), None)
         if not isinstance(batch, Batch) or not batch.take(run):
             batch = Batch(store, assignment, kind, run)
             batch.join_queue()
@@ -81,12 +86,15 @@ class RunIntake:
             self._start(operation.serve())
 
     def _admit(self, line: Message, kind: Definition | None) -> HeldShard:
-        store, key = self._store, line["key"]
+        """The shard on which `line` may run. Raises `ObjectError` if it is not served, or the key's queue is full."""
+        store = self._store
+        key = line["key"]
         assignment = store.membership.held(store.membership.shard_of(key))
         if assignment is None or assignment.epoch != line["epoch"] or assignment.ended:
             raise not_here()
         if not assignment.admits and not ("holds" in line and assignment.awaits_calls()):
             raise not_here()
+
         cached = None if kind is None else store.cache.objects.get((kind, key))
         if cached is not None and len(cached.turns) + cached.sharing > MAX_WAITING_TURNS:
             raise ObjectError("OVERLOADED", f"{cached}: {MAX_WAITING_TURNS} turns wait already")
@@ -100,24 +108,31 @@ class RunIntake:
     def withdraw(self, number: int) -> None:
         if number in self._open:
             why = "the call waited for its turn until its deadline, or its timer was cancelled"
-            self._open[number][1].refuse(number, ObjectError("WITHDRAWN", why))
+            _, batch = self._open[number]
+            batch.refuse(number, ObjectError("WITHDRAWN", why))
 
     def forget_all(self) -> None:
-        """The connection has ended. The holder refuses the commits of the runs that have begun."""
-        earlier, self._open = self._open, {}
+        """Drops the waiting runs, because the connection has ended. The holder refuses the commits of the others."""
+        earlier = self._open
+        self._open = {}
         for number, (_, batch) in earlier.items():
             batch.refuse(number, not_here())
 
     def answer(self, run: Run, failure: ObjectError | None) -> None:
         if run.trace is not None:
-            run.trace.end(str(failure) if failure else "the method failed" if run.is_error else None)
+            if failure is not None:
+                run.trace.end(str(failure))
+            else:
+                run.trace.end("the method failed" if run.is_error else None)
         self.finish(run, run.outcome, failure)
 
     def finish(self, run: Run | Operation, outcome: str, failure: ObjectError | None) -> None:
         number = run.line["run"]
-        # Another holder may have given this number to another run.
-        if self._open.get(number, (None,))[0] is not run:
+        # After a reconnection, the number may belong to another run.
+        open_run, _ = self._open.get(number, (None, None))
+        if open_run is not run:
             return
+
         del self._open[number]
         end: Message = {"outcome": outcome} if failure is None else refusal_fields(failure)
         if isinstance(run, Run):

@@ -1,4 +1,8 @@
-"""Tells the holder the time that attempts have used, and the methods that they have called. It keeps their timeouts."""
+"""Reports the time that the attempts of tasks have used, and the methods that they have called.
+
+The holder enforces the timeouts of tasks by these reports. A stopwatch leaves out the time in which other work blocks
+the event loop. That lag is measured here, by how late a regular timer fires.
+"""
 
 import asyncio
 from collections.abc import Iterator
@@ -10,21 +14,26 @@ from ..._core.clock import now
 from ..._core.stopwatch import Stopwatch
 from ..channel import StoreChannel
 
-# How often the event loop's lag is measured, and how late a timer may be on an idle one.
-TICK_S, TOLERANCE_S = 0.02, 0.003
-# Reports are rarer while thousands run.
-REPORT_S, REPORT_PER_STOPWATCH_S = 0.1, 0.0005
+# How often the lag is measured.
+TICK_S = 0.02
+# How late a timer may be without counting as lag.
+TOLERANCE_S = 0.003
+# The time between reports. It grows with each stopwatch, so that reports are rarer while thousands run.
+REPORT_S = 0.1
+REPORT_PER_STOPWATCH_S = 0.0005
 
 Field = Literal["attempt_ms", "run_ms"]
 
 
 class Stopwatches:
-    """Its timer runs only while a stopwatch does."""
+    """The running stopwatches. The timer runs only while there are any."""
 
     def __init__(self, channel: StoreChannel) -> None:
         self._channel = channel
         self._open: dict[tuple[Field, int], Stopwatch] = {}
-        self._lag_s = self._tick_due = self._report_due = 0.0
+        self._lag_s = 0.0
+        self._tick_due = 0.0
+        self._report_due = 0.0
         self._is_ticking = False
 
     def of_attempt(self, number: int) -> Stopwatch | None:
@@ -32,7 +41,7 @@ class Stopwatches:
 
     @contextmanager
     def running(self, field: Field, number: int) -> Iterator[Stopwatch]:
-        """The last report leaves before any line that follows the block."""
+        """Runs a stopwatch during the `with` block. Its last report is sent before any line that follows the block."""
         if not self._is_ticking:
             self._tick_later()
         stopwatch = self._open[field, number] = Stopwatch(self._lag, number if field == "attempt_ms" else None)
@@ -41,10 +50,11 @@ class Stopwatches:
         finally:
             if not stopwatch.is_over:
                 stopwatch.is_over = True
-                self._report({(field, number): self._open.pop((field, number))})
+                del self._open[field, number]
+                self._report({(field, number): stopwatch})
 
     def forget_all(self) -> None:
-        """Their numbers are void on the next connection."""
+        """Stops all stopwatches without a report, because their numbers mean nothing on the next connection."""
         for stopwatch in self._open.values():
             stopwatch.is_over = True
         self._open.clear()
@@ -53,11 +63,13 @@ class Stopwatches:
         return self._lag_s + max(0.0, now() - self._tick_due - TOLERANCE_S)
 
     def _tick_later(self) -> None:
-        self._is_ticking, self._tick_due = True, now() + TICK_S
+        self._is_ticking = True
+        self._tick_due = now() + TICK_S
         asyncio.get_running_loop().call_later(TICK_S, self._tick, context=Context())
 
     def _tick(self) -> None:
-        self._lag_s, self._is_ticking = self._lag(), False
+        self._lag_s = self._lag()
+        self._is_ticking = False
         if self._open:
             self._tick_later()
             if now() >= self._report_due:

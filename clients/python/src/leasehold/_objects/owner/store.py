@@ -1,4 +1,7 @@
-"""The objects of one membership: their cache, their requests to the holder, their methods, tasks and alarms."""
+"""The objects of one membership: their cache, their requests to the holder, their methods, tasks and alarms.
+
+`Store` puts these parts together, and passes each line from the holder to the right one. It does no I/O itself.
+"""
 
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -32,7 +35,7 @@ DEFAULTS = {
 
 
 class Store:
-    """It does no I/O itself."""
+    """Implements `link.Receiver`."""
 
     def __init__(
         self,
@@ -42,13 +45,16 @@ class Store:
         rename_options: Callable[[str], str],
     ) -> None:
         options = DEFAULTS | options
-        self.membership, self.kinds, self.rename_options = membership, kinds, rename_options
+        self.membership = membership
+        self.kinds = kinds
+        self.rename_options = rename_options
         self.cache = Cache(
             membership, options["cache_objects"], options["cache_bytes"], options["cache_idle_ms"] / 1000
         )
         self.channel = StoreChannel(
             options["store_timeout_ms"] / 1000, membership.defer_after_stall, lambda: membership.ended
         )
+
         self.scheduler = Scheduler(lambda: self.unix_ms())
         self.stopwatches = Stopwatches(self.channel)
         self.alarms = Alarms(self)
@@ -57,8 +63,9 @@ class Store:
         self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
         self.requests = Requests(membership, self.channel, self.pacer, self.cache)
+
         self.waiting_turns = 0
-        # The last `drop_cache` of this connection.
+        # The number of the last `drop_cache` on this connection.
         self._drop = 0
         # The clock of alarms and timers. The testkit replaces it.
         self.unix_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
@@ -102,27 +109,33 @@ class Store:
             self.channel.tell({"type": "cache_dropped", "drop": message["drop"]})
 
     def catch_up_with_drop(self, number: int) -> None:
-        """K13: after a stall, the answer that renews the lease may be read before the line `drop_cache`."""
+        """Drops the cache if a renewal names a `drop_cache` that has not been read yet.
+
+        The two come on different connections, so after a stall the renewal may be read first.
+        """
         if number > self._drop:
             self.cache.drop_rows()
 
     async def wait_after_stall(self) -> None:
-        """Comes before `admit`, which cannot wait for the holder's answer."""
+        """Waits for the holder's decision after a stall. Call it before `admit`, which cannot wait."""
         if self.membership.is_loop_thread():
             await self.membership.wait_after_stall()
 
     def admit(self, key: str) -> tuple[HeldShard, bool]:
-        """The assignment of `key`, and whether the caller or its turn holds it already. Raises `ShardLeft`."""
+        """The assignment of `key`, and whether the caller or its turn is in that shard already. Raises `ShardLeft`."""
         check_key("key", key, MAX_KEY_BYTES)
         membership = self.membership
         if why := membership.why_unusable():
             raise noted(no_shard(why))
         if not membership.is_loop_thread():
             raise RuntimeError("use objects on the event loop on which the shards joined")
+
         assignment = membership.held(membership.shard_of(key))
         if assignment is None or not assignment.alive():
             raise ShardLeft
-        caller, turn = current.get(), last_turn.get()
+
+        caller = current.get()
+        turn = last_turn.get()
         is_held = caller is not None and assignment in caller.held
         is_held |= turn is not None and turn.task is not None and turn.assignment is assignment
         if not is_held and not assignment.admits:
@@ -130,5 +143,5 @@ class Store:
         return assignment, is_held
 
     async def refusal(self, key: str) -> NotMine:
-        """What the service gets for `ShardLeft`."""
+        """The error that the service gets in place of `ShardLeft`."""
         return await self.membership.refusal(self.membership.shard_of(key))

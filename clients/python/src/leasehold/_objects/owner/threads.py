@@ -20,12 +20,15 @@ from ..._core.scope import Changes
 from ..._core.stopwatch import Stopwatch
 from ..caller.task import Task
 
-# So many threads of one task always run, so that a long one does not hold up all others.
+# This many threads of one task always start at once, so that a long attempt does not hold up all others.
 MIN_THREADS = 2
-# Threads count as computing if they use this share of a core together, over this long.
-BUSY_SHARE, LOOK_S = 0.05, 0.25
-# The CPU time that an attempt is expected to need before one has ended, and at most.
-UNKNOWN_COST_S, MAX_COST_S = 0.05, 1.0
+# Threads count as computing if together they use BUSY_SHARE of a core during LOOK_S.
+BUSY_SHARE = 0.05
+LOOK_S = 0.25
+# The CPU time that an attempt is expected to need, until one has ended and was measured.
+UNKNOWN_COST_S = 0.05
+# The most CPU time that an attempt is expected to need.
+MAX_COST_S = 1.0
 # The longest time for which computing threads delay the next start.
 MAX_DELAY_S = 30.0
 # A wait for the GIL that causes the longest delay. It takes about 15 threads that compute all the time.
@@ -37,15 +40,22 @@ class ThreadClock:
 
     def __init__(self) -> None:
         self._id: int | None = None
-        self._began = self._used = self._lag = self._process_s = 0.0
-        self._seen = (0.0, 0.0)
+        self._began = 0.0
+        self._used = 0.0
+        self._lag = 0.0
+        # The thread's CPU time, the process's CPU time and the clock when `lag` was last read.
+        self._last_used = 0.0
+        self._last_process_s = 0.0
+        self._last_time = 0.0
 
     def start(self) -> None:
-        """Call it in that thread."""
+        """Begins to measure the thread that calls this."""
         find = getattr(time, "pthread_getcpuclockid", lambda _: time.CLOCK_PROCESS_CPUTIME_ID)
         clock = find(threading.get_ident())
-        self._began, self._seen, self._id = time.clock_gettime(clock), (0.0, now()), clock
-        self._process_s = time.process_time()
+        self._began = time.clock_gettime(clock)
+        self._last_time = now()
+        self._id = clock
+        self._last_process_s = time.process_time()
 
     def used(self) -> float:
         if self._id is not None:
@@ -54,21 +64,31 @@ class ThreadClock:
         return self._used
 
     def lag(self) -> float:
-        """How long it has waited for the GIL so far: the CPU time of other threads, while it was awake itself."""
-        (used, time_now), process_s = (self.used(), now()), time.process_time()
-        if own := used - self._seen[0]:
-            self._lag += max(0.0, min(process_s - self._process_s, time_now - self._seen[1]) - own)
-        self._seen, self._process_s = (used, time_now), process_s
+        """Estimates how long the thread has waited for the GIL: the CPU time of other threads while it was awake."""
+        used = self.used()
+        time_now = now()
+        process_s = time.process_time()
+
+        own = used - self._last_used
+        if own:
+            elapsed = min(process_s - self._last_process_s, time_now - self._last_time)
+            self._lag += max(0.0, elapsed - own)
+
+        self._last_used = used
+        self._last_time = time_now
+        self._last_process_s = process_s
         return self._lag
 
 
 class Threads:
-    """Those of one task."""
+    """The threads of one task definition."""
 
     def __init__(self) -> None:
         self._running: dict[ThreadClock, Task] = {}
-        self._queue, self._ended = asyncio.Lock(), Changes()
-        self._cost_s, self._last_start = UNKNOWN_COST_S, 0.0
+        self._queue = asyncio.Lock()
+        self._ended = Changes()
+        self._cost_s = UNKNOWN_COST_S
+        self._last_start = 0.0
 
     async def run(self, task: Task, function: Callable[[], Any], stopwatch: Stopwatch) -> Any:
         clock = ThreadClock()
@@ -84,6 +104,7 @@ class Threads:
         with stopwatch.paused():
             async with self._queue:
                 await self._wait_for_room()
+
         self._running[clock] = task
         self._last_start = now()
         try:
@@ -95,7 +116,8 @@ class Threads:
     async def _wait_for_room(self) -> None:
         if (count := len(self._running)) < MIN_THREADS:
             return
-        # A thread may first wait for its input, and compute later.
+        # A new thread may first wait for its input, and compute only later. So wait for as long as an attempt is
+        # expected to compute, unless one ends sooner.
         await self._ended.until(lambda: len(self._running) < count, self._last_start + self._cost_s - now())
         if _time_gil_wait() < sys.getswitchinterval():
             return
@@ -120,7 +142,10 @@ def _delay_for(gil_wait_s: float) -> float:
 
 
 def _time_gil_wait() -> float:
-    """Gives the GIL up, and sees how long it takes to come back. Code that computes without it delays nobody."""
+    """Gives up the GIL, and measures how long it takes to get it back.
+
+    This ignores code that computes without the GIL, which delays nobody.
+    """
     began = now()
     time.sleep(0.0001)
     return now() - began

@@ -1,4 +1,4 @@
-"""An object while a turn has it."""
+"""The `Turn` that the service's code gets: one object, which that code has to itself."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ class Turn(Generic[T]):
         """In `open`: a JSON value of up to 1 MiB, stored under the idempotency key. A method returns its own."""
         self.repeated = False
         """Whether the idempotency key was used before. `result` is then the first one, and nothing is stored."""
-        self._alarm, self._sets_alarm, self._deletes = alarm, False, False
+        self._alarm = alarm
+        self._sets_alarm = False
+        self._deletes = False
 
     @property
     def state(self) -> T:
@@ -64,7 +66,8 @@ class Turn(Generic[T]):
     def alarm(self, time: datetime | None) -> None:
         if self._deletes and time is not None:
             self._block.warn_after_delete(ASSIGNED)
-        self._alarm, self._sets_alarm = time, True
+        self._alarm = time
+        self._sets_alarm = True
 
     @property
     def due(self) -> datetime | None:
@@ -82,7 +85,8 @@ class Turn(Generic[T]):
         is set afterwards gets one warning for the kind. To add an entry or a task afterwards raises `ObjectError`.
         """
         if hasattr(self, "_block"):  # A unit test may make a turn of its own.
-            self._deletes = self._block.deletes = True
+            self._deletes = True
+            self._block.deletes = True
 
     @overload
     def log(self, name: str, *, migrate: Callable[[Any], object] | None = None) -> Log[Any]: ...
@@ -141,7 +145,9 @@ class Turn(Generic[T]):
     def _add_send(
         self, send: Message, after: timedelta | None, at: datetime | None, name: str | None, keep_output_ms: int = 0
     ) -> None:
-        block, cached = self._block, self._block.access.cached
+        """Adds the time, the name and the trace to a message, a timer or a task, and puts it into the draft."""
+        block = self._block
+        cached = self._block.access.cached
         if after is not None and (at is not None or not isinstance(after, timedelta)):
             raise ObjectError("INVALID_FIELD", "after must be a timedelta, and cannot be given with at")
         if after is not None:
@@ -153,15 +159,20 @@ class Turn(Generic[T]):
             if self._deletes:
                 block.warn_after_delete("a timer that is set")
             send["at"] = cached.kind.encode_time(cached.key, "at", at)
+
         if name is not None:
             check_key("name", name, MAX_TIMER_NAME_BYTES)
             if not is_timer(send):
                 raise ObjectError("INVALID_FIELD", "name is only for a timer; give it after or at")
             send["name"] = name
+
         if trace := current_trace():
             send["trace"] = trace
-        if block.spare:
+        # A turn that a message began may use the spare room of a full backlog. Otherwise two objects that reply to each
+        # other could block each other for good.
+        if block.is_from_message:
             send["spare"] = True
+
         try:
             block.open_draft().send(send, keep_output_ms)
         except OverflowError as error:
@@ -170,8 +181,10 @@ class Turn(Generic[T]):
     def cancel(self, name: str) -> None:
         """Cancels this object's timer or task of that name, if it has one. That also stops a task's `then`."""
         check_key("name", name, MAX_TIMER_NAME_BYTES)
-        cached, draft = self._block.access.cached, self._block.open_draft()
+        cached = self._block.access.cached
+        draft = self._block.open_draft()
         if self._block.base.data is None:
+            # An object without a row has no stored timers, so only one from this turn can need cancelling.
             draft.timers.pop(name, None)
             return
         try:
@@ -188,7 +201,7 @@ def begin_turn(block: Block) -> Turn[Any]:
 
 
 def change_of(turn: Turn[Any]) -> Change:
-    """K4: what a turn that has ended must store."""
+    """What a turn that has ended must store."""
     if turn._deletes:
         return turn._block.deletion()
     return turn._block.only_change or turn._block.change(turn._state, (turn.alarm,) if turn._sets_alarm else None)

@@ -1,6 +1,7 @@
-"""J9: bytes within the JSON of an argument, a result or an entry.
+"""Bytes within the JSON of an argument, a result or an entry.
 
-A user's dict may have the form of bytes. Its key is then spelled with a JSON escape, so it stays the same JSON.
+JSON has no bytes, so they are written as `{"$leasehold:bytes": "BASE64"}`. A user's dict may happen to have that form.
+To tell it from bytes, the `$` of its key is written as a Unicode escape, which is still the same JSON.
 """
 
 import json
@@ -13,7 +14,8 @@ from .json import BadValue, from_json, to_json
 TAG = "$leasehold:bytes"
 BYTES = (bytes, bytearray, memoryview)
 ESCAPED = r'"\u0024leasehold:bytes":"'
-# Parsers and encoders drop spellings, so a prefix of the value stands for the escape. It never leaves the process.
+# JSON parsers and encoders do not keep escapes. So while they work, a mark at the start of the value stands for the
+# escape in the key. The mark is random, and never leaves the process.
 MARK = f"!{os.urandom(16).hex()}"
 MARKED = f'"{TAG}":"{MARK}'
 
@@ -27,7 +29,7 @@ def marks_to_escapes(text: str) -> str:
 
 
 def tagged(value: object, mark: str = MARK) -> Any:
-    """A copy of `value` in which all bytes have their JSON form, and each dict of that form has `mark`."""
+    """A copy of `value` in which all bytes have their JSON form, and each dict that looks like that has `mark`."""
     if isinstance(value, BYTES):
         return {TAG: b64encode(bytes(value)).decode()}
     if isinstance(value, dict):
@@ -38,7 +40,7 @@ def tagged(value: object, mark: str = MARK) -> Any:
 
 
 def _bytes_in(found: dict[str, Any]) -> bytes | None:
-    """Only what `tagged` could have written counts as bytes."""
+    """The bytes that `found` encodes, or `None`. Only what `tagged` could have written counts as bytes."""
     if len(found) != 1 or not isinstance(text := found.get(TAG), str):
         return None
     try:
@@ -58,12 +60,13 @@ _decode = json.JSONDecoder(object_hook=_untagged).decode
 
 
 def to_json_with_bytes(value: object) -> str:
-    """A value without bytes costs no walk through it."""
+    """Encodes `value`. It first tries plain JSON, so that a value without bytes needs no walk through its parts."""
     try:
-        if TAG not in (text := to_json(value)):
+        text = to_json(value)
+        if TAG not in text:
             return text
     except BadValue:
-        pass  # Unless bytes are the cause, it is raised again below.
+        pass  # Unless bytes are the cause, the error is raised again below.
     return marks_to_escapes(to_json(tagged(value)))
 
 

@@ -1,4 +1,9 @@
-"""K10: codecs, and those that follow from the annotations of a dataclass or a Pydantic model."""
+"""Codecs, which convert between the service's values and JSON, and how they are derived from annotations.
+
+`_derive` walks through a type, and builds its codec from the codecs of its parts. Each type is derived three times: an
+exact codec refuses fields that a dataclass does not declare, a lenient one leaves them out, and a checking one also
+tests constraints.
+"""
 
 import dataclasses
 import importlib
@@ -53,7 +58,7 @@ class RecordCodec(Codec[Any]):
     """The codec of a dataclass or a model. Its `decode` leaves out the fields that the class does not know."""
 
     models: tuple[Any, ...]
-    """Pydantic does not check assignments, so a changed state may encode as it did before."""
+    """The Pydantic models in the type. Those do not check assignments, so a changed state may encode as before."""
     has_records: bool
     check: Convert | None
     """Raises `BadValue` for a decoded value that breaks a constraint which `decode` does not check."""
@@ -65,14 +70,15 @@ class UnknownField(BadValue):
 
 @dataclasses.dataclass
 class Deriving:
-    """What the codecs of one state share while they are made."""
+    """The settings for deriving one codec, and what has been found on the way."""
 
     skips_unknown: bool
-    # Any other value may have bytes among its JSON, and a subclass where a dataclass is declared.
+    # Whether the value is an object's state. Other values may contain bytes, and a subclass where a dataclass is
+    # declared.
     is_state: bool = True
     # Whether `encode` also checks constraints, and the fields of a TypedDict.
     checks: bool = False
-    # The classes and the aliases that were met so far, since one may contain itself.
+    # The codecs of the classes and aliases that were met so far, since a type may contain itself.
     known: dict[object, Codec[Any]] = dataclasses.field(default_factory=dict)
     models: tuple[Any, ...] = ()
     has_dataclasses: bool = False
@@ -95,29 +101,33 @@ def codec_for(hint: Any, *, is_state: bool = True) -> RecordCodec:
     lenient = _derive(hint, Deriving(skips_unknown=True, is_state=is_state))
 
     def decode(row: object) -> Any:
-        # The lenient codec must try every member of a union, so it comes second.
+        # The lenient codec is slower, because it must try every member of a union. So it comes second.
         try:
             return exact.decode(row)
         except UnknownField:
             return lenient.decode(row)
 
     checking = Deriving(skips_unknown=False, is_state=is_state, checks=True)
-    check, has_records = _derive(hint, checking).encode, bool(deriving.models) or deriving.has_dataclasses
+    check = _derive(hint, checking).encode
+    has_records = bool(deriving.models) or deriving.has_dataclasses
     return RecordCodec(exact.encode, decode, deriving.models, has_records, check if checking.has_checks else None)
 
 
 def _derive(hint: Any, deriving: Deriving) -> Codec[Any]:
-    origin, arguments = get_origin(hint) or hint, get_args(hint)
+    origin = get_origin(hint) or hint
+    arguments = get_args(hint)
     if hint in (Any, object):
         return _instance_of(object)
     if is_alias(hint):
         return deriving.known.get(hint) or _alias(hint, deriving)
     if origin in (Annotated, Required, NotRequired):
         return _annotated(hint, _derive(arguments[0], deriving), deriving)
+
     if is_typeddict(hint):
         return (deriving.known.get(hint) or _typed_dict(hint, deriving)) if deriving.checks else _instance_of(dict)
     if isinstance(hint, NewType):
         return _derive(hint.__supertype__, deriving)
+
     if origin is Literal:
         return _literal(arguments)
     if origin in (Union, UnionType):
@@ -129,6 +139,7 @@ def _derive(hint: Any, deriving: Deriving) -> Codec[Any]:
     if origin is dict:
         key, value = arguments or (str, Any)
         return _dict(_key(key, deriving), _derive(value, deriving))
+
     if isinstance(hint, type) and dataclasses.is_dataclass(hint):
         return deriving.known.get(hint) or _dataclass(hint, deriving)
     if hasattr(hint, "model_validate_json"):
@@ -140,6 +151,7 @@ def _derive(hint: Any, deriving: Deriving) -> Codec[Any]:
 
 
 def _alias(hint: Any, deriving: Deriving) -> Codec[Any]:
+    # The alias may contain itself, so a stand-in that forwards to its codec is registered first.
     deriving.known[hint] = Codec(lambda it: codec.encode(it), lambda it: codec.decode(it))
     codec: Codec[Any] = _derive(alias_value(hint), deriving)
     return codec
@@ -148,7 +160,8 @@ def _alias(hint: Any, deriving: Deriving) -> Codec[Any]:
 def _annotated(hint: Any, codec: Codec[Any], deriving: Deriving) -> Codec[Any]:
     if not deriving.checks or not any(map(is_constraint, get_args(hint)[1:])):
         return codec
-    deriving.has_checks, constraint = True, Constraint(hint)
+    deriving.has_checks = True
+    constraint = Constraint(hint)
 
     def encode(value: object) -> object:
         encoded = codec.encode(value)
@@ -159,6 +172,8 @@ def _annotated(hint: Any, codec: Codec[Any], deriving: Deriving) -> Codec[Any]:
 
 
 def _typed_dict(cls: Any, deriving: Deriving) -> Codec[Any]:
+    """The checking codec of a `TypedDict`. It changes nothing, and only checks the fields."""
+
     def check(value: Any) -> object:
         for name, part in _expect(dict, value).items():
             if name in fields:
@@ -166,8 +181,9 @@ def _typed_dict(cls: Any, deriving: Deriving) -> Codec[Any]:
         return value
 
     fields: dict[str, Codec[Any]] = {}
-    deriving.has_checks, deriving.known[cls] = True, Codec(check, check)
-    # A TypedDict is stored as the JSON that it is, so it may name types that are unknown here. Those have no check.
+    deriving.has_checks = True
+    deriving.known[cls] = Codec(check, check)
+    # A TypedDict is stored as plain JSON, so it may name types that have no codec. Such fields are not checked.
     with suppress(TypeError, NameError):
         for name, hint in get_type_hints(cls, include_extras=True).items():
             with suppress(TypeError, NameError):
@@ -176,6 +192,7 @@ def _typed_dict(cls: Any, deriving: Deriving) -> Codec[Any]:
 
 
 def _key(hint: Any, deriving: Deriving) -> Codec[Any]:
+    """The codec for the keys of a dict. JSON's keys are strings, so an `int` is written as text."""
     if is_alias(hint):
         return _key(alias_value(hint), deriving)
     if get_origin(hint) is Annotated:
@@ -208,7 +225,8 @@ def _part(step: str, name: object, convert: Convert, value: object) -> Any:
     try:
         return convert(value)
     except (ValueError, ArithmeticError) as error:
-        raise (error if isinstance(error, BadValue) else BadValue(str(error))).within(step.format(name)) from None
+        bad = error if isinstance(error, BadValue) else BadValue(str(error))
+        raise bad.within(step.format(name)) from None
 
 
 def _instance_of(wanted: type) -> Codec[Any]:
@@ -260,23 +278,29 @@ def _union(hint: Any, choices: list[Codec[Any]], deriving: Deriving) -> Codec[An
             try:
                 return choice.decode(value)
             except (ValueError, ArithmeticError) as error:
-                failure = UnknownField if isinstance(error, UnknownField) else failure
+                if isinstance(error, UnknownField):
+                    failure = UnknownField
         raise failure(f"expected {hint}")
 
     def encode(value: object) -> Any:
-        # A subclass fits the member of its base too, so one that loses nothing comes first.
+        # An instance of a subclass also fits the member for its base class. So prefer a member from which the value is
+        # read back unchanged.
         changed: list[object] = []
         for choice in choices:
             with suppress(ValueError, ArithmeticError):
-                changed.append(encoded := choice.encode(value))
+                encoded = choice.encode(value)
+                changed.append(encoded)
                 ReadBack().check(value, decode(encoded))
                 return encoded
         if not changed:
             raise BadValue(f"expected {hint}")
-        for encoded in () if deriving.is_state else changed:
-            with suppress(BadValue):
-                check_conversion(value, decode(encoded), hint)
-                return encoded
+
+        # A state must be read back unchanged. Other values may be changed by their declared type.
+        if not deriving.is_state:
+            for encoded in changed:
+                with suppress(BadValue):
+                    check_conversion(value, decode(encoded), hint)
+                    return encoded
         raise BadValue(f"it would be read as another member of {hint}, or as another value")
 
     return Codec(encode, (lambda row: _closest(hint, choices, row)) if deriving.skips_unknown else decode)
@@ -287,13 +311,16 @@ def _closest(hint: Any, choices: list[Codec[Any]], row: object) -> Any:
     found: list[tuple[int, Any]] = []
     for choice in choices:
         with suppress(ValueError, ArithmeticError):
-            kept: Any = choice.encode(value := choice.decode(row))
-            # A record that shares no field with the row would stand in for a member that this code lacks.
-            if not (isinstance(row, dict) and row and kept and row.keys().isdisjoint(kept)):
+            value = choice.decode(row)
+            kept: Any = choice.encode(value)
+            # If the record shares no field with the row, the row is probably of a member that this code lacks.
+            is_unrelated = isinstance(row, dict) and row and kept and row.keys().isdisjoint(kept)
+            if not is_unrelated:
                 found.append((_count_left_out(row, kept), value))
     if not found:
         raise BadValue(f"expected {hint}")
-    return min(found, key=lambda it: it[0])[1]
+    _, closest = min(found, key=lambda it: it[0])
+    return closest
 
 
 def _count_left_out(row: object, kept: object) -> int:
@@ -308,7 +335,8 @@ def _tuple(parts: list[Codec[Any]]) -> Codec[Any]:
             raise BadValue(f"expected {len(parts)} items, not {len(values)}")
         return [_part("[{}]", at, converters[at], value) for at, value in enumerate(values)]
 
-    encoders, decoders = [it.encode for it in parts], [it.decode for it in parts]
+    encoders = [it.encode for it in parts]
+    decoders = [it.decode for it in parts]
     return Codec(lambda it: each(encoders, _expect(tuple, it)), lambda it: tuple(each(decoders, _expect(list, it))))
 
 
@@ -345,8 +373,10 @@ def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
             if not skips_unknown:
                 raise UnknownField(f"{cls.__name__} has no field {min(unknown)!r:.64}")
             row = {name: value for name, value in row.items() if name in fields}
+
         values = {name: _part(".{}", name, fields[name].decode, value) for name, value in row.items()}
         later = {name: values.pop(name) for name in outside_init if name in values}
+
         try:
             state = cls(**values)
         except TypeError as error:
@@ -355,6 +385,7 @@ def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
             object.__setattr__(state, name, value)
         return state
 
+    # The codec is registered before those of its fields are derived, since the class may contain itself.
     deriving.known[cls] = Codec(encode, decode)
     deriving.has_dataclasses = True
     checks = deriving.checks and not hasattr(cls, "__pydantic_fields__")  # Pydantic's dataclasses check themselves.
@@ -373,7 +404,7 @@ def _inner_classes(cls: type) -> dict[str, type]:
 
 def _model(cls: Any) -> Codec[Any]:
     def decode(row: object) -> Any:
-        # From text, because a strict model takes a string for a date only there.
+        # Validate from JSON text, because only there does a strict model accept a string for a date.
         return cls.model_validate_json(json.dumps(row))
 
     def encode(state: Any) -> Any:
@@ -383,7 +414,10 @@ def _model(cls: Any) -> Codec[Any]:
 
 
 def _model_with_bytes(cls: Any) -> Codec[Any]:
-    """Pydantic writes bytes as text, and fails unless they are UTF-8. Only then does the model keep them as bytes."""
+    """The codec of a model outside a state, which may contain bytes.
+
+    Pydantic writes bytes as text, and fails unless they are UTF-8. Only if it fails are they kept as bytes.
+    """
     as_json = _model(cls)
 
     def encode(value: Any) -> Any:
@@ -391,7 +425,8 @@ def _model_with_bytes(cls: Any) -> Codec[Any]:
             return as_json.encode(value)
         except ValueError:
             dumped = _expect(cls, value).model_dump(by_alias=True, round_trip=True, warnings=False)
-            if not _has_bytes(plain := _json_around_bytes(dumped)):
+            plain = _json_around_bytes(dumped)
+            if not _has_bytes(plain):
                 raise
             return plain
 
@@ -407,6 +442,7 @@ def _model_with_bytes(cls: Any) -> Codec[Any]:
 
 
 def _json_around_bytes(dumped: object) -> Any:
+    """Converts a dumped model to JSON values, but leaves its bytes as they are."""
     jsonable = importlib.import_module("pydantic_core").to_jsonable_python
     if isinstance(dumped, dict):
         return dict(zip(jsonable(dict.fromkeys(dumped)), map(_json_around_bytes, dumped.values()), strict=True))

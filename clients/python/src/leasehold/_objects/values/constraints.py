@@ -1,4 +1,4 @@
-"""Pydantic's constraints in places where Pydantic does not look, such as the fields of a plain dataclass."""
+"""Checks Pydantic's constraints in places where Pydantic does not, such as the fields of a plain dataclass."""
 
 import importlib
 from functools import cached_property
@@ -31,11 +31,11 @@ class Constraint:
         pydantic = importlib.import_module("pydantic")
         try:
             return pydantic.TypeAdapter(self._annotated)
-        except pydantic.PydanticUserError:  # It does not know every type that has a JSON form here.
+        except pydantic.PydanticUserError:  # Pydantic does not know every type that has a codec here.
             return pydantic.TypeAdapter(Annotated[Any, *self._annotated.__metadata__])
 
     def check(self, value: object) -> None:
-        """Raises `BadValue`, which does not quote the value."""
+        """Raises `BadValue` if `value` breaks the constraint. The message does not quote the value."""
         try:
             self._adapter.validate_python(value)
         except Exception as error:  # A user's validator may raise anything.

@@ -1,4 +1,11 @@
-"""M14: tells what a declared type changes by design from a value that would arrive as something else."""
+"""Tells a harmless conversion by a declared type from a value that would arrive as something else.
+
+A declared type may change an argument, a result or an entry by design, as when it rounds a number. Three changes are
+never accepted: a secret that would arrive as its mask of asterisks, a value that would arrive as another member of a
+union, and a field that is written under a name that its class does not read.
+
+Throughout, `meant` is the value that is written, and `read` is what a reader would get.
+"""
 
 from collections import deque
 from collections.abc import Iterable, Mapping
@@ -12,7 +19,8 @@ from .records import Record, record_of
 MASK = "**********"
 COLLECTIONS = (list, tuple, deque, set, frozenset)
 
-# A step of a path, what is written there, what is read there, and the annotation of the nearest field.
+# One part of a value: its step in the path, what is written there, what is read there, and the annotation of the
+# nearest field.
 Part = tuple[str, object, object, object]
 
 
@@ -30,6 +38,7 @@ def check_conversion(meant: Any, read: Any, hint: object = Any) -> None:
 
 
 def _is_masked(meant: Any, read: Any) -> bool:
+    """Whether `meant` or `read` is one of Pydantic's secrets, and the reader would get its mask as the value."""
     written, got = (it.get_secret_value() if hasattr(it, "get_secret_value") else it for it in (meant, read))
     if written is meant and got is read:
         return False
@@ -46,9 +55,11 @@ def _is_other_variant(meant: object, read: object, hint: object) -> bool:
 
 def _variants(hint: Any, is_in_union: bool = False, aliases: tuple[object, ...] = ()) -> Iterable[Any]:
     """The classes between which the unions in `hint` choose. An alias may contain itself."""
-    origin, inner = get_origin(hint) or hint, get_args(hint)
+    origin = get_origin(hint) or hint
+    inner = get_args(hint)
     if is_alias(hint):
-        inner, aliases = () if origin in aliases else (alias_value(hint),), (*aliases, origin)
+        inner = () if origin in aliases else (alias_value(hint),)
+        aliases = (*aliases, origin)
     elif isinstance(hint, NewType):
         inner = (hint.__supertype__,)
     elif origin is Annotated:
@@ -64,7 +75,10 @@ def _variants(hint: Any, is_in_union: bool = False, aliases: tuple[object, ...] 
 
 
 def _parts(meant: Any, read: Any, hint: object) -> Iterable[Part]:
-    """A part of `read` whose source is not known is paired with `None`. It may still be a mask."""
+    """Pairs each part of `read` with the part of `meant` that it came from.
+
+    A part whose source is not known is paired with `None`, because it must still be checked for being a mask.
+    """
     if record := record_of(read):
         yield from _fields(record, meant, read)
     elif getattr(type(meant), "__pydantic_root_model__", False):
@@ -74,13 +88,14 @@ def _parts(meant: Any, read: Any, hint: object) -> Iterable[Part]:
             yield f".{key}", getattr(meant, record.attributes.get(key, str(key)), None), part, Any
     elif isinstance(read, Mapping):
         written = meant if isinstance(meant, Mapping) else {}
-        # Keys that are no strings are encoded in their order.
+        # Keys that are not strings change in encoding, but keep their order.
         keys = written if len(written) == len(read) and written.keys() != read.keys() else read
         for key, (read_key, part) in zip(keys, read.items(), strict=True):
             yield f"[{key!r:.64}]", key, read_key, hint
             yield f"[{key!r:.64}]", written.get(key), part, hint
     elif isinstance(read, COLLECTIONS):
-        yield from ((f"[{at}]", one, other, hint) for (at, one), other in _items(meant, read))
+        for (at, one), other in _items(meant, read):
+            yield f"[{at}]", one, other, hint
 
 
 def _fields(record: Record, meant: Any, read: Any) -> Iterable[Part]:
@@ -89,6 +104,7 @@ def _fields(record: Record, meant: Any, read: Any) -> Iterable[Part]:
         other = getattr(read, name, None)
         if record.excludes(name, one):
             continue
+
         has_two_names = info is not None and info.serialization_alias != info.validation_alias
         is_unread = has_two_names and name not in getattr(read, "model_fields_set", ())
         if is_unread and hasattr(meant, name) and (one == other) is False:

@@ -28,8 +28,8 @@ def parameters_of(function: Callable[..., Any]) -> list[inspect.Parameter]:
 
 def resolved(hint: Any, scope: dict[str, Any] | None = None, *, extras: bool = False) -> Any:
     """`hint` with its names looked up in `scope`. `extras` keeps what `Annotated` adds."""
-    holder: Any = SimpleNamespace(__annotations__={"value": hint})
-    return get_type_hints(holder, scope, include_extras=extras)["value"]
+    annotated: Any = SimpleNamespace(__annotations__={"value": hint})
+    return get_type_hints(annotated, scope, include_extras=extras)["value"]
 
 
 def is_alias(hint: Any) -> bool:
@@ -50,7 +50,7 @@ def alias_value(hint: Any) -> Any:
 
 
 def has_extras(hint: Any, seen: tuple[Any, ...] = ()) -> bool:
-    """Whether it has `Annotated` outside any class."""
+    """Whether `hint` uses `Annotated`, not counting the fields of classes. `seen` has the aliases above it."""
     if is_alias(hint):
         return hint not in seen and has_extras(alias_value(hint), (*seen, hint))
     return hasattr(hint, "__metadata__") or any(has_extras(it, seen) for it in get_args(hint))

@@ -1,4 +1,8 @@
-"""JSON that reads back as it was written."""
+"""JSON that reads back as it was written.
+
+Python's encoder silently changes some values: for example, a tuple comes back as a list, and a key that is a number
+comes back as a string. The encoder here refuses such values, and names the part that is at fault.
+"""
 
 import json
 import math
@@ -28,13 +32,17 @@ def to_json(value: object) -> str:
         text = _encode(value)
     except (TypeError, ValueError) as error:
         raise _fault_in(value) or BadValue(str(error)) from None
-    # Parsing and comparing run in C, and cost less than a walk through the value.
-    if _decoder.raw_decode(text)[0] != value:
+    # Parse the text and compare. Both run in C, and so cost less than a walk through the value.
+    read_back, _ = _decoder.raw_decode(text)
+    if read_back != value:
         raise _fault_in(value) or BadValue("JSON would change it")
+
+    # UTF-8 cannot encode a lone surrogate, so that is written as an escape.
     return text if text.isascii() else SURROGATE.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def _fault_in(value: Any) -> BadValue | None:
+    """The error for the first part of `value` that JSON cannot hold, or `None`."""
     if isinstance(value, dict) and not all(isinstance(key, str) for key in value):
         return BadValue("the keys of a dict must be strings")
     if isinstance(value, dict | list):
@@ -49,10 +57,13 @@ def _fault_in(value: Any) -> BadValue | None:
 
 
 def is_same_json(one: str, other: str) -> bool:
-    """Spaces and the order of keys do not count. `==` on the values would take `true` for 1."""
+    """Whether two texts are the same JSON, apart from spaces and the order of keys.
+
+    Comparing the parsed values would not do, because Python takes `True` for 1.
+    """
     return json.dumps(from_json(one), sort_keys=True) == json.dumps(from_json(other), sort_keys=True)
 
 
 def size_of(encoded: str | bytes | None) -> int:
-    """Its bytes in a row."""
+    """How many bytes `encoded` takes in a row."""
     return len(encoded.encode() if isinstance(encoded, str) and not encoded.isascii() else encoded or "")

@@ -1,4 +1,9 @@
-"""K11: the containers of an encoded state or entry, and the fields that its row has beyond them."""
+"""Finds the fields of a row that its class does not know.
+
+An outline is the tree of the JSON objects and lists in an encoded state or entry. Each node knows the Python value that
+it encodes, which is its source. Comparing the outline with the stored row shows which fields decoding has left out, and
+`carry` puts those back after the turn.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +15,7 @@ from typing import Any
 from .records import record_of
 
 Path = tuple[str, ...]
+# The scalars of a list item, by the keys that lead to them.
 Columns = dict[Path, tuple[str, ...]]
 
 
@@ -35,12 +41,13 @@ class Node:
 
 
 def outline(source: Any, value: Any, path: str = "state", pattern: str = "state") -> Node:
-    """`value` is the encoded `source`."""
+    """Builds the outline of `value`, which is the encoded `source`."""
     while getattr(type(source), "__pydantic_root_model__", False):
         source = source.root
     node = Node(value, source, path, pattern)
     if isinstance(value, dict | list):
-        sources, is_record = _sources(source, value), record_of(source) is not None
+        sources = _sources(source, value)
+        is_record = record_of(source) is not None
         for step, part in value.items() if isinstance(value, dict) else enumerate(value):
             if isinstance(part, dict | list):
                 inner = f"{path}.{step:.64}" if isinstance(step, str) else f"{path}[{step}]"
@@ -49,13 +56,14 @@ def outline(source: Any, value: Any, path: str = "state", pattern: str = "state"
 
 
 def _sources(source: Any, value: Any) -> dict[Any, Any]:
+    """Maps each key or index of `value` to the part of `source` that it encodes, as far as that is known."""
     if isinstance(value, list):
         return dict(enumerate(source)) if isinstance(source, list | tuple | deque) and len(source) == len(value) else {}
     if record := record_of(source):
         return {key: getattr(source, name, None) for key, name in record.attributes.items()}
     if not isinstance(source, dict):
         return {}
-    # Keys that are no strings are encoded in their order.
+    # Keys that are not strings change in encoding, but keep their order.
     is_renamed = len(source) == len(value) and source.keys() != value.keys()
     return dict(zip(value, source.values(), strict=True)) if is_renamed else source
 
@@ -64,13 +72,15 @@ def unknown_fields(source: Any, value: Any, row: Any, name: str = "state") -> No
     """The outline of `source`, which was just decoded from `row` and encodes as `value`, if `row` has more fields."""
     if value == row:
         return None
-    _find_unknown(before := outline(source, value, name, name), row)
+    before = outline(source, value, name, name)
+    _find_unknown(before, row)
     return before if any(it.unknown for it in before.walk()) else None
 
 
 def _find_unknown(node: Node, row: Any) -> None:
-    """Fills in `unknown`. The state was decoded from `row`."""
+    """Fills in `unknown` for `node` and its parts. `row` is the stored JSON from which the node was decoded."""
     record = record_of(node.source)
+    # A field that the model's own validators remove or rename is known to the model.
     left: Any = record.after_hooks(row) if record else row
     if isinstance(node.value, dict) and isinstance(left, dict):
         if isinstance(row, dict) and not (record and record.config.get("extra")):
@@ -83,17 +93,27 @@ def _find_unknown(node: Node, row: Any) -> None:
 
 
 def _find_in_items(node: Node, row: list[Any]) -> None:
-    """A set or a validator may have changed the order. Items are recognised by the values that decoding has kept."""
-    stored, decoded = [_columns(it) for it in row], [_columns(it) for it in node.value]
-    before, after = (Counter(pair for it in side for pair in it.items()) for side in (stored, decoded))
+    """Matches the items of a stored list with those of `node`, and looks for unknown fields in each.
+
+    A set or a validator may have changed the order. So items are recognised by the values that decoding has left
+    unchanged.
+    """
+    stored = [_columns(it) for it in row]
+    decoded = [_columns(it) for it in node.value]
+    before = Counter(pair for columns in stored for pair in columns.items())
+    after = Counter(pair for columns in decoded for pair in columns.items())
     changed = {path for path, _ in (after - before) + (before - after)}
+
+    # The indexes of the decoded items, by their unchanged values.
     places: defaultdict[object, deque[int]] = defaultdict(deque)
     if len(row) == len(node.value):
         for at, columns in enumerate(decoded):
             places[_without(columns, changed)].append(at)
+
     known = {path for path, _ in after}
     for item, columns in zip(row, stored, strict=True):
-        if not (candidates := places[_without(columns, changed)]):
+        candidates = places[_without(columns, changed)]
+        if not candidates:
             node.unknown |= {".".join(path): None for path in columns if path not in known}
         elif part := node.parts.get(candidates.popleft()):
             _find_unknown(part, item)

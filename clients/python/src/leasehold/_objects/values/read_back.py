@@ -1,4 +1,8 @@
-"""K10: compares a value with what its JSON would be read back as."""
+"""Compares a value with what its JSON would be read back as, so that nothing is lost silently.
+
+Throughout, `meant` is the value that is written, and `read` is what decoding gives. `owner` describes the class of the
+nearest record around them.
+"""
 
 from collections import deque
 from collections.abc import Iterable
@@ -28,6 +32,7 @@ class ReadBack:
             if self._may_stand_for(meant, read, owner):
                 return
             raise BadValue(f"this {cls.__name__} would be read back as {type(read).__name__}")
+
         if record := record_of(meant):
             self._fields(record, meant, read)
         elif isinstance(meant, list | tuple | deque) and len(meant) == len(read):
@@ -41,15 +46,16 @@ class ReadBack:
             self._members(meant, read, owner)
 
     def _may_stand_for(self, meant: Any, read: Any, owner: Record | None) -> bool:
+        """Whether `read` is as good as `meant`, although it has another type."""
         if isinstance(meant, Enum) and owner is not None and owner.config.get("use_enum_values"):
             return bool(meant.value == read)
         return record_of(meant) is None and (meant == read) is True
 
     def _members(self, meant: Iterable[Any], read: Iterable[Any], owner: Record | None) -> None:
-        """Both have equal members."""
+        """Compares the members of two equal sets, or the keys of two dicts. Equal members may differ in type."""
         if {*map(type, meant), *map(type, read)} != {str}:
-            twins = {it: it for it in read}
-            self._parts("[{!r:.64}]", meant, meant, map(twins.get, meant), owner)
+            read_members = {it: it for it in read}
+            self._parts("[{!r:.64}]", meant, meant, map(read_members.get, meant), owner)
 
     def _parts(
         self, step: str, names: Iterable[Any], meant: Iterable[Any], read: Iterable[Any], owner: Record | None
@@ -65,7 +71,8 @@ class ReadBack:
     def _fields(self, record: Record, meant: Any, read: Any) -> None:
         changed: dict[str, BadValue] = {}
         for name in record.fields:
-            one, other = getattr(meant, name, None), getattr(read, name, None)
+            one = getattr(meant, name, None)
+            other = getattr(read, name, None)
             if type(one) in SCALARS and type(one) is type(other) and one == other:
                 continue
             try:
@@ -75,19 +82,27 @@ class ReadBack:
                     self.excluded.append(f"{type(meant).__name__}.{name}")
                 else:
                     changed[name] = error.within(f".{name}")
+
         if changed:
             self._check_normalised(record, meant, read, changed)
         if extra := getattr(meant, "__pydantic_extra__", None):
             self.check(extra, read.__pydantic_extra__, record)
 
     def _check_normalised(self, record: Record, meant: Any, read: Any, changed: dict[str, BadValue]) -> None:
-        """A change is no loss if the class makes it without JSON too, and does not make it again at each load."""
+        """Raises the error of a `changed` field, unless the class itself normalises the field in that way.
+
+        A change is no loss if the class also makes it without JSON, and does not make it again at each load.
+        """
         settled = {name: getattr(read, name, None) for name in record.fields}
+        # Build the record once from the written values, and once from those that were read. Both must give the latter.
         for values in (settled | {name: getattr(meant, name, None) for name in changed}, settled):
             built = record.build(type(meant), values)
             for name, error in changed.items():
-                # To compare an unchanged part again, at each level, would take exponential time.
-                if built is None or values is not settled and _is_unchanged(getattr(built, name, None), values[name]):
+                if built is None:
+                    raise error
+                # If the class has left the written value alone, JSON has changed it. Comparing such a part again at
+                # each level would take exponential time.
+                if values is not settled and _is_unchanged(getattr(built, name, None), values[name]):
                     raise error
                 try:
                     self.check(getattr(built, name, None), settled[name], record)
@@ -100,12 +115,12 @@ def _is_unchanged(built: object, given: object) -> bool:
 
 
 def _are_like_containers(meant: object, read: object) -> bool:
-    """Such as a `Counter` and a `dict`. Their parts decide."""
+    """Whether both are the same sort of container, as a `Counter` and a `dict` are. Their parts then decide."""
     return record_of(meant) is None and any(isinstance(meant, it) and isinstance(read, it) for it in CONTAINERS)
 
 
 def _is_equal(meant: Any, read: Any) -> bool:
-    """Both have one type. If that has no plain `==`, its own serializer is trusted."""
+    """Whether two values of one type are equal. If the type defines no plain `==`, its serializer is trusted."""
     if (meant == read) is not False:
         return True
     if isinstance(meant, datetime):

@@ -27,9 +27,10 @@ class Record:
     """The validators that see a row before the fields do, with their modes, in the order in which they run."""
 
     def excludes(self, name: str, value: object) -> bool:
+        """Whether the user has excluded the field `name` from encoding, always or for this value."""
         info = self.fields.get(name)
         condition = getattr(info, "exclude_if", None)
-        return bool(getattr(info, "exclude", False) or condition and condition(value))
+        return bool(getattr(info, "exclude", False) or (condition and condition(value)))
 
     def build(self, cls: Any, values: dict[str, Any]) -> object:
         """What the class itself makes of these attributes, without JSON in between. `None` if it refuses them."""
@@ -39,11 +40,11 @@ class Record:
                 by_key = {[*_keys_read(self.fields[name]), name][0]: value for name, value in values.items()}
                 return cls.model_validate(values["root"] if cls.__pydantic_root_model__ else by_key)
             return cls(**{it.name: values[it.name] for it in dataclasses.fields(cls) if it.init})
-        except Exception:  # noqa: BLE001 - the caller reports the difference that this was to explain
+        except Exception:  # noqa: BLE001 - the caller then reports the difference that it has found
             return None
 
     def after_hooks(self, row: object) -> object:
-        """What the model's own migrations leave of `row`. If one cannot run outside Pydantic, that is all of it."""
+        """What the model's `hooks` make of `row`. If one of them cannot run outside Pydantic, it is `row` itself."""
         try:
             left = copy.deepcopy(row) if self.hooks else row
             for mode, hook in self.hooks:
@@ -62,15 +63,18 @@ def record_of(value: object) -> Record | None:
 @lru_cache(MAX_CLASSES)
 def _describe(cls: Any) -> Record | None:
     if hasattr(cls, "model_validate_json"):
-        fields, config = dict(cls.model_fields), cls.model_config
+        fields = dict(cls.model_fields)
+        config = cls.model_config
     elif dataclasses.is_dataclass(cls):
         described = getattr(cls, "__pydantic_fields__", {})
         fields = {it.name: described.get(it.name) for it in dataclasses.fields(cls)}
         config = getattr(cls, "__pydantic_config__", {})
     else:
         return None
+
     attributes = {key: name for name, info in fields.items() for key in (name, *_keys_read(info))}
     attributes |= {key: name for name, info in fields.items() if (key := getattr(info, "serialization_alias", None))}
+
     declared = getattr(cls, "__pydantic_decorators__", None)
     validators = [*declared.root_validators.values(), *declared.model_validators.values()] if declared else []
     hooks = [(it.info.mode, it.func) for it in reversed(validators) if it.info.mode in ("before", "wrap")]
@@ -78,6 +82,7 @@ def _describe(cls: Any) -> Record | None:
 
 
 def _keys_read(info: Any) -> list[str]:
+    """The keys from which Pydantic reads a field that has a validation alias."""
     alias: Any = getattr(info, "validation_alias", None)
     return [it if isinstance(it, str) else it.path[0] for it in getattr(alias, "choices", [alias]) if it is not None]
 
@@ -91,9 +96,12 @@ def _hand_on(row: object, *_: object) -> None:
 
 
 def _run(mode: str, hook: Callable[..., Any], row: object) -> object:
-    arguments = [row, _hand_on] if mode == "wrap" else [row]
+    """Runs one validator on `row`, and returns what it would pass on to the model's fields."""
+    arguments: list[object] = [row, _hand_on] if mode == "wrap" else [row]
     required = [it for it in parameters_of(hook) if it.default is it.empty]
+    if len(required) > len(arguments):
+        arguments.append(VALIDATION_INFO)
     try:
-        return hook(*arguments, *[VALIDATION_INFO] * (len(required) > len(arguments)))
+        return hook(*arguments)
     except _Reached as reached:
         return reached.args[0]

@@ -1,10 +1,13 @@
-"""M14: what a kind demands of each typed value that is written: a state, an argument, a result or an entry."""
+"""The checks of a kind on each typed value that is written: a state, an argument, a result or an entry.
+
+Some problems always refuse the value. Others are refused only with the kind's `strict` or `strict_values`, and are
+otherwise logged once.
+"""
 
 import inspect
 import logging
 import re
 from collections.abc import Callable
-from itertools import islice
 from typing import Any
 
 from ..._core.errors import InvalidOption
@@ -19,30 +22,37 @@ from .read_back import ReadBack
 
 log = logging.getLogger("leasehold")
 
-# How many warnings a kind gives on one topic, and how many fields one message names.
-MAX_WARNINGS, MAX_NAMED_FIELDS = 64, 8
+# How many warnings a kind gives on one topic.
+MAX_WARNINGS = 64
+# How many fields one message names.
+MAX_NAMED_FIELDS = 8
 INDEX = re.compile(r"\[[^\]]*\]")
 
 Migrate = Callable[[Any], object]
 
 
 class Rules:
-    """A method raises `BadValue` to refuse a value. `key` and `what` only name the object and the value in warnings."""
+    """The checks of one kind. Each raises `BadValue` to refuse a value.
+
+    The parameters `key` and `what` only name the object and the value in warnings.
+    """
 
     def __init__(self, kind: str, *, strict: bool, strict_values: bool) -> None:
-        self._kind, self._strict, self._strict_values = kind, strict, strict_values
+        self._kind = kind
+        self._strict = strict
+        self._strict_values = strict_values
         self._warned: dict[str, set[str]] = {}
 
     def check_read_back(self, key: str, value: object, read: object) -> None:
-        """`read` is what a reader would get for `value`."""
+        """Refuses `value` unless it is the same as `read`, which is what a reader would get."""
         comparison = ReadBack()
         comparison.check(value, read)
         for name in comparison.excluded:
-            if self.is_news("excluded", name):
+            if self.is_first_warning("excluded", name):
                 log.warning("%s %r: %s is excluded, so its value is not stored", self._kind, key, name)
 
     def check_arrival(self, key: str, what: str, value: object, read: object) -> None:
-        """As `check_read_back`, for any value but a state. Its declared type may change it by design."""
+        """Like `check_read_back`, for any value but a state. Its declared type may change such a value by design."""
         try:
             self.check_read_back(key, value, read)
         except BadValue as error:
@@ -50,7 +60,7 @@ class Rules:
             self._warn_or_refuse(key, what, "is changed by its declared type", error)
 
     def check_constraints(self, key: str, what: str, codec: RecordCodec, read: object) -> None:
-        """Checks what decoding does not. Rows may break these constraints already, so to refuse is an option."""
+        """Checks the constraints that decoding does not. Stored rows may break them, so refusing is optional."""
         try:
             if codec.check is not None:
                 codec.check(read)
@@ -60,7 +70,7 @@ class Rules:
     def _warn_or_refuse(self, key: str, what: str, problem: str, error: BadValue) -> None:
         if self._strict_values:
             raise error
-        if self.is_news(problem, what + INDEX.sub("[]", error.path)):
+        if self.is_first_warning(problem, what + INDEX.sub("[]", error.path)):
             message = "%s %r: %s%s %s: %s. strict_values=True refuses such values"
             log.warning(message, self._kind, key, what, error.path, problem, error)
 
@@ -83,8 +93,14 @@ class Rules:
 
     def _report_loss(self, key: str, lost: list[tuple[Node, str]]) -> None:
         paths = {f"{record.pattern}.{name}": f"{record.path}.{name:.64}" for record, name in lost}
-        due = (path for pattern, path in paths.items() if self._strict or self.is_news("lost", pattern))
-        named = ", ".join(islice(due, MAX_NAMED_FIELDS))
+        names: list[str] = []
+        for pattern, path in paths.items():
+            if self._strict or self.is_first_warning("lost", pattern):
+                names.append(path)
+            if len(names) == MAX_NAMED_FIELDS:
+                break
+        named = ", ".join(names)
+
         why = "its record was replaced or cannot be recognised; change records in place, or give list items an id"
         if self._strict:
             raise BadValue(f"it would lose a field that this code does not know ({named}): {why}")
@@ -94,24 +110,25 @@ class Rules:
             )
             log.warning(message, self._kind, key, named, why)
 
-    def is_news(self, topic: str, name: str = "") -> bool:
-        """Whether this is yet to be warned of. It then counts as done."""
+    def is_first_warning(self, topic: str, name: str = "") -> bool:
+        """Whether a warning about `name` under `topic` is still to be given. If so, it now counts as given."""
         warned = self._warned.setdefault(topic, set())
-        is_news = name not in warned and len(warned) < MAX_WARNINGS
-        if is_news:
-            warned.add(name)
-        return is_news
+        if name in warned or len(warned) >= MAX_WARNINGS:
+            return False
+        warned.add(name)
+        return True
 
 
 def parser(migrate: Migrate | None, read: Callable[[str], Any] = from_json) -> Callable[[str], Any]:
-    """Turns stored text into the JSON value that is decoded. Raises `InvalidOption`."""
+    """Makes the function that parses stored text and applies `migrate` to it. Raises `InvalidOption`."""
     if migrate is None:
         return read
     if not callable(migrate) or inspect.iscoroutinefunction(migrate):
         raise InvalidOption("migrate must be a plain function that takes a stored JSON value and returns one")
 
     def parse(text: str) -> Any:
-        migrated = migrate(row := read(text))
+        row = read(text)
+        migrated = migrate(row)
         if migrated is None and row is not None:
             raise BadValue("migrate returned None; it must return the row")
         return migrated

@@ -23,17 +23,18 @@ Parse = Callable[[str], Any]
 
 
 class Values:
-    """The values of one type. Each method raises `BadValue`."""
+    """Encodes and decodes the values of one type. Each method raises `BadValue` for a value that does not fit."""
 
     def __init__(self, hint: Any, default: object = None) -> None:
-        """`default` is that of a parameter. Raises `TypeError` or `NameError` if the type has no JSON form."""
+        """`default` is the parameter's default. Raises `TypeError` or `NameError` if the type has no JSON form."""
         # Whoever writes constraints such as `Annotated[int, Field(gt=0)]` has imported Pydantic.
         pydantic: Any = sys.modules.get("pydantic") if has_extras(hint) else None
         self._constraints = pydantic and pydantic.TypeAdapter(hint)
+
         rest = with_field(resolved(hint, extras=not pydantic), default)
         self._codec = codec_for(rest, is_state=False)
         self.has_records = self._codec.has_records
-        # For these, `to_json` has checked all that a reader would.
+        # For JSON values and scalars, `to_json` checks all that a reader would, so `encode` need not read them back.
         self._is_plain = not pydantic and rest in (Any, *SCALARS)
 
     def from_plain(self, plain: object) -> Any:
@@ -43,9 +44,10 @@ class Values:
         try:
             return converted(self._codec.decode, plain)
         except BadValue:
-            # Where the type asks for a dict, one that only looks like bytes stays a dict.
+            # The value may have had a dict that only looks like bytes. Try again with such dicts left as they were.
             with suppress(BadValue):
-                if (as_written := converted(tagged, plain, "")) != plain:
+                as_written = converted(tagged, plain, "")
+                if as_written != plain:
                     return converted(self._codec.decode, as_written)
             raise
 
@@ -53,7 +55,7 @@ class Values:
         return self.from_plain(converted(parse, text))
 
     def encode(self, value: object, rules: Rules, key: str, what: str, parse: Parse = from_json_with_bytes) -> str:
-        """Refuses what a reader would refuse, or would read as something else."""
+        """The JSON text of `value`. It raises if a reader would refuse the value, or would read something else."""
         text = bounded_json(converted(self._codec.encode, value))
         if not self._is_plain:
             read = self._decode(converted(parse, text))
@@ -69,12 +71,12 @@ class Values:
             converted(rules.check_constraints, key, what, self._codec, read)
 
     def unknown_fields(self, value: object, text: str, parse: Parse, what: str) -> Node | None:
-        """`value` was just decoded from `text`."""
+        """The fields of `text` that the type does not know, as an outline. `value` was just decoded from `text`."""
         try:
             sample = self.decode(text, parse) if self._has_iterators else value
             known = converted(to_json_with_bytes, converted(self._codec.encode, sample))
         except BadValue:
-            return None  # It can still be read. To put it back raises this error.
+            return None  # The entry cannot be encoded, but may still be read. Putting it back raises the error.
         if known == text:
             return None
         return converted(unknown_fields, value, from_json(escapes_to_marks(known)), tagged(parse(text)), what)
@@ -99,6 +101,7 @@ def bounded(text: str) -> str:
 
 
 def converted(convert: Callable[..., R], *arguments: object) -> R:
+    """Calls `convert`, and turns any exception from it into `BadValue`."""
     try:
         return convert(*arguments)
     except BadValue:
