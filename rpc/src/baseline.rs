@@ -1,7 +1,7 @@
 //! The baseline of the benchmarks: a bare tonic service with the manager's messages.
 //!
-//! Its answers are made once and copied. Nothing is decoded into the model, bounded, tracked or checked, so a comparison
-//! with it shows what Leasehold adds to the cost of gRPC.
+//! Its answers are made once and copied. Nothing is decoded into the model, bounded, tracked or checked, so a
+//! comparison with it shows what Leasehold adds to the cost of gRPC.
 
 use crate::wire::manager_service_client::ManagerServiceClient;
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};

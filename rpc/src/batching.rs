@@ -1,8 +1,9 @@
 //! Sends the small invocations that wait for one executor at the same instant as one `InvokeBatch`.
 //!
 //! A gRPC call costs both ends more than a read of an agent does. No call is delayed to fill a batch: a batch holds the
-//! calls that became ready in one turn of the runtime, and each answer is passed on as it arrives. A call goes alone if no
-//! other is under way, if it is large, if the executor did not answer the last one, or if the executor is too old for batches.
+//! calls that became ready in one turn of the runtime, and each answer is passed on as it arrives. A call goes
+//! alone if no other is under way, if it is large, if the executor did not answer the last one, or if the executor
+//! is too old for batches.
 
 use crate::bounds::MAX_BATCH;
 use crate::channel::Channel;
@@ -49,8 +50,8 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     under_way: usize,
-    /// The executor that answered the last call that ended. Only calls to that executor are batched. Others go alone, so
-    /// that each can tell whether it was sent.
+    /// The executor that answered the last call that ended. Only calls to that executor are batched. Others go alone,
+    /// so that each can tell whether it was sent.
     answering: Option<ExecutorId>,
     /// The executor that has refused `InvokeBatch` as an unknown method.
     too_old: Option<ExecutorId>,

@@ -23,8 +23,8 @@ fn lower_priority() {
 }
 
 /// Runs `work`, whose cost grows with the number of `executors`. If they are many, it runs on a thread of low priority,
-/// because one busy thread of the runtime can leave every connection unpolled. Dropping this future cancels work that has
-/// not begun.
+/// because one busy thread of the runtime can leave every connection unpolled. Dropping this future cancels
+/// work that has not begun.
 ///
 /// # Panics
 /// If `work` does.

@@ -1,7 +1,8 @@
 //! Makes the connections to other processes.
 //!
-//! A [`Dialer`] holds what all connections of a process need: time limits, TLS and tokens, and perhaps a proxy. It makes a
-//! [`Channel`] for each address. A channel connects when it is first used, and again whenever its connection is gone.
+//! A [`Dialer`] holds what all connections of a process need: time limits, TLS and tokens, and perhaps a
+//! proxy. It makes a [`Channel`] for each address. A channel connects when it is first used, and again
+//! whenever its connection is gone.
 
 mod connecting;
 mod network;
@@ -146,8 +147,9 @@ impl Dialer {
         self
     }
 
-    /// The same dialer for managers that only `gateways` can reach. A gateway connects to the dialled address if that is one
-    /// of its managers, and otherwise to each of its managers in turn. So to find the leader, dial the gateways' own addresses.
+    /// The same dialer for managers that only `gateways` can reach. A gateway connects to the dialled address if
+    /// that is one of its managers, and otherwise to each of its managers in turn. So to find the leader, dial the
+    /// gateways' own addresses.
     ///
     /// The manager's certificate is checked against the address that the gateway names. That address must be among
     /// `trusted`, unless `trusted` is empty.
@@ -166,7 +168,8 @@ impl Dialer {
         self
     }
 
-    /// The same dialer with the header limit and flow-control windows of a tunnel, for channels that relay streamed bodies.
+    /// The same dialer with the header limit and flow-control windows of a tunnel, for channels that
+    /// relay streamed bodies.
     #[must_use]
     pub const fn bulk(mut self) -> Self {
         self.bulk = true;
@@ -240,8 +243,8 @@ impl Dialer {
         }
 
         let peer = self.look_up(&address).await?;
-        // The wait to hear whether the server accepts our certificate ends early, so that it cannot make a slow connection
-        // time out.
+        // The wait to hear whether the server accepts our certificate ends early, so that it cannot make a
+        // slow connection time out.
         let protocol = Protocol::Http2(Instant::now() + within / 5 * 4);
         let connect = || peer.connect(within);
         peer.within(within, async { self.security().secure(&address, protocol, connect().await?, connect()).await })

@@ -1,5 +1,5 @@
-//! prost's codec with smaller buffers. Most messages are short, and the default of four new buffers of 8 KiB for each call
-//! wastes the processor's cache.
+//! prost's codec with smaller buffers. Most messages are short, and the default of four new buffers of 8 KiB for each
+//! call wastes the processor's cache.
 
 use prost::Message;
 use std::marker::PhantomData;

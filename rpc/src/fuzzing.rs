@@ -1,5 +1,5 @@
-//! Round trips for tests and for `fuzz/` (feature `fuzzing`): each decodes the bytes of one kind of message into the model,
-//! and encodes the result again.
+//! Round trips for tests and for `fuzz/` (feature `fuzzing`): each decodes the bytes of one kind of message into the
+//! model, and encodes the result again.
 
 use crate::{decode, encode, wire};
 use leasehold_model::InvalidValue;
@@ -61,7 +61,8 @@ pub fn all() -> Vec<(&'static str, Again)> {
 /// Checks one round trip. The first byte chooses the kind of message, and the rest is the message.
 ///
 /// # Panics
-/// If a second round trip changes the result, or if a refusal names no field. These are the faults that the fuzzer looks for.
+/// If a second round trip changes the result, or if a refusal names no field. These are the faults
+/// that the fuzzer looks for.
 pub fn decode_any(bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else { return };
     let decoders = all();

@@ -26,7 +26,8 @@ fn purge(headers: &mut http::HeaderMap) {
     }
 }
 
-/// Whether `text` is base64 in the standard alphabet, padded or not, in which the unused bits of the last digit are zero.
+/// Whether `text` is base64 in the standard alphabet, padded or not, in which the unused bits of
+/// the last digit are zero.
 fn is_base64(text: &[u8]) -> bool {
     let padding = text.iter().rev().take(2).take_while(|byte| **byte == b'=').count();
     let digits = &text[..text.len() - padding];

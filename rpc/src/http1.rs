@@ -2,7 +2,8 @@
 //! and `100 Continue`.
 //!
 //! Between the first gateway and the service's own connection, a WebSocket is an ordinary request with the header
-//! [`UPGRADE`]. Its body is what the caller sends. An answer with that header stands for 101, and its body is what the service sends.
+//! [`UPGRADE`]. Its body is what the caller sends. An answer with that header stands for 101, and its body is
+//! what the service sends.
 
 use crate::middleware;
 use futures::{FutureExt, StreamExt, stream};
@@ -32,8 +33,8 @@ pub const MAX_HEADERS: usize = 1024;
 /// How long a service may go on sending after its caller has closed a WebSocket.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// A signal in a request's extensions that its body may be sent. It is given when the service answers `100 Continue`, or
-/// when the request takes a way that cannot carry that answer.
+/// A signal in a request's extensions that its body may be sent. It is given when the service answers `100 Continue`,
+/// or when the request takes a way that cannot carry that answer.
 #[derive(Debug, Clone, Default)]
 pub struct Continue(pub Arc<SetOnce<()>>);
 

@@ -28,8 +28,8 @@ pub trait Invoker: Send + Sync + 'static {
         None
     }
 
-    /// As [`Invoker::only`], where the other end is the gateway that holds the executor's tunnel. Calls also carry the caller
-    /// token, and the credential of the gateway that makes them.
+    /// As [`Invoker::only`], where the other end is the gateway that holds the executor's tunnel. Calls also carry the
+    /// caller token, and the credential of the gateway that makes them.
     fn relayed(&self, executor: ExecutorId, _: Option<&PeerCredential>) -> Option<Arc<dyn Invoker>> {
         self.only(executor)
     }
@@ -40,8 +40,8 @@ pub trait Invoker: Send + Sync + 'static {
     /// A refusal with its reason, or an unknown outcome.
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError>;
 
-    /// `Delete`, answered within `within`. Deleting an absent agent succeeds. So a repeat is harmless, unless somebody has
-    /// called the agent meanwhile, which creates it anew.
+    /// `Delete`, answered within `within`. Deleting an absent agent succeeds. So a repeat is harmless, unless somebody
+    /// has called the agent meanwhile, which creates it anew.
     ///
     /// # Errors
     /// A refusal with its reason, or an unknown outcome. The default refuses with `UNKNOWN_METHOD`.

@@ -25,8 +25,9 @@ pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
 
 /// The manager, as executors, routers and operators see it: one method for each call of `leasehold.v1`.
 ///
-/// A call ends as applied, refused or unknown. A method that is not implemented refuses with `UNKNOWN_METHOD`, as an older
-/// manager does. So an implementation that forwards calls should deny `clippy::missing_trait_methods`, to miss none.
+/// A call ends as applied, refused or unknown. A method that is not implemented refuses with `UNKNOWN_METHOD`,
+/// as an older manager does. So an implementation that forwards calls should deny
+/// `clippy::missing_trait_methods`, to miss none.
 #[async_trait]
 pub trait Manager: Send + Sync + 'static {
     /// `Register`: committed before it is answered, and safe to repeat with the same executor id.
@@ -39,14 +40,14 @@ pub trait Manager: Send + Sync + 'static {
         Err(unknown_method("renewing"))
     }
 
-    /// The way to `ExtendLease` and `PollWitness`. `None` from a client that cannot call each manager at its own address,
-    /// and from a manager that is no witness.
+    /// The way to `ExtendLease` and `PollWitness`. `None` from a client that cannot call each manager at its own
+    /// address, and from a manager that is no witness.
     fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
         None
     }
 
-    /// `FollowShards`: an executor's set of shards now, and again after each change. The newest set wins. The stream ends
-    /// with the leadership, with the registration, or when the executor opens another stream.
+    /// `FollowShards`: an executor's set of shards now, and again after each change. The newest set wins. The stream
+    /// ends with the leadership, with the registration, or when the executor opens another stream.
     async fn follow_shards(&self, _subscription: Subscription) -> Result<Pushes, CallError> {
         Err(unknown_method("following shards"))
     }
@@ -61,13 +62,14 @@ pub trait Manager: Send + Sync + 'static {
         Err(unknown_method("routing"))
     }
 
-    /// `GetRoutingTable` with `allow_stale`: the last table that this manager knows, whether it leads or not. `NOT_LEADER`
-    /// if it knows none.
+    /// `GetRoutingTable` with `allow_stale`: the last table that this manager knows, whether it leads or not.
+    /// `NOT_LEADER` if it knows none.
     async fn last_routing(&self) -> Result<LastRouting, CallError> {
         Err(unknown_method("stale routing tables"))
     }
 
-    /// `WatchRoutingTable`: the table now, then differences, which [`crate::routing::tables`] applies. Ends with the leadership.
+    /// `WatchRoutingTable`: the table now, then differences, which [`crate::routing::tables`] applies.
+    /// Ends with the leadership.
     async fn watch_routing(&self, _pace: Pace) -> Result<Updates, CallError> {
         Err(unknown_method("watching the routing table"))
     }
@@ -77,8 +79,8 @@ pub trait Manager: Send + Sync + 'static {
         Err(no_membership())
     }
 
-    /// `BeatGateway`: its notices are committed before it is answered. Safe to repeat. `UNKNOWN_EXECUTOR` means that the
-    /// membership has ended: join again, then report the tunnels again.
+    /// `BeatGateway`: its notices are committed before it is answered. Safe to repeat. `UNKNOWN_EXECUTOR` means that
+    /// the membership has ended: join again, then report the tunnels again.
     async fn beat_gateway(&self, _beat: Beat) -> Result<BeatAnswer, CallError> {
         Err(no_membership())
     }
@@ -98,7 +100,8 @@ pub trait Manager: Send + Sync + 'static {
         Err(no_membership())
     }
 
-    /// `GetClusterStatus`. In full, it is refused with `STORE_UNAVAILABLE` when nobody can lead because etcd has no quorum.
+    /// `GetClusterStatus`. In full, it is refused with `STORE_UNAVAILABLE` when nobody can lead
+    /// because etcd has no quorum.
     async fn status(&self, _detail: Detail) -> Result<ClusterStatus, CallError> {
         Err(unknown_method("the status"))
     }
@@ -171,8 +174,8 @@ pub trait Manager: Send + Sync + 'static {
         Err(no_quotas())
     }
 
-    /// `Reserve`: committed before it is answered, and safe to repeat. Dropping the call gives up its place in line. Refused
-    /// with `UNKNOWN_METHOD` while a manager cannot store reservations.
+    /// `Reserve`: committed before it is answered, and safe to repeat. Dropping the call gives up its place in line.
+    /// Refused with `UNKNOWN_METHOD` while a manager cannot store reservations.
     async fn reserve(&self, _request: ReservationRequest) -> Result<ReservationState, CallError> {
         Err(no_quotas())
     }

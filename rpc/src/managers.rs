@@ -1,8 +1,8 @@
 //! One client for several managers, of which at most one leads. It finds the leader, and remembers whom to ask next.
 //!
-//! The client knows the *configured* managers: a list, or one load balancer's address. It also knows at most one *hint*:
-//! the address of a leader that a standby has named, if that is not among the configured ones. It keeps one connection
-//! to each of these.
+//! The client knows the *configured* managers: a list, or one load balancer's address. It also knows at most one
+//! *hint*: the address of a leader that a standby has named, if that is not among the configured ones. It keeps one
+//! connection to each of these.
 //!
 //! | if a manager | then |
 //! | --- | --- |
@@ -18,8 +18,8 @@
 //! lead to the same standby for ever.
 //!
 //! One call asks no manager twice, and has one deadline for all. A call that may have been carried out is not sent to
-//! another manager. The exception is a call that is safe to repeat, such as a read: it asks the next manager after every
-//! failure in the table.
+//! another manager. The exception is a call that is safe to repeat, such as a read: it asks the next manager after
+//! every failure in the table.
 //!
 //! Once [`Manager::list_managers`] has been answered, a call that reaches no configured manager tries the listed ones.
 //! All clients with clones of one [`Dialer`] share that list.
@@ -182,15 +182,15 @@ impl Managers {
         self
     }
 
-    /// The same client for a caller that times each call itself, as the `LeaseHolder` does. A dropped call counts as not
-    /// answered.
+    /// The same client for a caller that times each call itself, as the `LeaseHolder` does. A dropped call
+    /// counts as not answered.
     #[must_use]
     pub const fn without_deadline(self) -> Self {
         self.deadline(Duration::MAX)
     }
 
-    /// The same client for calls that wait at the manager, and whose callers may leave. A dropped call does not count as a
-    /// failure of the manager.
+    /// The same client for calls that wait at the manager, and whose callers may leave. A dropped call does not count
+    /// as a failure of the manager.
     #[must_use]
     pub const fn cancellable(mut self) -> Self {
         self.cancellable = true;
@@ -229,8 +229,8 @@ impl Managers {
         self.state.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// The manager that a call asks next: the hint, or else the next configured one, leaving out those it has asked. That
-    /// manager becomes the preferred one.
+    /// The manager that a call asks next: the hint, or else the next configured one, leaving out those it has asked.
+    /// That manager becomes the preferred one.
     fn next(&self, trail: &Trail) -> Option<Asked> {
         let mut state = self.state();
         if let Some(hint) = state.hint.clone()
@@ -247,8 +247,8 @@ impl Managers {
             return Some(self.link(&mut state, self.configured[at].clone()));
         }
 
-        // If no configured manager was reached, try those that a leader has listed. An executor needs that when its unit
-        // is killed, because that unit's manager is the only one that it is configured with.
+        // If no configured manager was reached, try those that a leader has listed. An executor needs that when its
+        // unit is killed, because that unit's manager is the only one that it is configured with.
         if trail.has_reached_configured {
             return None;
         }
@@ -301,8 +301,8 @@ impl Managers {
         Some(self.link(&mut state, leader.clone()))
     }
 
-    /// Drops the connection to a manager that was of no use, so that the next call asks another. With `avoid`, redirects
-    /// to that manager are also ignored for a while.
+    /// Drops the connection to a manager that was of no use, so that the next call asks another. With `avoid`,
+    /// redirects to that manager are also ignored for a while.
     fn gave_up(&self, asked: &Asked, avoid: bool) {
         let mut state = self.state();
         if state.links.get(&asked.address).is_some_and(|(number, _)| *number == asked.number) {
@@ -373,8 +373,8 @@ impl Managers {
         }
     }
 
-    /// Asks one manager after the other, for as long as `goes_on` accepts the failure. The remaining time is divided into
-    /// `shares`, and each manager gets one.
+    /// Asks one manager after the other, for as long as `goes_on` accepts the failure. The remaining time is divided
+    /// into `shares`, and each manager gets one.
     async fn in_turn<T, F>(
         &self,
         mut shares: usize,
@@ -393,7 +393,8 @@ impl Managers {
             let share = self.deadline.saturating_sub(began.elapsed()) / u32::try_from(shares).unwrap_or(u32::MAX);
             let mut answer = self.follow(manager, &mut trail, share, &call).await;
 
-            // Keep a refused certificate as the error. A standby's closed port must not hide why the leader was not reached.
+            // Keep a refused certificate as the error. A standby's closed port must not hide why the
+            // leader was not reached.
             if let Err(error @ CallError::Unreachable(_)) = &mut answer {
                 if error.is_certificate_refused() {
                     certificate_refused = Some(error.clone());
@@ -419,7 +420,8 @@ impl Managers {
         self.in_turn(1, did_nothing, call).await
     }
 
-    /// Makes a call that is safe to repeat. Each manager may be asked in turn, and gets an even share of the remaining time.
+    /// Makes a call that is safe to repeat. Each manager may be asked in turn, and gets an even share
+    /// of the remaining time.
     async fn of_all<T, F>(&self, call: impl Fn(Arc<dyn Manager>) -> F + Sync) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
@@ -490,7 +492,8 @@ impl Manager for Managers {
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
-        // Only the preferred manager is asked. A failure does not count against it, because renewals decide whom to ask.
+        // Only the preferred manager is asked. A failure does not count against it, because
+        // renewals decide whom to ask.
         let preferred = self.next(&Trail::default()).expect("nobody was asked yet");
         let subscription = &subscription;
         let open = |manager: Arc<dyn Manager>| async move { manager.follow_shards(subscription.clone()).await };
@@ -506,8 +509,8 @@ impl Manager for Managers {
         self.of_all(|manager| async move { manager.routing().await }).await
     }
 
-    /// Asks all configured managers at once, and takes the highest revision. It uses new connections, so that the preferred
-    /// manager stays as it is.
+    /// Asks all configured managers at once, and takes the highest revision. It uses new connections, so that the
+    /// preferred manager stays as it is.
     async fn last_routing(&self) -> Result<LastRouting, CallError> {
         let within = self.deadline / u32::try_from(self.configured.len()).unwrap_or(u32::MAX);
         let ask = &|manager: Arc<dyn Manager>| async move { manager.last_routing().await };
@@ -546,8 +549,8 @@ impl Manager for Managers {
     }
 
     async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
-        // A manager that cannot use its store does not lead, but another one may, so the call goes on. If no leader is found,
-        // the store's failure is the error to report.
+        // A manager that cannot use its store does not lead, but another one may, so the call goes on. If no leader is
+        // found, the store's failure is the error to report.
         let outage = &OnceLock::new();
         let answer = self.of_all(|manager| async move {
             match manager.status(detail).await {

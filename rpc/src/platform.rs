@@ -136,8 +136,8 @@ impl Platform {
         Some(link.display().to_string())
     }
 
-    /// Whether `file` is on a file system that is known to be local. Only there does a lock exclude every other process:
-    /// NFS, FUSE and the shared folders of virtual machines may grant it twice. The fallback returns `None`.
+    /// Whether `file` is on a file system that is known to be local. Only there does a lock exclude every other
+    /// process: NFS, FUSE and the shared folders of virtual machines may grant it twice. The fallback returns `None`.
     #[must_use]
     pub fn is_local(self, file: &File) -> Option<bool> {
         match (self, file) {
@@ -147,8 +147,8 @@ impl Platform {
         }
     }
 
-    /// Whether the process was started with SIGHUP ignored, as by `nohup`. The fallback guesses yes if standard output is
-    /// no terminal, because `nohup` redirects it.
+    /// Whether the process was started with SIGHUP ignored, as by `nohup`. The fallback guesses yes if standard output
+    /// is no terminal, because `nohup` redirects it.
     #[must_use]
     pub fn ignores_hangup(self) -> bool {
         let Some(status) = self.read_proc("self/status") else { return !io::IsTerminal::is_terminal(&io::stdout()) };
@@ -164,8 +164,8 @@ impl Platform {
         std::fs::read_to_string(format!("/proc/{path}")).ok()
     }
 
-    /// Resolves when the process has ended, never before. Unless it is this one's parent, the fallback notices only once
-    /// the process has been reaped.
+    /// Resolves when the process has ended, never before. Unless it is this one's parent, the fallback notices only
+    /// once the process has been reaped.
     pub async fn process_ended(self, pid: Pid) {
         #[cfg(target_os = "linux")]
         if self == Self::Linux {
@@ -208,7 +208,8 @@ impl Platform {
         }
     }
 
-    /// Keeps about `bytes` of unsent data in the kernel instead of megabytes, so that a writer sees a slow reader's progress.
+    /// Keeps about `bytes` of unsent data in the kernel instead of megabytes, so that a writer sees a
+    /// slow reader's progress.
     ///
     /// # Errors
     /// The system cannot do that.
@@ -220,7 +221,8 @@ impl Platform {
         }
     }
 
-    /// Ends the connection when its peer has taken none of the waiting data for `limit`. `None` is the system's default.
+    /// Ends the connection when its peer has taken none of the waiting data for `limit`. `None`
+    /// is the system's default.
     ///
     /// # Errors
     /// The system cannot do that.

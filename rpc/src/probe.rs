@@ -45,7 +45,8 @@ pub async fn find(channel: Channel, service: Service) -> Option<Found> {
     let request = HealthCheckRequest { service: service.name().to_owned() };
     match timeout(channel.deadline, client.check(request)).await.ok()? {
         Ok(_) => Some(Found::Wanted),
-        // Only a gRPC health service answers NOT_FOUND. An HTTP 404 arrives as UNIMPLEMENTED, and a non-gRPC body as INTERNAL.
+        // Only a gRPC health service answers NOT_FOUND. An HTTP 404 arrives as UNIMPLEMENTED, and a
+        // non-gRPC body as INTERNAL.
         Err(status) if status.code() == Code::NotFound => Some(Found::AnotherService),
         Err(status) if [Code::Unimplemented, Code::Internal].contains(&status.code()) => Some(Found::NoSuchServer),
         Err(_) => None,

@@ -112,8 +112,8 @@ fn unquoted(cookie: &[u8]) -> &[u8] {
     cookie.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(cookie)
 }
 
-/// The range of bytes in `path` that the pattern `source` takes as the key. `None` if `source` is no path pattern, if it
-/// does not match, or if the key is empty.
+/// The range of bytes in `path` that the pattern `source` takes as the key. `None` if `source` is no path pattern, if
+/// it does not match, or if the key is empty.
 #[must_use]
 pub fn in_path(source: &KeySource, path: &str) -> Option<Range<usize>> {
     let (KeySource::Path(prefix) | KeySource::RestOfPath(prefix)) = source else { return None };

@@ -1,8 +1,8 @@
-//! Serving: the traits of [`crate::api`] behind gRPC, with `grpc.health.v1` and reflection.
+//! The gRPC servers. Each serves an implementation of one of this crate's traits, with `grpc.health.v1` and reflection.
 //!
-//! Each server is built from what implements the trait, then served on a listener (or, in a simulated network, on a
-//! stream of connections) until `shutdown` resolves. Then it stops accepting, ends its watches, lets calls finish for at
-//! most [`Limits::grace`] and cuts what is left. Dropping the serving future cuts everything at once.
+//! A server runs on a listener, or in a simulated network on a stream of connections, until `shutdown` resolves. Then
+//! it stops accepting, ends its watches, lets calls finish for at most [`Limits::grace`], and cuts what is left.
+//! Dropping the serving future cuts everything at once.
 
 mod access;
 mod admission;
@@ -36,23 +36,24 @@ use std::time::Duration;
 pub struct Limits {
     /// Connections open at once: 4,096 by default.
     pub connections: u32,
-    /// HTTP/2 streams open at once on one connection: 4,096 by default. The client queues what is beyond, and takes it for unreachable in
-    /// the end: so not fewer than `calls`.
+    /// HTTP/2 streams open at once on one connection: 4,096 by default. Keep it at least as high as `calls`: a client
+    /// queues further calls, and in the end reports the server as unreachable.
     pub streams_per_connection: u32,
     /// Calls being handled at once, renewals and watches aside: 4,096 by default.
     pub calls: u32,
-    /// Renewals being handled at once: 16,384 by default. They have a bound of their own, so that nothing else can keep
-    /// them out (R45).
+    /// Renewals being handled at once: 16,384 by default. They have a bound of their own, so that other
+    /// calls cannot keep them out.
     pub renewals: u32,
     /// Watches open at once: 4,096 by default, one for each connection.
     pub watches: u32,
-    /// How long an invocation may run whose caller does not say, and at most: 60 s by default.
+    /// The longest time that an invocation may run, also if its caller names no timeout: 60 s by default.
     pub invocation: Duration,
     /// How long calls may go on after shutdown was asked for: 5 s by default.
     pub grace: Duration,
     /// How often a connection is checked by an HTTP/2 ping: 5 s by default.
     pub keepalive_interval: Duration,
-    /// How long the ping's answer may take before the connection is closed: 5 s by default. Who has said nothing is closed after both.
+    /// How long the ping's answer may take before the connection is closed: 5 s by default. A peer that never begins
+    /// to speak HTTP/2 is closed after this time plus `keepalive_interval`.
     pub keepalive_timeout: Duration,
 }
 
@@ -81,7 +82,7 @@ pub enum Error {
     /// The transport gave up.
     #[error("serving: {0}")]
     Transport(#[from] tonic::transport::Error),
-    /// No connection comes in any more, and nobody asked for the end: the listener is dead.
+    /// The listener has closed, although no shutdown was asked for.
     #[error("nothing can connect any more: the listener is closed")]
     ListenerDead,
 }

@@ -1,4 +1,4 @@
-//! The only home of refusal to gRPC status (and HTTP status) and back. `docs/errors.md` has a section per reason.
+//! Converts refusals to gRPC and HTTP statuses, and gRPC statuses back. `docs/errors.md` has a section per reason.
 //!
 //! A status carries `google.rpc.ErrorInfo` (domain [`DOMAIN`], the reason, every detail as metadata) and, where waiting
 //! helps, `google.rpc.RetryInfo`. A client gets the exact [`Refusal`] back.
@@ -24,9 +24,9 @@ use tonic_types::{ErrorDetails, StatusExt};
 /// The domain of every `ErrorInfo` of this package.
 pub const DOMAIN: &str = "leasehold";
 
-/// Waiting helps after [`CallError::Unreachable`]: the route is corrected meanwhile.
+/// The wait that is advised after [`CallError::Unreachable`], during which the route may be corrected.
 const RETRY_UNREACHABLE: Duration = Duration::from_millis(50);
-/// Bytes of a status message: it repeats the details for people, percent-encoded.
+/// The most bytes of a status message. The message only repeats the details for people, and grows by percent-encoding.
 const MAX_TEXT: usize = 256;
 
 /// The gRPC code of a refusal.
@@ -53,16 +53,17 @@ pub const fn code(refusal: &Refusal) -> Code {
         Refusal::UnknownExecutor | Refusal::Superseded | Refusal::Unheard => Code::NotFound,
         Refusal::QuotaExhausted(_) | Refusal::Overloaded { .. } => Code::ResourceExhausted,
         Refusal::InvalidField(_) => Code::InvalidArgument,
-        // Not NOT_FOUND, which tells an executor that it is unknown: a method this build lacks is UNIMPLEMENTED, as
-        // gRPC itself answers for a service it lacks.
+        // NOT_FOUND would tell an executor that it is unknown. UNIMPLEMENTED is what gRPC itself answers for a missing
+        // service.
         Refusal::UnknownMethod { .. } => Code::Unimplemented,
-        // Who has no token is nobody yet; who has the wrong key is somebody else.
+        // Without a valid token the caller is not identified. With a wrong lease key it is, but may not
+        // act for that executor.
         Refusal::BadCredential(Credential::JoinToken | Credential::AdminToken) => Code::Unauthenticated,
         Refusal::BadCredential(Credential::LeaseKey) => Code::PermissionDenied,
     }
 }
 
-/// The status that says `error`.
+/// The gRPC status for `error`.
 #[must_use]
 pub fn status(error: &CallError) -> Status {
     match error {
@@ -73,14 +74,9 @@ pub fn status(error: &CallError) -> Status {
 }
 
 pub(crate) fn refused(refusal: &Refusal) -> Status {
-    let mut info = ErrorDetails::with_error_info(
-        refusal.reason(),
-        DOMAIN,
-        details(refusal)
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), value))
-            .collect::<std::collections::HashMap<_, _>>(),
-    );
+    let metadata: std::collections::HashMap<String, String> =
+        details(refusal).into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let mut info = ErrorDetails::with_error_info(refusal.reason(), DOMAIN, metadata);
     if let Some(after) = refusal.retry_after() {
         info.set_retry_info(Some(after));
     }
@@ -97,6 +93,7 @@ pub(crate) fn invalid(invalid: InvalidValue) -> Status {
     refused(&Refusal::InvalidField(invalid))
 }
 
+/// The status for an error that is no refusal. `after` is the advised wait before a retry.
 fn plain(code: Code, reason: &str, why: &str, after: Option<Duration>) -> Status {
     let why = details::cut(why, crate::bounds::MAX_DETAIL);
     let metadata = std::collections::HashMap::from([("why".to_owned(), why.to_owned())]);
@@ -107,7 +104,8 @@ fn plain(code: Code, reason: &str, why: &str, after: Option<Duration>) -> Status
     Status::with_error_details(code, details::cut(why, MAX_TEXT), info)
 }
 
-/// What a status means to the caller who got it. `sent` says whether any byte of the request can have left this process.
+/// The error that a status means for its caller. `sent` says whether any byte of the request can
+/// have left this process.
 ///
 /// A status without our details is never a refusal: a proxy, a peer's runtime or a broken connection made it, and none
 /// of them knows what was done.
@@ -127,6 +125,7 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
             ),
         };
     }
+
     if !sent {
         let wrapped = || causes(status).filter_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref());
         if let Some(refused) = wrapped().find(|cause| cause.is::<CertificateRefused>()) {
@@ -138,28 +137,32 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
         }
         return CallError::Unreachable(chain(status));
     }
-    // A proxy's answer in HTTP becomes this code, too, so it is no refusal: asked elsewhere or later, the call may be known.
+
+    // A proxy's HTTP 404 arrives as this code too, so it is no refusal. Another server, or a later
+    // try, may know the call.
     if status.code() == Code::Unimplemented {
         let what =
             "the other end does not know this call: a proxy, another service's port, or another version of Leasehold";
         return CallError::Unknown(format!("{what} ({})", chain(status)));
     }
-    // tonic reads the first byte of any body as this flag.
+
+    // tonic reads the first byte of any body as the compression flag, so this error means that the body is not gRPC.
     if status.code() == Code::Internal && status.message().contains("invalid compression flag") {
         let http = status.message().split_once("with status: ").map_or("an unknown status", |(_, http)| http);
         let advice = "this may be an HTTP port, so check that the address is a listen.grpc";
         return CallError::Unknown(format!("the answer ({http}) is not gRPC; {advice}"));
     }
+
     CallError::Unknown(chain(status))
 }
 
-/// The status's text and what lies beneath it: "tcp connect error" alone does not say why.
+/// The status's text with its causes. A text such as "tcp connect error" alone does not say why.
 fn chain(status: &Status) -> String {
     let text = if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() };
     with_causes(text, status)
 }
 
-/// The first few errors beneath `error`.
+/// The first few errors in the chain of sources of `error`.
 pub(crate) fn causes(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
     std::iter::successors(error.source(), |&cause| cause.source()).take(8)
 }

@@ -1,18 +1,21 @@
 //! Finds the ends of WebSocket frames in a stream of bytes (RFC 6455, section 5.2).
+//!
+//! Whoever passes such a stream on may insert a close frame only between two frames.
 
+/// The opcode of a close frame.
 const CLOSE: u8 = 8;
 
 /// The position in the frames that a server sends. They are never masked.
 #[derive(Debug, Default)]
 pub struct Frames {
-    /// The part of a header that has passed, under 10 bytes.
+    /// The bytes of an incomplete frame header, fewer than 10.
     header: Vec<u8>,
     payload_left: u64,
     has_closed: bool,
 }
 
 impl Frames {
-    /// Whether a close frame may follow now: no frame is under way, and none has closed.
+    /// Whether a close frame may follow now: no frame is under way, and no close frame has passed.
     #[must_use]
     pub const fn may_close(&self) -> bool {
         self.is_between() && !self.has_closed
@@ -47,6 +50,7 @@ impl Frames {
             self.payload_left -= passed as u64;
             return passed;
         }
+
         self.header.push(bytes[0]);
         if let Some(length) = payload_length(&self.header) {
             self.payload_left = length;
@@ -57,7 +61,7 @@ impl Frames {
     }
 }
 
-/// `None` until the header is complete.
+/// The length of the payload that a frame header announces. `None` until the header is complete.
 fn payload_length(header: &[u8]) -> Option<u64> {
     Some(match header.get(1)? & 0x7f {
         126 => u16::from_be_bytes(header[2..].try_into().ok()?).into(),

@@ -1,4 +1,6 @@
-//! Calls to witnesses. Each goes to the one manager that it names, whether that leads or not.
+//! Calls to witnesses: the managers that extend leases while no leader grants them.
+//!
+//! Unlike other calls to managers, each goes to the one manager that it names, whether that leads or not.
 
 use crate::channel::{Channel, Dialer, KeptNames};
 use crate::client::{send, unusable};
@@ -66,14 +68,22 @@ impl Witnesses for WitnessClient {
     }
 }
 
-/// Dials managers for one executor. While it rides through, its renewals share the connections to the witnesses, so that an
-/// outage does not use up the managers' connections.
+/// Dials managers for one client. While witnesses extend an executor's lease, its renewals share the connections to
+/// those witnesses, so that an outage does not use up the managers' connections.
 pub(crate) struct ManagerDialer {
     dialer: Dialer,
     witnesses: Mutex<Weak<WitnessClient>>,
+    /// Keeps the names of the configured managers looked up.
     _configured: KeptNames,
-    /// The witnesses of the last grant that named any.
-    granted: Mutex<(Vec<Address>, KeptNames)>,
+    granted: Mutex<GrantedWitnesses>,
+}
+
+/// The witnesses of the last grant that named any.
+#[derive(Default)]
+struct GrantedWitnesses {
+    addresses: Vec<Address>,
+    /// Keeps their names looked up.
+    _names: KeptNames,
 }
 
 impl ManagerDialer {
@@ -86,12 +96,13 @@ impl ManagerDialer {
         }
     }
 
-    /// Looks up the witnesses of `grant` now: when they are needed, there is no time for that.
+    /// Looks up the names of the witnesses in `grant` now, because there is no time for that when they are needed.
     pub fn note(&self, grant: &Grant) {
         let Witnessing::On(terms) = &grant.witnessing else { return };
-        let (witnesses, mut granted) = (terms.managers.addresses(), lock(&self.granted));
-        if witnesses != granted.0 {
-            *granted = (witnesses.to_vec(), self.dialer.keep_names(witnesses));
+        let witnesses = terms.managers.addresses();
+        let mut granted = lock(&self.granted);
+        if witnesses != granted.addresses {
+            *granted = GrantedWitnesses { addresses: witnesses.to_vec(), _names: self.dialer.keep_names(witnesses) };
         }
     }
 
@@ -115,7 +126,7 @@ impl ManagerDialer {
     }
 }
 
-/// What a manager answers that is no witness.
+/// The refusal by a manager that is no witness.
 pub(crate) fn not_a_witness() -> Status {
     status::status(&unknown_method("being a witness; upgrade this manager, and set leadership.standby_grpc = redirect"))
 }

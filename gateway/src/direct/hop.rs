@@ -124,8 +124,8 @@ impl Hops {
         Ok(response)
     }
 
-    /// Sends a request down the owner's tunnel. If that tunnel is at this gateway it is used, whatever the routing table
-    /// says. Otherwise the request is relayed to the gateway at the owner's address.
+    /// Sends a request down the owner's tunnel. If that tunnel is at this gateway it is used, whatever the routing
+    /// table says. Otherwise the request is relayed to the gateway at the owner's address.
     async fn send_to_tunnel(&self, owner: &Owner, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
         if let Some(tunnels) = self.router.tunnels() {
             if let Some(link) = tunnels.get(owner.executor) {
@@ -154,8 +154,8 @@ impl Hops {
         let headers = request.headers_mut();
         remove_expect(headers);
 
-        // The size of headers is limited. Either `KEY` or `MEMBER` makes the other gateway forward the request, and that
-        // gateway sets `MEMBER` again from `EXECUTOR`.
+        // The size of headers is limited. Either `KEY` or `MEMBER` makes the other gateway forward the request, and
+        // that gateway sets `MEMBER` again from `EXECUTOR`.
         if headers.contains_key(KEY) {
             headers.remove(MEMBER);
         }

@@ -85,7 +85,8 @@ impl Owners {
         Ok(Destination { owner: owner.clone(), has_tunnel: self.has_tunnel(owner), host, revision })
     }
 
-    /// An executor for a request without a key. Only owners of shards are chosen, because they have joined and can serve.
+    /// An executor for a request without a key. Only owners of shards are chosen, because they
+    /// have joined and can serve.
     ///
     /// The executor that was `tried` last is the last choice. Among the others, the smallest backlog wins.
     pub(crate) fn any(&self, places: &Places, tried: Option<ExecutorId>) -> Result<&Owner, CallError> {

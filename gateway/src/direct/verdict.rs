@@ -53,7 +53,8 @@ pub(crate) fn of(response: &Response<Body>, to: &Destination, shard: Option<Shar
 }
 
 impl Verdict {
-    /// The outcome of the attempt, with its cause. The text names no executor, because the gateway's caller may read it.
+    /// The outcome of the attempt, with its cause. The text names no executor, because the
+    /// gateway's caller may read it.
     pub(crate) async fn explain(self, response: Response<Body>, shard: Option<ShardId>) -> Outcome {
         match self {
             Self::Stranger => Outcome::Unreachable("another process answers at the executor's address".to_owned()),

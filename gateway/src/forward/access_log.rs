@@ -1,7 +1,7 @@
 //! The access log: one line for each forwarded request.
 //!
-//! A line leaves out the query, the key and the headers, because they may be secrets. From the headers it takes only the
-//! caller's address and the request's id.
+//! A line leaves out the query, the key and the headers, because they may be secrets. From the headers it takes only
+//! the caller's address and the request's id.
 
 use super::head;
 use super::key::Sources;

@@ -129,8 +129,8 @@ impl<'a> Forwarded<'a> {
 
     /// Finds a way to `to`, and sends nothing of the request. Gives up if the shard gets another owner meanwhile.
     async fn open(&self, to: &Destination) -> Result<Way<'a>, CallError> {
-        // After an unknown outcome only one more is allowed, so the request must not risk an idle connection that the
-        // service is just closing.
+        // A request is repeated only once after an unknown outcome. That repeat must not risk an idle connection that
+        // the service is just closing.
         let may_reuse = !self.may_have_run;
         tokio::select! {
             biased;
@@ -141,7 +141,8 @@ impl<'a> Forwarded<'a> {
         }
     }
 
-    /// Connects and sends the request. Returns `None` if the time is up. Sets `sent` before any of the request can leave.
+    /// Connects and sends the request. Returns `None` if the time is up. Sets `sent` before any of
+    /// the request can leave.
     async fn send(
         &mut self,
         to: &Destination,
@@ -173,8 +174,8 @@ impl<'a> Forwarded<'a> {
 
     /// Counts a refusal by an executor that has no shard, and stops provoking such refusals after a few.
     ///
-    /// Middleware without a shard refuses a request that has `Expect` and no key, so that it reaches an executor that can
-    /// make a new key. But in an outage no executor has a shard, and most such requests need none.
+    /// Middleware without a shard refuses a request that has `Expect` and no key, so that it reaches an executor that
+    /// can make a new key. But in an outage no executor has a shard, and most such requests need none.
     fn note_refusal_for_no_shard(&mut self) {
         self.refusals_for_no_shard += 1;
         if self.key.is_none() && self.refusals_for_no_shard >= REFUSALS_FOR_NO_SHARD {
@@ -182,8 +183,8 @@ impl<'a> Forwarded<'a> {
         }
     }
 
-    /// Records whether an attempt has reached its executor, for the reports to the leader. `ended` is `None` if the attempt
-    /// was cut off.
+    /// Records whether an attempt has reached its executor, for the reports to the leader. `ended` is `None` if
+    /// the attempt was cut off.
     fn note_reachability(&self, to: &Destination, ended: Option<&Result<Response<Body>, CallError>>, began: Instant) {
         let calls = &to.host.calls;
         match (ended, self.shard) {

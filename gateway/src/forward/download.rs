@@ -77,7 +77,8 @@ impl Download {
         Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
     }
 
-    /// Passes the body to `sender` in pieces. After a complete body it sends `None`, so the receiver can tell a cut one.
+    /// Passes the body to `sender` in pieces. After a complete body it sends `None`, so the
+    /// receiver can tell a cut one.
     async fn feed(mut self, sender: mpsc::Sender<Option<Result<Frame<Bytes>, BoxError>>>, patience: Duration) {
         // What is left of a frame that was larger than one piece.
         let mut rest = Bytes::new();

@@ -91,7 +91,8 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// Makes [`KEY`] hold `key` and nothing else. The service and the next gateway find it there, wherever the caller had it.
+/// Makes [`KEY`] hold `key` and nothing else. The service and the next gateway find it there,
+/// wherever the caller had it.
 pub(super) fn write(headers: &mut HeaderMap, key: Option<&str>) {
     let Some(key) = key else {
         headers.remove(KEY);

@@ -1,8 +1,8 @@
 //! Adds `Content-Length` to a request whose body came without it. Django, for one, reads such a body as empty.
 //!
 //! The body is collected before the request is sent: in memory, or in a file with `route.buffer_uploads`. If the body
-//! comes too slowly, its caller may be waiting for an answer before it sends more. If it does not fit into memory, there
-//! may be no file for it. In both cases the collected part is sent without a length, and the rest is streamed.
+//! comes too slowly, its caller may be waiting for an answer before it sends more. If it does not fit into memory,
+//! there may be no file for it. In both cases the collected part is sent without a length, and the rest is streamed.
 
 use super::replay::KEPT;
 use super::spool::{Spool, SpoolFile};

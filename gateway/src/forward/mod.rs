@@ -6,10 +6,11 @@
 //! | without an answer, or its answer is withheld because the lease ended | once, if it is a GET or a HEAD, or has an `Idempotency-Key` |
 //! | with a refusal of another shard, or any other answer | never |
 //!
-//! To repeat a request, the gateway keeps the first 64 KiB of its body. Once more was sent, the request is not repeated. So
-//! a body that may be longer is held back until the service answers `100 Continue`.
+//! To repeat a request, the gateway keeps the first 64 KiB of its body. Once more was sent, the request is not
+//! repeated. So a body that may be longer is held back until the service answers `100 Continue`.
 //!
-//! A request is *relayed* if another gateway has chosen its owner, and has sent it here because the owner's tunnel is here.
+//! A request is *relayed* if another gateway has chosen its owner, and has sent it here because the
+//! owner's tunnel is here.
 
 mod access_log;
 mod call;
@@ -70,7 +71,8 @@ use websocket::Handshake;
 const FORWARDING_IS_OFF: &str = "call the owner, or set route.forward at this gateway";
 const NO_LEADER: &str = "this gateway finds no leader among the managers";
 
-/// How long a unit waits for the answer to a request that it has sent, unless `route.call_deadline` is set. nginx waits as long.
+/// How long a unit waits for the answer to a request that it has sent, unless `route.call_deadline` is
+/// set. nginx waits as long.
 const UNIT_ANSWER_TIME: Duration = Duration::from_secs(60);
 
 type Stop = Shared<BoxFuture<'static, ()>>;
@@ -155,7 +157,8 @@ struct Answer {
     response: Response<Body>,
     /// `None` unless this gateway has chosen the owner.
     from: Option<Destination>,
-    /// How long the caller may pause its reading. `None` if the request was relayed, since the first gateway limits that.
+    /// How long the caller may pause its reading. `None` if the request was relayed, since the
+    /// first gateway limits that.
     patience: Option<Duration>,
 }
 
@@ -229,8 +232,8 @@ impl Forwarder {
         (self.settings.keyless != Keyless::Gateway || has_key()) && !self.is_probe(request) && !is_for_middleware
     }
 
-    /// Whether a request at the tunnel port is one to forward. Only headers decide, because a pattern of `route.key` could
-    /// match that port's own paths.
+    /// Whether a request at the tunnel port is one to forward. Only headers decide, because a pattern of `route.key`
+    /// could match that port's own paths.
     pub(crate) fn wants_at_tunnel_port<B>(request: &Request<B>) -> bool {
         request.headers().contains_key(KEY) || request.headers().contains_key(MEMBER)
     }
@@ -286,7 +289,7 @@ impl Forwarder {
     }
 
     async fn answer_at(&self, port: Port, peer: &Peer, request: Request<Body>) -> Response<Body> {
-        let (mut head, body) = request.into_parts();
+        let (mut head, mut body) = request.into_parts();
         let mut visit = Visit::begin(&self.settings, peer, &head);
 
         let (rule, from_gateway) = match port {
@@ -300,13 +303,14 @@ impl Forwarder {
             return refuse_credentials(denied);
         }
 
-        // A stream is cut when the token that admitted it is removed. For a relayed request, the first gateway does that
-        // with the caller's token, and a change of the join token must not cut the stream here.
+        // A stream is cut when the token that admitted it is removed. For a relayed request, the first gateway does
+        // that with the caller's token, and a change of the join token must not cut the stream here.
         let held = if from_gateway { HeldTokens::default() } else { self.access.held_tokens(rule, &head.headers) };
-        let (handshake, body) = match Handshake::of(&mut head) {
-            Some((handshake, upload)) => (Some(handshake), upload),
-            None => (None, body),
-        };
+        let mut handshake = None;
+        if let Some((websocket, upload)) = Handshake::of(&mut head) {
+            handshake = Some(websocket);
+            body = upload;
+        }
         let body = if body.is_end_stream() { body } else { held.clone().guard(body) };
 
         let origin = Origin { port, peer, is_websocket: handshake.is_some() };
@@ -361,6 +365,7 @@ impl Forwarder {
         }
 
         // Read the headers that are meant for the gateway, before any are rewritten.
+        let given = within(&head.headers)?.map(Deadline::after);
         let relayed_for = text(&head.headers, &EXECUTOR, "an executor's id", |text| text.parse().ok())?;
         let expects_continue = head::lists(&head.headers, header::EXPECT, "100-continue");
         let sender = self.sender(port, peer, &head.headers, relayed_for.is_some());
@@ -425,8 +430,8 @@ impl Forwarder {
         Ok(Answer { response, from, patience })
     }
 
-    /// The request's deadline, and its body. The default deadline restarts with each part of the upload. A deadline that
-    /// the caller has `given` does not.
+    /// The request's deadline, and its body. The default deadline restarts with each part of the upload. A deadline
+    /// that the caller has `given` does not.
     fn deadline(&self, given: Option<Deadline>, upload: Body) -> (Deadline, Body) {
         if let Some(given) = given {
             return (given, upload);
@@ -465,8 +470,8 @@ impl Forwarder {
         }
     }
 
-    /// Sends a relayed request down a tunnel at this gateway. It is never relayed again, and never repeated here: the first
-    /// gateway decides on repeats.
+    /// Sends a relayed request down a tunnel at this gateway. It is never relayed again, and never repeated here: the
+    /// first gateway decides on repeats.
     async fn pass_on(
         &self,
         executor: ExecutorId,

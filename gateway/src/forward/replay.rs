@@ -59,8 +59,8 @@ struct Recording {
 }
 
 impl<'a> Replay<'a> {
-    /// `caller_expects` says that the caller waits for `100 Continue`. It gets that when the service has sent it, or after
-    /// [`CONTINUE_PATIENCE`].
+    /// `caller_expects` says that the caller waits for `100 Continue`. It gets that when the service has sent it, or
+    /// after [`CONTINUE_PATIENCE`].
     pub(super) fn new(head: &'a Parts, body: Body, caller_expects: bool) -> Self {
         if body.is_end_stream() {
             return Self { head, recording: None, expects: None, proceed: None, repeatable: true };
@@ -138,7 +138,8 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// No attempt follows, so the recording is freed. The body is released, because a service that has answered may still read it.
+/// No attempt follows, so the recording is freed. The body is released, because a service that has
+/// answered may still read it.
 impl Drop for Replay<'_> {
     fn drop(&mut self) {
         if let Some(shared) = &self.recording {
@@ -162,7 +163,8 @@ struct Reader {
     attempt: u32,
     /// What earlier attempts have sent.
     start: Option<Bytes>,
-    /// Resolves when the body may be sent. Nothing is read before, because the first read sends the caller `100 Continue`.
+    /// Resolves when the body may be sent. Nothing is read before, because the first read sends the
+    /// caller `100 Continue`.
     proceed: Option<BoxFuture<'static, ()>>,
 }
 

@@ -1,7 +1,7 @@
 //! Keeps a caller from posing as a proxy by a header name with underscores.
 //!
-//! WSGI, CGI and their relatives read `X_Auth_User` and `X-Auth-User` as one header, while a proxy that sets or removes one
-//! spelling lets the other pass. The *dashed form* of a name has a dash for each underscore.
+//! WSGI, CGI and their relatives read `X_Auth_User` and `X-Auth-User` as one header, while a proxy that sets or removes
+//! one spelling lets the other pass. The *dashed form* of a name has a dash for each underscore.
 
 use super::head::is_forwarding_header;
 use axum::http::{HeaderMap, HeaderName};
@@ -40,7 +40,8 @@ fn holds_key(settings: &Settings, name: &HeaderName) -> bool {
     settings.keys.iter().any(|source| matches!(source, KeySource::Header(listed) if name == listed.as_str()))
 }
 
-/// Fails if the header `other` exists and differs from `name`. The error leaves the values out, because they may be secrets.
+/// Fails if the header `other` exists and differs from `name`. The error leaves the values out,
+/// because they may be secrets.
 fn check_agreement(headers: &HeaderMap, name: &HeaderName, other: &str) -> Result<(), InvalidValue> {
     if !headers.contains_key(other) || headers.get_all(name) == headers.get_all(other) {
         return Ok(());

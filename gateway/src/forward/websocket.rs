@@ -71,7 +71,8 @@ impl Handshake {
     }
 }
 
-/// Writes what the service sends. If the service fails or the gateway stops, it closes the WebSocket between two frames.
+/// Writes what the service sends. If the service fails or the gateway stops, it closes the
+/// WebSocket between two frames.
 async fn pass_on(mut download: Body, mut caller: impl AsyncWrite + Unpin, mut stop: Stop) -> io::Result<()> {
     let mut frames = Frames::default();
     let mut stopping = false;

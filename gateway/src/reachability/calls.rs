@@ -1,7 +1,7 @@
 //! Decides from callers' requests whether a host is unreachable.
 //!
-//! The calls that have failed since the host's last answer form a *streak*. A streak that lasts long enough is reported,
-//! unless one slow shard would explain all of it.
+//! The calls that have failed since the host's last answer form a *streak*. A streak that lasts long enough is
+//! reported, unless one slow shard would explain all of it.
 
 use leasehold_model::ShardId;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +31,8 @@ struct Streak {
     /// When the latest of its calls failed.
     last: Instant,
     why: String,
-    /// The shard, if all these calls were for one shard and were sent. Then that shard may be at fault, and not the host.
+    /// The shard, if all these calls were for one shard and were sent. Then that shard may be at
+    /// fault, and not the host.
     slow_shard: Option<ShardId>,
 }
 

@@ -88,7 +88,8 @@ async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() ->
             }
         }
 
-        // At most one report is under way. If no answer of the leader is to be expected, requests must not wait for one.
+        // At most one report is under way. If no answer of the leader is to be expected, requests
+        // must not wait for one.
         if reporting.is_terminated() {
             let report = schedule.report(routing.table.cluster.clone(), reporter.id);
             let is_aside = is_aside();
@@ -131,8 +132,8 @@ impl Reporter {
         }
     }
 
-    /// Returns whether `report` is to be sent now, and if so, schedules the next one. New findings go at once, because an
-    /// executor that has just joined gets no shards from others until a probe has reached it.
+    /// Returns whether `report` is to be sent now, and if so, schedules the next one. New findings go at once, because
+    /// an executor that has just joined gets no shards from others until a probe has reached it.
     fn decide_to_send(&mut self, report: &Report) -> bool {
         let complains = !report.unreachable.is_empty();
         let is_due = self.due <= Instant::now() && (self.probes || complains || self.has_complained);

@@ -1,8 +1,8 @@
 //! Which host is probed when, and what the results add up to. Nothing here does I/O.
 //!
-//! A probe may fail because the gateway itself is cut off. So a failed probe counts against its host, as a *strike*, only
-//! if a probe of another host has succeeded since this host's previous failure. A gateway that is cut off thus blames
-//! nobody, not even while its network comes back.
+//! A probe may fail because the gateway itself is cut off. So a failed probe counts against its host, as a *strike*,
+//! only if a probe of another host has succeeded since this host's previous failure. A gateway that is cut off thus
+//! blames nobody, not even while its network comes back.
 
 use super::probes::{Probe, Way};
 use crate::router::Host;

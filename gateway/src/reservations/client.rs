@@ -28,7 +28,8 @@ struct Lane {
 pub struct ReservationClient {
     /// Carries the requests that open a reservation. They may wait long for their quota.
     opening: Lane,
-    /// Carries the requests that extend or close one. Requests that wait for a slot must not hold up those that free one.
+    /// Carries the requests that extend or close one. Requests that wait for a slot must not hold
+    /// up those that free one.
     closing: Lane,
     stop: Shared<BoxFuture<'static, ()>>,
 }
@@ -42,8 +43,8 @@ pub(super) struct Failure {
 }
 
 impl ReservationClient {
-    /// Each call of `dial` must give new connections. At most `limit` requests wait for a reservation at once. No request
-    /// is repeated once `stop` has resolved.
+    /// Each call of `dial` must give new connections. At most `limit` requests wait for a reservation at once. No
+    /// request is repeated once `stop` has resolved.
     #[must_use]
     pub fn new(dial: impl Fn() -> Managers, limit: u32, stop: impl Future<Output = ()> + Send + 'static) -> Self {
         let bounds = RouterSettings { waiting_most: limit as usize, ..RouterSettings::with_calls(limit as usize) };

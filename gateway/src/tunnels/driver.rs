@@ -1,5 +1,5 @@
-//! Runs the state machine [`Membership`], which does no I/O itself: feeds it events, makes the calls to the manager that
-//! it asks for, and publishes its status.
+//! Runs the state machine [`Membership`], which does no I/O itself: feeds it events, makes the calls to the manager
+//! that it asks for, and publishes its status.
 
 use super::member::{Effect, Event, Membership, Status, is_outdated};
 use super::{Shared, Stage};

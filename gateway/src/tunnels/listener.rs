@@ -83,7 +83,8 @@ async fn serve(shared: Arc<Shared>, io: Accepted, _slot: OwnedSemaphorePermit) {
         .initial_connection_window_size(CONNECTION_WINDOW)
         .auto_date_header(false);
 
-    let (peer, had_request) = (io.peer(), AtomicBool::new(false));
+    let peer = io.peer();
+    let had_request = AtomicBool::new(false);
     let service = service_fn(|request: Request<Incoming>| {
         had_request.store(true, Ordering::Relaxed);
         let shared = Arc::clone(&shared);
@@ -163,8 +164,8 @@ async fn carry(shared: &Shared, request: Request<Body>) -> Result<Response<Body>
     Ok(response)
 }
 
-/// Sends another gateway's gRPC call down a tunnel at this gateway. If the tunnel is not here the call fails, so no call
-/// is relayed twice.
+/// Sends another gateway's gRPC call down a tunnel at this gateway. If the tunnel is not here the call fails, so no
+/// call is relayed twice.
 async fn relay(shared: &Shared, peer: &Peer, request: Request<Body>) -> Response<Body> {
     let from_gateway = is_from_peer(request.headers(), &shared.members());
     let call = match RelayedCall::admit(request, &shared.access, peer, from_gateway) {

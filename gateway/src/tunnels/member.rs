@@ -1,7 +1,7 @@
 //! Decides what a gateway tells the manager, and when. Nothing here does I/O, reads a clock or logs.
 //!
-//! A gateway *joins* the cluster, and then stays a member by regular *beats*. A beat carries *notices*, each of which says
-//! that a tunnel has opened or ended. An executor numbers its tunnels, so a higher number means a newer tunnel.
+//! A gateway *joins* the cluster, and then stays a member by regular *beats*. A beat carries *notices*, each of which
+//! says that a tunnel has opened or ended. An executor numbers its tunnels, so a higher number means a newer tunnel.
 //!
 //! At most one call is under way. A notice is sent at once, and again with each beat until one is answered.
 
@@ -81,7 +81,8 @@ pub(super) fn is_outdated(members: &Members, executor: ExecutorId, number: Tunne
     members.tunnels.get(&executor).map_or(!members.is_empty(), |record| record.number > number)
 }
 
-/// Stores `notice` unless a newer one is there. The higher number is newer, and a tunnel's end is newer than its opening.
+/// Stores `notice` unless a newer one is there. The higher number is newer, and a tunnel's end is
+/// newer than its opening.
 fn keep_newer(notices: &mut BTreeMap<ExecutorId, Notice>, notice: Notice) {
     if notices.get(&notice.executor).is_none_or(|kept| (kept.number, kept.ended) < (notice.number, notice.ended)) {
         notices.insert(notice.executor, notice);
@@ -186,7 +187,8 @@ impl Membership {
 
     /// Handles the answer to a beat, which acknowledges the notices that the beat carried.
     fn heeded(&mut self, now: Tick, answer: &BeatAnswer) {
-        // This includes notices about executors that the manager does not know. Those were purged, so a repeat is useless.
+        // This includes notices about executors that the manager does not know. Those were purged,
+        // so a repeat is useless.
         for notice in self.sent.take().unwrap_or_default() {
             if self.pending.get(&notice.executor) == Some(&notice) {
                 self.pending.remove(&notice.executor);

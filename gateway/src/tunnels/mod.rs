@@ -1,7 +1,7 @@
 //! A gateway that holds tunnels for executors that nobody can dial. `docs/tunnels.md` describes it for operators.
 //!
-//! Such an executor connects to the gateway's tunnel port, and calls then travel the other way over that connection. The
-//! gateway joins the cluster and reports its tunnels to the leader, so that other gateways relay their calls here.
+//! Such an executor connects to the gateway's tunnel port, and calls then travel the other way over that connection.
+//! The gateway joins the cluster and reports its tunnels to the leader, so that other gateways relay their calls here.
 //!
 //! ```text
 //! executor ─▶ listener ─▶ session ─▶ registry ◀── this gateway's router, and other routers through the listener
@@ -227,15 +227,16 @@ impl Tunnels {
         Self { shared, started: Instant::now(), driver: Some(driver) }
     }
 
-    /// Lets the tunnel port forward requests with `Leasehold-Key`, from callers and other gateways. Later calls do nothing.
+    /// Lets the tunnel port forward requests with `Leasehold-Key`, from callers and other gateways.
+    /// Later calls do nothing.
     pub fn set_forwarder(&self, forwarder: Arc<Forwarder>) {
         self.shared.forwarder.get_or_init(|| forwarder);
     }
 
     /// Waits until the gateway has first joined the cluster.
     ///
-    /// It also succeeds if the manager is too old for tunnels; the gateway then only routes. And it succeeds if there is
-    /// no leader but a stale table; the gateway then joins when there is a leader.
+    /// It also succeeds if the manager is too old for tunnels; the gateway then only routes. And it succeeds if there
+    /// is no leader but a stale table; the gateway then joins when there is a leader.
     ///
     /// # Errors
     /// The last attempt's error, once [`Settings::join_deadline`] has passed.
@@ -268,9 +269,11 @@ impl Tunnels {
         self.shared.metrics.register(registry, Arc::clone(&self.shared.registry));
     }
 
-    /// Moves the executors to other gateways, lets running calls end, and deregisters. A second stop only awaits `callers`.
+    /// Moves the executors to other gateways, lets running calls end, and deregisters. A second stop
+    /// only awaits `callers`.
     ///
-    /// The future `callers` closes the gateway's other ports, and must limit its own time. The tunnels serve until it resolves.
+    /// The future `callers` closes the gateway's other ports, and must limit its own time. The tunnels
+    /// serve until it resolves.
     pub async fn stop(&mut self, callers: impl Future<Output = ()>) {
         let Some(driver) = self.driver.take() else { return callers.await };
         let shared = &self.shared;

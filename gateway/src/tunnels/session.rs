@@ -37,8 +37,8 @@ pub(super) async fn open(shared: &Arc<Shared>, request: Request<Body>) -> Result
     }
 
     shared.check_serving()?;
-    // Out of touch with the manager, this gateway cannot announce the tunnel. So it accepts one only if the routing table
-    // points here already.
+    // Out of touch with the manager, this gateway cannot announce the tunnel. So it accepts one only if the routing
+    // table points here already.
     if *shared.status.borrow() != Status::Member && record.address.as_ref() != Some(&shared.registry.address) {
         return Err(Rejection::NoManager);
     }
@@ -126,7 +126,8 @@ impl Session {
         timeout(self.shared.settings.timing.step_deadline, start).await?
     }
 
-    /// Once the tunnel's join token is removed, asks the executor for a new tunnel. Resolves if the executor opens none.
+    /// Once the tunnel's join token is removed, asks the executor for a new tunnel. Resolves if
+    /// the executor opens none.
     async fn outlived_token(&self, tunnel: &Tunnel) {
         self.tokens.removed().await;
 

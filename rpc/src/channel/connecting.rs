@@ -1,8 +1,8 @@
 //! One failed connection attempt fails every call that waited for it.
 //!
 //! A channel queues its calls, and would make one attempt for each in turn. At a host that drops packets, the hundredth
-//! call would wait for a hundred timeouts. So for a moment after a failure, further attempts get the same error at once,
-//! which empties the queue.
+//! call would wait for a hundred timeouts. So for a moment after a failure, further attempts get the same error at
+//! once, which empties the queue.
 
 use leasehold_model::poison::abort_or_recover;
 use std::error::Error;
@@ -39,7 +39,8 @@ impl Attempts {
     }
 }
 
-/// An I/O error that several calls share. Its source is the original error, whose type shows if a certificate was refused.
+/// An I/O error that several calls share. Its source is the original error, whose type shows if a
+/// certificate was refused.
 #[derive(Debug, Clone)]
 pub(super) struct Failure(Arc<io::Error>);
 

@@ -18,7 +18,8 @@ pub(super) type Connector = Arc<dyn Fn(Address) -> BoxFuture<'static, io::Result
 #[derive(Clone)]
 pub(super) enum Network {
     Tcp(Resolver),
-    /// A connector of the caller's. No resolver, thread or real clock is used with it, so a simulation stays deterministic.
+    /// A connector of the caller's. No resolver, thread or real clock is used with it, so a
+    /// simulation stays deterministic.
     Custom(Connector),
 }
 

@@ -1,7 +1,8 @@
-//! Looks up host names, and remembers their addresses, so that slow or failing DNS does not cut a process off from its peers.
+//! Looks up host names, and remembers their addresses, so that slow or failing DNS does not cut a
+//! process off from its peers.
 //!
-//! Each new connection begins a look-up, and uses its answer if that comes quickly. Otherwise it uses the last addresses.
-//! Look-ups run on threads of their own, so one that outlasts its caller still serves the next.
+//! Each new connection begins a look-up, and uses its answer if that comes quickly. Otherwise it uses the last
+//! addresses. Look-ups run on threads of their own, so one that outlasts its caller still serves the next.
 //!
 //! A *kept* name, such as a manager's, is also looked up in the background at intervals. See [`KeptNames`].
 
@@ -207,7 +208,8 @@ impl Resolver {
             };
 
             match &answer {
-                // The first failure of a name without addresses needs no warning, because its caller gets it as an error.
+                // The first failure of a name without addresses needs no warning, because its
+                // caller gets it as an error.
                 Err(_) if name.addresses().is_empty() && !name.has_failed() => {}
                 Err(error) if self.may_warn() => {
                     let remembered = name.addresses().len();

@@ -21,7 +21,8 @@ use tonic::codegen::{Bytes, http};
 use tonic::transport::channel::ResponseFuture;
 use tower::Service;
 
-/// A flag in a request's extensions. It is set once the transport has read the request's message, or an answer has come.
+/// A flag in a request's extensions. It is set once the transport has read the request's message,
+/// or an answer has come.
 ///
 /// A server runs nothing before it has the message. So while the flag is clear, the call has had no effect.
 #[derive(Debug, Clone, Default)]

@@ -112,7 +112,8 @@ pub(crate) fn routing(mut table: Option<wire::RoutingTable>) -> Decoded<Routing>
         members.gateways.insert(id, row);
     }
 
-    // Executors that have left keep their records for a while, so `MAX_LIST` does not apply. The message's size bounds them.
+    // Executors that have left keep their records for a while, so `MAX_LIST` does not apply. The
+    // message's size bounds them.
     for (at, wire) in wire.tunnels.into_iter().enumerate() {
         let (id, record) = record(wire).map_err(|invalid| invalid.within(&format!("table.members.tunnels[{at}]")))?;
         members.tunnels.insert(id, record);

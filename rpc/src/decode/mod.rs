@@ -1,7 +1,7 @@
 //! Converts protobuf messages to the model's values, and checks them.
 //!
-//! Whatever bytes arrive, decoding never panics. The result is a value, or an [`InvalidValue`] that names the field as the
-//! sender knows it, such as `claim.shards[3].epoch`.
+//! Whatever bytes arrive, decoding never panics. The result is a value, or an [`InvalidValue`] that names the field as
+//! the sender knows it, such as `claim.shards[3].epoch`.
 
 mod agent;
 mod cluster;
@@ -58,7 +58,8 @@ fn required<T>(field: &str, value: Option<T>) -> Decoded<T> {
     value.ok_or_else(|| InvalidValue::new(field, "absent", "a value"))
 }
 
-/// A text of `1..=max` bytes. Control characters are refused, because it may be logged, or stored where NUL is not allowed.
+/// A text of `1..=max` bytes. Control characters are refused, because it may be logged, or stored
+/// where NUL is not allowed.
 fn text(field: &str, value: String, max: usize) -> Decoded<String> {
     if (1..=max).contains(&value.len()) && !value.contains(char::is_control) {
         Ok(value)

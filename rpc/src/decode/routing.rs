@@ -92,7 +92,8 @@ fn routes(wire: &wire::RoutingDifference, holders: &[ExecutorId]) -> Decoded<BTr
     (0..count).map(|at| entry(at).map_err(|invalid| invalid.within(&format!("routes[{at}]")))).collect()
 }
 
-/// Decodes the keys that a difference removes from a map, each as a change to `None`. The message's size bounds their number.
+/// Decodes the keys that a difference removes from a map, each as a change to `None`. The message's
+/// size bounds their number.
 fn removals<K: Ord, V>(
     field: &str,
     keys: &[Vec<u8>],

@@ -20,8 +20,8 @@ pub(crate) fn routing_table(table: &RoutingTable) -> Option<wire::RoutingTable> 
     })
 }
 
-/// A route's entries in the lists `routes` and `epochs`. In `routes`, `0` means unassigned, `2i+1` owned by `owners[i]`,
-/// and `2i+2` being handed off by `owners[i]`.
+/// A route's entries in the lists `routes` and `epochs`. In `routes`, `0` means unassigned, `2i+1` owned by
+/// `owners[i]`, and `2i+2` being handed off by `owners[i]`.
 pub(super) const fn route(route: &Route) -> (u32, u64) {
     match route {
         Route::Unassigned => (0, 0),

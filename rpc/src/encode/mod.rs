@@ -1,6 +1,7 @@
 //! Converts the model's values to protobuf messages.
 //!
-//! Nothing is checked here. Apart from texts, the model's types cannot hold an invalid value, and the receiver checks the texts.
+//! Nothing is checked here. Apart from texts, the model's types cannot hold an invalid value, and the
+//! receiver checks the texts.
 
 mod agent;
 mod cluster;

@@ -1,7 +1,8 @@
 //! Tells whether a process that was noted earlier may still run.
 //!
-//! A PID alone cannot tell, because the kernel gives PIDs out again. It reuses the ids of PID namespaces too, so a restarted
-//! container often has the same namespace and the same PIDs as before. The start time tells such processes apart.
+//! A PID alone cannot tell, because the kernel gives PIDs out again. It reuses the ids of PID namespaces
+//! too, so a restarted container often has the same namespace and the same PIDs as before. The start time
+//! tells such processes apart.
 
 use super::Platform;
 use rustix::io::Errno;
@@ -59,7 +60,8 @@ impl ProcessId {
 
     /// Whether the process may still run in the PID namespace of this one. A frozen process may, and a zombie cannot.
     ///
-    /// Where a start time is unknown, any process with the same PID counts. `false` says nothing about other namespaces.
+    /// Where a start time is unknown, any process with the same PID counts. `false` says nothing
+    /// about other namespaces.
     #[must_use]
     pub fn may_run_here(&self) -> bool {
         let platform = Platform::current();
@@ -140,7 +142,8 @@ mod linux {
     }
 
     impl Thread {
-        /// Reads the fields 3, 9 and 22 of a file `stat`. Field 2 is the thread's name in brackets, and may hold any bytes.
+        /// Reads the fields 3, 9 and 22 of a file `stat`. Field 2 is the thread's name in brackets,
+        /// and may hold any bytes.
         fn parse(stat: &[u8]) -> Option<Self> {
             let text = String::from_utf8_lossy(stat);
             let (_, after_name) = text.rsplit_once(')')?;

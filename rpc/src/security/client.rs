@@ -55,7 +55,8 @@ impl Identity {
             credential.present(request.headers_mut());
         }
 
-        // A relayed call carries the caller token too, because a gateway's credential does not count while it is reaped.
+        // A relayed call carries the caller token too, because a gateway's credential does not
+        // count while it is reaped.
         let caller_token = if relayed.is_some() { Some(&TokenKind::Caller) } else { None };
         for kind in rule.tokens().iter().chain(caller_token) {
             if let Some(value) = self.security.presented(*kind) {
@@ -95,8 +96,8 @@ pub(super) fn host(address: &Address) -> &str {
 }
 
 impl Security {
-    /// Wraps a connection to `peer` in TLS for `protocol`, if `tls.ca_file` is set. With `security.transition`, a peer that
-    /// does not speak TLS is reached without it, over the new connection that `reconnect` makes.
+    /// Wraps a connection to `peer` in TLS for `protocol`, if `tls.ca_file` is set. With `security.transition`, a peer
+    /// that does not speak TLS is reached without it, over the new connection that `reconnect` makes.
     pub(crate) async fn secure(
         &self,
         peer: &Address,

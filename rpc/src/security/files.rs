@@ -1,4 +1,5 @@
-//! Reloads credentials from their files while the process runs. If a changed file is invalid, the last valid value stays.
+//! Reloads credentials from their files while the process runs. If a changed file is invalid, the
+//! last valid value stays.
 
 use super::Error;
 use leasehold_credentials::{Content, File};
@@ -11,9 +12,9 @@ type Parse<T> = Box<dyn Fn(&[Content]) -> Result<T, Error> + Send + Sync>;
 pub(super) struct Watched<T> {
     files: Vec<File>,
     parse: Parse<T>,
-    /// The contents that were last accepted, or why the last ones were refused. Changes are found by comparing contents,
-    /// because a swapped symbolic link or a restored file may keep its time. Refused contents are tried again at each
-    /// reload, because a certificate can become valid.
+    /// The contents that were last accepted, or why the last ones were refused. Changes are found by comparing
+    /// contents, because a swapped symbolic link or a restored file may keep its time. Refused contents are tried again
+    /// at each reload, because a certificate can become valid.
     last_read: Mutex<Result<Vec<Content>, Error>>,
     current: RwLock<Arc<T>>,
 }
@@ -33,8 +34,8 @@ impl<T> Watched<T> {
         Arc::clone(&self.current.read().unwrap_or_else(abort_or_recover))
     }
 
-    /// Reads the files, and uses their value if it has changed and passes `check`. Returns whether the value was replaced.
-    /// Logs one line for each change.
+    /// Reads the files, and uses their value if it has changed and passes `check`. Returns whether the value was
+    /// replaced. Logs one line for each change.
     pub(super) fn reload(&self, check: impl FnOnce(&T) -> Result<(), Error>) -> bool {
         let mut last_read = self.last_read.lock().unwrap_or_else(abort_or_recover);
         let read = read(&self.files);

@@ -1,7 +1,7 @@
 //! Ends a stream or a tunnel when the token that admitted it is removed from its file.
 //!
-//! A token is checked when a request begins. A stream can last much longer, so it keeps its tokens, and checks them again
-//! after each reload of the token files.
+//! A token is checked when a request begins. A stream can last much longer, so it keeps its tokens, and checks them
+//! again after each reload of the token files.
 
 use super::{Security, TokenKind};
 use futures::FutureExt;
@@ -50,8 +50,8 @@ impl HeldTokens {
         self.until_removed(body, || Err(Status::unauthenticated("the token was removed")))
     }
 
-    /// Makes a gRPC stream end when the tokens are removed. It ends without an error, so a client with a newer token opens
-    /// it again.
+    /// Makes a gRPC stream end when the tokens are removed. It ends without an error, so a client with a
+    /// newer token opens it again.
     pub(crate) fn guard_grpc(self, body: Body) -> Body {
         self.until_removed(body, || {
             Ok(Frame::trailers(HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))])))

@@ -76,7 +76,9 @@ struct Credentials {
     join: Option<Watched<Tokens>>,
     admin: Option<Watched<Tokens>>,
     caller: Option<Watched<Tokens>>,
+    /// Who connects to this process. A reloaded certificate must be acceptable to all of them.
     dialled_by: Mutex<Vec<DialledBy>>,
+    /// Notified when a token file has changed.
     tokens_reloaded: Notify,
 }
 
@@ -91,11 +93,12 @@ impl Security {
     ///
     /// # Errors
     /// Names the setting whose file is unreadable or invalid, or that needs another setting. A certificate must be
-    /// valid now, and under mutual TLS within one authority also for a client.
+    /// valid now. Under mutual TLS, one that `tls.ca_file` vouches for must also be usable as a client's certificate.
     pub fn load(settings: &SecuritySettings) -> Result<Self, Error> {
         if !settings.is_set() {
             return Ok(Self::default());
         }
+
         let tokens = |kind: TokenKind| kind.file(settings).map(Tokens::watch).transpose();
         let credentials = Arc::new(Credentials {
             settings: settings.clone(),
@@ -108,7 +111,8 @@ impl Security {
         if let Some(tls) = &credentials.tls {
             tls.current().check(settings, &[])?;
         }
-        // A thread of its own, so that a slow file system never delays a renewal.
+
+        // Reloading has a thread of its own, so that a slow file system never delays a renewal.
         let weak = Arc::downgrade(&credentials);
         std::thread::Builder::new()
             .name("credentials".to_owned())
@@ -131,6 +135,7 @@ impl Security {
                 new.check_no_worse_than(&tls.current())
             });
         }
+
         for tokens in TokenKind::ALL.into_iter().filter_map(|kind| self.tokens(kind)) {
             if tokens.reload(|_| Ok(())) {
                 self.0.tokens_reloaded.notify_waiters();
@@ -165,11 +170,12 @@ impl Security {
         let settings = self.settings();
         let secrets = TokenKind::ALL.into_iter().filter_map(|kind| kind.file(settings));
         let secrets = secrets.chain(settings.key_file.as_ref().map(|path| File::new(tls::KEY_FILE, path)));
+        let readable = secrets.filter(|file| file.mode().is_some_and(|mode| mode & 0o004 != 0));
+        let readable = readable.map(|file| file.error("is readable by others; run chmod o-r on it").to_string());
+
         let short = TokenKind::ALL.into_iter().filter_map(|kind| self.tokens(kind)?.current().warning(kind));
-        let open = secrets.filter(|file| file.mode().is_some_and(|mode| mode & 0o004 != 0));
-        let open = open.map(|file| file.error("is readable by others; run chmod o-r on it").to_string());
-        let unfit = self.0.tls.as_ref().and_then(|tls| tls.current().warning());
-        open.chain(short).chain(unfit).collect()
+        let doubtful_certificate = self.0.tls.as_ref().and_then(|tls| tls.current().warning());
+        readable.chain(short).chain(doubtful_certificate).collect()
     }
 
     /// The current configuration for listeners. `None` without a certificate.
@@ -190,7 +196,8 @@ impl Security {
         self.tokens(kind).is_some_and(|tokens| tokens.current().contains(token))
     }
 
-    /// A fingerprint of each current join token. Keep them in the managers' store only: a weak token can be guessed from one.
+    /// A fingerprint of each current join token. Keep them in the managers' store only: a weak token
+    /// can be guessed from one.
     #[must_use]
     pub fn join_token_fingerprints(&self, cluster: &ClusterName) -> Vec<String> {
         self.tokens(TokenKind::Join).map(|tokens| tokens.current().fingerprints(cluster.as_str())).unwrap_or_default()
@@ -202,12 +209,15 @@ impl Security {
         TokenKind::Join.find(headers).is_some_and(|token| self.accepts(TokenKind::Join, token))
     }
 
-    /// Adds the join token to a request for another member, if there is one.
+    /// Adds this process's join token, if it has one, to a request for another member.
     pub fn present_join_token(&self, headers: &mut HeaderMap) {
-        headers.extend(self.presented(TokenKind::Join).map(|token| (Some(TokenKind::Join.header()), token)));
+        if let Some(token) = self.presented(TokenKind::Join) {
+            headers.insert(TokenKind::Join.header(), token);
+        }
     }
 
-    /// Removes the cluster's credentials from a request that is passed on. `Authorization` stays unless callers need a token.
+    /// Removes the cluster's credentials from a request that is passed on to a service. `Authorization` is removed only
+    /// if it carries the caller token. Otherwise it belongs to the service.
     pub fn remove_credentials(&self, headers: &mut HeaderMap) {
         headers.remove(peer::HEADER);
         headers.remove(TokenKind::Join.header());

@@ -1,4 +1,7 @@
-//! What a process demands of its own certificate.
+//! Checks this process's own certificate as its peers would.
+//!
+//! A certificate that they must refuse is an error at the start, and is not taken at a reload. One that only some peers
+//! may refuse gets a warning.
 
 use super::client::host;
 use super::tls::{CA_FILE, Tls};
@@ -24,16 +27,20 @@ impl Tls {
     /// Refuses a certificate that cannot work with these settings and peers.
     pub(super) fn check(&self, settings: &SecuritySettings, peers: &[DialledBy]) -> Result<(), Error> {
         let Some(own) = &self.own else { return Ok(()) };
-        // `tls.ca_file` may hold only the peers' authority. Their settings then differ from ours, and are unknown.
+
+        // If `tls.ca_file` does not vouch for our own certificate, it holds only the peers' authority. Their settings
+        // then differ from ours, so less can be checked.
         let same_authority = self.check_issuer().is_ok();
+
         let as_client = match own.check(Usage::Client, self.authorities.as_ref()) {
             dates @ Err(Fault::Expired(_) | Fault::NotYetValid(_)) => dates,
             // Callers may trust a self-signed certificate. Members do not, which is checked below.
             Err(Fault::IsAuthority) => Ok(()),
             checked if settings.require_client_cert && same_authority => checked,
-            // Perhaps no peer asks for it.
+            // Perhaps no peer asks for a client certificate.
             Ok(()) | Err(_) => Ok(()),
         };
+
         let as_server = |peer: &DialledBy| match peer {
             DialledBy::Members(address) if same_authority => {
                 own.check(Usage::Server, self.authorities.as_ref())?;
@@ -42,15 +49,20 @@ impl Tls {
             }
             DialledBy::Members(_) | DialledBy::Callers => own.check(Usage::Server, None),
         };
+
         as_client.and_then(|()| peers.iter().try_for_each(as_server)).map_err(|fault| refused(own, &fault))
     }
 
-    /// Refuses what is only a warning at the start, if `current` is known to be better.
+    /// Refuses a reloaded certificate for a fault that is only a warning at the start, unless
+    /// `current` has a fault too.
     pub(super) fn check_no_worse_than(&self, current: &Self) -> Result<(), Error> {
         if current.check_as(Usage::Server).is_ok() {
             self.check_issuer()?;
         }
-        current.check_as(Usage::Client).map_or(Ok(()), |()| self.check_as(Usage::Client))
+        if current.check_as(Usage::Client).is_ok() {
+            self.check_as(Usage::Client)?;
+        }
+        Ok(())
     }
 
     /// Why some peers may refuse the certificate, though it has passed [`Self::check`].
@@ -64,12 +76,12 @@ impl Tls {
     /// Refuses a certificate whose authority is missing from `tls.ca_file`.
     fn check_issuer(&self) -> Result<(), Error> {
         let Some(own) = &self.own else { return Ok(()) };
-        // The verifier looks for the issuer only if the certificate allows the usage.
+        // The verifier looks for the issuer only if the certificate allows the usage, so both usages are tried.
         let checked = [Usage::Server, Usage::Client].map(|usage| own.check(usage, self.authorities.as_ref()));
         if checked.contains(&Err(Fault::Untrusted)) { Err(refused(own, &Fault::Untrusted)) } else { Ok(()) }
     }
 
-    /// Checks it as a peer with the same authorities would.
+    /// Checks the certificate as a peer with the same authorities would.
     fn check_as(&self, usage: Usage) -> Result<(), Error> {
         let (Some(own), Some(authorities)) = (&self.own, &self.authorities) else { return Ok(()) };
         own.check(usage, Some(authorities)).map_err(|fault| refused(own, &fault))

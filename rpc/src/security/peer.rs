@@ -1,4 +1,7 @@
-//! The credential that one gateway shows to another (G13).
+//! The credential by which gateways recognize each other.
+//!
+//! Each gateway process makes up a random secret, and its hash is published in the routing table with its membership.
+//! The gateway shows the secret with each request that it relays.
 
 use leasehold_model::LeaseKeyHash;
 use leasehold_model::membership::{Members, Secret, SecretHash};
@@ -22,13 +25,13 @@ impl PeerCredential {
         Self(value)
     }
 
-    /// What is published with the gateway's membership.
+    /// The hash that is published with the gateway's membership.
     #[must_use]
     pub fn hash(&self) -> SecretHash {
         hash(self.0.as_bytes())
     }
 
-    /// Adds it to a request for another gateway.
+    /// Adds the credential to a request for another gateway.
     pub fn present(&self, headers: &mut HeaderMap) {
         headers.insert(HEADER, self.0.clone());
     }

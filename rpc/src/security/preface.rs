@@ -21,7 +21,8 @@ pub(super) async fn await_acceptance(mut stream: TlsStream<Box<dyn Io>>, until: 
         stream.flush().await
     };
     let sent = sent.await;
-    // An alert says more than the failed write that it causes.
+
+    // Read before reporting a failed write, because the server's alert explains that failure.
     if let Ok(answer) = timeout_at(until, stream.fill_buf()).await {
         answer?;
     }
@@ -29,7 +30,7 @@ pub(super) async fn await_acceptance(mut stream: TlsStream<Box<dyn Io>>, until: 
     Ok(Box::new(Prefaced { stream, to_skip: PREFACE.len() }))
 }
 
-/// Drops the preface when the HTTP/2 client writes it again.
+/// A connection whose preface was sent already. It discards the preface when the HTTP/2 client writes it again.
 struct Prefaced {
     stream: TlsStream<Box<dyn Io>>,
     to_skip: usize,

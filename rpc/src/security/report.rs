@@ -1,4 +1,5 @@
-//! What is unprotected on one process, as `shard-manager status` shows it.
+//! The call `GetSecurityStatus`, which lists what is unprotected on one process.
+//! `shard-manager status` shows the answer.
 
 use crate::channel::Channel;
 use crate::client::send;

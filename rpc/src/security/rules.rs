@@ -101,7 +101,7 @@ impl Rule {
         })
     }
 
-    /// The kinds of token that can satisfy it. A client sends no others.
+    /// The kinds of token that can satisfy the rule. A client sends no others.
     #[must_use]
     pub const fn tokens(self) -> &'static [TokenKind] {
         match self {

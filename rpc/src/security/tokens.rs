@@ -1,4 +1,6 @@
 //! Token files, and the headers that carry tokens.
+//!
+//! A file has one token in each line. A process accepts all of them, and sends the first.
 
 use super::files::Watched;
 use super::{Error, SecuritySettings};
@@ -10,9 +12,9 @@ use subtle::{Choice, ConstantTimeEq};
 use tonic::codegen::http::header::AUTHORIZATION;
 use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Tokens in one file. Each call is compared with all of them.
+/// The most tokens in one file. The token of each call is compared with all of them.
 const MAX_TOKENS: usize = 256;
-/// Bytes of one token.
+/// The most bytes of one token.
 const MAX_LENGTH: usize = 1024;
 /// A shorter token gets a warning.
 const SAFE_LENGTH: usize = 16;
@@ -27,7 +29,8 @@ pub(super) static ADMIN_HEADER: HeaderName = HeaderName::from_static("leasehold-
 pub enum TokenKind {
     /// Being a member of the cluster. Sent as `leasehold-join-token: TOKEN`.
     Join,
-    /// Changing the cluster. Sent as `authorization: Bearer TOKEN`, or as `leasehold-admin-token: TOKEN`, which then counts alone.
+    /// Changing the cluster. Sent as `authorization: Bearer TOKEN`, or as `leasehold-admin-token: TOKEN`. If a request
+    /// has both, only the second counts.
     Admin,
     /// Calling through a gateway. Sent as `authorization: Bearer TOKEN`.
     Caller,
@@ -49,12 +52,13 @@ impl TokenKind {
     /// The token of this kind in a request, if it has one.
     #[must_use]
     pub fn find(self, headers: &HeaderMap) -> Option<&[u8]> {
-        // A proxy in front of the page may use `authorization` for itself.
+        // The admin token has a header of its own, because a proxy in front of the status page may use `authorization`.
         if self == Self::Admin
             && let Some(token) = headers.get(&ADMIN_HEADER)
         {
             return Some(token.as_bytes());
         }
+
         let value = headers.get(self.header())?.as_bytes();
         if self == Self::Join {
             return Some(value);
@@ -79,7 +83,7 @@ impl TokenKind {
 
 /// The tokens of one file. It has no `Debug`, so it cannot be logged.
 pub(super) struct Tokens {
-    /// Digests have one length, so comparing them does not reveal a token's length.
+    /// The digest of each token. Digests all have one length, so comparing them does not reveal a token's length.
     digests: Vec<Digest>,
     first: HeaderValue,
     first_as_bearer: HeaderValue,
@@ -104,9 +108,11 @@ impl Tokens {
             }
             tokens.push(line);
         }
+
         if !(1..=MAX_TOKENS).contains(&tokens.len()) {
             return Err(file.error(format_args!("has {} tokens; expected 1 to {MAX_TOKENS}", tokens.len())));
         }
+
         let header = |prefix: &[u8]| {
             let mut value = HeaderValue::from_bytes(&[prefix, tokens[0]].concat()).expect("visible ASCII");
             value.set_sensitive(true);
@@ -120,12 +126,13 @@ impl Tokens {
         })
     }
 
+    /// Compares `token` with every token, so that the time taken does not reveal which one matched.
     pub(super) fn contains(&self, token: &[u8]) -> bool {
         let given = digest(&SHA256, token);
         self.digests.iter().fold(Choice::from(0), |found, known| found | known.as_ref().ct_eq(given.as_ref())).into()
     }
 
-    /// The same token has another fingerprint under another `salt`.
+    /// A short hash of each token. The same token has another fingerprint under another `salt`.
     pub(super) fn fingerprints(&self, salt: &str) -> Vec<String> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, salt.as_bytes());
         let fingerprint =
@@ -134,7 +141,7 @@ impl Tokens {
     }
 
     pub(super) fn header_value(&self, kind: TokenKind) -> HeaderValue {
-        if kind == TokenKind::Join { &self.first } else { &self.first_as_bearer }.clone()
+        if kind == TokenKind::Join { self.first.clone() } else { self.first_as_bearer.clone() }
     }
 
     pub(super) fn warning(&self, kind: TokenKind) -> Option<String> {

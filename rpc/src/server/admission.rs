@@ -1,4 +1,4 @@
-//! How many calls are handled at once.
+//! Limits how many calls are handled at once. A call beyond the limit does not wait, but is refused with `OVERLOADED`.
 
 use leasehold_model::error::Refusal;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `AgentService`.
+//! Serves `AgentService`: the calls to agents, at an executor or at a gateway.
 
 use super::Limits;
 use super::admission::Bound;
@@ -19,7 +19,7 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-/// A gateway behind gRPC.
+/// The gRPC server of a gateway.
 pub struct AgentServer {
     common: Common,
     api: Arc<dyn Invoker>,
@@ -52,13 +52,13 @@ struct Handlers {
 }
 
 impl Handlers {
-    /// How long the caller of `request` waits.
+    /// How long the call may take: as long as its caller waits, up to this server's limit.
     fn patience<T>(&self, request: &Request<T>) -> Result<Duration, InvalidValue> {
         Ok(caller_waits(request.metadata())?.map_or(self.at_most, |wait| wait.min(self.at_most)))
     }
 
-    /// Refuses what is for somebody else who had this address.
-    fn is_meant(&self, metadata: &MetadataMap) -> Result<(), Status> {
+    /// Refuses a call that names another executor, such as an earlier one at this address.
+    fn check_executor(&self, metadata: &MetadataMap) -> Result<(), Status> {
         let Some(executor) = meant(metadata).map_err(invalid)? else { return Ok(()) };
         if self.api.is(executor) {
             return Ok(());
@@ -72,7 +72,7 @@ impl AgentService for Handlers {
     async fn invoke(&self, request: Request<wire::InvokeRequest>) -> Result<Response<wire::InvokeResponse>, Status> {
         let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
         let within = self.patience(&request).map_err(invalid)?;
-        self.is_meant(request.metadata())?;
+        self.check_executor(request.metadata())?;
         let invocation = decode::invocation(request.into_inner()).map_err(invalid)?;
         answered(self.api.invoke(invocation, within).await, encode::answer)
     }
@@ -84,13 +84,16 @@ impl AgentService for Handlers {
         request: Request<wire::InvokeBatchRequest>,
     ) -> Result<Response<Self::InvokeBatchStream>, Status> {
         let at_most = self.patience(&request).map_err(invalid)?;
-        self.is_meant(request.metadata())?;
+        self.check_executor(request.metadata())?;
         let calls = request.into_inner().calls;
         if calls.len() > MAX_BATCH {
             return Err(invalid(InvalidValue::new("calls", calls.len(), format!("at most {MAX_BATCH} calls"))));
         }
+
+        // The calls run at once, and each answer is sent when it is ready.
         let run = |(index, call)| {
-            let (api, slot) = (Arc::clone(&self.api), self.calls.take());
+            let api = Arc::clone(&self.api);
+            let slot = self.calls.take();
             let outcome = async move {
                 let _slot = slot?;
                 let (invocation, within) = decode::batched_call(call).map_err(Refusal::InvalidField)?;
@@ -104,40 +107,45 @@ impl AgentService for Handlers {
     async fn delete(&self, request: Request<wire::DeleteRequest>) -> Result<Response<wire::DeleteResponse>, Status> {
         let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
         let within = self.patience(&request).map_err(invalid)?;
-        self.is_meant(request.metadata())?;
+        self.check_executor(request.metadata())?;
         let agent = decode::deletion(request.into_inner()).map_err(invalid)?;
         answered(self.api.delete(agent, within).await, encode::deletion_answer)
     }
 }
 
-/// The executor life that a call names, if any.
+/// The id of the executor that a call is meant for, if it names one.
 pub(super) fn meant(metadata: &MetadataMap) -> Result<Option<ExecutorId>, InvalidValue> {
     let text = metadata.get(MEANT).map(|value| value.to_str().unwrap_or_default());
     text.map(|text| text.parse().map_err(|_| InvalidValue::new(MEANT, text, "an executor's id"))).transpose()
 }
 
-/// How long the caller waits: `grpc-timeout`, 1 to 8 digits and a unit.
+/// How long the caller waits, by its `grpc-timeout`.
 pub(super) fn caller_waits(metadata: &MetadataMap) -> Result<Option<Duration>, InvalidValue> {
     let Some(value) = metadata.get("grpc-timeout") else { return Ok(None) };
     let text = value.to_str().unwrap_or_default();
-    let parsed = || {
-        let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-        let plain = (1..=8).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit());
-        let count: u64 = digits.parse().ok().filter(|_| plain)?;
-        Some(match unit {
-            "H" => Duration::from_secs(count * 3600),
-            "M" => Duration::from_secs(count * 60),
-            "S" => Duration::from_secs(count),
-            "m" => Duration::from_millis(count),
-            "u" => Duration::from_micros(count),
-            "n" => Duration::from_nanos(count),
-            _ => return None,
-        })
-    };
-    match parsed() {
+    match parse_timeout(text) {
         Some(wait) => Ok(Some(wait)),
         None => Err(InvalidValue::new("grpc-timeout", text, "1 to 8 digits and one of H, M, S, m, u, n")),
     }
+}
+
+/// Parses 1 to 8 digits, followed by a letter for the unit.
+fn parse_timeout(text: &str) -> Option<Duration> {
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    if !(1..=8).contains(&digits.len()) || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    let count: u64 = digits.parse().ok()?;
+    Some(match unit {
+        "H" => Duration::from_secs(count * 3600),
+        "M" => Duration::from_secs(count * 60),
+        "S" => Duration::from_secs(count),
+        "m" => Duration::from_millis(count),
+        "u" => Duration::from_micros(count),
+        "n" => Duration::from_nanos(count),
+        _ => return None,
+    })
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
-//! The open connections of one server: counted, and cut when their time is over.
+//! Counts the open connections of one server, and lets the server *cut* them: make their reads and writes fail.
 //!
-//! The transport runs each connection in a task of its own and its graceful shutdown waits for all of them, also for one
-//! whose peer never says a word. So each connection is wrapped here in something that can be made to fail. It fails by itself when its peer
-//! does not begin to speak HTTP/2 in time: the transport pings only who has.
+//! tonic runs each connection in a task of its own, and its graceful shutdown waits for all of them, even for one whose
+//! peer never sends anything. So each connection is wrapped in a [`Connection`] that can be cut.
+//!
+//! A connection is *silent* until its peer has sent the preface of HTTP/2. tonic pings only after that, so a connection
+//! that stays silent for too long fails by itself.
 
 use futures::task::AtomicWaker;
 use leasehold_model::poison::abort_or_recover;
@@ -17,18 +19,22 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::Connected;
 
-/// Bytes that each client of HTTP/2 says first.
+/// The length in bytes of the preface with which each HTTP/2 client begins.
 const PREFACE: usize = 24;
 
 /// The connections of one server.
 #[derive(Debug)]
 pub(super) struct Connections {
     limit: u32,
-    /// How long a peer may take for its first words.
+    /// How long a connection may stay silent.
     patience: Duration,
+    /// Whether all connections are cut.
     cut: AtomicBool,
+    /// Whether the silent connections are cut.
     silent_cut: AtomicBool,
+    /// The id of the next connection.
     next: AtomicU64,
+    /// The waker of each open connection's task, by id.
     open: Mutex<BTreeMap<u64, Arc<AtomicWaker>>>,
 }
 
@@ -44,13 +50,14 @@ impl Connections {
         })
     }
 
-    /// Wraps a connection; `None` (and the connection is closed) when there are as many as there may be.
+    /// Wraps a new connection. At the limit, it closes the connection and returns `None`.
     pub(super) fn admit<T>(self: &Arc<Self>, io: T) -> Option<Connection<T>> {
         let mut open = self.open.lock().unwrap_or_else(abort_or_recover);
         if open.len() >= self.limit as usize {
             tracing::warn!(limit = self.limit, "a connection was closed: as many are open as there may be");
             return None;
         }
+
         let waker = Arc::new(AtomicWaker::new());
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         open.insert(id, Arc::clone(&waker));
@@ -58,20 +65,23 @@ impl Connections {
         Some(Connection { io, id, silent, waker, all: Arc::clone(self) })
     }
 
-    /// Makes every connection fail, those still to come too.
+    /// Cuts every connection, including later ones.
     pub(super) fn cut(&self) {
         self.cut.store(true, Ordering::SeqCst);
         self.wake_all();
     }
 
-    /// Makes the connections fail that have not begun to speak HTTP/2: they carry no call to wait for.
+    /// Cuts the silent connections, which carry no call to wait for.
     pub(super) fn cut_silent(&self) {
         self.silent_cut.store(true, Ordering::SeqCst);
         self.wake_all();
     }
 
     fn wake_all(&self) {
-        self.open.lock().unwrap_or_else(abort_or_recover).values().for_each(|waker| waker.wake());
+        let open = self.open.lock().unwrap_or_else(abort_or_recover);
+        for waker in open.values() {
+            waker.wake();
+        }
     }
 }
 
@@ -88,14 +98,15 @@ impl Drop for CutOnDrop {
 pub(super) struct Connection<T> {
     io: T,
     id: u64,
-    /// Until the peer has said [`PREFACE`] bytes, with how many are missing.
+    /// While the connection is silent: the timer that ends it, and how many bytes of the preface are missing.
     silent: Option<(Pin<Box<Sleep>>, usize)>,
     waker: Arc<AtomicWaker>,
     all: Arc<Connections>,
 }
 
 impl<T> Connection<T> {
-    /// Registers first and looks then, so that a cut in between is not missed. One task polls both directions.
+    /// Fails if the connection is cut. The waker is registered before the check, so that a cut in between is not
+    /// missed. One waker is enough, because one task polls both directions.
     fn alive(&self, cx: &Context<'_>) -> io::Result<()> {
         self.waker.register(cx.waker());
         if self.all.cut.load(Ordering::SeqCst) { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
@@ -121,13 +132,16 @@ impl<T: AsyncRead + Unpin> AsyncRead for Connection<T> {
         self.alive(cx)?;
         let before = buf.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
-        if self.silent.is_some() && read.is_pending() && self.all.silent_cut.load(Ordering::SeqCst) {
+
+        let is_silent_cut = self.silent.is_some() && self.all.silent_cut.load(Ordering::SeqCst);
+        if is_silent_cut && read.is_pending() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        let Some((silent, missing)) = &mut self.silent else { return read };
+        let Some((timer, missing)) = &mut self.silent else { return read };
         if read.is_pending() {
-            return silent.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
+            return timer.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
         }
+
         *missing = missing.saturating_sub(buf.filled().len() - before);
         if *missing == 0 {
             self.silent = None;

@@ -1,4 +1,4 @@
-//! `ExecutorService`, with `AgentService` beside it.
+//! The gRPC server of an agent executor. It serves `ExecutorService` and `AgentService`.
 
 use super::admission::Bound;
 use super::agent;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-/// An executor behind gRPC: what its manager asks of it, and its agents.
+/// The gRPC server of an executor, for its manager's calls and for calls to its agents.
 pub struct ExecutorServer {
     common: Common,
     api: Arc<dyn ExecutorApi>,
@@ -44,7 +44,7 @@ impl ExecutorServer {
     }
 
     fn services(self) -> Services<impl GrpcService> {
-        // Pushes have a bound of their own, so that invocations cannot keep them out (R45).
+        // Pushes have a bound of their own, so that invocations cannot keep them out.
         let calls = Bound::new("calls at once", self.common.limits.calls);
         Services {
             main_name: SERVICE_NAME,
@@ -57,7 +57,8 @@ impl ExecutorServer {
 struct Handlers {
     api: Arc<dyn ExecutorApi>,
     calls: Arc<Bound>,
-    /// False on a tunnel: a gateway could replay a set's proof.
+    /// Whether `AssignShards` is served. It is not on a tunnel, because the gateway could replay a push's
+    /// proof of the lease key.
     takes_sets: bool,
 }
 
@@ -78,7 +79,7 @@ impl ExecutorService for Handlers {
     }
 
     async fn inspect(&self, _: Request<wire::InspectRequest>) -> Result<Response<wire::InspectResponse>, Status> {
-        // Never refused, also not for load: somebody wants to know what is going on.
+        // This call takes no slot, so that an operator can inspect even an overloaded executor.
         answered(self.api.inspect().await, encode::inspection)
     }
 

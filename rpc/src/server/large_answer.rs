@@ -6,7 +6,7 @@ use http_body_util::BodyExt;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
 
-/// An extension of an answer with one message: how many executors it lists.
+/// In the extensions of an answer with one message: how many executors that message lists.
 #[derive(Clone, Copy)]
 pub(super) struct Lists(pub(super) usize);
 

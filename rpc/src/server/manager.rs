@@ -1,4 +1,7 @@
-//! `ManagerService`.
+//! The gRPC server of a manager, and its handlers for `ManagerService`.
+//!
+//! A handler takes a slot under one of the server's bounds, decodes the request, calls the [`Manager`], and encodes the
+//! answer. Changes also get an audit line.
 
 use super::access::Requester;
 use super::admission::{Bound, Slot};
@@ -28,7 +31,7 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 use tower::util::AndThen;
 
-/// A manager behind gRPC.
+/// The gRPC server of a manager.
 pub struct ManagerServer {
     common: Common,
     api: Arc<dyn Manager>,
@@ -65,13 +68,15 @@ impl ManagerServer {
             renewals: Bound::new("renewals at once", limits.renewals),
             calls: Bound::new("calls at once", limits.calls),
             watches: Bound::new("watches at once", limits.watches),
-            // A follower has one connection and one stream.
+            // An executor that follows its shards has one connection and one such stream.
             followers: Bound::new("followers at once", limits.connections),
             common: self.common,
         };
+
         let openings = Bound::new("reservations waiting", limits.renewals);
         let quotas =
             super::quota::Handlers { api: Arc::clone(&handlers.api), openings, calls: Arc::clone(&handlers.calls) };
+
         let beats = Bound::new("beats at once", limits.renewals);
         let members = super::membership::Handlers {
             api: Arc::clone(&handlers.api),
@@ -79,6 +84,7 @@ impl ManagerServer {
             beats,
             calls: Arc::clone(&handlers.calls),
         };
+
         let manager = sized!(ManagerServiceServer::new(handlers)).max_encoding_message_size(MAX_TABLE);
         Services {
             main_name: SERVICE_NAME,
@@ -121,7 +127,8 @@ impl ManagerService for Handlers {
         answered(outcome, |grant| wire::RegisterResponse { grant: encode::grant(&grant) })
     }
 
-    // A witness waits for nothing, so its calls take no slot. Renewals that wait for the store cannot crowd them out.
+    // The calls to a witness wait for nothing, so they take no slot. Renewals that wait for the
+    // store cannot keep them out.
     async fn extend_lease(
         &self,
         request: Request<wire::ExtendLeaseRequest>,
@@ -157,6 +164,7 @@ impl ManagerService for Handlers {
         let subscription = decode::subscription(request.get_ref()).map_err(invalid)?;
         let sets = self.api.follow_shards(subscription).await.map_err(|error| status(&error))?;
         let answers = sets.map(move |push| {
+            // The closure owns the slot, which is freed when the stream is dropped.
             let _held = &slot;
             push.map(|push| encode::followed(&push)).map_err(|error| status(&error))
         });
@@ -180,11 +188,13 @@ impl ManagerService for Handlers {
     ) -> Result<Response<wire::GetRoutingTableResponse>, Status> {
         let _slot = self.call()?;
         let wire::GetRoutingTableRequest { allow_stale, members } = request.into_inner();
+
         let outcome = if allow_stale {
             self.api.last_routing().await.map(|last| (last.routing, Some(encode::membership::millis(last.age))))
         } else {
             self.api.routing().await.map(|routing| (routing, None))
         };
+
         answered(outcome, |(all, stale_ms)| {
             let table = if members { all } else { Routing::from(all.table) };
             wire::GetRoutingTableResponse { table: encode::membership::routing(&table), stale_ms }
@@ -198,11 +208,13 @@ impl ManagerService for Handlers {
         let slot = self.watches.take().map_err(|refusal| refused(&refusal))?;
         let wire::WatchRoutingTableRequest { differences, coalesce, failures, members } = request.into_inner();
         let pace = if coalesce { Pace::Coalesced } else { Pace::AtOnce };
+
         let updates = self.api.watch_routing(pace).await.map_err(|error| status(&error))?;
         let updates = if failures { updates } else { without_failures(updates) };
         let updates = if differences { updates } else { whole_tables(updates, members) };
+
         let answers = updates.map(move |update| {
-            // The place is given back when the stream is dropped.
+            // The closure owns the slot, which is freed when the stream is dropped.
             let _held = &slot;
             update.map(|update| update.encoded(members)).map_err(|error| status(&error))
         });
@@ -240,7 +252,8 @@ impl ManagerService for Handlers {
         let _slot = self.call()?;
         let requester = Requester::of(&request);
         let steer = decode::placement::steer(request.into_inner()).map_err(invalid)?;
-        let (action, subject) = (steer.action(), steer.to_string());
+        let action = steer.action();
+        let subject = steer.to_string();
         let change = self.api.steer(steer, Some(requester.for_history()));
         answered(requester.audit(action, subject, change).await, |()| wire::SteerPlacementResponse {})
     }

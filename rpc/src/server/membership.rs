@@ -1,4 +1,4 @@
-//! `MembershipService`.
+//! The manager's handlers for `MembershipService`: the calls of gateways, the greetings of units, and presence.
 
 use super::access::{Peer, Requester};
 use super::admission::Bound;
@@ -57,7 +57,7 @@ impl MembershipService for Handlers {
         answered(self.api.report_reachability(report).await, crate::encode::reachability::answer)
     }
 
-    // It waits for nothing, so it takes no slot.
+    // A greeting waits for nothing, so it takes no slot.
     async fn greet_unit(&self, request: Request<wire::GreetUnitRequest>) -> Answer<wire::GreetUnitResponse> {
         let greeting = decode::greeting(request.into_inner().greeting).map_err(invalid)?;
         let greeter =

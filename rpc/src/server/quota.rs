@@ -1,4 +1,4 @@
-//! `QuotaService`.
+//! The manager's handlers for `QuotaService`.
 
 use super::access::Requester;
 use super::admission::Bound;
@@ -14,7 +14,8 @@ use tonic::{Request, Response, Status};
 pub(super) struct Handlers {
     pub api: Arc<dyn Manager>,
     pub calls: Arc<Bound>,
-    /// Reservations that wait in line must keep out neither other calls nor those that would free a slot.
+    /// The bound for opening reservations, which may wait long. They must not keep out other calls, above all those
+    /// that would free the quota.
     pub openings: Arc<Bound>,
 }
 

@@ -5,7 +5,7 @@ use tonic::service::Routes;
 use tonic_reflection::pb::{v1, v1alpha};
 use tonic_reflection::server::{Builder, Error};
 
-/// What every port serves.
+/// The services that every server has.
 const STANDARD: [&str; 4] = [
     "leasehold.v1.SecurityService",
     "grpc.health.v1.Health",

@@ -1,4 +1,4 @@
-//! gRPC calls that a gateway passes down a tunnel without decoding them.
+//! Relays gRPC calls: a gateway passes them down a tunnel without decoding their messages.
 
 use super::agent::{caller_waits, meant};
 use super::{Access, Peer};
@@ -15,16 +15,16 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::metadata::MetadataMap;
 
-/// The methods that pass. `AssignShards` never does: a gateway could replay its proof (G12).
+/// The methods that are relayed. `AssignShards` never is, because a gateway could replay its proof of the lease key.
 const METHODS: [&str; 4] = [
     "/leasehold.v1.AgentService/Invoke",
     "/leasehold.v1.AgentService/Delete",
     "/leasehold.v1.ExecutorService/Inspect",
     "/leasehold.v1.ExecutorService/ListAgents",
 ];
-/// The headers that pass. Credentials are not among them.
+/// The headers that are passed on. Credentials are not among them.
 const HEADERS: [&str; 6] = ["content-type", "te", "grpc-timeout", "grpc-encoding", "grpc-accept-encoding", MEANT];
-/// How long a call may take whose caller names no time.
+/// How long a call may take if its caller names no timeout.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
 /// Bytes of gRPC framing before a message.
 const FRAME_HEADER: usize = 5;
@@ -32,7 +32,7 @@ const FRAME_HEADER: usize = 5;
 /// An admitted call for an executor behind a tunnel.
 #[derive(Debug)]
 pub struct RelayedCall {
-    /// The executor life that the call names.
+    /// The id of the executor that the call is for.
     pub executor: ExecutorId,
     within: Duration,
     request: Request<Body>,
@@ -45,17 +45,23 @@ impl RelayedCall {
     /// The status to answer with. It does not depend on which executors exist.
     pub fn admit(mut request: Request<Body>, access: &Access, peer: &Peer, from_gateway: bool) -> Result<Self, Status> {
         let path = request.uri().path();
-        let Some(rule) = access.rule(path).filter(|_| METHODS.contains(&path)) else {
-            return Err(status::refused(&Refusal::UnknownMethod { what: format!("{path} through a tunnel") }));
+        let rule = match access.rule(path) {
+            Some(rule) if METHODS.contains(&path) => rule,
+            Some(_) | None => {
+                return Err(status::refused(&Refusal::UnknownMethod { what: format!("{path} through a tunnel") }));
+            }
         };
         let rule = access.at_tunnel_port(rule, from_gateway);
         access.check(path, rule, peer, request.headers()).map_err(status::denied)?;
 
         let mut headers = std::mem::take(request.headers_mut());
         let mut passed = HeaderMap::new();
-        for (name, value) in HEADERS.into_iter().filter_map(|name| Some((name, headers.remove(name)?))) {
-            passed.insert(name, value);
+        for name in HEADERS {
+            if let Some(value) = headers.remove(name) {
+                passed.insert(name, value);
+            }
         }
+
         let metadata = MetadataMap::from_headers(passed);
         let within = caller_waits(&metadata).map_err(status::invalid)?.unwrap_or(DEFAULT_DEADLINE);
         let unnamed = || InvalidValue::new(MEANT, "", "an executor's id; other calls go to the gateway's listen.grpc");
@@ -64,7 +70,8 @@ impl RelayedCall {
         Ok(Self { executor, within, request })
     }
 
-    /// Sends the call once. It reads the whole answer, so a caller that does not read takes no place in the tunnel.
+    /// Sends the call once. It reads the whole answer, so that a caller that does not read
+    /// holds no place in the tunnel.
     ///
     /// # Errors
     /// The tunnel is full or closed, or the outcome is unknown.

@@ -1,4 +1,4 @@
-//! One way to run every server.
+//! What all servers share: accepting connections, access control, health, reflection and the graceful shutdown.
 
 use super::access::{Access, Checked};
 use super::connections::{Connections, CutOnDrop};
@@ -25,7 +25,7 @@ use tonic::transport::Server;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use tonic::{Response, Status};
 
-/// How long to wait after accepting failed (too many open files): trying again at once would spin.
+/// How long to wait after accepting has failed, as it does with too many open files. Trying again at once would spin.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// How long the tasks of connections that were cut may take to notice.
 const CUT_NOTICED: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ impl Common {
         }
     }
 
-    /// Resolves when the server begins to close: what would hold it open ends then.
+    /// Resolves when the server begins to close. Streams must end then, or they would hold it open.
     pub(super) fn closing(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut closing = self.closing.subscribe();
         async move {
@@ -71,6 +71,7 @@ impl Common {
         let security = sized!(SecurityServiceServer::new(self.access.clone()));
         let others = services.others.add_service(self.health.service()).add_service(security);
         let services = Services { others: reflection::add(others, self.health.services)?, ..services }.prepare();
+
         let limits = self.limits;
         let connections = Connections::new(limits.connections, limits.keepalive_interval + limits.keepalive_timeout);
         let _cut = CutOnDrop(std::sync::Arc::clone(&connections));
@@ -82,6 +83,7 @@ impl Common {
             let admitted = io.map(admit).transpose();
             async move { admitted }
         });
+
         let (stop, stopped) = oneshot::channel::<()>();
         let mut serving = pin!(
             Server::builder()
@@ -92,6 +94,7 @@ impl Common {
                     let _ = stopped.await;
                 })
         );
+
         tokio::select! {
             ended = &mut serving => {
                 ended?;
@@ -99,6 +102,8 @@ impl Common {
             }
             () = shutdown => {}
         }
+
+        // Shut down: end the streams, stop accepting, and give the running calls their grace.
         self.health.set_serving(false).await;
         self.closing.send_replace(true);
         connections.cut_silent();
@@ -106,6 +111,7 @@ impl Common {
         if let Ok(ended) = tokio::time::timeout(limits.grace, &mut serving).await {
             return Ok(ended?);
         }
+
         tracing::warn!(grace = ?limits.grace, "calls outlasted the grace; their connections are cut");
         connections.cut();
         tokio::time::timeout(CUT_NOTICED, serving).await.map_or(Ok(()), |ended| Ok(ended?))
@@ -117,16 +123,18 @@ fn remote_address(connect_info: &dyn Any) -> Option<SocketAddr> {
     connect_info.downcast_ref::<TcpConnectInfo>()?.remote_addr()
 }
 
-/// What the system says of a socket that does not listen. Waiting makes none better.
+/// The errors of `accept` which mean that the socket does not listen. Waiting does not mend them.
 const NOT_LISTENING: [Errno; 3] = [Errno::BADF, Errno::INVAL, Errno::NOTSOCK];
 
-/// Accepts for as long as the listener listens. Another failure to accept (too many open files) is waited out, not passed on.
+/// The connections of `listener`, for as long as it listens. After any other failure, such as too many open files, it
+/// waits and tries again.
 pub(super) fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<TcpStream>> + Send {
     futures::stream::unfold(listener, |listener| async {
         loop {
             match listener.accept().await {
                 Ok((socket, _)) => {
-                    // A peer without it answers a lone client 40 ms late. A socket that refuses it is already closed.
+                    // Without TCP_NODELAY, a lone client gets its answers 40 ms late. This fails only on a
+                    // socket that is closed.
                     let _ = socket.set_nodelay(true);
                     return Some((Ok(socket), listener));
                 }
@@ -143,7 +151,7 @@ pub(super) fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<T
     })
 }
 
-/// The answer of a handler as the transport wants it.
+/// Turns the outcome of a call into tonic's answer or status.
 pub(super) fn answered<M, A>(
     outcome: Result<M, CallError>,
     encode: impl FnOnce(M) -> A,
@@ -154,7 +162,7 @@ pub(super) fn answered<M, A>(
     }
 }
 
-/// Sizes a generated server for our messages, which may come compressed. The limit holds for the unpacked size too.
+/// Lets a generated server accept gzip, and limits the size of its messages. The limit holds for the unpacked size too.
 macro_rules! sized {
     ($server:expr) => {
         $server
@@ -167,7 +175,7 @@ pub(super) use sized;
 
 pub(super) const LIMIT: usize = MAX_MESSAGE;
 
-/// What all servers can do alike.
+/// Defines the methods that all servers have.
 macro_rules! common {
     ($server:ident) => {
         impl $server {
@@ -185,7 +193,7 @@ macro_rules! common {
                 self
             }
 
-            /// What says whether this server is SERVING.
+            /// The handle that sets what this server's health check answers.
             #[must_use]
             pub fn health(&self) -> $crate::server::Health {
                 self.common.health.clone()

@@ -22,7 +22,8 @@ impl<S> GrpcService for S where
 {
 }
 
-/// The main service is called directly, because the router allocates several times for each call.
+/// The services of one server. The main one is called directly, because tonic's router allocates
+/// several times per call.
 #[derive(Clone)]
 pub(super) struct Services<S> {
     pub main_name: &'static str,

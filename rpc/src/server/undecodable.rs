@@ -1,8 +1,11 @@
-//! A message that could not be read was not acted upon: that is said with our details.
+//! Turns tonic's errors for an unreadable request into the refusal `INVALID_FIELD`.
 //!
-//! Before any handler runs, the transport answers OUT_OF_RANGE for a message that is too large, RESOURCE_EXHAUSTED for one
-//! that unpacks to too much, and INTERNAL for bytes that are no such message. Our handlers always add details; so such an answer becomes
-//! `INVALID_FIELD`. (A failure while an *answer* is written comes in the trailers, where this does not look.)
+//! Before any handler runs, tonic answers OUT_OF_RANGE for a message that is too large, RESOURCE_EXHAUSTED for one that
+//! unpacks to too much, and INTERNAL for bytes that it cannot decode. A client would take these for an unknown outcome,
+//! although nothing ran. They can be recognized because they lack the details that our handlers always add.
+//!
+//! Only the answer's headers are examined. A failure while an answer is written comes in the
+//! trailers, and is left as it is.
 
 use crate::bounds::MAX_MESSAGE;
 use crate::status;
@@ -15,7 +18,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::{Code, Status};
 use tower::Service;
 
-/// Names the fault of requests that could not be read.
+/// A service whose unreadable requests are refused with `INVALID_FIELD`.
 #[derive(Debug, Clone)]
 pub(super) struct Undecodable<S>(pub(super) S);
 
@@ -32,11 +35,11 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        self.0.call(request).map_ok(named)
+        self.0.call(request).map_ok(refuse_if_unreadable)
     }
 }
 
-fn named(response: Response<Body>) -> Response<Body> {
+fn refuse_if_unreadable(response: Response<Body>) -> Response<Body> {
     if !response.headers().contains_key(Status::GRPC_STATUS) {
         return response;
     }

@@ -1,4 +1,4 @@
-//! A refusal's evidence as text, and the refusal back from it.
+//! Converts the fields of a refusal to named texts, its *details*, and rebuilds the refusal from them.
 
 use crate::bounds::MAX_DETAIL;
 use leasehold_model::InvalidValue;
@@ -102,15 +102,15 @@ pub(super) fn refusal(reason: &str, details: &HashMap<String, String>) -> Option
         "HASH_SCHEME_MISMATCH" => read.mismatch(Mismatch::HashScheme)?,
         "OVERLOADED" => Refusal::Overloaded {
             resource: read.text("resource")?,
-            used: read.number("used")?,
-            limit: read.number("limit")?,
+            used: read.parsed("used")?,
+            limit: read.parsed("limit")?,
         },
         "QUOTA_EXHAUSTED" => Refusal::from(QuotaExhausted {
             resource: read.text("resource")?,
-            used: read.number("used")?,
-            limit: read.number("limit")?,
-            retry_after_ms: read.number("retry_after_ms")?,
-            waited: read.number("waited")?,
+            used: read.parsed("used")?,
+            limit: read.parsed("limit")?,
+            retry_after_ms: read.parsed("retry_after_ms")?,
+            waited: read.parsed("waited")?,
         }),
         "INVALID_FIELD" => Refusal::InvalidField(InvalidValue {
             field: read.text("field")?,
@@ -137,30 +137,33 @@ impl Details<'_> {
         self.0.get(name).cloned()
     }
 
-    fn number<T: FromStr>(&self, name: &str) -> Option<T> {
+    fn parsed<T: FromStr>(&self, name: &str) -> Option<T> {
         self.0.get(name)?.parse().ok()
     }
 
     /// `Some(None)` when it is absent, `None` when it is malformed.
     fn optional<T: FromStr>(&self, name: &str) -> Option<Option<T>> {
-        self.0.get(name).map(|value| value.parse().ok()).map_or(Some(None), |value: Option<T>| value.map(Some))
+        match self.0.get(name) {
+            Some(value) => value.parse().ok().map(Some),
+            None => Some(None),
+        }
     }
 
     fn shard(&self) -> Option<leasehold_model::ShardId> {
-        self.number("shard").map(leasehold_model::ShardId)
+        self.parsed("shard").map(leasehold_model::ShardId)
     }
 
     fn revision(&self, name: &str) -> Option<leasehold_model::Revision> {
-        leasehold_model::Revision::new(self.number(name)?).ok()
+        leasehold_model::Revision::new(self.parsed(name)?).ok()
     }
 
     fn epoch(&self, name: &str) -> Option<leasehold_model::ShardEpoch> {
-        leasehold_model::ShardEpoch::new(self.number(name)?).ok()
+        leasehold_model::ShardEpoch::new(self.parsed(name)?).ok()
     }
 
     fn owner(&self) -> Option<Option<Owner>> {
         let Some(executor) = self.optional("owner_id")? else { return Some(None) };
-        Some(Some(Owner { executor, name: self.number("owner")?, address: self.number("address")? }))
+        Some(Some(Owner { executor, name: self.parsed("owner")?, address: self.parsed("address")? }))
     }
 
     fn mismatch(&self, what: Mismatch) -> Option<Refusal> {

@@ -1,4 +1,4 @@
-//! The same contract over HTTP, for the gateway.
+//! The HTTP status and the `Retry-After` with which a gateway reports a failed call.
 
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::refusal::Credential;
@@ -32,7 +32,7 @@ pub const fn http_status(refusal: &Refusal) -> u16 {
     }
 }
 
-/// The HTTP status of any failed call: 503 when nothing was done for want of a way, 504 when the outcome is unknown.
+/// The HTTP status of any failed call: 503 if the executor was not reached, and 504 if the outcome is unknown.
 #[must_use]
 pub const fn http_status_of(error: &CallError) -> u16 {
     match error {
@@ -52,6 +52,6 @@ pub fn retry_after_secs(error: &CallError) -> Option<u64> {
         CallError::Refused(refusal) => refusal.retry_after(),
         CallError::Unreachable(_) | CallError::Unknown(_) => None,
     };
-    Some(wait.unwrap_or(Duration::ZERO).as_millis().div_ceil(1000).clamp(1, 3600))
-        .and_then(|secs| u64::try_from(secs).ok())
+    let seconds = wait.unwrap_or(Duration::ZERO).as_millis().div_ceil(1000).clamp(1, 3600);
+    u64::try_from(seconds).ok()
 }

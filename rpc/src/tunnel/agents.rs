@@ -11,7 +11,7 @@ use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, ExecutorId};
 use std::time::Duration;
 
-/// Batches calls as a direct connection does. Each takes one of the tunnel's places, also in a batch (G14).
+/// Batches calls as a direct connection does. Each call counts against the tunnel's limit of calls, also in a batch.
 #[derive(Debug)]
 pub struct TunnelledAgents {
     tunnel: Tunnel,

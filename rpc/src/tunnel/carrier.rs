@@ -1,4 +1,7 @@
 //! The gateway's side of `executor.via`: it copies bytes between an executor and a manager.
+//!
+//! An executor that cannot dial the managers asks a gateway to *carry* its connection. The gateway connects to one of
+//! its own managers, and then only copies. TLS, if it is used, runs between the executor and the manager.
 
 use super::dial::{in_turn, race, step};
 use super::handshake::{check_upgrade, field, value};
@@ -15,13 +18,13 @@ use tonic::codegen::http::{HeaderMap, Response};
 
 /// In the request, the manager that the executor wants. In the answer, the one that it got.
 pub(super) const MANAGER: &str = "leasehold-manager";
-/// Which configured manager to try first if the wanted one is not configured.
+/// In the request, the index of the gateway's manager to try first if the wanted one is not among them.
 pub(super) const TURN: &str = "leasehold-manager-turn";
 
-/// Connections carried at once. An executor needs one, and a service that uses the library two.
+/// The most connections that are carried at once. An agent executor needs one, and a service that uses the library two.
 const MAX_CARRIED: usize = 20_000;
 const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
-/// How long a manager may be silent before the next is tried. It leaves a renewal of the profile `lan` half its time.
+/// How long a manager may be silent before the next is tried. This is half of a renewal's timeout in the profile `lan`.
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(1);
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Executor and manager ping each other far more often, so a connection that is silent for this long is dead.
@@ -58,6 +61,7 @@ impl Carrier {
         check_upgrade(headers)?;
         let wanted: Address = field(headers, MANAGER, "host:port", |text| text.parse().ok())?;
         let turn = field(headers, TURN, "a whole number", |text| text.parse().ok())?;
+
         let place = Arc::clone(&self.places).try_acquire_owned().map_err(|_| Rejection::Full)?;
         let first = self.managers.iter().position(|manager| *manager == wanted).unwrap_or(turn);
         let (index, io) = self.choose(in_turn(first, self.managers.len())).await.map_err(|error| {
@@ -67,7 +71,8 @@ impl Carrier {
         Ok(Carried { manager: self.managers[index].clone(), io, _place: place })
     }
 
-    /// Connects to the first manager that responds. If none does, to the first that took the connection: it may be slow.
+    /// Connects to the first manager that responds. If none does, it takes the first that accepted the connection,
+    /// which may only be slow. `untried` has the indexes of the managers, in the order to try.
     async fn choose(&self, mut untried: Vec<usize>) -> io::Result<(usize, Box<dyn Io>)> {
         let mut silent = None;
         loop {
@@ -88,8 +93,8 @@ impl Carrier {
         manager.within(CONNECT_DEADLINE, manager.connect(CONNECT_DEADLINE)).await
     }
 
-    /// The kernel takes connections for a frozen process too. A running one answers a greeting or hangs up, with or
-    /// without TLS.
+    /// Whether the manager's process runs. The kernel accepts connections even for a frozen process. A running one
+    /// reacts to the preface of HTTP/2 by an answer or by hanging up, whether or not it uses TLS.
     async fn responds(&self, index: usize) -> bool {
         let greet = async {
             let mut io = self.dial(index).await?;
@@ -118,7 +123,8 @@ impl Carried {
 
     /// Copies in both directions until either side closes or falls silent.
     pub async fn run(self, executor: impl AsyncRead + AsyncWrite) {
-        let ((from_executor, to_executor), (from_manager, to_manager)) = (split(executor), split(self.io));
+        let (from_executor, to_executor) = split(executor);
+        let (from_manager, to_manager) = split(self.io);
         let ended = tokio::select! {
             biased;
             ended = copy(from_manager, to_executor) => ended,

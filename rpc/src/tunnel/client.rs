@@ -1,4 +1,7 @@
-//! Keeps a tunnel open for each life of an executor.
+//! The executor's client for tunnels: it keeps one open, and replaces it when it ends or its gateway leaves.
+//!
+//! A tunnel belongs to one *life* of the executor, which is one registration with its id and secret. When the executor
+//! registers anew, the old tunnels are closed and a new one is opened.
 
 use super::dial::{in_turn, race, step, upgrade};
 use super::service::{self, Connection, Signals};
@@ -30,7 +33,8 @@ pub struct TunnelLife {
     pub executor: ExecutorId,
     /// The secret whose hash it registered.
     pub secret: Secret,
-    /// How often it has lost its manager connection. The tunnel may share the cause, so each loss has it checked.
+    /// How often the executor has lost its connection to the manager. The same fault may have broken the tunnel, so
+    /// each loss makes the client check the tunnel.
     pub manager_losses: u64,
 }
 
@@ -63,7 +67,7 @@ impl TunnelStatus {
 pub struct TunnelClient {
     dialer: Dialer,
     gateways: Vec<Address>,
-    /// The gateway to try first.
+    /// The index of the gateway to try first.
     next: usize,
     timing: Timing,
     random: StdRng,
@@ -78,10 +82,18 @@ impl TunnelClient {
     /// When there are no gateways.
     #[must_use]
     pub fn new(dialer: Dialer, gateways: impl Into<Vec<Address>>, seed: u64) -> Self {
-        let (gateways, mut random) = (gateways.into(), StdRng::seed_from_u64(seed));
+        let gateways: Vec<Address> = gateways.into();
+        let mut random = StdRng::seed_from_u64(seed);
         let next = random.random_range(0..gateways.len());
-        let (timing, status, tunnels) = Default::default();
-        Self { dialer, gateways, next, timing, random, status, tunnels }
+        Self {
+            dialer,
+            gateways,
+            next,
+            timing: Timing::default(),
+            random,
+            status: watch::Sender::default(),
+            tunnels: JoinSet::new(),
+        }
     }
 
     /// The same client with other times.
@@ -90,35 +102,41 @@ impl TunnelClient {
         Self { timing, ..self }
     }
 
-    /// Follows its state.
+    /// Subscribes to the client's state.
     #[must_use]
     pub fn status(&self) -> watch::Receiver<TunnelStatus> {
         self.status.subscribe()
     }
 
-    /// Serves `service` through a tunnel of whichever life `lives` holds. Returns when the sender of `lives` is gone and
-    /// the open calls have ended. Dropping the future cuts all tunnels.
+    /// Serves `service` through a tunnel of whichever life `lives` holds. Returns when the sender of `lives` is gone
+    /// and the open calls have ended. Dropping the future cuts all tunnels.
     pub async fn run(mut self, mut lives: watch::Receiver<Option<TunnelLife>>, service: TunnelService) {
         let _names = self.dialer.keep_gateway_names(&self.gateways);
         while let Ok(Some(life)) = lives.wait_for(Option::is_some).await.map(|life| life.clone()) {
-            let (stop, losses) = (Arc::new(SetOnce::new()), lives.clone());
+            let stop = Arc::new(SetOnce::new());
+            let losses = lives.clone();
+            let is_over = |now: &Option<TunnelLife>| now.as_ref().is_none_or(|it| it.executor != life.executor);
             let executor_ended = tokio::select! {
                 biased;
-                changed = lives.wait_for(|current| current.as_ref().is_none_or(|it| it.executor != life.executor)) => changed.is_err(),
+                changed = lives.wait_for(is_over) => changed.is_err(),
                 never = self.stay_connected(&life, losses, &service, &stop) => match never {},
             };
+
             stop.set(()).ok();
             self.status.send_modify(|status| {
-                (status.gateway, status.last_error) = (None, Some("the registration has ended".to_owned()));
+                status.gateway = None;
+                status.last_error = Some("the registration has ended".to_owned());
             });
             if executor_ended {
                 break;
             }
         }
+
         while self.tunnels.join_next().await.is_some() {}
     }
 
-    /// G11: opens another tunnel whenever the newest ends, must move or fails a check. Older ones serve until they end.
+    /// Opens another tunnel whenever the newest one ends, is asked to move, or fails a check. Older
+    /// tunnels serve until they end.
     async fn stay_connected(
         &mut self,
         life: &TunnelLife,
@@ -130,8 +148,13 @@ impl TunnelClient {
         let mut hello = Hello { executor, number: TunnelNumber(0), secret, serves: service.serves };
         let mut backoff = Backoff::new(self.timing.first_pause, self.timing.longest_pause);
         let mut connection = self.open(&mut hello, &mut backoff, Duration::ZERO).await;
+
         loop {
-            let (signals, opened_at, status) = (Arc::new(Signals::default()), Instant::now(), self.status.clone());
+            let signals = Arc::new(Signals::default());
+            let opened_at = Instant::now();
+            let status = self.status.clone();
+
+            // Forget the tasks of tunnels that have ended, and start one for the new tunnel.
             while self.tunnels.try_join_next().is_some() {}
             self.tunnels.spawn(service::serve(
                 connection,
@@ -140,6 +163,7 @@ impl TunnelClient {
                 Arc::clone(stop),
                 self.timing,
             ));
+
             let replace = async {
                 let moving = tokio::select! {
                     biased;
@@ -151,6 +175,7 @@ impl TunnelClient {
                     }
                     never = request_checks(&mut lives, &signals) => match never {},
                 };
+
                 if opened_at.elapsed() >= self.timing.stable_after {
                     backoff.reset();
                 }
@@ -161,6 +186,7 @@ impl TunnelClient {
                 sleep(backoff.next(self.random.random())).await;
                 self.open(&mut hello, &mut backoff, Duration::ZERO).await
             };
+
             connection = tokio::select! {
                 biased;
                 never = report_loss(executor, &signals, &status) => match never {},
@@ -170,7 +196,7 @@ impl TunnelClient {
         }
     }
 
-    /// Dials until a gateway accepts. It backs off only after `hurry`.
+    /// Dials until a gateway accepts a tunnel. For the time `hurry` the pauses stay short, and then they back off.
     async fn open(&mut self, hello: &mut Hello, backoff: &mut Backoff, hurry: Duration) -> Connection {
         let began = Instant::now();
         loop {
@@ -181,7 +207,9 @@ impl TunnelClient {
                 sleep(MOVE_PAUSE.mul_f64(self.random.random_range(0.5..1.0))).await;
                 continue;
             }
-            let (pause, error) = (backoff.next(self.random.random()), self.status.borrow().last_error.clone());
+
+            let pause = backoff.next(self.random.random());
+            let error = self.status.borrow().last_error.clone();
             tracing::warn!(executor = %hello.executor, error, ?pause, "no gateway accepted a tunnel; dialling again");
             sleep(pause).await;
         }
@@ -197,16 +225,20 @@ impl TunnelClient {
                 let connected = client.dialer.connect_http1(gateway, within).await;
                 connected.inspect_err(|error| client.report_failure(gateway, error))
             };
-            // Only connections race. Of two upgrades at once, the loser's number could be the higher one.
+            // Only the connecting is done in parallel. If two upgrades ran at once, the abandoned one could have the
+            // higher number, and would then count as the newer tunnel.
             let (index, io) = race(&untried, connect).await.ok()?;
             untried.retain(|other| *other != index);
             let gateway = &self.gateways[index];
-            // An attempt whose answer was lost may have been claimed and cleaned up, so no number is used twice.
+
+            // No number is used twice. Even if its answer was lost, an attempt may have been
+            // recorded as opened and ended.
             hello.number = hello.number.next();
             let opened = step("answer", within, async {
                 let (_, io) = upgrade(&self.dialer, io, gateway, TUNNEL_PATH, hello.headers()).await?;
                 service::handshake(io).await
             });
+
             match opened.await {
                 Ok(connection) => {
                     tracing::info!(executor = %hello.executor, %gateway, number = hello.number.0, "tunnel open");
@@ -233,7 +265,7 @@ impl TunnelClient {
     }
 }
 
-/// Has the tunnel checked after each loss of the manager connection.
+/// Asks for a check of the tunnel after each loss of the connection to the manager.
 async fn request_checks(lives: &mut watch::Receiver<Option<TunnelLife>>, signals: &Signals) -> Infallible {
     let losses = |life: &Option<TunnelLife>| life.as_ref().map(|life| life.manager_losses);
     let mut seen = losses(&lives.borrow());
@@ -248,7 +280,8 @@ async fn request_checks(lives: &mut watch::Receiver<Option<TunnelLife>>, signals
 async fn report_loss(executor: ExecutorId, signals: &Signals, status: &watch::Sender<TunnelStatus>) -> Infallible {
     let why = signals.ended.wait().await;
     if signals.asked_to_move.initialized() {
-        // A gateway that accepts the next tunnel closes this one at once, and that news can arrive first.
+        // A gateway that accepts the next tunnel closes this one at once, perhaps before its acceptance arrives. That
+        // is no loss, so give the acceptance time to arrive.
         sleep(MOVE_PAUSE).await;
     }
     status.send_modify(|status| {

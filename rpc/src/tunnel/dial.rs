@@ -1,4 +1,5 @@
-//! The steps of dialling a gateway.
+//! The steps of dialling that both kinds of connection to a gateway share: trying several
+//! addresses, and the HTTP upgrade.
 
 use super::Body;
 use super::handshake::{check_answer, value};
@@ -17,7 +18,7 @@ use tonic::codegen::http::{HeaderMap, Request};
 /// How long one address is tried alone before the next is tried beside it.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Runs one step under its deadline. `awaited` names what did not come.
+/// Runs one step under its deadline. `awaited` names what the step waits for, for the error's text.
 pub(super) async fn step<T>(
     awaited: &str,
     within: Duration,
@@ -27,19 +28,23 @@ pub(super) async fn step<T>(
     timeout(within, work).await.map_err(late)?
 }
 
-/// The indices below `count`, from `first` round to the one before it.
+/// All indexes below `count`, beginning at `first` and wrapping around.
 pub(super) fn in_turn(first: usize, count: usize) -> Vec<usize> {
     (0..count).map(|offset| (first % count + offset) % count).collect()
 }
 
-/// Returns the first attempt to succeed, or the last error. Each starts when the one before has failed or had its head
-/// start, so a peer that drops packets costs no whole deadline.
+/// Tries the indexes in `order`, and returns the first attempt that succeeds, or else the last error.
+///
+/// Each attempt starts when an earlier one has failed or has had its head start. So a peer that drops packets does not
+/// cost a whole deadline.
 pub(super) async fn race<T, F>(order: &[usize], attempt: impl Fn(usize) -> F) -> io::Result<(usize, T)>
 where
     F: Future<Output = io::Result<T>>,
 {
-    let (mut waiting, mut running) = (order.iter(), FuturesUnordered::new());
+    let mut waiting = order.iter();
+    let mut running = FuturesUnordered::new();
     let mut last_error = io::Error::other("there is no address to dial");
+
     loop {
         if let Some(&index) = waiting.next() {
             let attempt = attempt(index);
@@ -72,16 +77,20 @@ pub(super) async fn upgrade(
         let error = crate::status::with_causes(error.to_string(), &error);
         io::Error::other(format!("{error}; check that this is a gateway's tunnels.address"))
     };
+
     let mut request = Request::get(path).header(HOST, value(gateway)).body(Body::empty()).map_err(io::Error::other)?;
     request.headers_mut().extend(headers);
     dialer.present(&mut request);
+
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(broken)?;
     let exchange = async {
         let mut answer = sender.send_request(request).await.map_err(broken)?;
         check_answer(&answer)?;
         let upgraded = hyper::upgrade::on(&mut answer).await.map_err(broken)?;
-        Ok((answer.into_parts().0.headers, Box::new(TokioIo::new(upgraded)) as Box<dyn Io>))
+        let (head, _) = answer.into_parts();
+        Ok((head.headers, Box::new(TokioIo::new(upgraded)) as Box<dyn Io>))
     };
     let driven = async { connection.with_upgrades().await.map_err(broken) };
-    Ok(futures::future::try_join(exchange, driven).await?.0)
+    let (upgraded, ()) = futures::future::try_join(exchange, driven).await?;
+    Ok(upgraded)
 }

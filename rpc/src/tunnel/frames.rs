@@ -1,4 +1,4 @@
-//! What both ends of a tunnel do alike: bodies in HTTP/2 frames.
+//! Sends and receives bodies as HTTP/2 frames, for both ends of a tunnel.
 //!
 //! Tunnels use `h2` without `hyper` on top, which would add a queue and a task to each idle connection.
 
@@ -20,11 +20,15 @@ pub fn remove_connection_headers(headers: &mut HeaderMap) {
     // One pass over a few headers costs less than a look-up of each name.
     while let Some(name) = headers.keys().find(is_of_connection).cloned() {
         let Entry::Occupied(entry) = headers.entry(&name) else { break };
-        let lists: Vec<_> = entry.remove_entry_mult().1.filter(|it| name == CONNECTION && it != "keep-alive").collect();
+
+        // `Connection` may list the names of further headers that concern only this connection.
+        let (_, values) = entry.remove_entry_mult();
+        let lists: Vec<_> = values.filter(|it| name == CONNECTION && it != "keep-alive").collect();
         for listed in lists.iter().filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(',')) {
             headers.remove(listed.trim());
         }
     }
+
     if headers.get_all(TE).iter().any(|value| value != "trailers") {
         headers.remove(TE);
     }
@@ -45,6 +49,7 @@ async fn copy(mut body: Body, stream: &mut SendStream<Bytes>) -> Result<(), towe
             frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)) => frame.transpose()?,
             reset = poll_fn(|cx| stream.poll_reset(cx)) => return Err(h2::Error::from(reset?).into()),
         };
+
         match frame.map(Frame::into_data) {
             Some(Ok(data)) if body.is_end_stream() && !data.is_empty() => return send_data(stream, data, true).await,
             Some(Ok(data)) => send_data(stream, data, false).await?,
@@ -58,8 +63,8 @@ async fn copy(mut body: Body, stream: &mut SendStream<Bytes>) -> Result<(), towe
     }
 }
 
-/// Gives `h2` only what fits the window. If a dropped stream still waits for its window when the peer resets it, `h2`
-/// counts it as open for ever, and the tunnel loses one of its places.
+/// Sends `data`, but gives `h2` only what fits the flow-control window. If a dropped stream still waits for its window
+/// when the peer resets it, `h2` counts it as open for ever, and the tunnel can carry one call less.
 async fn send_data(stream: &mut SendStream<Bytes>, mut data: Bytes, is_last: bool) -> Result<(), tower::BoxError> {
     while !data.is_empty() {
         stream.reserve_capacity(data.len());

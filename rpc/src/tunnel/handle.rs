@@ -1,4 +1,6 @@
-//! The gateway's end of one tunnel.
+//! The gateway's end of one tunnel: an HTTP/2 client on the connection that the executor has opened.
+//!
+//! A tunnel carries at most [`MAX_CALLS`] calls at once. Each holds a *place* until its answer is dropped.
 
 use super::frames::{receive_body, remove_connection_headers, send_body};
 use super::pings::{Check, keep_alive};
@@ -21,7 +23,8 @@ use tokio::time::timeout;
 use tonic::codegen::Bytes;
 use tonic::codegen::http::{Request, Response, Version};
 
-/// Sends requests to the executor that opened a tunnel. Cheap to clone. It closes after its last clone and call.
+/// Sends requests to the executor that opened a tunnel. Cheap to clone. The tunnel closes when its last clone and
+/// its last call are gone.
 #[derive(Debug, Clone)]
 pub struct Tunnel(Arc<Shared>);
 
@@ -31,7 +34,7 @@ struct Shared {
     serves: Serves,
     calls: AtomicU32,
     became_idle: Notify,
-    /// Why it ended. The first reason counts.
+    /// Why the tunnel ended. Only the first reason is kept.
     ended: Arc<SetOnce<String>>,
 }
 
@@ -49,14 +52,22 @@ impl Tunnel {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_header_list_size(headers::RECEIVED)
             .enable_push(false)
-            // Late answers to cancelled calls count as such errors, and must not end the tunnel.
+            // `h2` limits how many streams it resets for errors. Late answers to cancelled calls count as such errors,
+            // and must not end the tunnel.
             .max_local_error_reset_streams(None)
             .handshake(io);
         let (sender, mut connection) = timeout(timing.step_deadline, handshake).await?.map_err(io::Error::other)?;
         let pings = connection.ping_pong().expect("it is taken once");
+
         let ended = Arc::new(SetOnce::new());
-        let (calls, became_idle) = Default::default();
-        let tunnel = Self(Arc::new(Shared { sender, serves, calls, became_idle, ended: Arc::clone(&ended) }));
+        let tunnel = Self(Arc::new(Shared {
+            sender,
+            serves,
+            calls: AtomicU32::new(0),
+            became_idle: Notify::new(),
+            ended: Arc::clone(&ended),
+        }));
+
         tokio::spawn(async move {
             let never_wanted = Check::default();
             let why = tokio::select! {
@@ -87,21 +98,29 @@ impl Tunnel {
         place: Option<OpenCall>,
     ) -> Result<Response<Body>, CallError> {
         self.check_open()?;
+
         let (mut head, body) = request.into_parts();
         head.headers.remove(MOVE);
         remove_connection_headers(&mut head.headers);
+
+        // An executor that sends `100 Continue` announces that by enabling extended CONNECT. An older one never sends
+        // it, so the body must not wait for it.
         let mut proceed = head.extensions.remove::<Continue>();
-        // An executor of an earlier release would never say so.
-        if proceed.take_if(|_| !self.0.sender.is_extended_connect_protocol_enabled()).inspect(Continue::give).is_some()
+        if let Some(signal) = &proceed
+            && !self.0.sender.is_extended_connect_protocol_enabled()
         {
+            signal.give();
             remove_expect(&mut head.headers);
+            proceed = None;
         }
+
         // `h2` accepts a URI without an authority only under this version.
         head.version = Version::HTTP_11;
         let opened = self.0.sender.clone().send_request(Request::from_parts(head, ()), body.is_end_stream());
         let (mut response, stream) = opened.map_err(|error| self.not_sent(&error))?;
+
         let response = pin!(async {
-            // A failure shows in the answer.
+            // An error is ignored here, because awaiting the answer reports it.
             if let Some(proceed) = proceed
                 && let Some(Ok(_)) = poll_fn(|cx| response.poll_informational(cx)).await
             {
@@ -109,6 +128,7 @@ impl Tunnel {
             }
             response.await
         });
+
         let (response, upload) = if body.is_end_stream() {
             (response.await, None)
         } else {
@@ -122,11 +142,13 @@ impl Tunnel {
                 }
             }
         };
-        Ok(response.map_err(|error| self.failed(&error))?.map(|stream| receive_body(stream, (place, upload))))
+
+        let response = response.map_err(|error| self.failed(&error))?;
+        Ok(response.map(|stream| receive_body(stream, (place, upload))))
     }
 
     /// Tells the executor that this gateway is leaving, and waits until another gateway has accepted its next tunnel.
-    /// This tunnel works on until it is closed. The request has no deadline, and passes when all calls are taken.
+    /// This tunnel works on until it is closed. The request has no deadline, and is sent even if the tunnel is full.
     ///
     /// # Errors
     /// The tunnel ended first.
@@ -156,18 +178,18 @@ impl Tunnel {
         }
     }
 
-    /// Waits for its end, and says why it ended.
+    /// Waits until the tunnel has ended, and returns why.
     pub async fn closed(&self) -> String {
         self.0.ended.wait().await.clone()
     }
 
-    /// Whether it has ended.
+    /// Whether the tunnel has ended.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.0.ended.initialized()
     }
 
-    /// Ends it at once. The outcome of open calls is unknown.
+    /// Ends the tunnel at once. The outcome of open calls is unknown.
     pub fn close(&self) {
         self.0.ended.set("the gateway closed it".to_owned()).ok();
     }
@@ -191,7 +213,8 @@ impl Tunnel {
     }
 
     fn not_sent(&self, error: &h2::Error) -> CallError {
-        // A connection has 2^30 stream ids. `h2` reports their end like a misuse, and only a new tunnel helps.
+        // A connection has only 2^30 stream ids. When they run out, `h2` gives an error without a reason, and
+        // only a new tunnel helps.
         if error.reason().is_none() {
             self.0.ended.set(error.to_string()).ok();
         }

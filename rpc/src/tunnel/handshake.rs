@@ -43,9 +43,9 @@ impl Serves {
 /// What an executor says when it opens a tunnel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// Its current life.
+    /// The executor's current id.
     pub executor: ExecutorId,
-    /// Higher than that of each earlier attempt of this life.
+    /// The tunnel's number. It is higher than that of each earlier attempt under this id.
     pub number: TunnelNumber,
     /// The secret whose hash it registered.
     pub secret: Secret,
@@ -70,7 +70,7 @@ impl Hello {
         })
     }
 
-    /// The headers that say it.
+    /// The headers of the request for [`TUNNEL_PATH`].
     #[must_use]
     pub fn headers(&self) -> HeaderMap {
         let mut secret = value(self.secret.0.map(|byte| format!("{byte:02x}")).concat());
@@ -162,7 +162,7 @@ impl Rejection {
         }
     }
 
-    /// The answer that says it. It closes the connection.
+    /// The HTTP answer for this rejection. It closes the connection.
     #[must_use]
     pub fn into_response(self) -> Response<Body> {
         let mut response = Response::new(Body::new(format!("{self}\n")));
@@ -181,10 +181,12 @@ impl Rejection {
 
 /// Checks the gateway's answer. The error wraps the [`Rejection`], if the answer is one.
 pub(super) fn check_answer<B>(answer: &Response<B>) -> io::Result<()> {
-    let (status, headers) = (answer.status(), answer.headers());
+    let status = answer.status();
+    let headers = answer.headers();
     if status == StatusCode::SWITCHING_PROTOCOLS && check_upgrade(headers).is_ok() {
         return Ok(());
     }
+
     let others = [Rejection::NotAccepted, Rejection::Leaving, Rejection::Full, Rejection::NoManager];
     let mut known = Denied::ALL.into_iter().map(Rejection::Denied).chain(others);
     Err(match known.find(|known| headers.get(REASON).is_some_and(|reason| reason == known.reason())) {

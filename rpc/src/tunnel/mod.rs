@@ -1,7 +1,7 @@
 //! Tunnels: connections that an executor opens to a gateway, on which the gateway then sends the requests.
 //!
 //! The executor sends one HTTP/1.1 request with `Upgrade` and its credentials. After the answer 101 both speak HTTP/2,
-//! with the executor as the server (G9).
+//! with the executor as the server.
 //!
 //! | side | type | job |
 //! | --- | --- | --- |
@@ -43,12 +43,13 @@ use std::time::Duration;
 pub const MAX_CALLS: u32 = 256;
 /// Bytes of one body that may be sent and not yet read.
 pub const STREAM_WINDOW: u32 = 256 * 1024;
-/// The same for a whole tunnel. It has room for every call's window, so an unread body stops no other call.
+/// Bytes of a whole tunnel that may be sent and not yet read. That is room for every call's window, so an unread
+/// body stops no other call.
 pub const CONNECTION_WINDOW: u32 = MAX_CALLS * STREAM_WINDOW;
 /// Marks the gateway's own request that the executor open another tunnel. No caller can send it.
 const MOVE: &str = "leasehold-tunnel-move";
 
-/// The times of a tunnel (G14). Only simulations and tests change them.
+/// The intervals and deadlines of a tunnel. Only simulations and tests change them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// The time between pings: 15 s. Two intervals without an answer end the tunnel.

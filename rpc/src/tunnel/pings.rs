@@ -1,4 +1,4 @@
-//! The pings that each end of a tunnel sends.
+//! The HTTP/2 pings by which each end of a tunnel notices that the other is gone.
 
 use super::Timing;
 use h2::{Ping, PingPong};
@@ -9,7 +9,9 @@ use tokio::time::{Instant, sleep, timeout};
 /// A check of the tunnel ahead of its next ping. A failed check does not end the tunnel, which may only be slow.
 #[derive(Default)]
 pub(super) struct Check {
+    /// Asks for a ping now.
     pub(super) wanted: Notify,
+    /// Set if that ping was not answered within [`Timing::check_deadline`].
     pub(super) failed: SetOnce<()>,
 }
 
@@ -19,7 +21,9 @@ pub(super) async fn keep_alive(mut pings: PingPong, timing: Timing, check: &Chec
     loop {
         let answered_at = Instant::now();
         let is_check = timeout(interval, check.wanted.notified()).await.is_ok();
-        let judge = async {
+
+        // A check may also be asked for while a regular ping is under way. That ping then serves as the check.
+        let fail_check_if_late = async {
             if !is_check {
                 check.wanted.notified().await;
             }
@@ -27,11 +31,12 @@ pub(super) async fn keep_alive(mut pings: PingPong, timing: Timing, check: &Chec
             check.failed.set(()).ok();
             std::future::pending::<Infallible>().await
         };
+
         let patience = interval + interval.saturating_sub(answered_at.elapsed());
         let answer = tokio::select! {
             biased;
             answer = timeout(patience, pings.ping(Ping::opaque())) => answer,
-            never = judge => match never {},
+            never = fail_check_if_late => match never {},
         };
         match answer {
             Ok(Ok(_)) => {}

@@ -46,15 +46,11 @@ impl Proxy {
         if !matches!((uri.scheme_str(), uri.path()), (None | Some("http"), "" | "/")) || url.contains(['?', '#']) {
             return None;
         }
+
         let authority = uri.authority()?.as_str();
         let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
         let address = Address::new(if host == uri.host()? { format!("{host}:80") } else { host.to_owned() }).ok()?;
-        let authorization = (!user.is_empty()).then(|| {
-            let pair: Vec<u8> = percent_decode_str(user).chain((!user.contains(':')).then_some(b':')).collect();
-            let mut header = value(format!("Basic {}", BASE64_STANDARD.encode(pair)));
-            header.set_sensitive(true);
-            header
-        });
+        let authorization = if user.is_empty() { None } else { Some(basic_authorization(user)) };
         Some(Self { address, authorization, exceptions: exceptions.to_ascii_lowercase() })
     }
 
@@ -92,7 +88,10 @@ impl Proxy {
             .header(HOST, value(gateway))
             .body(Body::empty())
             .map_err(io::Error::other)?;
-        request.headers_mut().extend(self.authorization.clone().map(|header| (PROXY_AUTHORIZATION, header)));
+        if let Some(authorization) = &self.authorization {
+            request.headers_mut().insert(PROXY_AUTHORIZATION, authorization.clone());
+        }
+
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(io::Error::other)?;
         let exchange = async {
@@ -108,6 +107,18 @@ impl Proxy {
         let (upgraded, ()) = futures::future::try_join(exchange, driven).await?;
         Ok(Box::new(TokioIo::new(upgraded)))
     }
+}
+
+/// The value of `Proxy-Authorization` for the percent-encoded `user[:password]` of a URL.
+fn basic_authorization(user: &str) -> HeaderValue {
+    let mut pair: Vec<u8> = percent_decode_str(user).collect();
+    if !user.contains(':') {
+        pair.push(b':');
+    }
+
+    let mut header = value(format!("Basic {}", BASE64_STANDARD.encode(pair)));
+    header.set_sensitive(true);
+    header
 }
 
 #[cfg(test)]

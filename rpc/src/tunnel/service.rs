@@ -21,9 +21,9 @@ use tonic::codegen::Bytes;
 use tonic::codegen::http::{Request, Response, StatusCode};
 use tower::{BoxError, Service, ServiceExt};
 
-/// How long open calls may go on after the executor's life has ended.
+/// How long open calls may go on after the executor's registration has ended.
 const GRACE: Duration = Duration::from_secs(5);
-/// Calls that may be cancelled before the executor has looked at them, as happens while it is paused.
+/// The most calls that may be cancelled before the executor has seen them, as happens while its process is paused.
 const MAX_CANCELLED_UNSEEN: usize = 16_384;
 
 type Answer = BoxFuture<'static, Response<Body>>;
@@ -58,11 +58,11 @@ impl TunnelService {
 /// What a tunnel's task and the client that opened it tell each other.
 #[derive(Default)]
 pub(super) struct Signals {
-    /// The gateway is leaving.
+    /// Set when the gateway asks for another tunnel, because it is leaving or this tunnel's token was removed.
     pub(super) asked_to_move: SetOnce<()>,
-    /// Whether the gateway still answers.
+    /// The client's check of whether the gateway still answers.
     pub(super) check: Check,
-    /// A newer tunnel is open.
+    /// Set when a newer tunnel is open.
     pub(super) replaced: SetOnce<()>,
     /// Why the tunnel ended.
     pub(super) ended: SetOnce<String>,
@@ -74,12 +74,14 @@ pub(super) async fn handshake(io: Box<dyn Io>) -> io::Result<Connection> {
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_header_list_size(headers::RECEIVED)
-        // One more for the request to move.
+        // The gateway's request to move needs a stream beside the calls.
         .max_concurrent_streams(MAX_CALLS + 1)
-        // Tells the gateway that `Expect: 100-continue` is answered. Earlier releases do neither.
+        // This setting serves only as a signal to the gateway that `Expect: 100-continue` is answered.
+        // Older executors lack both.
         .enable_connect_protocol()
         .max_pending_accept_reset_streams(MAX_CANCELLED_UNSEEN)
-        // Late data of cancelled calls counts as such an error, and must not end the tunnel.
+        // `h2` limits how many streams it resets for errors. Late data of cancelled calls counts as such an error, and
+        // must not end the tunnel.
         .max_local_error_reset_streams(None)
         .handshake(io);
     handshake.await.map_err(io::Error::other)
@@ -103,6 +105,7 @@ pub(super) async fn serve(
     signals.ended.set(why).ok();
 }
 
+/// Starts a task for each request. Returns why the connection has ended.
 async fn accept(
     connection: &mut Connection,
     service: &TunnelService,
@@ -124,11 +127,13 @@ async fn accept(
             Some(Err(error)) => return error.to_string(),
             None => return "the gateway closed it".to_owned(),
         };
+
         let mut request = request.map(|stream| receive_body(stream, ()));
         let proceed = remove_expect(request.headers_mut()).then(Continue::default);
         if let Some(proceed) = &proceed {
             request = request.map(|body| answering::continuing(body, proceed.clone()));
         }
+
         let answer = if request.headers().contains_key(MOVE) {
             moved(Arc::clone(signals)).boxed()
         } else if request.headers().contains_key(UPGRADE) && service.serves == Serves::Http {
@@ -140,13 +145,15 @@ async fn accept(
     }
 }
 
+/// Handles the gateway's request to move. It is answered once a newer tunnel is open.
 async fn moved(signals: Arc<Signals>) -> Response<Body> {
     signals.asked_to_move.set(()).ok();
     signals.replaced.wait().await;
     Response::default()
 }
 
-/// Sends the answer. Drops the work if the gateway cancels the call or the tunnel ends.
+/// Sends the answer, and before it `100 Continue` if `proceed` is given. Drops the work if the gateway cancels the
+/// call or the tunnel ends.
 async fn respond(mut answer: Answer, mut reply: SendResponse<Bytes>, mut proceed: Option<Continue>) {
     let (mut head, mut body) = loop {
         tokio::select! {
@@ -156,17 +163,19 @@ async fn respond(mut answer: Answer, mut reply: SendResponse<Bytes>, mut proceed
             true = OptionFuture::from(proceed.as_ref().map(|it| it.0.wait())).map(|given| given.is_some()) => {
                 proceed = None;
                 let go_on = Response::builder().status(StatusCode::CONTINUE).body(()).expect("the answer is constant");
-                // If the stream is gone, the next turn sees its reset.
+                // If the stream is gone, the next round of the loop sees its reset.
                 drop(reply.send_informational(go_on));
             }
         }
     };
+
     remove_connection_headers(&mut head.headers);
     if let Err(error) = headers::check(&head.headers, headers::MAX) {
         tracing::warn!(%error, "an answer is too large for the tunnel; the caller gets 500");
         (head, body) = Response::new(Body::new(format!("the service's answer was not sent: {error}\n"))).into_parts();
         head.status = StatusCode::INTERNAL_SERVER_ERROR;
     }
+
     match reply.send_response(Response::from_parts(head, ()), body.is_end_stream()) {
         Ok(_) if body.is_end_stream() => {}
         Ok(stream) => send_body(body, stream).await,

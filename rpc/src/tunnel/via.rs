@@ -20,9 +20,9 @@ const ACCEPTED_WITHIN: Duration = Duration::from_secs(1);
 /// The gateways that carry a dialer's connections.
 pub(crate) struct Via {
     gateways: Vec<Address>,
-    /// The managers that a gateway may lead to. Empty: any.
+    /// The managers that a gateway may lead to. If it is empty, any will do.
     trusted: Vec<Address>,
-    /// The gateway to try first.
+    /// The index of the gateway to try first.
     next: AtomicUsize,
     /// Counts connections, so that each leads to another manager until the leader is found.
     turn: AtomicUsize,
@@ -45,27 +45,35 @@ impl Via {
         &self.gateways
     }
 
-    /// G12: connects to `wanted`, or else to another manager. TLS ends at the manager, so the gateway reads nothing.
+    /// Connects to `wanted`, or else to the manager that the gateway chooses. TLS ends at the manager, so the
+    /// gateway can read nothing.
     pub(crate) async fn connect(&self, dialer: &Dialer, wanted: &Address, within: Duration) -> io::Result<Box<dyn Io>> {
         let connect = async {
             let (manager, io) = self.open(dialer, wanted).await?;
-            let again = async { Ok(self.open(dialer, &manager).await?.1) };
+            let again = async {
+                let (_, io) = self.open(dialer, &manager).await?;
+                Ok(io)
+            };
             let protocol = Protocol::Http2(Instant::now() + ACCEPTED_WITHIN);
             dialer.security().secure(&manager, protocol, io, again).await
         };
         step("connection", within, connect).await
     }
 
+    /// Asks the gateways in turn for a connection to a manager. Returns that manager's address and the bare connection.
     async fn open(&self, dialer: &Dialer, wanted: &Address) -> io::Result<(Address, Box<dyn Io>)> {
         let mut headers = upgrade_headers();
         headers.insert(MANAGER, value(wanted));
         headers.insert(TURN, self.turn.fetch_add(1, Ordering::Relaxed).into());
-        let (headers, within) = (&headers, Timing::default().step_deadline);
+
+        let headers = &headers;
+        let within = Timing::default().step_deadline;
         let attempt = |index: usize| async move {
             let gateway = &self.gateways[index];
             let io = dialer.connect_http1(gateway, within).await?;
             let upgraded = upgrade(dialer, io, gateway, MANAGER_PATH, headers.clone());
             let (answer, io) = step("answer from a gateway", within, upgraded).await?;
+
             let manager = field(&answer, MANAGER, "host:port", |text| text.parse().ok()).map_err(io::Error::other)?;
             if self.trusted.is_empty() || self.trusted.contains(&manager) {
                 return Ok((manager, io));
@@ -73,19 +81,23 @@ impl Via {
             let why = format!("gateway {gateway} leads to {manager}, which is not among the configured managers");
             Err(io::Error::other(format!("{why}; spell them as in the gateway's route.managers")))
         };
+
         let count = self.gateways.len();
         let mut order = in_turn(self.next.fetch_add(1, Ordering::Relaxed), count).repeat(LEAST_ATTEMPTS);
         order.truncate(count.max(LEAST_ATTEMPTS));
         let (index, opened) = race(&order, attempt).await.map_err(|error| {
-            // Refused credentials end an executor. One misconfigured gateway must not do that to a running one.
+            // An executor exits if its credentials are refused. Once a gateway has accepted them, one misconfigured
+            // gateway must not cause that, so only the error's text is kept.
             if self.accepted.load(Ordering::Relaxed) {
                 io::Error::other(with_causes(error.to_string(), &error))
             } else {
                 error
             }
         })?;
+
         self.accepted.store(true, Ordering::Relaxed);
-        // The next connection is needed when this one has failed, perhaps because of its gateway.
+        // When the next connection is needed, this one has failed, perhaps because of its gateway. So
+        // that gateway comes last.
         self.next.store(index + 1, Ordering::Relaxed);
         Ok(opened)
     }

@@ -166,7 +166,8 @@ impl Name {
     }
 
     fn trouble(&self) -> Option<String> {
-        let (known, host) = (self.known.borrow(), &self.host);
+        let known = self.known.borrow();
+        let host = &self.host;
         match (known.last.as_ref().and_then(|last| last.failure.as_ref()), known.asked) {
             (Some(failure), _) => Some(format!("the DNS look-up of {host} failed: {failure}")),
             (None, Some(_)) => Some(format!("the DNS look-up of {host} has no answer yet")),
@@ -174,7 +175,8 @@ impl Name {
         }
     }
 
-    /// Waits for the look-up under way until it is `limit` old. If the last one took longer, this one is not waited for.
+    /// Waits for the look-up under way until it is `limit` old. If the last one took longer, this
+    /// one is not waited for.
     async fn wait_if_quicker_than(&self, limit: Duration) {
         let was_quick = self.known.borrow().last.as_ref().is_none_or(|last| last.took <= limit);
         if was_quick && let Some(left) = self.waited().and_then(|waited| limit.checked_sub(waited)) {

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use tonic::Request;
 
 const TARGET: &str = "leasehold::audit";
-/// Characters that are logged of a text that a caller chose.
+/// The most characters that are logged of a text that a caller chose.
 const MAX_TEXT: usize = 256;
-/// Refusals that are logged in one minute.
+/// The most refusals that are logged in one minute.
 const MAX_REFUSALS: u32 = 600;
 
 /// A caller's text, made safe for a log line.
@@ -63,7 +63,8 @@ impl Requester {
         Self { peer: Peer::of(request.extensions()), user: text(USER), reason: text(REASON) }
     }
 
-    /// Awaits `change` and logs one line, unless it was refused. A caller that hangs up is logged too.
+    /// Awaits `change`, and logs one line unless the change provably did not happen. If the caller hangs up first, the
+    /// line is logged with the outcome `unknown`.
     pub(crate) async fn audit<T>(
         self,
         action: &'static str,
@@ -82,11 +83,12 @@ impl Requester {
     }
 }
 
-/// Written when it is dropped.
+/// An audit line, which is written when this is dropped.
 struct Line {
     by: Requester,
     action: &'static str,
     subject: String,
+    /// `None` if nothing is to be logged.
     outcome: Option<&'static str>,
 }
 
@@ -107,7 +109,8 @@ pub(super) struct RefusalLog(Mutex<LogBudget<MAX_REFUSALS>>);
 impl RefusalLog {
     pub(super) fn log(&self, peer: &Peer, route: &str, reason: &str) {
         let Some(skipped) = self.0.lock().unwrap_or_else(abort_or_recover).take(Instant::now()) else { return };
-        let (certificate, skipped) = (peer.certificate(), (skipped > 0).then_some(skipped));
+        let certificate = peer.certificate();
+        let skipped = (skipped > 0).then_some(skipped);
         tracing::warn!(target: TARGET, %peer, certificate, route, reason, skipped, "credentials refused");
     }
 }

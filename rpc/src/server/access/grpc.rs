@@ -13,7 +13,7 @@ use tonic::codegen::http::{Request, Response, Uri};
 use tonic::{Code, Status};
 use tower::Service;
 
-/// Methods whose answers can outlast a token.
+/// The methods that stream their answers. Such a stream must end when its token is removed.
 const STREAMS: [&str; 2] =
     ["/leasehold.v1.ManagerService/WatchRoutingTable", "/leasehold.v1.ManagerService/FollowShards"];
 
@@ -31,12 +31,16 @@ impl<S: Service<Request<Body>, Response = Response<Body>>> Service<Request<Body>
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (access, peer, uri) = (self.0.clone(), Peer::of(request.extensions()), request.uri().clone());
+        let access = self.0.clone();
+        let peer = Peer::of(request.extensions());
+        let uri = request.uri().clone();
+
         let refuse = |status: Status| Either::Right(future::ready(Ok(status.into_http())));
         let Some(rule) = access.rule(uri.path()) else { return refuse(Status::unimplemented("no such method")) };
         if let Err(denied) = access.check(uri.path(), rule, &peer, request.headers()) {
             return refuse(status::denied(denied));
         }
+
         let held = STREAMS.contains(&uri.path()).then(|| access.held_tokens(rule, request.headers()));
         Either::Left(Admitted { response: self.1.call(request), access, peer, uri, held })
     }
@@ -60,15 +64,19 @@ impl<F: Future<Output = Result<Response<Body>, E>>, E> Future for Admitted<F> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let call = self.project();
         let response = ready!(call.response.poll(cx))?;
-        // A refusal has its status in the headers.
+
+        // A refusal has its status in the headers, and an answer in the trailers. Only a wrong lease key is refused
+        // with PERMISSION_DENIED. The handler checks that key, so this is the first place to log it.
         let code = response.headers().get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
         if code == Some(Code::PermissionDenied) {
             call.access.0.refusals.log(call.peer, call.uri.path(), "BAD_LEASE_KEY");
         }
-        Poll::Ready(Ok(match call.held.take().filter(|_| code.is_none()) {
-            Some(held) => response.map(|body| held.guard_grpc(body)),
-            None => response,
-        }))
+
+        let response = match call.held.take() {
+            Some(held) if code.is_none() => response.map(|body| held.guard_grpc(body)),
+            Some(_) | None => response,
+        };
+        Poll::Ready(Ok(response))
     }
 }
 

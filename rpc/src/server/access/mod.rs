@@ -1,4 +1,8 @@
 //! Decides who may call what. The gRPC and HTTP listeners of a process share one [`Access`].
+//!
+//! Each route has a [`Rule`], which says what credential it demands if that credential is configured. The *transition*
+//! (`security.transition`) lets a running cluster turn security on: callers that lack a credential
+//! are admitted, and listed.
 
 mod audit;
 mod grpc;
@@ -26,6 +30,7 @@ pub struct Access(Arc<Shared>);
 struct Shared {
     role: Role,
     security: Security,
+    /// One sentence for each listener that other machines can use without credentials.
     open: Vec<String>,
     insecure_callers: InsecureCallers,
     refusals: RefusalLog,
@@ -45,13 +50,14 @@ impl Access {
         Self::with_open(role, security, Vec::new())
     }
 
-    /// The same for a process with these listeners. Logs one warning if other machines can use them without credentials.
+    /// As [`Self::new`], for a process with these listeners. Warns once if other machines can use
+    /// them without credentials.
     #[must_use]
     pub fn for_listeners(role: Role, security: &Security, grpc: SocketAddr, http: SocketAddr) -> Self {
         Self::with_warning(role, security, open::describe(role, security, grpc, http, None))
     }
 
-    /// The same for a gateway, which may also listen for tunnels.
+    /// As [`Self::for_listeners`], for a gateway, which may also listen for tunnels.
     #[must_use]
     pub fn for_gateway(security: &Security, grpc: SocketAddr, http: SocketAddr, tunnels: Option<SocketAddr>) -> Self {
         Self::with_warning(Role::Gateway, security, open::describe(Role::Gateway, security, grpc, http, tunnels))
@@ -70,8 +76,13 @@ impl Access {
     }
 
     fn with_open(role: Role, security: &Security, open: Vec<String>) -> Self {
-        let (insecure_callers, refusals) = Default::default();
-        Self(Arc::new(Shared { role, security: security.clone(), open, insecure_callers, refusals }))
+        Self(Arc::new(Shared {
+            role,
+            security: security.clone(),
+            open,
+            insecure_callers: InsecureCallers::default(),
+            refusals: RefusalLog::default(),
+        }))
     }
 
     /// The credentials that callers are checked against.
@@ -92,8 +103,8 @@ impl Access {
         Rule::of(self.0.role, route).or_else(|| self.admits_everybody().then_some(Rule::Client))
     }
 
-    /// What `rule` becomes at a gateway's tunnel port. That port faces other networks, so without caller tokens it demands
-    /// the join token. Another gateway needs no caller token.
+    /// What `rule` becomes at a gateway's tunnel port. That port faces other networks, so without caller tokens it
+    /// demands the join token. Another gateway needs no caller token.
     #[must_use]
     pub fn at_tunnel_port(&self, rule: Rule, from_gateway: bool) -> Rule {
         if from_gateway || demanded_token(&self.0.security, rule).is_none() { Rule::Member } else { rule }
@@ -104,31 +115,39 @@ impl Access {
     /// # Errors
     /// What the caller lacks.
     pub fn check(&self, route: &str, rule: Rule, peer: &Peer, headers: &HeaderMap) -> Result<(), Denied> {
-        let tolerated = self.decide(rule, peer, headers);
-        if let Some(lack) = tolerated.inspect_err(|denied| self.0.refusals.log(peer, route, denied.reason()))? {
-            self.0.insecure_callers.note(peer, route, lack);
+        match self.decide(rule, peer, headers) {
+            Ok(None) => Ok(()),
+            Ok(Some(lack)) => {
+                self.0.insecure_callers.note(peer, route, lack);
+                Ok(())
+            }
+            Err(denied) => {
+                self.0.refusals.log(peer, route, denied.reason());
+                Err(denied)
+            }
         }
-        Ok(())
     }
 
-    /// The tokens that a request was admitted with, for what it keeps open.
+    /// The tokens that a request was admitted with, so that a stream or a tunnel can end when they are removed.
     #[must_use]
     pub fn held_tokens(&self, rule: Rule, headers: &HeaderMap) -> HeldTokens {
         let security = &self.0.security;
-        // The transition admits a request without the token.
+        // A request that the transition has admitted without a token has none to hold.
         let needed = |kind: &TokenKind| !security.settings().transition || kind.find(headers).is_some();
         let demanded = demanded_token(security, rule).filter(needed);
         let alternative = (demanded.is_some() && rule == Rule::Reader).then_some(TokenKind::Admin);
         HeldTokens::new(security, demanded.into_iter().chain(alternative), headers)
     }
 
-    /// `Ok(Some(_))`: the caller lacks something, and the transition lets it in.
+    /// Decides on one call. `Ok(Some(_))` says what the caller lacks, if only the transition lets it in.
     fn decide(&self, rule: Rule, peer: &Peer, headers: &HeaderMap) -> Result<Option<Denied>, Denied> {
         let security = &self.0.security;
         let settings = security.settings();
+
         let accepted = |kind: TokenKind| kind.find(headers).is_some_and(|token| security.accepts(kind, token));
         let bad_token = demanded_token(security, rule)
             .filter(|kind| !(accepted(*kind) || (rule == Rule::Reader && accepted(TokenKind::Admin))));
+
         let lack = if settings.cert_file.is_some() && !peer.has_tls() {
             Some(Denied::Tls)
         } else if settings.require_client_cert && rule != Rule::Probe && peer.certificate().is_none() {
@@ -136,9 +155,11 @@ impl Access {
         } else {
             bad_token.map(Denied::Token)
         };
+
         if !settings.transition {
             return lack.map_or(Ok(None), Err);
         }
+
         // The transition excuses a missing token, not a wrong one.
         match bad_token.filter(|kind| kind.find(headers).is_some()) {
             Some(kind) => Err(Denied::Token(kind)),

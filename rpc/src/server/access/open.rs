@@ -1,10 +1,12 @@
-//! Says what other machines can do without credentials.
+//! Finds the listeners that other machines can use without credentials, for the warning at the
+//! start and for the status.
 
 use super::demanded_token;
 use crate::security::Security;
 use crate::security::rules::{Role, Rule};
 use std::net::SocketAddr;
 
+/// What a listener lets its callers do, each with the rule that guards it.
 type Actions = &'static [(Rule, &'static str)];
 
 /// One sentence for each open listener.
@@ -26,19 +28,27 @@ pub(super) fn describe(
         Role::Executor => (&[(Rule::Member, "list, call and delete agents")], &[METRICS]),
         Role::Gateway => (&[CALLS], &[CALLS, METRICS]),
     };
+
     let settings = security.settings();
     let is_open = |rule| {
         // No token guards metrics, so they are no reason to warn somebody who has set up security.
         let needless = rule == Rule::Client && settings.is_set();
         settings.transition || !(needless || settings.require_client_cert || demanded_token(security, rule).is_some())
     };
-    let sentence = |(key, address, actions): (&str, SocketAddr, Actions)| {
+
+    let mut listeners = vec![("listen.grpc", grpc, over_grpc), ("listen.http", http, over_http)];
+    if let Some(address) = tunnels {
+        listeners.push(("tunnels.listen", address, OVER_TUNNELS));
+    }
+
+    let mut sentences = Vec::new();
+    for (key, address, actions) in listeners {
         let open: Vec<_> = actions.iter().filter(|(rule, _)| is_open(*rule)).map(|(_, action)| *action).collect();
-        (!open.is_empty() && !address.ip().to_canonical().is_loopback())
-            .then(|| format!("{key} = {address} is open: anybody who reaches it can {}", open.join(", ")))
-    };
-    let listeners = [("listen.grpc", grpc, over_grpc), ("listen.http", http, over_http)].into_iter();
-    listeners.chain(tunnels.map(|address| ("tunnels.listen", address, OVER_TUNNELS))).filter_map(sentence).collect()
+        if !open.is_empty() && !address.ip().to_canonical().is_loopback() {
+            sentences.push(format!("{key} = {address} is open: anybody who reaches it can {}", open.join(", ")));
+        }
+    }
+    sentences
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ impl Peer {
         self.0.address.map(|address| address.ip().to_canonical())
     }
 
-    /// The same as `X-Forwarded-For` gives it.
+    /// Its IP address as a value for `X-Forwarded-For`.
     #[must_use]
     pub fn host_header(&self) -> &HeaderValue {
         let text = || self.host().map_or_else(|| "unknown".to_owned(), |host| host.to_string());
@@ -106,18 +106,22 @@ impl Access {
     }
 
     async fn handshake(self, io: Box<dyn Io>, config: Arc<ServerConfig>, peer: Peer) -> io::Result<Box<dyn Io>> {
-        // One byte of look-ahead; larger reads bypass the buffer.
+        // Peek at the first byte. Later reads are larger than this buffer, and so bypass it.
         let mut io = BufReader::with_capacity(1, io);
         if io.fill_buf().await? != [TLS_HANDSHAKE] {
-            // Outside a transition each of its requests is refused, with a reason that the client can read.
+            // Serve the plain connection, so that its requests can be refused with a reason that the client can read.
+            // During a transition they are admitted.
             return Ok(Box::new(io));
         }
+
         let stream = TlsAcceptor::from(config).accept(io).await.inspect_err(|error| {
             if error.kind() == io::ErrorKind::InvalidData {
                 self.0.refusals.log(&peer, "TLS handshake", &error.to_string());
             }
         })?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+
+        let (_, session) = stream.get_ref();
+        let certificate = session.peer_certificates().and_then(<[_]>::first);
         peer.0.tls.get_or_init(|| certificate.map(|der| name_in(der).unwrap_or_else(|| "unnamed".to_owned())));
         Ok(Box::new(stream))
     }
@@ -125,7 +129,7 @@ impl Access {
 
 /// The common name, or else the first DNS name. It is only logged; no decision depends on it.
 fn name_in(der: &CertificateDer<'_>) -> Option<String> {
-    /// Object identifier 2.5.4.3 in DER. A string's tag, length and bytes follow it.
+    /// The object identifier of the common name (2.5.4.3) in DER. A string's tag, length and bytes follow it.
     const COMMON_NAME: [u8; 5] = [6, 3, 85, 4, 3];
     let certificate = webpki::EndEntityCert::try_from(der).ok()?;
     let subject = certificate.subject();
@@ -143,11 +147,17 @@ impl Accepted {
         self.peer.clone()
     }
 
+    /// The connection, once its handshake has ended.
     fn poll_open(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Box<dyn Io>>>> {
         if let State::Handshaking(handshake) = &mut self.state {
             let opened = ready!(handshake.as_mut().poll(cx));
-            self.state = State::Failed;
-            self.state = State::Open(opened?);
+            match opened {
+                Ok(io) => self.state = State::Open(io),
+                Err(error) => {
+                    self.state = State::Failed;
+                    return Poll::Ready(Err(error));
+                }
+            }
         }
         Poll::Ready(match &mut self.state {
             State::Open(io) => Ok(Pin::new(io)),

@@ -1,4 +1,5 @@
-//! Remembers the callers that only `security.transition` lets in.
+//! Remembers the callers that only `security.transition` lets in, so that the operator can see
+//! when it may be turned off.
 
 use super::stream::{Connection, Peer};
 use crate::security::Denied;
@@ -13,10 +14,10 @@ use tokio::time::Instant;
 /// How long after its last call a disconnected caller stays listed.
 const REMEMBERED_FOR: Duration = Duration::from_secs(60);
 const MAX_CALLERS: usize = 256;
-/// Connections that are followed for one caller.
+/// The most connections that are tracked for one caller.
 const MAX_CONNECTIONS: usize = 16;
 
-/// Host, route, and what it lacks.
+/// A caller's IP address, the route that it called, and the credential that it lacked.
 type Caller = (Option<IpAddr>, String, Denied);
 
 #[derive(Debug, Default)]
@@ -48,7 +49,9 @@ impl InsecureCallers {
                 return;
             }
         }
-        let (at, connection) = (Instant::now(), Arc::downgrade(&peer.0));
+
+        let at = Instant::now();
+        let connection = Arc::downgrade(&peer.0);
         let seen = all.entry(caller).or_insert(Seen { at, connections: Vec::new() });
         seen.at = at;
         seen.connections.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&connection));
@@ -58,14 +61,17 @@ impl InsecureCallers {
 
     pub(super) fn list(&self) -> Vec<wire::InsecureCaller> {
         let all = self.0.lock().unwrap_or_else(abort_or_recover);
-        let row = |((host, route, lack), seen): (&Caller, &Seen)| wire::InsecureCaller {
-            host: host.map_or_else(|| "unknown".to_owned(), |host| host.to_string()),
-            route: route.clone(),
-            reason: lack.reason().to_owned(),
-            idle_ms: u64::try_from(seen.at.elapsed().as_millis()).unwrap_or(u64::MAX),
-            connected: seen.is_connected(),
-        };
-        all.iter().filter(|(_, seen)| seen.is_listed()).map(row).collect()
+        let mut rows = Vec::new();
+        for ((host, route, lack), seen) in all.iter().filter(|(_, seen)| seen.is_listed()) {
+            rows.push(wire::InsecureCaller {
+                host: host.map_or_else(|| "unknown".to_owned(), |host| host.to_string()),
+                route: route.clone(),
+                reason: lack.reason().to_owned(),
+                idle_ms: u64::try_from(seen.at.elapsed().as_millis()).unwrap_or(u64::MAX),
+                connected: seen.is_connected(),
+            });
+        }
+        rows
     }
 }
 
