@@ -104,7 +104,6 @@ pub(crate) fn presence(wire: wire::Presence) -> Decoded<PresenceReport> {
 }
 
 /// A routing table with its gateways, its tunnel records and its parked shards.
-
 pub(crate) fn routing(mut table: Option<wire::RoutingTable>) -> Decoded<Routing> {
     let wire = table.as_mut().and_then(|table| table.members.take()).unwrap_or_default();
     let mut members = Members::default();
