@@ -17,8 +17,8 @@ static READ: &[&Key] = &[&EXECUTOR_MANAGERS, &ROUTE_MANAGERS, &LEADERSHIP_ADDRES
 
 /// The 1 to 16 managers that `sources` name, for a command of `binary`. The default is 127.0.0.1:7470.
 ///
-/// `sources` may be the configuration of any process of the cluster, and its other keys are ignored. If it is a manager's
-/// and names no address, that manager's `listen.grpc` is used.
+/// `sources` may be the configuration of any process of the cluster, and its other keys are ignored. If it is a
+/// manager's and names no address, that manager's `listen.grpc` is used.
 ///
 /// # Errors
 /// A source is unreadable, a key is unknown, or one of the values that are used here is invalid.

@@ -60,7 +60,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The name and address of an executor that listens on `bound`. Those that are not configured are derived from `bound`.
+    /// The name and address of an executor that listens on `bound`. Those that are not configured are derived from
+    /// `bound`.
     ///
     /// # Errors
     /// Names `executor.address` when it was not given and `bound` is a wildcard, which nobody can dial; names
@@ -144,7 +145,8 @@ pub struct Oplog {
     pub ca_file: Option<PathBuf>,
     /// After how many entries the whole state is written.
     pub snapshot_every: u32,
-    /// How long a writer may hold the SQLite lock without a commit. After that it counts as frozen, and others bypass it.
+    /// How long a writer may hold the SQLite lock without a commit. After that it counts as frozen, and others bypass
+    /// it.
     pub step_around_after: Duration,
     /// `[oplog.archive]`.
     pub archive: Archive,

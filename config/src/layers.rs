@@ -1,7 +1,7 @@
 //! Merges the sources of a configuration, and refuses unknown keys. This is the only module that uses figment.
 //!
-//! Each source is a *layer*, and a later layer overrides an earlier one. Values stay text here, and `reader` parses them.
-//! For an unknown key, the error suggests what may have been meant.
+//! Each source is a *layer*, and a later layer overrides an earlier one. Values stay text here, and `reader` parses
+//! them. For an unknown key, the error suggests what may have been meant.
 
 use crate::error::Problem;
 use crate::file::{self, FileKey, MAX_FILE_BYTES};
@@ -272,7 +272,9 @@ impl Layers {
 
     fn unknown(&mut self, key: &str, found_in: Source) {
         let owner = owner_of(|known| known.path == key);
-        if let (Some(_), Some(passed_over)) = (owner, &mut self.passed_over) {
+        if owner.is_some()
+            && let Some(passed_over) = &mut self.passed_over
+        {
             return passed_over.push(key.to_owned());
         }
 
@@ -284,8 +286,8 @@ impl Layers {
     }
 }
 
-/// The name under which figment stores `key`. It has no dots, because figment would nest at them, and a table in the place
-/// of a value could then hide the key.
+/// The name under which figment stores `key`. It has no dots, because figment would nest at them, and a table in the
+/// place of a value could then hide the key.
 fn flat(key: &str) -> String {
     key.replace('.', "__")
 }
@@ -302,8 +304,8 @@ const ALIKE_IN_PART: f64 = 0.75;
 /// The least similarity for a variable that may be meant for another program. Kubernetes sets some with our prefix.
 const ALIKE_IN_ALL: f64 = 0.85;
 
-/// What somebody who wrote `key` may have meant: a key that is nearly the same, the keys of a section that is, or where to
-/// read all of them.
+/// What somebody who wrote `key` may have meant: a key that is nearly the same, the keys of a section that is, or where
+/// to read all of them.
 fn hint(key: &str, binary: &str, keys: &[&'static Key]) -> String {
     // Long keys are compared by their beginning.
     let key: String = key.chars().take(64).collect();

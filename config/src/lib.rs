@@ -149,15 +149,16 @@ impl<T> From<T> for Loaded<T> {
 }
 
 impl<T> Loaded<T> {
-    /// Every key with its value and source, in the order of the sample file. Then the values that are derived from them.
+    /// Every key with its value and source, in the order of the sample file. Then the values that are derived from
+    /// them.
     #[must_use]
     pub fn render_show(&self) -> Vec<ShownValue> {
         self.shown.clone()
     }
 }
 
-/// Loads `T` from `sources`. The caller must apply all of [`Loaded`], not only [`Loaded::config`]. Pass the result to the
-/// `from_loaded` of its process.
+/// Loads `T` from `sources`. The caller must apply all of [`Loaded`], not only [`Loaded::config`]. Pass the result to
+/// the `from_loaded` of its process.
 ///
 /// # Errors
 /// Every problem with the sources, the keys, the values and their combination.

@@ -1,4 +1,5 @@
-//! Loads one of several parts of a process, such as the manager of `shard-manager up`, from the sources that they share.
+//! Loads one of several parts of a process, such as the manager of `shard-manager up`, from the sources that they
+//! share.
 
 use crate::key::Key;
 use crate::layers::Layers;
@@ -11,7 +12,8 @@ pub struct Part<'a> {
     pub command: &'static str,
     /// Keys and their values in place of the built-in ones. The sources override them.
     pub defaults: &'a [(&'static str, String)],
-    /// Keys and values that the sources cannot override. A source's value for one of these keys is meant for another part.
+    /// Keys and values that the sources cannot override. A source's value for one of these keys is meant for another
+    /// part.
     pub fixed: &'a [(&'static str, String)],
     /// The keys of all parts. Any other is refused.
     pub keys: &'a [&'static [&'static Key]],

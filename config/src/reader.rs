@@ -1,7 +1,7 @@
 //! Parses keys into typed values.
 //!
-//! Reading never stops at an error, so that all problems can be reported together. The reader also collects the warnings,
-//! and the values for `config show`.
+//! Reading never stops at an error, so that all problems can be reported together. The reader also collects the
+//! warnings, and the values for `config show`.
 
 use crate::error::Problem;
 use crate::key::{Default, Key};
@@ -26,7 +26,8 @@ pub trait Read {
     fn derived(&self) -> Vec<ShownValue>;
 }
 
-/// Reads each key once. An invalid value is recorded as a problem, and its default is returned so that reading can go on.
+/// Reads each key once. An invalid value is recorded as a problem, and its default is returned so that reading can go
+/// on.
 pub struct Reader {
     layers: Layers,
     pub problems: Vec<Problem>,

@@ -14,7 +14,8 @@ static PROCESSES: [(&str, &[&Key]); 3] = [("manager", MANAGER), ("executor", EXE
 /// The keys of one path, with the processes that have them.
 type Variants = Vec<(&'static str, &'static Key)>;
 
-/// The tables of docs/configuration.md: each key once, under the processes that have it, and what follows from each lease profile.
+/// The tables of docs/configuration.md: each key once, under the processes that have it, and what follows from each
+/// lease profile.
 #[must_use]
 pub fn render_reference() -> String {
     let mut tables: Vec<(Vec<&str>, Vec<String>)> = Vec::new();

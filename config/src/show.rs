@@ -34,30 +34,29 @@ impl ShownValue {
     }
 }
 
-/// One second beyond the lease: what a pass, its commit and its pushes may take (L1).
+/// The time that the leader needs after a lease has lapsed: for a pass, its commit and its pushes.
 const HEALING_MARGIN: Duration = Duration::from_secs(1);
 
 impl Lease {
-    /// How often the manager makes a pass at least, and how long a lost push stays unrepaired at most: a third of a
-    /// lease (R30, L1).
+    /// The longest time between two passes of the manager: a third of a lease. A lost push is repaired within it.
     #[must_use]
     pub fn pass_interval(&self) -> Duration {
         self.times.ttl().as_duration() / 3
     }
 
-    /// How long an executor may hold on to what it was granted, from before it asked (R2).
+    /// How long an executor may use a grant, counted from before it sent the request.
     #[must_use]
     pub fn holder_lease(&self) -> Duration {
         self.allowance.shorten(self.times.ttl().as_duration())
     }
 
-    /// After which time the shards of a crashed executor are served elsewhere (L1).
+    /// The time within which the shards of a crashed executor are served elsewhere.
     #[must_use]
     pub fn crash_bound(&self) -> Duration {
         self.times.ttl().as_duration() + HEALING_MARGIN
     }
 
-    /// After which time the shards of an executor that talks and cannot hear are served elsewhere (R46).
+    /// The time within which shards are served elsewhere if their executor renews, but never receives the answers.
     #[must_use]
     pub fn unheard_bound(&self) -> Duration {
         self.times.ttl().as_duration() * 2 + self.pass_interval()

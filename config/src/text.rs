@@ -16,7 +16,8 @@ impl Undecodable {
     }
 }
 
-/// The text in `bytes`, without a byte order mark. Code pages such as Windows-1252 cannot be told apart and are refused.
+/// The text in `bytes`, without a byte order mark. Code pages such as Windows-1252 cannot be told apart and are
+/// refused.
 ///
 /// # Errors
 /// Names the first line that cannot be read.

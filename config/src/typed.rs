@@ -7,8 +7,8 @@ use std::time::Duration;
 /// The words for false and for true. They are the ones that clap accepts in the variables of flags.
 const BOOLEANS: [[&str; 6]; 2] = [["false", "no", "off", "0", "f", "n"], ["true", "yes", "on", "1", "t", "y"]];
 
-/// `text` without white space and byte order marks around it. If a file exists under the untrimmed name, `text` is kept,
-/// because that file may hold data.
+/// `text` without white space and byte order marks around it. If a file exists under the untrimmed name, `text` is
+/// kept, because that file may hold data.
 pub(crate) fn trimmed(text: &str) -> &str {
     let inner = text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
     let path = text.strip_prefix("sqlite://").or_else(|| text.strip_prefix("sqlite:")).unwrap_or(text);
@@ -31,8 +31,8 @@ pub fn variable(name: &str) -> Option<String> {
     variable_os(name)?.into_string().ok()
 }
 
-/// Which of `words` the user means by `text`, ignoring case. Any of [`BOOLEANS`] matches its synonym among `true`, `yes`,
-/// `false` and `no`.
+/// Which of `words` the user means by `text`, ignoring case. Any of [`BOOLEANS`] matches its synonym among `true`,
+/// `yes`, `false` and `no`.
 pub(crate) fn word(text: &str, words: &[&'static str]) -> Option<&'static str> {
     let text = text.to_ascii_lowercase();
     let is_synonym = |word| BOOLEANS.iter().any(|same| same[..2].contains(&word) && same.contains(&&*text));

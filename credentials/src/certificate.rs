@@ -1,7 +1,7 @@
 //! Reads certificate authorities, and a process's own certificate and key.
 //!
-//! The own certificate is checked here as its peers will check it. So a mistake is reported at the start with its remedy,
-//! and not later as a failed handshake.
+//! The own certificate is checked here as its peers will check it. So a mistake is reported at the start with its
+//! remedy, and not later as a failed handshake.
 
 use crate::pem::sections;
 use crate::{Content, Error, Fault, File};

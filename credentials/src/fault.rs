@@ -118,8 +118,8 @@ const fn of_client(alert: AlertDescription) -> Option<&'static str> {
     })
 }
 
-/// The cause and the remedy, if a client's `error` means that either side refused the other's certificate. `ca_key` is the
-/// setting that names the client's authorities.
+/// The cause and the remedy, if a client's `error` means that either side refused the other's certificate. `ca_key` is
+/// the setting that names the client's authorities.
 #[must_use]
 pub fn explain_refusal(error: &(dyn Error + 'static), ca_key: &str) -> Option<String> {
     let error = tls_error(error)?;
@@ -136,7 +136,8 @@ pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Err
     std::iter::successors(Some(error), |error| beneath(*error)).take(16).find_map(|error| error.downcast_ref())
 }
 
-/// The next error in the chain of causes. Unlike `source`, this does not skip the error that an I/O error or an `Arc` wraps.
+/// The next error in the chain of causes. Unlike `source`, this does not skip the error that an I/O error or an `Arc`
+/// wraps.
 fn beneath<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
     if let Some(within) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
         return Some(within);

@@ -14,7 +14,8 @@ const READ_WITHIN: Duration = Duration::from_millis(250);
 pub struct Reread<T> {
     read: Arc<dyn Fn() -> Result<T, String> + Send + Sync>,
     last: Arc<RwLock<T>>,
-    /// The last error that was logged. It is locked during a read, so that a file system that hangs blocks only one thread.
+    /// The last error that was logged. It is locked during a read, so that a file system that hangs blocks only one
+    /// thread.
     last_error: Arc<Mutex<Option<String>>>,
 }
 

@@ -92,7 +92,8 @@ pub enum AgentStanding {
     Working,
     /// In memory, with nothing to do.
     Idle,
-    /// Marked as running in storage and not in memory: it is yet to be recovered, or this executor does not know its type.
+    /// Marked as running in storage and not in memory: it is yet to be recovered, or this executor does not know its
+    /// type.
     Unloaded,
     /// In storage alone: its next call brings it back.
     Suspended,

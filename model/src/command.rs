@@ -1,8 +1,8 @@
 //! The only ways to change a [`ClusterState`].
 //!
 //! A [`Draft`] is a copy of the committed state, to which the [`Command`]s of one write are applied in order. Each
-//! command
-//! returns its outcome, or a refusal that leaves the draft as it was. The draft also collects the [`Changes`] to store.
+//! command returns its outcome, or a refusal that leaves the draft as it was. The draft also collects the [`Changes`]
+//! to store.
 //!
 //! A *life* is one registration of an executor, with its own [`ExecutorId`]. An executor's name stays the same across
 //! lives.
@@ -35,8 +35,8 @@ pub enum Command {
         /// Its row.
         executor: Executor,
         /// The earlier life from which it takes the name. If that life had the same address, its process must be gone,
-        /// so
-        /// its shards are freed at once. Otherwise it is only marked as superseded, like any earlier life of the name.
+        /// so its shards are freed at once. Otherwise it is only marked as superseded, like any earlier life of the
+        /// name.
         replaces: Option<ExecutorId>,
     },
     /// Applies a registration unless the cluster remembers another oplog store, and remembers this one.
@@ -451,8 +451,7 @@ impl Draft {
     /// Starts the plan's releases and makes its grants (R24, R25, R28).
     ///
     /// New epochs are created here, in the write that grants them. The plan may have been made on an older state, so
-    /// steps
-    /// that no longer fit are skipped.
+    /// steps that no longer fit are skipped.
     fn carry_out(&mut self, plan: &Plan) -> Result<Outcome, Refusal> {
         let mut changed = false;
         for (shard, from) in &plan.releases {

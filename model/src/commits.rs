@@ -1,14 +1,11 @@
 //! Group commit: which commands a write carries, and what their senders are told once its outcome is known.
 //!
 //! A *batch* is the commands of one sender. While one write is in flight, batches queue up. The next write starts
-//! without
-//! delay and carries all of them, in their order of arrival.
+//! without delay and carries all of them, in their order of arrival.
 //!
 //! No batch is answered before the outcome of its write is known. If the store's answer leaves that open, the outcome
-//! is
-//! looked up first. If the lookup fails, or another process turns out to own the store, the leadership is *lost*: this
-//! batch
-//! and all later ones fail.
+//! is looked up first. If the lookup fails, or another process turns out to own the store, the leadership is *lost*:
+//! this batch and all later ones fail.
 
 use crate::command::{Changes, Command, Draft, Outcome};
 use crate::error::Refusal;

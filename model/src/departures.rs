@@ -1,8 +1,7 @@
 //! Planned departures of executors: drains that end with a process, and names that left on purpose.
 //!
 //! A *life* is one registration of an executor. An operator's drain applies to a name, and passes on to its next life.
-//! A
-//! [`LifeDrain`] marks a drain that does not. A name is [`Forgotten`] so that it is not reported as missing.
+//! A [`LifeDrain`] marks a drain that does not. A name is [`Forgotten`] so that it is not reported as missing.
 //!
 //! Both are stored as records, so they survive a change of leader. An older manager ignores them.
 
@@ -69,8 +68,7 @@ impl ClusterState {
     /// Records that `name` left on purpose.
     ///
     /// Refused while the name is registered. Forgetting must not end a lease, because an executor that seems to be gone
-    /// may
-    /// still serve its shards.
+    /// may still serve its shards.
     pub(crate) fn forget(&mut self, name: &ExecutorName, revision: Revision) -> Result<Outcome, Refusal> {
         if self.named(name).is_some() {
             let accepted = "an executor that has left; this one is registered: stop it, or wait until its lease ends";

@@ -47,8 +47,7 @@ pub enum Refusal {
         why: String,
     },
     /// `SHARD_UNASSIGNED` with the detail `parked`: nobody may load the shard, so waiting does not help. It has no
-    /// reason
-    /// code of its own, because older clients would treat a new code as an unknown outcome.
+    /// reason code of its own, because older clients would treat a new code as an unknown outcome.
     #[error("shard {shard} has no owner: {PARKED}")]
     ShardParked {
         /// The shard.

@@ -1,9 +1,8 @@
 //! Admission on the executor: a lock-free table of held shards and one deadline.
 //!
 //! An executor may start work on a shard only while its lease is live and it holds the shard. Every request checks
-//! this, so
-//! the check must be cheap. One thread writes the table through the [`FenceKeeper`], and any number read it through a
-//! [`Fence`]. A check reads two atomic words and writes none, so threads do not slow each other down.
+//! this, so the check must be cheap. One thread writes the table through the [`FenceKeeper`], and any number read it
+//! through a [`Fence`]. A check reads two atomic words and writes none, so threads do not slow each other down.
 //!
 //! An *admission* promises that the lease was live at the instant passed in, and that the shard was held during the
 //! check.
@@ -24,8 +23,7 @@ use std::sync::{Arc, OnceLock};
 /// The state that the keeper and the readers share.
 ///
 /// The alignment keeps the `Arc`'s reference count out of the deadline's cache line, so that cloning a [`Fence`] does
-/// not
-/// slow down admissions.
+/// not slow down admissions.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Table {
@@ -143,8 +141,8 @@ impl FenceKeeper {
         self.fence.0.epochs.get_or_init(make).len() == count.get() as usize
     }
 
-    /// Admits `shard` at `epoch` from now on, while the lease is live. Epoch 0 closes it. Without a table, or for a shard
-    /// that is not in it, nothing is opened.
+    /// Admits `shard` at `epoch` from now on, while the lease is live. Epoch 0 closes it. Without a table, or for a
+    /// shard that is not in it, nothing is opened.
     pub fn open(&self, shard: ShardId, epoch: ShardEpoch) {
         self.store(shard, epoch.get());
     }

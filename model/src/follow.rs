@@ -1,8 +1,7 @@
 //! How an executor learns which shards it owns.
 //!
 //! The leader dials some executors and pushes their shard sets. The others, called *followers* here, open a stream to
-//! the
-//! leader (`FollowShards`), so they need no port that managers can reach.
+//! the leader (`FollowShards`), so they need no port that managers can reach.
 
 use crate::ids::ExecutorId;
 use crate::message::LeaseKey;

@@ -1,10 +1,9 @@
 //! Lease arithmetic for the executor and the manager.
 //!
 //! Each side has its own deadline for a lease, on its own clock, and the executor's must come first. So the executor
-//! counts
-//! from *before* it asked, and shortens the granted time by an [`Allowance`] for clock drift. The manager counts from
-//! when it
-//! grants, and never moves its deadline back. Then no delay in the network or the store can reverse the order:
+//! counts from *before* it asked, and shortens the granted time by an [`Allowance`] for clock drift. The manager counts
+//! from when it grants, and never moves its deadline back. Then no delay in the network or the store can reverse the
+//! order:
 //!
 //! ```text
 //! executor   noted ─────────────── ttl × (1 − allowance) ──────────────▶ deadline
@@ -28,8 +27,7 @@ const MILLION: u32 = 1_000_000;
 ///
 /// It covers the rate errors that ntp and chrony leave while they discipline a clock (500 ppm at the most), on both
 /// machines together. It does not cover a large correction in progress (chrony's `maxslewrate` allows 8 %), nor a
-/// virtual
-/// machine whose clock is not disciplined at all.
+/// virtual machine whose clock is not disciplined at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct Allowance(u32);
@@ -138,8 +136,7 @@ pub enum HolderLease {
         deadline: Tick,
     },
     /// A lease without an end, for a manager and an executor in one process. Only [`HolderLease::without_expiry`] makes
-    /// one,
-    /// never a grant. It is never renewed.
+    /// one, never a grant. It is never renewed.
     WithoutExpiry,
 }
 
@@ -150,7 +147,8 @@ impl Default for HolderLease {
 }
 
 impl HolderLease {
-    /// A lease without an end, for use inside a single process only: nothing outside it could ever take the shards back.
+    /// A lease without an end, for use inside a single process only: nothing outside it could ever take the shards
+    /// back.
     #[must_use]
     pub const fn without_expiry() -> Self {
         Self::WithoutExpiry
@@ -236,9 +234,9 @@ const PAUSES_THAT_FIT: u32 = 8;
 
 /// How long to wait after `failures` failed attempts in a row (at least one), when the lease has `left` to run (R13).
 ///
-/// Doubles from [`FIRST_PAUSE`] to [`LONGEST_PAUSE`]; while the lease lasts a pause takes at most an eighth of what is left, so
-/// that several attempts fit. Jitter takes away up to half. The result is at least half of [`FIRST_PAUSE`], so retries
-/// never become a busy loop.
+/// Doubles from [`FIRST_PAUSE`] to [`LONGEST_PAUSE`]; while the lease lasts a pause takes at most an eighth of what is
+/// left, so that several attempts fit. Jitter takes away up to half. The result is at least half of [`FIRST_PAUSE`], so
+/// retries never become a busy loop.
 #[must_use]
 pub fn retry_pause(failures: u32, left: Duration, jitter: Jitter) -> Duration {
     let doubled = backoff::doubled(FIRST_PAUSE, failures.saturating_sub(1), LONGEST_PAUSE);

@@ -2,14 +2,11 @@
 //!
 //! The holder keeps the lease, but the application does the work, in another process. So the holder must not release a
 //! shard while the application may still act on it. The application sends *claims*, which list the shards that it has.
-//! Each
-//! *answer* lists the shards that it may use, and for how long. That time is a *promise*.
+//! Each *answer* lists the shards that it may use, and for how long. That time is a *promise*.
 //!
 //! A shard is *going* once it is being handed over or is lost. It is released, by dropping its entry, when a claim no
-//! longer
-//! lists it, when the application ends, or when its last promise ends. A shard that is not going stays, however long
-//! the
-//! application is silent.
+//! longer lists it, when the application ends, or when its last promise ends. A shard that is not going stays, however
+//! long the application is silent.
 
 use crate::time::Tick;
 use std::collections::BTreeMap;
@@ -20,8 +17,7 @@ pub trait Delegated {
     /// Its epoch.
     fn epoch(&self) -> u64;
     /// Its present stage, which never returns to [`Stage::Held`]. If the lease lapses, the assignment ends before the
-    /// next
-    /// lease begins.
+    /// next lease begins.
     fn stage(&self) -> Stage;
 }
 
@@ -203,8 +199,8 @@ impl<D: Delegated> Ledger<D> {
     /// claim.
     ///
     /// `lease_left` is the time left on the holder's own lease. Read it before this call, which checks the assignments.
-    /// In the
-    /// other order, a new lease could begin in between, and its time would be promised for assignments that have ended.
+    /// In the other order, a new lease could begin in between, and its time would be promised for assignments that have
+    /// ended.
     pub fn tell(&mut self, now: Tick, read: Tick, lease_left: Duration, number: u64) -> Sets {
         let valid =
             if lease_left.is_zero() { lease_left } else { self.stall_timeout.min(now.since(read) + lease_left) };
@@ -248,8 +244,7 @@ impl<D: Delegated> Ledger<D> {
         }
 
         // A lapse or a release takes an entry out of `own`, and the shard returns only under another epoch. So an entry
-        // that
-        // still has the application's epoch was there all along.
+        // that still has the application's epoch was there all along.
         let kept = self.own.iter().filter(|(shard, entry)| entry.is_in(**shard, have));
         kept.map(|(shard, _)| *shard).collect()
     }

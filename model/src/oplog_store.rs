@@ -1,10 +1,8 @@
 //! Which oplog store a cluster uses.
 //!
 //! All executors must use the same store. An executor with another one would find every agent empty, and the writes
-//! that it
-//! acknowledges would be lost when the shard moves. So a cluster remembers the store of the first executor that names
-//! one,
-//! and refuses executors that name another.
+//! that it acknowledges would be lost when the shard moves. So a cluster remembers the store of the first executor that
+//! names one, and refuses executors that name another.
 
 use crate::error::Refusal;
 use crate::ids::{InvalidValue, StoreMark};

@@ -1,10 +1,8 @@
 //! What happens when a lock is used after a panic has poisoned it.
 //!
 //! A restart replaces a failed actor's own state, but not the data that it shares with others behind a lock. The panic
-//! may
-//! have left that data half updated. So our binaries abort at the next use of such a lock. As a library, Leasehold must
-//! not
-//! end its user's process, and continues with the data.
+//! may have left that data half updated. So our binaries abort at the next use of such a lock. As a library, Leasehold
+//! must not end its user's process, and continues with the data.
 
 use std::sync::{OnceLock, PoisonError};
 

@@ -1,8 +1,7 @@
 //! Problems of an executor (a *host*) that need an operator, such as a stopped alarm.
 //!
 //! `status` shows them, and they affect no decision. Each renewal carries the host's problems in full, so the leader
-//! stores
-//! none of them. A problem's *sort* is its short description, [`Problem::what`].
+//! stores none of them. A problem's *sort* is its short description, [`Problem::what`].
 
 use crate::host_report::valid_reason;
 use crate::ids::ExecutorName;
@@ -104,8 +103,7 @@ impl Problems {
 /// Keeps [`MAX_LISTED`] items of `all`, in their order.
 ///
 /// Items without a sort are chosen first, then the first item of each sort, then the second, and so on. So many items
-/// of
-/// one sort cannot hide another sort.
+/// of one sort cannot hide another sort.
 pub(crate) fn first_of_each_sort<T>(all: Vec<T>, sort: impl Fn(&T) -> Option<&String>) -> Vec<T> {
     let mut counts = BTreeMap::<&String, usize>::new();
     let mut ranks = Vec::with_capacity(all.len());

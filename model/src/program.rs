@@ -1,10 +1,8 @@
 //! Which service and version a process runs.
 //!
 //! Any executor (a *host*) can be given any shard, so two services in one cluster would each see only a part of their
-//! keys.
-//! To detect that, hosts name their service in every registration and renewal. Nothing is stored: a new leader learns
-//! it from
-//! the next renewals.
+//! keys. To detect that, hosts name their service in every registration and renewal. Nothing is stored: a new leader
+//! learns it from the next renewals.
 
 use crate::error::Refusal;
 use crate::ids::{InvalidValue, ServiceName, Version};

@@ -1,8 +1,8 @@
 //! What an executor (a *host*) and the leader tell each other about moves of shards.
 //!
 //! Owning a shard is not yet serving it: the host must load it first. To shorten that gap, a host may *prepare* a
-//! shard, which
-//! is to load it read-only while the former owner still serves. These reports let the leader pace its moves.
+//! shard, which is to load it read-only while the former owner still serves. These reports let the leader pace its
+//! moves.
 //!
 //! All of it is advice. It grants nothing and is not stored, so it may be lost, duplicated or late.
 

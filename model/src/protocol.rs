@@ -1,10 +1,8 @@
 //! The messages of the lease protocol.
 //!
 //! An executor joins with a [`Registration`], keeps its lease with [`Renewal`]s, and leaves with a [`Deregistration`].
-//! The
-//! leader answers the first two with a [`Grant`]. A *life* is one registration, with its own id. The *host* is the part
-//! of an
-//! executor that loads and serves shards.
+//! The leader answers the first two with a [`Grant`]. A *life* is one registration, with its own id. The *host* is the
+//! part of an executor that loads and serves shards.
 
 use crate::follow::ExecutorKind;
 use crate::holder::Life;

@@ -1,16 +1,14 @@
 //! Keyed records: the part of the cluster state that quotas and membership keep beside shards and executors.
 //!
-//! A command changes a typed [`Table`] of its draft. The difference from the committed state becomes [`RecordChanges`], which
-//! a store writes in the same compare-and-swap as the rest. Stores see only keys and JSON text.
+//! A command changes a typed [`Table`] of its draft. The difference from the committed state becomes [`RecordChanges`],
+//! which a store writes in the same compare-and-swap as the rest. Stores see only keys and JSON text.
 //!
 //! The records of one write are stored all or none, however many they are.
 //!
 //! A store may write executors and shards separately from the records. An older manager, which ignores records, also
-//! adds and
-//! removes executors without them. Once a store holds a record that
-//! [excludes older managers](Record::EXCLUDES_OLDER_MANAGERS), a write with records is atomic as a whole, with its
-//! executors
-//! and shards.
+//! adds and removes executors without them. Once a store holds a record that [excludes older
+//! managers](Record::EXCLUDES_OLDER_MANAGERS), a write with records is atomic as a whole, with its executors and
+//! shards.
 
 mod table;
 

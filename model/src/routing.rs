@@ -1,8 +1,7 @@
 //! How a request finds its owner: the key is hashed to a shard, and a routing table names the shard's owner.
 //!
 //! Tables can arrive from several managers, and out of order. [`judge`] decides whether a table replaces the one in
-//! use. A
-//! [`Difference`] carries only what changed between two tables.
+//! use. A [`Difference`] carries only what changed between two tables.
 
 mod update;
 
@@ -52,10 +51,8 @@ impl Heard {
 /// Compares the received table `heard` with the one in use, `known`.
 ///
 /// Within one manager process, the revision decides. Another process's table replaces the one in use, unless it has an
-/// earlier
-/// revision and gives no shard a later epoch. Such a table comes either from a replaced leader that still answers, or
-/// from a
-/// restored store. The two cannot be told apart yet, so the table in use is the better guess.
+/// earlier revision and gives no shard a later epoch. Such a table comes either from a replaced leader that still
+/// answers, or from a restored store. The two cannot be told apart yet, so the table in use is the better guess.
 #[must_use]
 pub fn judge(known: Option<&RoutingTable>, heard: &RoutingTable) -> Heard {
     let Some(known) = known else { return Heard::News };

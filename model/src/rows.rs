@@ -1,16 +1,14 @@
 //! Splits a write into rows, for stores that cannot take a large write in one transaction.
 //!
 //! The writer may die after any row. So the rows are ordered such that the stored state is valid after *each* of them,
-//! and
-//! a successor can lead from it:
+//! and a successor can lead from it:
 //! 1. New and changed executors. Superseded ones come first, because a name may have only one executor that is not
 //! superseded.
 //! 2. Shards, each in its final form. Their new owners are stored by now, and their former owners still are.
 //! 3. Removed executors, to which no shard refers any more.
 //!
 //! If a name passes from a removed executor to a new one, both would have it between steps 1 and 3. So the removed
-//! executor is
-//! first stored as superseded.
+//! executor is first stored as superseded.
 
 use crate::command::Changes;
 use crate::ids::{ExecutorId, ExecutorName, ShardId};
@@ -57,8 +55,8 @@ impl Changes {
             .chain(self.removed.iter().map(|id| RowChange::Removed(*id)))
     }
 
-    /// The first `rows` rows of this write, as a write of their own: what a successor finds if the writer died after them. `moves` and `touched`
-    /// are empty.
+    /// The first `rows` rows of this write, as a write of their own: what a successor finds if the writer died after
+    /// them. `moves` and `touched` are empty.
     #[must_use]
     pub fn beginning<'a>(&'a self, stored: impl Fn(ExecutorId) -> Option<&'a Arc<Executor>> + 'a, rows: usize) -> Self {
         let mut beginning = Self { first: self.first.clone(), ..Self::default() };

@@ -1,8 +1,7 @@
 //! Hides passwords and keys in settings, so that they can be logged or shown in errors.
 //!
 //! The text is often malformed, since that is why it is shown. So these functions do not parse it as a URL. They look
-//! for
-//! anything that could be a secret, and hide too much if in doubt.
+//! for anything that could be a secret, and hide too much if in doubt.
 
 use std::net::IpAddr;
 
@@ -52,8 +51,7 @@ fn ends_with_password_keyword(text: &str) -> bool {
 /// Replaces each password in `text` by `***`, whether it stands before a URL's host or among its parameters.
 ///
 /// A password may contain characters that should have been escaped, so everything up to the last `@` may be part of it.
-/// The
-/// text after a password keyword, or from the start of a PEM block, is hidden too.
+/// The text after a password keyword, or from the start of a PEM block, is hidden too.
 #[must_use]
 pub fn without_password(text: &str) -> String {
     let secret_start = keyword_password(text).into_iter().chain(text.find("-----BEGIN")).min();

@@ -1,8 +1,7 @@
 //! What a manager and an executor tell each other about ownership.
 //!
 //! The manager sends a [`ShardSet`]: the shards that the executor should hold. The executor answers with a [`Claim`]:
-//! the
-//! shards that it does hold. Both are always complete lists, so the next message makes up for a lost one.
+//! the shards that it does hold. Both are always complete lists, so the next message makes up for a lost one.
 
 pub use crate::compat::protocol::Grant;
 

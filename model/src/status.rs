@@ -105,8 +105,7 @@ pub struct HotShard {
 /// The status of the cluster, for people.
 ///
 /// The fields from `summary` on are empty unless [`Detail::Full`] was asked for. Any fault that they show is also
-/// listed in
-/// `troubles`.
+/// listed in `troubles`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ClusterStatus {
     /// The cluster's name.

@@ -1,9 +1,8 @@
 //! How an operator overrides placement.
 //!
 //! A *move* sends a shard to an executor once, and a *pin* keeps it there. A *parked* shard gets no owner. The *pause*
-//! stops
-//! balancing. Pins, parked shards and the pause are stored as records, so they survive a change of leader. Moves are
-//! not.
+//! stops balancing. Pins, parked shards and the pause are stored as records, so they survive a change of leader. Moves
+//! are not.
 
 use crate::command::Outcome;
 use crate::error::Refusal;

@@ -1,14 +1,11 @@
 //! Detects a failover of the managers' PostgreSQL database, and keeps epochs unique across it.
 //!
 //! PostgreSQL begins a new *timeline* each time a replica is promoted. If the server's timeline is later than the
-//! stored one,
-//! the database has failed over and may have lost commits, with the epochs that they granted. So new epochs start above
-//! an
-//! *epoch base*, which each failover raises by more than a shard can use on one timeline.
+//! stored one, the database has failed over and may have lost commits, with the epochs that they granted. So new epochs
+//! start above an *epoch base*, which each failover raises by more than a shard can use on one timeline.
 //!
 //! If the server's timeline is earlier than one on which leases were granted, the database has gone back. An operator
-//! can
-//! accept that. This begins a new *era*, which outranks all timelines of earlier eras.
+//! can accept that. This begins a new *era*, which outranks all timelines of earlier eras.
 
 use crate::ids::ShardEpoch;
 use crate::records::{Record, RecordKey};

@@ -1,12 +1,11 @@
 //! What `shard-manager up` or `dev` and the executor in their application tell each other.
 //!
-//! The application gets [`JoinOptions`] in [`VARIABLE`]. Its executor connects to the socket that they name, and sends a
-//! [`Report`] whenever that changes, one JSON object on each line. The unit answers with [`ADMITTED`], and then sends
+//! The application gets [`JoinOptions`] in [`VARIABLE`]. Its executor connects to the socket that they name, and sends
+//! a [`Report`] whenever that changes, one JSON object on each line. The unit answers with [`ADMITTED`], and then sends
 //! an [`Order`] whenever that changes.
 //!
 //! A process that begins to join first sends an [`Announcement`], before it waits for anything. That goes to a second
-//! socket,
-//! because a unit of version 0.1.3 would mistake any connection to the first one for its executor.
+//! socket, because a unit of version 0.1.3 would mistake any connection to the first one for its executor.
 
 use crate::message::Owner;
 use crate::security::SecuritySettings;

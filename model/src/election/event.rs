@@ -4,7 +4,8 @@ use crate::ids::Address;
 use crate::time::{Tick, Ttl};
 use std::fmt;
 
-/// Identifies one candidacy in the store. On etcd it is the id of the lease, and on PostgreSQL the start of the row token.
+/// Identifies one candidacy in the store. On etcd it is the id of the lease, and on PostgreSQL the start of the row
+/// token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CandidacyId(pub i64);
 

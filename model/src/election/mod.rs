@@ -13,8 +13,8 @@
 //!  └────────┴────────────┴────────────────────────────────────────────────────────────────────┘ a pause between
 //! ```
 //!
-//! A leadership is lost when its lease or its key is gone from the store, or when no keepalive has been acknowledged for
-//! a whole lease. A call that fails is only repeated.
+//! A leadership is lost when its lease or its key is gone from the store, or when no keepalive has been acknowledged
+//! for a whole lease. A call that fails is only repeated.
 //!
 //! Keepalives must not keep a stuck leader in office. So with each keepalive, the leader's actor is asked whether it
 //! works. If it has not answered for [`Settings::patience`], the leadership is given up.
@@ -137,7 +137,8 @@ pub struct Election {
 }
 
 impl Election {
-    /// Stands for leadership from `now` on. The first effects come with the first step, for which an [`Event::Timer`] will do.
+    /// Stands for leadership from `now` on. The first effects come with the first step, for which an [`Event::Timer`]
+    /// will do.
     #[must_use]
     pub const fn new(settings: Settings, now: Tick) -> Self {
         Self {
@@ -365,8 +366,8 @@ impl Election {
 
     /// The leader to pass to [`Effect::Observe`], which answers once somebody else is first.
     ///
-    /// After a failed observation, a standby passes `None`, because it must learn even that the same leader still leads.
-    /// A leader keeps waiting for the loss of its own place.
+    /// After a failed observation, a standby passes `None`, because it must learn even that the same leader still
+    /// leads. A leader keeps waiting for the loss of its own place.
     fn known_leader(&self) -> Option<&Leading> {
         if self.blind_since.is_some() && self.leads_until().is_none() {
             return None;
@@ -374,8 +375,8 @@ impl Election {
         self.leader.as_ref()
     }
 
-    /// When to forget the last observed leader: one lease after observations began to fail. By then that leader may have
-    /// lost its lease.
+    /// When to forget the last observed leader: one lease after observations began to fail. By then that leader may
+    /// have lost its lease.
     fn leader_known_until(&self) -> Option<Tick> {
         let granted = match &self.stage {
             Stage::In(member) => member.ttl,
@@ -500,7 +501,8 @@ impl Election {
                 out.push(Effect::Join(self.settings.ttl));
             }
             Stage::In(member) => {
-                // Keepalives go on while a leader that was asked to end takes down, because its last write needs the lease.
+                // Keepalives go on while a leader that was asked to end takes down, because its last write needs the
+                // lease.
                 if member.keepalive.take(now) {
                     member.noted = now;
                     out.push(Effect::KeepAlive(member.id));

@@ -35,8 +35,8 @@ impl Election {
         self.absence = Absence { until: now.plus(pause), count: count.saturating_add(1) };
     }
 
-    /// Delays the next candidacy during the pause after yielding. If no other process leads, the delay is only half a lease,
-    /// because any leader is better than none.
+    /// Delays the next candidacy during the pause after yielding. If no other process leads, the delay is only half a
+    /// lease, because any leader is better than none.
     pub(super) fn stay_out(&mut self, now: Tick) {
         let another_leads = self.leader.as_ref().is_some_and(|leader| Some(leader.candidacy) != self.own);
         let until = self.absence.until;

@@ -1,8 +1,8 @@
 //! Decides whether a shard is to blame for its refusals, or the hosts and their storage are.
 //!
 //! A shard is *bad* once two hosts that serve other shards have refused it, and one of the refusing hosts has loaded
-//! another shard since the first refusal. That load shows that storage works. The refusals may have filled every window,
-//! so that no such load happens. Then one move, the *trial*, is allowed despite the windows.
+//! another shard since the first refusal. That load shows that storage works. The refusals may have filled every
+//! window, so that no such load happens. Then one move, the *trial*, is allowed despite the windows.
 
 use crate::ids::{ExecutorName, ShardId};
 use crate::time::Tick;
@@ -42,8 +42,8 @@ pub(super) struct Blame {
 }
 
 impl Blame {
-    /// Records that `name` has refused `shard`, and returns whether the shard has turned out bad. `loaded_at` is when the host
-    /// last loaded a shard, or `None` if it serves none.
+    /// Records that `name` has refused `shard`, and returns whether the shard has turned out bad. `loaded_at` is when
+    /// the host last loaded a shard, or `None` if it serves none.
     pub fn refused(&mut self, now: Tick, shard: ShardId, name: &ExecutorName, loaded_at: Option<Tick>) -> bool {
         let case =
             self.cases.entry(shard).or_insert(Case { since: now, refusers: BTreeMap::new(), storage_works: false });

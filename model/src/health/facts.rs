@@ -85,8 +85,8 @@ impl Health {
         self.findings.push(Finding::Bad(shard));
     }
 
-    /// Records that the process `id` has ended while it was loading the shards in `loading`. A crash counts once, in however
-    /// many ways it is noticed.
+    /// Records that the process `id` has ended while it was loading the shards in `loading`. A crash counts once, in
+    /// however many ways it is noticed.
     pub fn crashed(&mut self, input: &Input<'_>, id: ExecutorId, loading: &[ShardId], how: &str) {
         let is_counted = self.crashed.insert(id).is_some();
         if is_counted {
@@ -163,7 +163,8 @@ impl Health {
         self.offers.take(now, self.rules.lease, shard)
     }
 
-    /// Adds `id`, which is about to get its part of many shards, to the roll call. Returns whether to prompt it for a renewal.
+    /// Adds `id`, which is about to get its part of many shards, to the roll call. Returns whether to prompt it for a
+    /// renewal.
     pub fn ask(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
         // A host that reports no progress is of an older release, and would not answer.
         if input.paced(id).is_none() {

@@ -1,8 +1,8 @@
 //! Keeps shards away from hosts that would fail them, and finds the shards that fail on every host.
 //!
-//! [`Health`] remembers failed loads, refusals and crashes. From them it derives an [`Objection`]: a reason why a host may
-//! not take a shard. The planner obeys objections, and views quote them. Nothing here is stored or ends a lease. This
-//! file has the queries, and `facts` has the updates.
+//! [`Health`] remembers failed loads, refusals and crashes. From them it derives an [`Objection`]: a reason why a host
+//! may not take a shard. The planner obeys objections, and views quote them. Nothing here is stored or ends a lease.
+//! This file has the queries, and `facts` has the updates.
 //!
 //! - A host's *window* limits how many shards may be out of service on their way to it.
 //! - A shard that a host has failed to load is *charged* to that host's window until somebody serves it.
@@ -65,8 +65,8 @@ pub(crate) struct Health {
     findings: Vec<Finding>,
 }
 
-/// Hashes only the offers. The other fields follow from the hosts' reports or only pace moves, so the model checker need
-/// not tell states apart by them.
+/// Hashes only the offers. The other fields follow from the hosts' reports or only pace moves, so the model checker
+/// need not tell states apart by them.
 impl Hash for Health {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.offers.hash(state);
@@ -95,7 +95,8 @@ impl Health {
         Self { rules, ..Self::default() }
     }
 
-    /// The strongest reason why `id` may not take `shard`. If `shard` is `None`, only reasons that apply to every shard count.
+    /// The strongest reason why `id` may not take `shard`. If `shard` is `None`, only reasons that apply to every shard
+    /// count.
     pub fn objection(
         &self,
         input: &Input<'_>,

@@ -1,8 +1,8 @@
 //! Keeps shards away from hosts that renew their leases, but that no gateway can reach.
 //!
-//! Gateways probe the hosts and report the results. A host is unreachable if it fails the probes of all voting gateways.
-//! A gateway *votes* only if its probes reach some host, because otherwise the gateway itself may be cut off. While no
-//! gateway votes, nothing is held against any host. To *empty* an unreachable host is to move its shards away.
+//! Gateways probe the hosts and report the results. A host is unreachable if it fails the probes of all voting
+//! gateways. A gateway *votes* only if its probes reach some host, because otherwise the gateway itself may be cut off.
+//! While no gateway votes, nothing is held against any host. To *empty* an unreachable host is to move its shards away.
 
 use super::Objection;
 use crate::backoff::doubled;
@@ -22,7 +22,8 @@ use std::time::Duration;
 
 /// After this long without a report, a gateway is overdue.
 const OVERDUE_AFTER: Duration = Duration::from_secs(7);
-/// How long an overdue gateway's report still counts. If it was the leader that paused, a new report arrives in this time.
+/// How long an overdue gateway's report still counts. If it was the leader that paused, a new report arrives in this
+/// time.
 const LAST_CHANCE: Duration = Duration::from_secs(3);
 /// How long a host that was unreachable waits for served shards after it has passed a probe. Each relapse doubles it.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
@@ -239,8 +240,8 @@ impl Reachability {
         Ok(answer)
     }
 
-    /// Records that a probe has reached `id`. An unreachable host is now paused, unless it is a newcomer that was only slow
-    /// to open its port.
+    /// Records that a probe has reached `id`. An unreachable host is now paused, unless it is a newcomer that was only
+    /// slow to open its port.
     fn pass(&mut self, now: Tick, id: ExecutorId) {
         if self.newcomers.remove(&id).is_some() {
             self.set(id, None);
@@ -253,8 +254,8 @@ impl Reachability {
         }
     }
 
-    /// Brings the verdicts up to date, and returns whose have changed. `has_taker` says whether some host without a verdict
-    /// can be given shards.
+    /// Brings the verdicts up to date, and returns whose have changed. `has_taker` says whether some host without a
+    /// verdict can be given shards.
     pub fn review(&mut self, now: Tick, state: &ClusterState, has_taker: bool) -> Vec<ExecutorId> {
         self.expire(now);
         if std::mem::take(&mut self.has_news) {
@@ -332,8 +333,8 @@ impl Reachability {
         }
     }
 
-    /// Chooses the unreachable hosts that give up their shards: at most half of all hosts. Newcomers without shards are left
-    /// out of both counts.
+    /// Chooses the unreachable hosts that give up their shards: at most half of all hosts. Newcomers without shards are
+    /// left out of both counts.
     fn choose_emptied(&mut self, state: &ClusterState, has_taker: bool) {
         if self.verdicts.is_empty() {
             return;

@@ -56,7 +56,8 @@ impl Refusals {
 
     /// Replaces the refusals of `id` with those in `report`. Returns whether it refuses other shards than before.
     ///
-    /// A first refusal holds back moves for `first`, or forever if that is `None`. Each repeated one lasts twice as long.
+    /// A first refusal holds back moves for `first`, or forever if that is `None`. Each repeated one lasts twice as
+    /// long.
     pub(super) fn read(
         &mut self,
         now: Tick,

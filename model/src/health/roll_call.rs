@@ -10,7 +10,8 @@ use std::time::Duration;
 
 /// How long a host has to answer.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// A host that was heard this recently is not asked. So a host that has just answered can take a silent host's part at once.
+/// A host that was heard this recently is not asked. So a host that has just answered can take a silent host's part at
+/// once.
 const RECENT: Duration = Duration::from_secs(1);
 /// The most hosts that are asked at a time. Thousands of answers would be late because of each other.
 const MAX_ASKED: usize = 256;

@@ -1,7 +1,7 @@
 //! Finds the shard whose load crashes processes.
 //!
-//! A shard that was loading in two crashes is a *suspect*, and the planner then has it loaded alone. It is parked once it
-//! has crashed two executors in that way, each of which had shown that it can load other shards.
+//! A shard that was loading in two crashes is a *suspect*, and the planner then has it loaded alone. It is parked once
+//! it has crashed two executors in that way, each of which had shown that it can load other shards.
 
 use crate::ids::{ExecutorName, ShardId};
 use crate::time::Tick;
@@ -35,8 +35,8 @@ impl Suspects {
         self.crashes.get(&shard)
     }
 
-    /// Records that a process has ended while it was loading the shards in `loading`. It last finished a load at `loaded_at`.
-    /// Returns the shard to park, if any.
+    /// Records that a process has ended while it was loading the shards in `loading`. It last finished a load at
+    /// `loaded_at`. Returns the shard to park, if any.
     pub fn crashed(
         &mut self,
         now: Tick,

@@ -31,7 +31,8 @@ pub(crate) struct Failures {
     unserved: BTreeMap<ShardId, Tick>,
 }
 
-/// The windows and failures of all hosts. A window belongs to a process. Failures belong to a name, and outlast a restart.
+/// The windows and failures of all hosts. A window belongs to a process. Failures belong to a name, and outlast a
+/// restart.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Windows {
     /// By how much a window has grown in the present series of moves.

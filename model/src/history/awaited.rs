@@ -1,7 +1,7 @@
 //! Measures how long the shards of a transfer were not served.
 //!
-//! The entry is written when the shards are assigned, but the gap ends only when the new owner serves them. So the entry
-//! is completed later. If some shards take much longer than others, the transfer is split.
+//! The entry is written when the shards are assigned, but the gap ends only when the new owner serves them. So the
+//! entry is completed later. If some shards take much longer than others, the transfer is split.
 
 use super::recorder::runs;
 use super::{Entry, MAX_RUNS, MAX_TRANSFERS, Transfer};

@@ -119,7 +119,8 @@ impl Query {
     }
 }
 
-/// For each executor, the milliseconds after `since_ms` in which shards that it lost were not served. Overlaps count once.
+/// For each executor, the milliseconds after `since_ms` in which shards that it lost were not served. Overlaps count
+/// once.
 #[must_use]
 pub fn not_served(entries: &[Arc<Entry>], since_ms: i64) -> BTreeMap<&ExecutorName, u64> {
     let transfers = entries.iter().flat_map(|entry| &entry.transfers);

@@ -1,8 +1,8 @@
 //! Turns commits into entries, and measures how long shards were not served.
 //!
 //! An entry is stored in the same write as the changes that it describes. [`Recorder::prepare`] builds it before the
-//! write, and [`Recorder::commit`] takes it in once the write has succeeded. A shard's *loss* of its owner is remembered
-//! until the shard has a new one, so that one transfer can name both owners.
+//! write, and [`Recorder::commit`] takes it in once the write has succeeded. A shard's *loss* of its owner is
+//! remembered until the shard has a new one, so that one transfer can name both owners.
 
 use super::awaited::Awaited;
 use super::{Entry, KEPT, LastWord, MAX_RUNS, MAX_TRANSFERS, Motive, Remark, Run, Transfer};
@@ -70,7 +70,8 @@ pub struct Prepared {
     now: Tick,
 }
 
-/// Shards with their epochs, grouped by how they lost the last owner and by their new owner. A group becomes a transfer.
+/// Shards with their epochs, grouped by how they lost the last owner and by their new owner. A group becomes a
+/// transfer.
 type Groups = BTreeMap<(Option<Arc<Loss>>, Option<ExecutorId>), Vec<(ShardId, ShardEpoch)>>;
 
 /// The history at one moment. A copy shares all of it.
@@ -315,8 +316,8 @@ impl Recorder {
         }
     }
 
-    /// Records that `owner` serves all that it was granted up to the revision `applied`, except the shards in `loading`,
-    /// which must be ascending. Returns the gaps that this ends, each with the former owner and its length.
+    /// Records that `owner` serves all that it was granted up to the revision `applied`, except the shards in
+    /// `loading`, which must be ascending. Returns the gaps that this ends, each with the former owner and its length.
     pub fn served(
         &mut self,
         now: Tick,

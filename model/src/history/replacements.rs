@@ -1,7 +1,7 @@
 //! Finds the executors that left and were replaced under new names, as in a rollout. They are not reported as missing.
 //!
-//! Departures are matched with arrivals. Each new name replaces at most one that left, so a fleet that has shrunk misses
-//! somebody until the operator forgets that name.
+//! Departures are matched with arrivals. Each new name replaces at most one that left, so a fleet that has shrunk
+//! misses somebody until the operator forgets that name.
 //!
 //! - A name that came after the last sign of life of the one that left can always replace it.
 //! - A name that came before can replace it in two cases: the one that left was asked to stop and the two did not start
@@ -84,8 +84,8 @@ impl History {
         let is_of_old_fleet = |stay: &Stay| stay.arrival() < oldest_present && oldest_present <= stay.left;
         let old_fleet = Vec::from_iter(stays.values().filter(|stay| is_of_old_fleet(stay)).map(Stay::arrival));
 
-        // A fleet has at least two hosts, which came well before the present ones or all at once. Otherwise they may just
-        // be the first of the present fleet, whose hosts started one by one.
+        // A fleet has at least two hosts, which came well before the present ones or all at once. Otherwise they may
+        // just be the first of the present fleet, whose hosts started one by one.
         let is_apart = |at: &Option<i64>| at.map(|at| at.saturating_add(TOGETHER_MS)) <= oldest_present;
         let is_exchanged =
             old_fleet.len() > 1 && (old_fleet.iter().all(is_apart) || old_fleet.iter().all(|at| *at == old_fleet[0]));

@@ -136,8 +136,8 @@ impl Holder {
         self.witnessed_lease().map_or(plain, |lease| lease / 2)
     }
 
-    /// How long an attempt may take before the first lease. A busy manager is slow to answer, and cutting the attempt off
-    /// would only add to its work. The connection's pings find a dead one sooner.
+    /// How long an attempt may take before the first lease. A busy manager is slow to answer, and cutting the attempt
+    /// off would only add to its work. The connection's pings find a dead one sooner.
     fn first_deadline(&self) -> Duration {
         (self.settings.registration_patience / 6).min(LONGEST_REGISTRATION).max(self.settings.call_deadline_floor)
     }
@@ -196,7 +196,8 @@ impl Holder {
         }
     }
 
-    /// What the quota accounts need to know about `grant`, after the step that took it. `None` if it was for another life.
+    /// What the quota accounts need to know about `grant`, after the step that took it. `None` if it was for another
+    /// life.
     #[must_use]
     pub fn receipt(&self, attempt: Attempt, grant: &Grant) -> Option<Receipt> {
         if attempt.executor != self.life.executor {

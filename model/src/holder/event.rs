@@ -223,8 +223,8 @@ pub enum Effect {
     ArmFence(Tick),
     /// Admit nothing at all.
     CloseFence,
-    /// Tell the host that these shards are lost, not handed over. Comes before their sweep, unless that is running already.
-    /// A shard may be named again until its sweep ends.
+    /// Tell the host that these shards are lost, not handed over. Comes before their sweep, unless that is running
+    /// already. A shard may be named again until its sweep ends.
     Lost {
         /// What is lost.
         shards: Vec<(ShardId, ShardEpoch)>,

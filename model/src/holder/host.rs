@@ -9,7 +9,8 @@ use crate::host_report::{HostReport, ShardRefusal, valid_reason};
 use crate::ids::{ShardEpoch, ShardId};
 use crate::time::Tick;
 
-/// Beyond this many refusals the reasons are left out, so that a renewal fits one message even if all shards are refused.
+/// Beyond this many refusals the reasons are left out, so that a renewal fits one message even if all shards are
+/// refused.
 const MAX_REASONS: usize = 1024;
 
 /// What a host tells the lease holder. An event about an epoch that is not assigned any more is ignored.
@@ -42,11 +43,11 @@ pub enum HostEvent {
     Unfit(String),
     /// The host can serve again.
     Fit,
-    /// Whether the host has work that holds no shard, and may use quotas. An orderly stop keeps the lease until that has
-    /// ended, so the host must bound it.
+    /// Whether the host has work that holds no shard, and may use quotas. An orderly stop keeps the lease until that
+    /// has ended, so the host must bound it.
     NeedsQuotas(bool),
-    /// Whether the host has stepped aside for others. It then asks no witness, so that its shards move even if it cannot
-    /// reach their leader.
+    /// Whether the host has stepped aside for others. It then asks no witness, so that its shards move even if it
+    /// cannot reach their leader.
     StepsAside(bool),
     /// The number of partitions in the host's database of objects.
     Partitions(std::num::NonZeroU32),
@@ -60,8 +61,7 @@ impl Holder {
     }
 
     /// Makes the first registration say that the host is unfit, so that it gets no shard until [`HostEvent::Fit`]. Call
-    /// this
-    /// before [`Event::Started`](super::Event::Started).
+    /// this before [`Event::Started`](super::Event::Started).
     pub fn begin_unfit(&mut self, reason: &str) {
         self.report.unfit = Some(valid_reason(reason));
         self.report.number += 1;

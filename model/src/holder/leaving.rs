@@ -15,8 +15,7 @@ use crate::time::Tick;
 use std::time::Duration;
 
 /// How much longer than its grace a sweep may take before a leaving process stops waiting for it. The process then
-/// exits
-/// without deregistering, so that shards which may still be in use move only after the lease has lapsed.
+/// exits without deregistering, so that shards which may still be in use move only after the lease has lapsed.
 pub const SWEEP_SLACK: Duration = Duration::from_secs(5);
 
 /// How long a leaving process tries to deregister. One attempt gets at most half, so a silent manager cannot use it up.

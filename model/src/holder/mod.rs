@@ -3,8 +3,7 @@
 //! An executor may serve a shard only while the leader assigns it and the lease is live. [`Holder`], the lease holder,
 //! is the state machine that ensures this. [`Holder::step`] takes an event and the present instant, and returns effects
 //! for the shell to perform. A lease is counted from the step that asked for it, which is before the request is sent,
-//! so
-//! it never ends later here than at the leader.
+//! so it never ends later here than at the leader.
 //!
 //! - The *host* is the part of the executor that loads and serves shards. The *fence* admits its work.
 //! - A shard is *open* while the fence admits work for it, and *closed* otherwise.
@@ -59,8 +58,7 @@ pub struct Settings {
     /// How much the rates of two clocks may differ.
     pub allowance: Allowance,
     /// Whether a shard that was closed may be opened again under the same epoch. That is safe only if storage checks
-    /// more
-    /// than the epoch, as it does for agents. Otherwise the executor asks for a higher epoch first.
+    /// more than the epoch, as it does for agents. Otherwise the executor asks for a higher epoch first.
     pub reuse_epochs: bool,
     /// The managers' addresses, as text for error messages.
     pub managers: String,
@@ -125,8 +123,7 @@ pub struct Holder {
     /// The epochs that the leader is asked to exceed, because storage has recorded them or the host has used them.
     floors: BTreeMap<ShardId, ShardEpoch>,
     /// The epoch at which a fenced write last caused an immediate renewal of each shard. This happens once per epoch,
-    /// so
-    /// that repeated refusals cause no busy loop.
+    /// so that repeated refusals cause no busy loop.
     fenced: BTreeMap<ShardId, ShardEpoch>,
     /// The highest epoch at which each shard was closed, in any life. Empty with [`Settings::reuse_epochs`].
     used: BTreeMap<ShardId, ShardEpoch>,
@@ -156,7 +153,7 @@ pub struct Holder {
     has_asked_to_register: bool,
     /// Whether any grant was ever heard: then patience no longer matters.
     ever_granted: bool,
-    /// When patience for the first grant ends (R38).
+    /// When the process gives up, unless it has received a grant.
     patience_until: Tick,
     /// Whether a manager has shed a registration since the last grant.
     was_shed: bool,
@@ -296,8 +293,7 @@ impl Holder {
     }
 
     /// This executor's answer to an inspection. The shards and the deadline come from `fence`, because the fence
-    /// decides
-    /// what callers get.
+    /// decides what callers get.
     #[must_use]
     pub fn inspection(&self, now: Tick, fence: &Fence, condition: Condition) -> Inspection {
         let left = fence.deadline().since(now).as_millis();

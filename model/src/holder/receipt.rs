@@ -169,8 +169,7 @@ impl Holder {
     /// Releases the shards of a sweep that are done before the rest of it.
     ///
     /// A leaving process gives all shards back together instead. If its claim lacked shards that the leader has not
-    /// asked
-    /// for, the leader would conclude that its pushes do not arrive.
+    /// asked for, the leader would conclude that its pushes do not arrive.
     pub(super) fn cleared(&mut self, now: Tick, id: WorkId, shards: &[ShardId], out: &mut Vec<Effect>) {
         if !self.is_leaving() {
             let cleared = self.shards.cleared(id, shards);
@@ -185,8 +184,7 @@ impl Holder {
     }
 
     /// Finishes with shards whose sweep is over. One that has been assigned again is opened at its new epoch. The
-    /// others
-    /// leave the claim, and the manager is told at once.
+    /// others leave the claim, and the manager is told at once.
     fn let_go(&mut self, now: Tick, swept: &[(ShardId, ShardEpoch)], out: &mut Vec<Effect>) {
         out.extend(swept.iter().map(|&(shard, epoch)| Effect::Note(Note::ShardSwept { shard, epoch })));
         self.open_waiting(out);
@@ -212,8 +210,7 @@ impl Holder {
         let Some(assigned) = self.shards.assigned(shard) else { return };
 
         // If the write belongs to an earlier assignment, the current assignment itself may have recorded its epoch.
-        // That
-        // needs no floor.
+        // That needs no floor.
         if let Some(recorded) = recorded
             && (recorded > assigned || (recorded == assigned && held == assigned))
         {

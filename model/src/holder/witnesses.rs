@@ -38,8 +38,7 @@ impl Extensions {
     }
 
     /// When to ask the witnesses: once half of the lease is left, and then after each sixth of it. `None` once the
-    /// lease
-    /// has reached its ceiling.
+    /// lease has reached its ceiling.
     fn next_request(&self, deadline: Tick) -> Option<Tick> {
         if deadline >= self.ceiling {
             return None;
@@ -53,8 +52,9 @@ impl Extensions {
 impl Holder {
     /// The part of a grant's length that this executor uses.
     ///
-    /// A manager of a release without witnesses can lead and grant without leaving a trace in the store. Its successor would
-    /// go by the short length that is stored. So such a grant is cut to the last length that a newer manager gave.
+    /// A manager of a release without witnesses can lead and grant without leaving a trace in the store. Its successor
+    /// would go by the short length that is stored. So such a grant is cut to the last length that a newer manager
+    /// gave.
     pub(super) fn usable_ttl(&self, grant: &Grant) -> Ttl {
         match (&grant.witnessing, self.stored_ttl) {
             (Witnessing::Unsupported, Some(stored)) => grant.ttl.min(stored),
@@ -90,6 +90,7 @@ impl Holder {
         if !self.live {
             return false;
         }
+
         let Some(extensions) = &self.extensions else { return false };
         let Some(since) = extensions.majority_since() else { return false };
         let deadline = holder_deadline(since, extensions.terms.lease, self.settings.allowance);
@@ -167,8 +168,9 @@ impl Holder {
         self.live && self.extensions.as_ref().is_some_and(|extensions| extensions.is_riding)
     }
 
-    /// The pause after a failed renewal, if witnesses can extend the lease. A fleet that keeps dialling every manager would
-    /// crowd out its own extensions. So the witnesses are asked first, and the pause is long while none knows of a leader.
+    /// The pause after a failed renewal, if witnesses can extend the lease. A fleet that keeps dialling every manager
+    /// would crowd out its own extensions. So the witnesses are asked first, and the pause is long while none knows of
+    /// a leader.
     pub(super) fn witnessed_pause(&mut self, now: Tick) -> Option<Duration> {
         if !self.live {
             return None;

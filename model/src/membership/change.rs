@@ -45,10 +45,11 @@ pub enum Change {
     },
     /// Ends a membership. Its tunnels have departed at the given time, in Unix milliseconds.
     Remove(MembershipId, i64),
-    /// Ends the tunnels of unregistered executors at the given time, in Unix milliseconds. Their clean-ups may never come,
-    /// because a store that was restored from a backup has forgotten those that it had applied.
+    /// Ends the tunnels of unregistered executors at the given time, in Unix milliseconds. Their clean-ups may never
+    /// come, because a store that was restored from a backup has forgotten those that it had applied.
     EndUnregistered(i64),
-    /// Deletes the records of unregistered executors, except those with a tunnel after the given time, in Unix milliseconds.
+    /// Deletes the records of unregistered executors, except those with a tunnel after the given time, in Unix
+    /// milliseconds.
     Purge(i64),
 }
 
@@ -70,8 +71,8 @@ impl ClusterState {
         self.members().tunnels.iter().filter(|(id, record)| record.holder().is_some() && self.executor(**id).is_none())
     }
 
-    /// The records that [`Change::Purge`] deletes. A registered executor's record stays, because its next tunnel is checked
-    /// against the secret's hash and the number.
+    /// The records that [`Change::Purge`] deletes. A registered executor's record stays, because its next tunnel is
+    /// checked against the secret's hash and the number.
     pub(crate) fn purgeable(&self, until_ms: i64) -> impl Iterator<Item = ExecutorId> {
         let is_old = move |record: &TunnelRecord| {
             record.holder().is_none() && record.departed_at_ms().is_none_or(|at| at <= until_ms)
@@ -175,7 +176,8 @@ impl Members {
         Ok(self.gateways.insert(id, row))
     }
 
-    /// Applies a notice from the gateway `id`, unless it is outdated or has the wrong secret. Returns whether a record changed.
+    /// Applies a notice from the gateway `id`, unless it is outdated or has the wrong secret. Returns whether a record
+    /// changed.
     fn apply_notice(&mut self, notice: &Notice<SecretHash>, id: GatewayId, gateway: &Gateway, at_ms: i64) -> bool {
         let number = notice.number;
         let record = match self.record_for(notice) {

@@ -1,7 +1,7 @@
 //! Gateways as members of the cluster, and the tunnels that executors hold to them.
 //!
-//! An executor without an open port gets its requests through a *tunnel*, a connection that it opens to a gateway. Every
-//! router must therefore learn which gateway holds which tunnel.
+//! An executor without an open port gets its requests through a *tunnel*, a connection that it opens to a gateway.
+//! Every router must therefore learn which gateway holds which tunnel.
 //!
 //! A gateway has a lease from the manager, and no shards. It renews the lease with *beats*, which also report the
 //! tunnels that have opened (*openings*) and ended (*clean-ups*). The manager stores one record for each life of a

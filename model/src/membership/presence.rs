@@ -77,7 +77,8 @@ impl TunnelRecord {
         }
     }
 
-    /// Ranks the lives of one name. The highest determines the name's presence: one that is present, else the last to depart.
+    /// Ranks the lives of one name. The highest determines the name's presence: one that is present, else the last to
+    /// depart.
     pub(crate) const fn relevance(&self) -> (bool, Option<i64>) {
         (self.holder().is_some(), self.departed_at_ms())
     }
@@ -94,7 +95,8 @@ impl Members {
 }
 
 impl Routing {
-    /// The presence of `name` according to this table, which was received `age` ago. The reader's wall clock is not used.
+    /// The presence of `name` according to this table, which was received `age` ago. The reader's wall clock is not
+    /// used.
     #[must_use]
     pub fn presence(&self, name: ExecutorName, age: Duration) -> PresenceReport {
         self.members.presence(name, self.sent_at_ms.saturating_add_unsigned(millis(age)), self.reconnect_grace)

@@ -34,7 +34,8 @@ pub struct TunnelRecord {
     pub number: TunnelNumber,
     /// What became of that tunnel.
     pub state: TunnelState,
-    /// The address of the gateway that reported it last. A reaped gateway may still pass calls on, so routers keep trying it.
+    /// The address of the gateway that reported it last. A reaped gateway may still pass calls on, so routers keep
+    /// trying it.
     pub address: Option<Address>,
 }
 
@@ -104,7 +105,8 @@ impl TunnelRecord {
         number > self.number || (number == self.number && orphaned)
     }
 
-    /// Whether a clean-up of tunnel `number` would change this record. A clean-up may arrive before the tunnel's opening.
+    /// Whether a clean-up of tunnel `number` would change this record. A clean-up may arrive before the tunnel's
+    /// opening.
     #[must_use]
     pub fn accepts_clean_up(&self, number: TunnelNumber) -> bool {
         let ended = matches!(self.state, TunnelState::Departed { ended: true, .. });

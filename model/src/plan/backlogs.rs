@@ -1,9 +1,9 @@
 //! Finds the hosts with a *backlog*: shards that wait for their turn to load, and that an idle host could load sooner.
 //!
 //! Loads queue inside the application, at a lock or a connection pool, where no report shows them. But concurrent loads
-//! end
-//! together, while queued ones end one after the other. So the planner measures the pace at which a host's loads end. A
-//! *batch* is the number of shards that the host loads in [`BATCH`], and a host with more than that left has a backlog.
+//! end together, while queued ones end one after the other. So the planner measures the pace at which a host's loads
+//! end. A *batch* is the number of shards that the host loads in [`BATCH`], and a host with more than that left has a
+//! backlog.
 
 use crate::ids::ExecutorId;
 use crate::time::Tick;

@@ -1,8 +1,7 @@
 //! Remembers where shards were before their owner left, so that a restarted executor gets the same shards back.
 //!
 //! A shard's *home* is the name of the last executor that lost it by leaving. This module also knows how long each
-//! shard has
-//! been with its owner, since balancing moves the longest-staying shard first.
+//! shard has been with its owner, since balancing moves the longest-staying shard first.
 
 use crate::deadlines::Deadlines;
 use crate::ids::{ExecutorName, Revision, ShardCount, ShardId};

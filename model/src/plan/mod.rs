@@ -3,8 +3,7 @@
 //! A *taker* is an executor (a *host*) that may keep shards. Each taker has a *share*: its part of the shard count, in
 //! proportion to its weight. At rest it owns its share, rounded down or up. A shard without an owner goes to whoever is
 //! furthest below its share. A shard moves only from an executor above its share to one below it, and only if one of
-//! the two
-//! is off by a whole shard or would have none.
+//! the two is off by a whole shard or would have none.
 //!
 //! An executor may be unable to fill its share, because it is silent or refuses shards. The others then even out among
 //! themselves: a shard moves if its owner is left with at least as much for its weight as the receiver then has. With
@@ -12,12 +11,10 @@
 //!
 //! A move has a *target*, and lasts until the target serves the shard. Its stages are planned, preparing, releasing and
 //! loading. A target's *window* limits how many shards may be out of service on their way to it. The window starts at
-//! one
-//! shard and grows as moves succeed, so that a broken executor harms few shards.
+//! one shard and grows as moves succeed, so that a broken executor harms few shards.
 //!
 //! The leader keeps one `Planner`, which reads only what has changed since its last plan. [`plan`] makes a single plan
-//! with a
-//! new planner.
+//! with a new planner.
 
 mod backlogs;
 mod homes;
@@ -179,8 +176,7 @@ pub struct Limits {
     /// How many shards this plan may release. Shards that are already being released count against the limit.
     pub max_moves: u32,
     /// Executors that are given nothing now, because they are unreachable, lagging or unheard. Each keeps its shards up
-    /// to its
-    /// share. What it has beyond that goes to others that are below their shares.
+    /// to its share. What it has beyond that goes to others that are below their shares.
     pub keep_only: BTreeSet<ExecutorId>,
 }
 
@@ -212,10 +208,9 @@ impl Hosts for Limits {
 
 /// Plans for `state`, as if no host were unfit or refused a shard. Deterministic.
 ///
-/// Executors that leave ([`crate::state::Executor::takes_shards`]) give up everything, but only while somebody can take it.
-/// All unassigned shards are granted at once. A shard whose epochs are exhausted is neither granted nor released,
-/// because it
-/// could never have another owner.
+/// Executors that leave ([`crate::state::Executor::takes_shards`]) give up everything, but only while somebody can take
+/// it. All unassigned shards are granted at once. A shard whose epochs are exhausted is neither granted nor released,
+/// because it could never have another owner.
 #[must_use]
 pub fn plan(state: &ClusterState, limits: &Limits) -> Plan {
     let rules = Rules { max_moves: limits.max_moves, ..Rules::default() };

@@ -1,8 +1,7 @@
 //! The moves that are decided, but whose shards are still served by their owners.
 //!
 //! Such a move waits for its turn, or for its target to prepare the shard. The queue is indexed by shard, by target and
-//! by
-//! owner, so that the planner never has to scan it.
+//! by owner, so that the planner never has to scan it.
 
 use super::Reason;
 use crate::ids::{ExecutorId, ShardId};

@@ -1,10 +1,8 @@
 //! Evens out the counts of shards: finds the executor that needs a shard most, and the one that can best spare it.
 //!
 //! A *taker* is an executor that may keep shards. Its *share* is its part of all shards, in proportion to its weight.
-//! Shares
-//! are rarely whole numbers, so takers are compared by their [`Entitlement`] to one more shard, or to their last one. A
-//! shard
-//! that is on its way counts at its target.
+//! Shares are rarely whole numbers, so takers are compared by their [`Entitlement`] to one more shard, or to their last
+//! one. A shard that is on its way counts at its target.
 
 use crate::health::Takers;
 use crate::ids::ExecutorId;
@@ -28,7 +26,8 @@ pub(super) enum Availability {
     Open,
     /// It has as many moves under way as it may. More will follow.
     Busy,
-    /// It has failed lately, or a load takes too long. It gets only shards that nobody serves, and only as a last resort.
+    /// It has failed lately, or a load takes too long. It gets only shards that nobody serves, and only as a last
+    /// resort.
     Held,
     /// It was found unable to gain shards. Choices skip it until the planner reads it again.
     Waiting,
@@ -127,8 +126,7 @@ impl Load {
     /// Whether a shard should move from this taker to the taker `to` (L3).
     ///
     /// A shard moves to a stronger entitlement, or evens out two takers that have none, so it never moves back. A taker
-    /// that
-    /// cannot gain shards now keeps all that it is entitled to.
+    /// that cannot gain shards now keeps all that it is entitled to.
     fn should_give(self, to: Self) -> bool {
         match (self.entitlement_after(0), to.entitlement_after(1)) {
             (Entitlement::None, Entitlement::None) => !self.waiting && self.level_after(-1) >= to.level_after(1),

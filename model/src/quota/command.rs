@@ -121,7 +121,8 @@ impl QuotaCommand {
 }
 
 impl Holding {
-    /// The part of `usage` that applies to this allotment. If `usage` is about another allotment, that is only its demand.
+    /// The part of `usage` that applies to this allotment. If `usage` is about another allotment, that is only its
+    /// demand.
     pub(super) fn own(&self, usage: &Usage) -> Usage {
         if usage.number == self.number && self.number != 0 {
             *usage
@@ -132,8 +133,8 @@ impl Holding {
 
     /// This holding with the totals in `usage` merged in. Of each total, the greater counts.
     ///
-    /// An executor can report a greater total granted than is stored: after it has used more than it held, and after the
-    /// store was restored from a backup.
+    /// An executor can report a greater total granted than is stored: after it has used more than it held, and after
+    /// the store was restored from a backup.
     pub(super) fn with_totals(mut self, usage: &Usage) -> Self {
         let usage = self.own(usage);
         self.granted = self.granted.max(usage.granted);
@@ -350,8 +351,8 @@ impl Ledger {
         }
     }
 
-    /// Ends the allotments of an executor that is removed. Its shares become free, its slots become free or linger, and its
-    /// unspent capacity is written off.
+    /// Ends the allotments of an executor that is removed. Its shares become free, its slots become free or linger, and
+    /// its unspent capacity is written off.
     pub(crate) fn remove_executor(&mut self, executor: ExecutorId, gone: &Executor, since: Revision) {
         for (name, kind, row) in self.held_by(executor) {
             let resource = self.resources.get_mut(&name).expect("the resource was just listed");

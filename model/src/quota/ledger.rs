@@ -1,8 +1,8 @@
 //! What the store keeps of quotas: the resources, and what executors and callers hold of them.
 //!
-//! Amounts are kept as totals that only grow, so a report that is repeated or late does no harm. An amount is *out* while
-//! it counts against the limit. When an executor vanishes, the capacity that it may have spent is *written off*, and its
-//! slots may *linger*: they stay taken for as long as its work may still run.
+//! Amounts are kept as totals that only grow, so a report that is repeated or late does no harm. An amount is *out*
+//! while it counts against the limit. When an executor vanishes, the capacity that it may have spent is *written off*,
+//! and its slots may *linger*: they stay taken for as long as its work may still run.
 
 mod reservations;
 

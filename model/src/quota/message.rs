@@ -1,11 +1,11 @@
 //! What executors and the leader tell each other about quotas.
 //!
-//! An executor applies a [`QuotaGrant`] only if its grant has the highest `seq` so far of the manager that it follows, and
-//! does so before a renewal names that `seq` as heard. Reports and grants list only the resources that the executor has
-//! asked for, so a resource that it does not use costs it nothing.
+//! An executor applies a [`QuotaGrant`] only if its grant has the highest `seq` so far of the manager that it follows,
+//! and does so before a renewal names that `seq` as heard. Reports and grants list only the resources that the executor
+//! has asked for, so a resource that it does not use costs it nothing.
 //!
-//! A renewal never waits for a write. If more must be stored or taken back first, the answer is [`Supply::Pending`], and a
-//! hint to renew at once follows.
+//! A renewal never waits for a write. If more must be stored or taken back first, the answer is [`Supply::Pending`],
+//! and a hint to renew at once follows.
 
 use super::account::QuotaError;
 use super::{Definition, ResourceName};
@@ -14,14 +14,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a renewal or `Deregister` says about quotas. An executor that supports quotas sends one with each, even if empty.
+/// What a renewal or `Deregister` says about quotas. An executor that supports quotas sends one with each, even if
+/// empty.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct QuotaReport {
-    /// Never falls within one life, and rises whenever `usage` differs. The leader ignores a report below the one it has.
+    /// Never falls within one life, and rises whenever `usage` differs. The leader ignores a report below the one it
+    /// has.
     pub number: u64,
     /// The [`QuotaGrant::catalog_version`] of the catalog that the executor has; 0 for none.
     pub catalog_version: u64,
-    /// Each resource of which it has an allotment, or wants one. In `Deregister`, a missing entry means nothing was spent.
+    /// Each resource of which it has an allotment, or wants one. In `Deregister`, a missing entry means nothing was
+    /// spent.
     pub usage: BTreeMap<ResourceName, Usage>,
 }
 
@@ -81,7 +84,8 @@ pub struct QuotaGrant {
 pub struct Catalog {
     /// Those that can be reserved.
     pub resources: BTreeMap<ResourceName, Definition>,
-    /// Those that an operator removed. They refuse reservations. Their totals are kept and reported: they may be set again.
+    /// Those that an operator removed. They refuse reservations. Their totals are kept and reported: they may be set
+    /// again.
     pub removed: BTreeSet<ResourceName>,
 }
 
@@ -99,8 +103,9 @@ impl Catalog {
 /// `return_idle` and the share's burst. So whatever is granted is used at least once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Allotment {
-    /// Slots and capacity: the revision that first stored this allotment; 0 while there is none. A new registration and a
-    /// new period each get a new number. Under another number all totals start at zero, and older reservations do not count.
+    /// Slots and capacity: the revision that first stored this allotment; 0 while there is none. A new registration and
+    /// a new period each get a new number. Under another number all totals start at zero, and older reservations do not
+    /// count.
     pub number: u64,
     /// Slots and capacity: the total granted. The executor keeps the greater.
     pub granted: u64,
@@ -122,8 +127,8 @@ pub struct Allotment {
     pub confirm: bool,
     /// What the reported reservations can expect if they still wait after this.
     pub supply: Supply,
-    /// How much of [`Limit::most_at_once`](super::Limit::most_at_once) is used in the cluster, as far as the leader knows.
-    /// Only set with [`Supply::Exhausted`].
+    /// How much of [`Limit::most_at_once`](super::Limit::most_at_once) is used in the cluster, as far as the leader
+    /// knows. Only set with [`Supply::Exhausted`].
     pub used: u64,
     /// Capacity: how much of `used` is reserved and not spent, so that it may come back.
     pub returnable: u64,
@@ -156,7 +161,8 @@ pub enum Supply {
     /// Slots and capacity in wait mode: the executor is in line and will get a hint. Renew early only when `first` or
     /// `smallest` of the demand changes, also to 0. In reject mode each new reservation may ask again.
     Exhausted {
-        /// The largest reservation that could be served now. Such a one may overtake those that a capacity cannot serve.
+        /// The largest reservation that could be served now. Such a one may overtake those that a capacity cannot
+        /// serve.
         available: u64,
         /// When to ask again: always set for a rate, and the end of the period for a renewing capacity.
         retry_after: Option<Duration>,

@@ -1,8 +1,7 @@
 //! What a watcher of the routing table receives.
 //!
 //! A table has a row for each shard, and most commits change few of them. So a watcher gets the whole table once, and
-//! then
-//! only [`Difference`]s.
+//! then only [`Difference`]s.
 
 use crate::ids::{ExecutorId, GatewayId, InvalidValue, Revision, ShardEpoch, ShardId};
 use crate::membership::{Gateway, Members, Routing, TunnelRecord};
@@ -191,8 +190,7 @@ impl Difference {
     }
 
     /// The route of every shard after this difference. A route names its executor by an index into `owners`, the new
-    /// list, so
-    /// unchanged routes need new indexes too.
+    /// list, so unchanged routes need new indexes too.
     fn new_routes(&self, before: &RoutingTable, owners: &[Owner]) -> Result<Vec<Route>, InvalidValue> {
         let index = |id: ExecutorId| u32::try_from(owners.binary_search_by_key(&id, |it| it.executor).ok()?).ok();
         let new_indexes: Vec<_> = before.owners.iter().map(|owner| index(owner.executor)).collect();

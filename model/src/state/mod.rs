@@ -1,8 +1,7 @@
 //! The stored state of a cluster: who owns each shard, and which executors are registered.
 //!
 //! Only [`crate::command`] changes it, and its invariants are checked after every write. The leader hands out many
-//! snapshots,
-//! so the state is kept in structures whose clones share all that does not change.
+//! snapshots, so the state is kept in structures whose clones share all that does not change.
 //!
 //! A *life* is one registration of an executor, with its own id. It is *superseded* once a newer life has taken its
 //! name.

@@ -117,7 +117,8 @@ impl Witness {
         Ok(true)
     }
 
-    /// Answers the leader's poll, and from now on refuses the executors that it names. The caller sets [`PollAnswer::is_standby`].
+    /// Answers the leader's poll, and from now on refuses the executors that it names. The caller sets
+    /// [`PollAnswer::is_standby`].
     ///
     /// # Errors
     /// If the poll is for another witness.
@@ -191,7 +192,8 @@ impl Witness {
         })
     }
 
-    /// Refuses a request for another address. A witness that answered under two addresses would count twice in a majority.
+    /// Refuses a request for another address. A witness that answered under two addresses would count twice in a
+    /// majority.
     fn check_address(&self, asked: &Address) -> Result<(), Refusal> {
         if *asked == self.address {
             return Ok(());

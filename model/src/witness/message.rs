@@ -51,7 +51,8 @@ pub struct Poll {
     pub refuse: Vec<LeaseKeyHash>,
     /// How long the witness must refuse them.
     pub refuse_for: Ttl,
-    /// The leader's timeline, which the witness remembers. A witness that knows a later one refuses nobody for this leader.
+    /// The leader's timeline, which the witness remembers. A witness that knows a later one refuses nobody for this
+    /// leader.
     pub timeline: Option<Timeline>,
     /// After a failover: the executors in the store. The witness is to refuse all others, unless they have a grant on
     /// `timeline`.

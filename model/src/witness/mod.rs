@@ -7,8 +7,8 @@
 //! lease only when a majority has not extended it for the length of a whole lease. Any two majorities share a witness,
 //! so the leader never ends a lease that the executor still counts on.
 //!
-//! This module has the witness and what all three sides share. The executor's side is in [`crate::holder`], and the leader's
-//! in [`crate::leader`].
+//! This module has the witness and what all three sides share. The executor's side is in [`crate::holder`], and the
+//! leader's in [`crate::leader`].
 
 mod memory;
 mod message;

@@ -16,7 +16,8 @@ pub struct RidingThrough {
     pub idle: usize,
     /// The time until the first of those that serve must stop, unless a leader grants.
     pub left: Duration,
-    /// The shards that they have reported as served within the last lease. `None` if the release of one does not report that.
+    /// The shards that they have reported as served within the last lease. `None` if the release of one does not report
+    /// that.
     pub served: Option<BTreeSet<ShardId>>,
 }
 

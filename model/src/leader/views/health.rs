@@ -19,8 +19,8 @@ impl View {
         self.placement.health.objection(&input, &self.placement.loading, id, shard)
     }
 
-    /// A sentence for each of the first executors that may not take `shard`. If `shard` is `None`, only objections that apply
-    /// to every shard count.
+    /// A sentence for each of the first executors that may not take `shard`. If `shard` is `None`, only objections that
+    /// apply to every shard count.
     pub(super) fn objections(&self, shard: Option<ShardId>) -> Vec<String> {
         let owner = shard.and_then(|shard| self.state.shard(shard)?.state.executor());
         let others = self.state.executors().filter(|(id, _)| Some(*id) != owner);
@@ -81,8 +81,8 @@ impl View {
         ))
     }
 
-    /// Why `shard` has no owner, if the reason is that it is parked or a suspect. If `shard` is `None`, the answer is about
-    /// all shards without an owner.
+    /// Why `shard` has no owner, if the reason is that it is parked or a suspect. If `shard` is `None`, the answer is
+    /// about all shards without an owner.
     pub(super) fn why_withheld(&self, shard: Option<ShardId>) -> Option<String> {
         let health = &self.placement.health;
         let is_meant = |it: &ShardId| {

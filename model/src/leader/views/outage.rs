@@ -11,8 +11,8 @@ use std::time::Duration;
 const LONG: Duration = Duration::from_secs(15);
 
 impl View {
-    /// A sentence about the shards in a long outage, if there are any. The time counts from when a shard was last served,
-    /// however many hosts have tried to load it since.
+    /// A sentence about the shards in a long outage, if there are any. The time counts from when a shard was last
+    /// served, however many hosts have tried to load it since.
     pub(super) fn long_outage(&self, wall_ms: i64, history: &History) -> Option<String> {
         let loading = &self.placement.loading;
         let loads = || loading.owners().flat_map(|id| loading.at(id)).map(|(shard, it)| (shard, it.since));

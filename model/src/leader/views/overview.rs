@@ -1,7 +1,7 @@
 //! Sums up the cluster for the operator: the first sentence of `status`, and whether a process may be restarted.
 //!
-//! The sentence says how many shards are not served, in doubt or moving, the worst first. A shard is *in doubt* if it has
-//! an owner, but the leader has reason to think that the owner does not serve it.
+//! The sentence says how many shards are not served, in doubt or moving, the worst first. A shard is *in doubt* if it
+//! has an owner, but the leader has reason to think that the owner does not serve it.
 
 use super::reports::list;
 use super::status::{UNCONFIRMED, sorted};
@@ -242,7 +242,8 @@ fn unsettled(status: &ClusterStatus, set_aside: &[String], doubts: &BTreeMap<Exe
 fn protect_only_taker(status: &mut ClusterStatus) {
     let executors = &status.executors;
     let mut takers = executors.iter().filter(|it| !it.draining);
-    if let (Some(only), None) = (takers.next(), takers.next())
+    if let Some(only) = takers.next()
+        && takers.next().is_none()
         && let Some(Summary { restart_blocker: blocker @ None, .. }) = &mut status.summary
     {
         let which = if executors.len() > 1 { " that is not drained" } else { "" };

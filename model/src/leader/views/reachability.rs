@@ -19,8 +19,8 @@ impl View {
         Some(format!("is unreachable from {}", source(self.records.reachability.complaint(executor.id)?)))
     }
 
-    /// The trouble of an executor that gateways cannot reach. `None` if it does not renew either, because its silence is then
-    /// reported instead.
+    /// The trouble of an executor that gateways cannot reach. `None` if it does not renew either, because its silence
+    /// is then reported instead.
     pub(super) fn unreachable_trouble(&self, executor: &ExecutorStatus) -> Option<String> {
         let ExecutorStatus { id, name, address, .. } = executor;
         let complaint = self.records.reachability.complaint(*id)?;

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// A committed state as published to readers.
 ///
-/// Its routing table is built on demand, and shared for as long as anybody uses it. Keeping it longer would cost as much
-/// memory as a second copy of the state.
+/// Its routing table is built on demand, and shared for as long as anybody uses it. Keeping it longer would cost as
+/// much memory as a second copy of the state.
 #[derive(Debug)]
 pub struct Published {
     /// The manager process that leads.
@@ -57,7 +57,8 @@ impl Published {
 
     /// The routing table of this state.
     pub fn table(&self) -> Arc<RoutingTable> {
-        // The lock is held while the table is built, so that it is built only once. A panic leaves the old value intact.
+        // The lock is held while the table is built, so that it is built only once. A panic leaves the old value
+        // intact.
         let mut shared = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(table) = shared.upgrade() {
             return table;

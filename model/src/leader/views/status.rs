@@ -10,7 +10,8 @@ use crate::status::{ClusterStatus, ExecutorStatus, NOBODY_TAKES};
 use std::fmt;
 use std::time::Duration;
 
-/// The trouble of an executor whose storage fails. The leader does not know the error, so it points to the executor's log.
+/// The trouble of an executor whose storage fails. The leader does not know the error, so it points to the executor's
+/// log.
 fn oplogs_fail(kind: ExecutorKind, name: impl fmt::Display, condition: Condition) -> String {
     let ms = condition.oplog_failing_ms;
     if kind == ExecutorKind::Follower {
@@ -58,8 +59,8 @@ impl View {
         sorted(self.status_by_id())
     }
 
-    /// Like [`View::status`], but with the executors in the order of their ids. In that order, looking each of them up is
-    /// several times as fast.
+    /// Like [`View::status`], but with the executors in the order of their ids. In that order, looking each of them up
+    /// is several times as fast.
     pub(super) fn status_by_id(&self) -> ClusterStatus {
         let totals = self.state.totals();
         let mut executors: Vec<_> = self.state.executors().map(|(id, row)| self.executor_status(id, row)).collect();
@@ -122,7 +123,8 @@ impl View {
             self.pass_trouble.iter().map(|why| (Severity::Store, format!("the store does not take writes: {why}")));
         let mut troubles: Vec<(Severity, String)> = store.collect();
         troubles.extend(self.reconciling().map(|told| (Severity::Store, told)));
-        if let (None, Some((at, why))) = (&self.pass_trouble, &self.refused_write)
+        if self.pass_trouble.is_none()
+            && let Some((at, why)) = &self.refused_write
             && self.now.since(*at) < REFUSED_SHOWN
         {
             let ms = millis(self.now.since(*at));

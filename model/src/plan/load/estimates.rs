@@ -1,10 +1,8 @@
 //! Estimates each shard's share of the total load, and how uncertain that estimate is.
 //!
 //! Counts of calls are noisy, and placement must not chase noise. So a share is averaged over several *rounds* of
-//! readings.
-//! The average starts again when a reading is too far off to be noise. Estimating shares instead of rates makes a rise
-//! or
-//! fall of all traffic irrelevant.
+//! readings. The average starts again when a reading is too far off to be noise. Estimating shares instead of rates
+//! makes a rise or fall of all traffic irrelevant.
 
 use crate::ids::ShardId;
 use std::time::Duration;

@@ -1,8 +1,7 @@
 //! Chooses the moves that even out load (P8).
 //!
 //! A move costs service, and estimates of load are noisy. So the first move of a round needs a gap between two
-//! executors that
-//! noise cannot explain. After it the margins shrink, so that the round evens the load out well.
+//! executors that noise cannot explain. After it the margins shrink, so that the round evens the load out well.
 //!
 //! Each move lowers the sum of the executors' squared loads, each divided by its weight. So no move is undone while the
 //! estimates stay the same. These words are used here:

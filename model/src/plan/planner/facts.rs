@@ -1,8 +1,7 @@
 //! What the leader tells the planner between plans: commits, crashes, and the progress of hosts.
 //!
 //! These methods plan no moves of their own. They update what the planner knows, and mark the executors and shards that
-//! the
-//! next plan must read again.
+//! the next plan must read again.
 
 use super::{Departure, Input, Planner};
 use crate::command::{Cause, Changes, Move};
@@ -104,8 +103,7 @@ impl Planner {
     /// Notes that the process `id` has crashed.
     ///
     /// The crash counts against the shards whose loads it `interrupted`. If those are not known, it counts against all
-    /// that
-    /// the process had not finished loading.
+    /// that the process had not finished loading.
     pub fn crashed(&mut self, input: &Input<'_>, id: ExecutorId, interrupted: Option<&BTreeSet<ShardId>>, how: &str) {
         let unserved = self.loading.at(id).filter(|(_, it)| !it.lapsed).map(|(shard, _)| shard);
         let mut shards: Vec<_> = unserved.collect();
@@ -128,8 +126,7 @@ impl Planner {
     }
 
     /// The shards that a crash of `id` counts against: those that it may have begun to load, and those that another
-    /// owner
-    /// gave up for it.
+    /// owner gave up for it.
     ///
     /// Other shards were granted to it without its knowledge, as when their owner died at the same time as it did.
     pub fn harmed_by_crash(&self, id: ExecutorId) -> BTreeSet<ShardId> {
@@ -154,8 +151,7 @@ impl Planner {
     }
 
     /// Notes whether a new `progress` shows that the application of `id` has failed or recovered. Call it while
-    /// `input.hosts`
-    /// still has the previous report.
+    /// `input.hosts` still has the previous report.
     ///
     /// Returns whether a plan was waiting for this sign of life.
     pub fn hear_life(&mut self, input: &Input<'_>, id: ExecutorId, progress: &Progress) -> bool {

@@ -1,8 +1,7 @@
 //! Keeps the shards of each partition of the objects database on few executors.
 //!
 //! An executor batches its writes for each partition separately, and small batches are expensive. So the planner wants
-//! few
-//! *pairs* of a partition and an executor that has shards of it.
+//! few *pairs* of a partition and an executor that has shards of it.
 //!
 //! Moves for balance prefer the shards whose departure ends a pair. Once no executor has come or gone for a while, an
 //! *exchange* regroups the rest. It leaves each executor with as many shards as it had.
@@ -44,8 +43,7 @@ impl Grouping {
     }
 
     /// Sorts an executor's `shards` so that the partition of which it has fewest comes last, and is given away first.
-    /// Within
-    /// a partition, the order stays.
+    /// Within a partition, the order stays.
     pub fn sort_for_giving(self, shards: &mut [ShardId]) {
         if self.partitions.is_none() {
             return;
@@ -64,8 +62,7 @@ impl Grouping {
 /// How many shards each pair should have, so that there are few pairs and each executor keeps its count.
 ///
 /// The largest pairs grow first, so most shards stay where they are. Each chosen pair fills its executor or completes
-/// its
-/// partition, so there are fewer pairs than executors and partitions together.
+/// its partition, so there are fewer pairs than executors and partitions together.
 fn compacted(held: &BTreeMap<Pair, Vec<ShardId>>) -> BTreeMap<Pair, usize> {
     // How many shards of each partition are still to be placed, and how many each executor still has room for.
     let mut unplaced = BTreeMap::<u32, usize>::new();
@@ -83,7 +80,8 @@ fn compacted(held: &BTreeMap<Pair, Vec<ShardId>>) -> BTreeMap<Pair, usize> {
         // Once the existing pairs are used up, the first partition with shards left goes to the first executor with
         // room.
         let (partition, id) = by_size.pop().map_or(first_open, |(_, pair)| pair);
-        let (Some(&left), Some(&free)) = (unplaced.get(&partition), room.get(&id)) else { continue };
+        let Some(&left) = unplaced.get(&partition) else { continue };
+        let Some(&free) = room.get(&id) else { continue };
         let count = left.min(free);
         wanted.insert((partition, id), count);
         set_or_remove(&mut unplaced, partition, left - count);

@@ -1,8 +1,7 @@
 //! Gives work to *idle* hosts, which are those that load no shard.
 //!
 //! - A *suspect* is a shard that was loading during repeated crashes. Each is loaded alone on an idle host, so that
-//!   another
-//!   crash shows whether it is to blame.
+//!   another crash shows whether it is to blame.
 //! - A host with a *backlog* loads its shards one after the other. Idle hosts take over some of those that still wait.
 
 use super::{Input, Planner};
@@ -91,8 +90,7 @@ impl Planner {
     fn relieve_backlogs(&mut self, input: &Input<'_>, mut idle: Vec<ExecutorId>) {
         idle.retain(|id| match self.health.against_moves(input, &self.loading, *id) {
             // A host that is paused after a crash still helps, since that is when backlogs arise. A host that refuses
-            // shards
-            // would only send them back.
+            // shards would only send them back.
             Some(Objection::Paused(..) | Objection::WindowFull) => !self.restricted.contains(id),
             objection => objection.is_none(),
         });
@@ -127,8 +125,7 @@ impl Planner {
     /// The shards that wait to load at `id` and may go elsewhere, the last in line first.
     ///
     /// The first `running` shards in line stay, since they are probably being loaded. A shard that came by a move stays
-    /// too, so
-    /// that no load is broken off twice.
+    /// too, so that no load is broken off twice.
     fn waiting_at(&self, input: &Input<'_>, id: ExecutorId, running: usize) -> Vec<ShardId> {
         let mut line: Vec<_> =
             self.loading.at(id).filter(|(_, it)| !it.lapsed).map(|(shard, it)| (it.since, shard)).collect();

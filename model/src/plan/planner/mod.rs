@@ -1,12 +1,10 @@
 //! The planner, which decides the moves of shards. [`crate::plan`] explains the rules and the words.
 //!
 //! A plan must stay cheap in a large cluster. So the planner keeps its counts between plans, and reads again only what
-//! a
-//! commit or a report has changed.
+//! a commit or a report has changed.
 //!
 //! A shard counts towards its target's share from the moment that its move is planned. Targets are advice: they grant
-//! nothing
-//! and are not stored. A new leader chooses them anew.
+//! nothing and are not stored. A new leader chooses them anew.
 //!
 //! | A shard that is | is in |
 //! | --- | --- |
@@ -289,8 +287,7 @@ impl Planner {
     /// Whether balancing may take `shard` from `owner`.
     ///
     /// A shard that is still loading may be taken only from its first owner ever. After any other move, callers already
-    /// wait for
-    /// the shard, and breaking off the load would make them wait longer.
+    /// wait for the shard, and breaking off the load would make them wait longer.
     fn is_spare(&self, input: &Input<'_>, owner: ExecutorId, shard: ShardId) -> bool {
         self.is_at_rest(input, owner, shard)
             && (self.loading.get(owner, shard).is_none() || input.row(shard).epoch.get() == 1)

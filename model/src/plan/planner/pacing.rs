@@ -1,10 +1,8 @@
 //! Decides when a planned move begins, so that few shards are out of service at a time.
 //!
 //! If the target can *prepare* shards, it first loads the shard read-only while the owner still serves it. It has a
-//! number of
-//! *slots* for that. The owner then releases the shard, once two limits allow it: the target's *window*, which is how
-//! many
-//! shards may be out of service on their way to it, and `max_moves` for the whole cluster.
+//! number of *slots* for that. The owner then releases the shard, once two limits allow it: the target's *window*,
+//! which is how many shards may be out of service on their way to it, and `max_moves` for the whole cluster.
 
 use super::{Departure, Input, Planner};
 use crate::ids::{ExecutorId, ShardId};

@@ -1,6 +1,5 @@
 //! The first step of a plan: reads again the shards and executors that have changed, and calls off the moves that no
-//! longer
-//! fit them.
+//! longer fit them.
 
 use super::{Input, Planner, is_movable};
 use crate::health::Health;
@@ -49,8 +48,7 @@ impl Planner {
         }
 
         // Hosts whose moves were called off have room again. So do hosts that failed to load a shard, if the shard has
-        // just
-        // turned out to be at fault.
+        // just turned out to be at fault.
         self.changed_executors.extend(self.health.review(input));
         for id in std::mem::take(&mut self.changed_executors) {
             self.update_availability(input, id);

@@ -1,8 +1,7 @@
 //! How the planner follows an operator's moves, pins and parking.
 //!
 //! Pins and parking are in the stored state. A move is not stored: the planner remembers it for a while as a *wish*. A
-//! pin or
-//! a wish *yields*, which means that it has no effect, while its executor cannot take the shard.
+//! pin or a wish *yields*, which means that it has no effect, while its executor cannot take the shard.
 
 use super::{Input, Planner};
 use crate::command::Command;

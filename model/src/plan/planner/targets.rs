@@ -36,8 +36,8 @@ impl Planner {
         self.shares.receiver(self.health.takers(input), worst, |_| true).is_some()
     }
 
-    /// Releases the shards that their owners cannot serve. Windows and the limit on moves protect shards that are served, so
-    /// they do not apply.
+    /// Releases the shards that their owners cannot serve. Windows and the limit on moves protect shards that are
+    /// served, so they do not apply.
     pub(super) fn release_unservable(&mut self, input: &Input<'_>) {
         let can_move = !self.restricted.is_empty() && self.has_receiver(input, Availability::Held);
         let mut releases = Vec::new();
@@ -68,8 +68,8 @@ impl Planner {
         self.out.plan.releases.extend(releases);
     }
 
-    /// Finds targets for the homeless shards. Unassigned shards choose first, because they can be granted now, and the others
-    /// only once they are released.
+    /// Finds targets for the homeless shards. Unassigned shards choose first, because they can be granted now, and the
+    /// others only once they are released.
     pub(super) fn place_homeless(&mut self, input: &Input<'_>) {
         if self.homeless.is_empty() || !self.has_receiver(input, Availability::Held) {
             return;
@@ -169,13 +169,14 @@ impl Planner {
         chosen
     }
 
-    /// Whether `shard` must not go to `id`. A `worst` of [`Availability::Held`] means that nobody serves the shard. It then
-    /// avoids every host that has refused it, however long ago.
+    /// Whether `shard` must not go to `id`. A `worst` of [`Availability::Held`] means that nobody serves the shard. It
+    /// then avoids every host that has refused it, however long ago.
     fn avoids(&self, input: &Input<'_>, id: ExecutorId, shard: ShardId, worst: Availability) -> bool {
         if worst == Availability::Held { self.has_refused(id, shard) } else { self.refuses(input.now, id, shard) }
     }
 
-    /// The preferred target of `shard`: its former owner after a failed move, else the operator's choice, else its home.
+    /// The preferred target of `shard`: its former owner after a failed move, else the operator's choice, else its
+    /// home.
     fn preferred_target(&mut self, input: &Input<'_>, shard: ShardId, worst: Availability) -> Option<ExecutorId> {
         if let Some(former) = self.fallbacks.remove(&shard)
             && !self.has_refused(former, shard)
@@ -248,9 +249,9 @@ impl Planner {
         self.shares.weights().map(bin).collect()
     }
 
-    /// Redistributes the `chosen` shards among the same targets, so that each gets consecutive ones. Logs and the history can
-    /// then list them briefly. If shards are grouped by partition, the order is by partition first. A shard that somebody
-    /// has refused keeps its target.
+    /// Redistributes the `chosen` shards among the same targets, so that each gets consecutive ones. Logs and the
+    /// history can then list them briefly. If shards are grouped by partition, the order is by partition first. A shard
+    /// that somebody has refused keeps its target.
     pub(super) fn in_ranges(&self, chosen: Vec<(ShardId, ExecutorId)>) -> Vec<(ShardId, ExecutorId)> {
         let (fixed, free): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|it| self.health.refusals().contains(it.0));
         let (mut shards, mut targets): (Vec<_>, Vec<_>) = free.into_iter().unzip();

@@ -87,7 +87,11 @@ impl Accounts {
         match self.heard.filter(|(manager, _)| *manager == receipt.manager) {
             Some((_, seq)) if receipt.seq <= seq => return self.set_deadline(now, receipt.deadline),
             Some(_) => {}
-            None => self.iter_mut().for_each(Account::follow_another_manager),
+            None => {
+                for account in self.iter_mut() {
+                    account.follow_another_manager();
+                }
+            }
         }
 
         self.heard = Some((receipt.manager, receipt.seq));
@@ -126,7 +130,9 @@ impl Accounts {
     pub fn begin_life(&mut self, now: Tick) {
         self.set_deadline(now, Tick::ZERO);
         self.heard = None;
-        self.iter_mut().for_each(|account| account.begin_life(now));
+        for account in self.iter_mut() {
+            account.begin_life(now);
+        }
     }
 
     /// The report for a renewal that is sent now.

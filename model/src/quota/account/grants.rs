@@ -65,7 +65,8 @@ impl Account {
             }
         }
 
-        // A debt without an allotment makes the account ask for one. Skip that if the leader has just had nothing to give.
+        // A debt without an allotment makes the account ask for one. Skip that if the leader has just had nothing to
+        // give.
         if self.totals.number != 0 || allotment.supply == Supply::Open {
             self.spend_overrun();
         }
@@ -120,7 +121,8 @@ impl Account {
         self.deadline = deadline;
     }
 
-    /// Starts over because the registration is gone. Use that the leader never heard of is charged to the next allotment.
+    /// Starts over because the registration is gone. Use that the leader never heard of is charged to the next
+    /// allotment.
     pub(super) fn begin_life(&mut self, now: Tick) {
         let overdraft = self.overdraft();
         self.start_over(now);

@@ -22,7 +22,8 @@ pub struct Loan {
 }
 
 impl Account {
-    /// Lends half of what is available, up to `most`. Lends nothing while each reservation needs the account's decision.
+    /// Lends half of what is available, up to `most`. Lends nothing while each reservation needs the account's
+    /// decision.
     pub fn lend(&mut self, now: Tick, most: u64) -> Option<Loan> {
         let amount = self.available(now).div_ceil(2).min(most).min(self.limit());
         if amount == 0 || self.debt > 0 || self.terms.removed || !self.queue.is_empty() {

@@ -1,11 +1,11 @@
 //! An executor's side of quotas: what it holds, what it has spent, and who waits.
 //!
-//! [`Accounts`] takes grants and writes reports. It has one [`Account`] for each resource, which serves reservations from
-//! the executor's allotment without asking the leader. A reservation that does not fit waits in line, and the account
-//! asks for an early renewal to get more.
+//! [`Accounts`] takes grants and writes reports. It has one [`Account`] for each resource, which serves reservations
+//! from the executor's allotment without asking the leader. A reservation that does not fit waits in line, and the
+//! account asks for an early renewal to get more.
 //!
-//! A reservation that is served gets a [`Ticket`], and is *settled* with what it really used. Units are *idle* while the
-//! executor holds them and no reservation uses them.
+//! A reservation that is served gets a [`Ticket`], and is *settled* with what it really used. Units are *idle* while
+//! the executor holds them and no reservation uses them.
 
 mod accounts;
 mod bucket;
@@ -67,7 +67,8 @@ pub struct Account {
     queue: Queue,
     /// The outcomes that [`Account::take_decided`] has not returned yet.
     decided: Vec<(WaitId, Result<Ticket, QuotaError>)>,
-    /// The amount of the last failed [`Account::try_reserve`]. It is reported as demand, so that a later try can succeed.
+    /// The amount of the last failed [`Account::try_reserve`]. It is reported as demand, so that a later try can
+    /// succeed.
     tried: u64,
     reported: LastReport,
     /// Rises when the totals start over, and when a lease comes back after its slots were lost.
@@ -146,13 +147,15 @@ impl Account {
         amount == 0 || (self.queue.is_empty() && self.cost(amount) <= self.available(now))
     }
 
-    /// Ends a reservation of which `used` was spent. Slots are freed whatever `used` is. Use above the reservation counts too.
+    /// Ends a reservation of which `used` was spent. Slots are freed whatever `used` is. Use above the reservation
+    /// counts too.
     pub fn settle(&mut self, now: Tick, ticket: Ticket, used: u64) {
         self.bucket.fill(now);
         if ticket.generation >= self.counted_from {
             let used = used.min(ticket.amount);
             match self.kind() {
-                // Tokens above the share's burst came from the leader's bucket. They are not trimmed here, so that `advance` returns them.
+                // Tokens above the share's burst came from the leader's bucket. They are not trimmed here, so that
+                // `advance` returns them.
                 Kind::Rate if ticket.amount > self.share().burst => self.bucket.add(ticket.amount - used),
                 Kind::Rate => {
                     self.bucket.add(ticket.amount - used);

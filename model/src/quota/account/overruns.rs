@@ -1,7 +1,7 @@
 //! Accounts for *overruns*: use above what was reserved.
 //!
-//! An overrun of a capacity is spent at once. An overrun of a rate is a *debt*. While there is a debt, reservations cost
-//! double. While it is above one burst, they wait.
+//! An overrun of a capacity is spent at once. An overrun of a rate is a *debt*. While there is a debt, reservations
+//! cost double. While it is above one burst, they wait.
 
 use super::Account;
 use crate::quota::{Kind, MAX_AMOUNT, sum};
@@ -17,8 +17,9 @@ impl Account {
         }
     }
 
-    /// Adds a capacity's debt to what is spent. If the allotment does not cover it, the total granted rises too, and the
-    /// leader stores that from the next report. An account without an allotment has no totals, so it first asks for one.
+    /// Adds a capacity's debt to what is spent. If the allotment does not cover it, the total granted rises too, and
+    /// the leader stores that from the next report. An account without an allotment has no totals, so it first asks for
+    /// one.
     pub(super) fn spend_overrun(&mut self) {
         if self.kind() != Kind::Capacity || self.debt == 0 {
             return;

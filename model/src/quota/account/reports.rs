@@ -78,8 +78,8 @@ impl Account {
         self.usage(now)
     }
 
-    /// Settles the account when the executor ends its lease. Idle units pay the debt, and the remaining tokens go back to the
-    /// leader.
+    /// Settles the account when the executor ends its lease. Idle units pay the debt, and the remaining tokens go back
+    /// to the leader.
     pub(super) fn close(&mut self) {
         self.pay_debt(self.idle());
         self.totals.returned = self.totals.returned.saturating_add(self.bucket.tokens());

@@ -92,8 +92,8 @@ impl Account {
         }
     }
 
-    /// Whether another reservation may overtake `first`. A capacity does not refill, so there is no limit on overtaking one
-    /// that the leader could not serve.
+    /// Whether another reservation may overtake `first`. A capacity does not refill, so there is no limit on overtaking
+    /// one that the leader could not serve.
     pub(super) fn may_overtake(&self, first: Waiter) -> bool {
         first.overtaken < MAX_OVERTAKES || (self.kind() == Kind::Capacity && first.id <= self.reported.answered)
     }
@@ -103,8 +103,8 @@ impl Account {
         self.next_payment(waiter.amount, waiter.prepaid)
     }
 
-    /// How many units a reservation of `amount` needs next. A cost above the limit is never available at once, so it is paid
-    /// in two steps: first the part for the debt, then the amount.
+    /// How many units a reservation of `amount` needs next. A cost above the limit is never available at once, so it is
+    /// paid in two steps: first the part for the debt, then the amount.
     pub(super) fn next_payment(&self, amount: u64, prepaid: bool) -> u64 {
         match self.cost(amount) {
             _ if prepaid => amount,
@@ -135,7 +135,8 @@ impl Account {
         }
         let Supply::Exhausted { available, .. } = self.terms.supply else { return false };
 
-        // The leader's answer covers the waiters that were reported. For a rate, it covers new ones too until `retry_at`.
+        // The leader's answer covers the waiters that were reported. For a rate, it covers new ones too until
+        // `retry_at`.
         let still_exhausted =
             self.kind() == Kind::Rate && !self.has_returned() && self.terms.retry_at.is_some_and(|at| now < at);
         let most = available.max(self.available(now));
@@ -180,14 +181,20 @@ impl Account {
     pub fn retry_after(&self, now: Tick, amount: u64) -> Option<Duration> {
         let chances = [self.bucket.ready_at(self.cost(amount)), self.terms.retry_at];
         let mut refill = chances.into_iter().flatten().filter(|at| *at > now).min().map(|at| at.since(now));
-        if let (Limit::Rate { rate, .. }, debt @ 1..) = (self.definition.limit, self.excess_debt()) {
+
+        // Nothing is served before the debt above one burst is paid.
+        let debt = self.excess_debt();
+        if let Limit::Rate { rate, .. } = self.definition.limit
+            && debt > 0
+        {
             let millis = u128::from(debt) * u128::from(rate.seconds()) * 1000 / u128::from(rate.amount.max(1));
             refill = refill.max(Some(Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))));
         }
         self.shortage(now, refill).retry_after(self.kind(), amount)
     }
 
-    /// Whether this is a capacity that cannot serve `amount` until it renews or is credited. A capacity of 0 only pauses.
+    /// Whether this is a capacity that cannot serve `amount` until it renews or is credited. A capacity of 0 only
+    /// pauses.
     #[must_use]
     pub fn is_budget_spent(&self, now: Tick, amount: u64) -> bool {
         self.kind() == Kind::Capacity && self.limit() > 0 && self.shortage(now, None).is_spent(amount)

@@ -1,7 +1,7 @@
 //! The callers that reserve one resource at the leader: who waits, and when each reservation ends.
 //!
-//! In the resource's pool, all callers together count as one executor. A caller is answered only after its reservation is
-//! stored.
+//! In the resource's pool, all callers together count as one executor. A caller is answered only after its reservation
+//! is stored.
 
 mod line;
 
@@ -229,8 +229,8 @@ impl Callers {
         expire.into_iter().chain((!forgotten.is_empty()).then_some(ReservationCommand::Forget(forgotten)))
     }
 
-    /// Answers the callers of the write that has ended. If the write succeeded without a caller's reservation, because the
-    /// state had changed, that caller goes back in line.
+    /// Answers the callers of the write that has ended. If the write succeeded without a caller's reservation, because
+    /// the state had changed, that caller goes back in line.
     pub fn written(&mut self, context: &Context<'_>, failure: Option<&str>) -> Vec<(RequestId, Reply)> {
         let mut replies = Vec::new();
         for waiter in std::mem::take(&mut self.opening) {

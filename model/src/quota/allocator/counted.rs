@@ -1,8 +1,9 @@
 //! The pool of slots or of a capacity. It remembers what each executor has reported and was told, and [`super::turns`]
 //! decides who is served.
 //!
-//! Executors keep idle units, so that most reservations need no call to the leader. When somebody lacks units, the leader
-//! *recalls* the idle ones. It refuses a reservation only once the others have confirmed the recall, or stayed silent.
+//! Executors keep idle units, so that most reservations need no call to the leader. When somebody lacks units, the
+//! leader *recalls* the idle ones. It refuses a reservation only once the others have confirmed the recall, or stayed
+//! silent.
 
 use super::callers::Offer;
 use super::turns::{Contender, Decision, Round};
@@ -15,7 +16,8 @@ use std::time::Duration;
 
 /// Two reports whose first reservations began to wait within this time are taken to mean the same reservation.
 const SAME_ARRIVAL: Duration = Duration::from_millis(100);
-/// An executor gets at most the capacity divided by this ahead of its need, because a crash would write that amount off.
+/// An executor gets at most the capacity divided by this ahead of its need, because a crash would write that amount
+/// off.
 const AHEAD_DIVISOR: u64 = 20;
 
 /// How far the request to return idle units has got.
@@ -86,7 +88,8 @@ impl User {
         let waits = can_hear && row.granted == usage.granted;
         let silent = self.recalled_at.is_some_and(|since| context.now.since(since) >= context.patience());
 
-        // Slots are granted ahead by what is in use. A capacity doubles the last increase if that was recent, else halves it.
+        // Slots are granted ahead by what is in use. A capacity doubles the last increase if that was recent, else
+        // halves it.
         let (last, at) = self.last_increase;
         let recent = if context.now.since(at) < context.lease / 3 { last.saturating_mul(2) } else { last / 2 };
         let most = context.resource.limit().div_ceil(AHEAD_DIVISOR);
@@ -99,7 +102,7 @@ impl User {
             in_use: usage.in_use.min(held),
             idle: if keeps_idle { held.saturating_sub(usage.in_use) } else { 0 },
             demand: usage.demand,
-            ticket: self.ticket.filter(|_| waits),
+            ticket: if waits { self.ticket } else { None },
             stalled: self.stalled,
             may_return: held > 0 && can_hear && self.recall != Recall::Confirmed && !silent,
             ahead: if keeps_idle { ahead } else { 0 },
@@ -140,8 +143,8 @@ impl CountedPool {
         Self { users: holdings.map(|(executor, _)| (executor, User::default())).collect(), ..Self::default() }
     }
 
-    /// Whether a new period is due. If the stored one was begun by a clock that was far ahead, one is also due each time the
-    /// clock passes from one period into the next. A clock that jumps back and returns refills nothing.
+    /// Whether a new period is due. If the stored one was begun by a clock that was far ahead, one is also due each
+    /// time the clock passes from one period into the next. A clock that jumps back and returns refills nothing.
     pub fn period_is_over(&mut self, context: &Context<'_>) -> bool {
         let renews = context.resource.definition.limit.renews();
         let stored = context.resource.period_ends_ms;
@@ -169,7 +172,7 @@ impl CountedPool {
         if demand.first > 0 && self.callers_ticket.is_none_or(|(_, since)| arrived > since.plus(SAME_ARRIVAL)) {
             self.callers_ticket = Some((self.last_in_line(), now));
         }
-        let ticket = self.callers_ticket.filter(|_| demand.first > 0);
+        let ticket = if demand.first > 0 { self.callers_ticket } else { None };
         Contender {
             out: reserved,
             held: reserved,
@@ -195,7 +198,8 @@ impl CountedPool {
         self.users.get(&executor).map(|user| HoldingUpdate { executor, usage: user.usage, more: 0 })
     }
 
-    /// Takes in an executor's report, and returns whether a new plan is needed. A report that only shows more use needs none.
+    /// Takes in an executor's report, and returns whether a new plan is needed. A report that only shows more use needs
+    /// none.
     pub fn hear(&mut self, context: &Context<'_>, executor: ExecutorId, heard: &Heard) -> bool {
         let now = context.now;
         let demand = heard.usage.demand;

@@ -6,8 +6,8 @@ use crate::quota::{Demand, NANO, Share, sum};
 use crate::time::Tick;
 use std::time::Duration;
 
-/// What "recent" means for a rate: the time to fill its burst, but at least ten tokens. It is kept between a second and a
-/// minute.
+/// What "recent" means for a rate: the time to fill its burst, but at least ten tokens. It is kept between a second and
+/// a minute.
 pub(super) fn window(whole: Share) -> Duration {
     Duration::from_millis(scale(whole.burst.max(10), 1000 * NANO, whole.rate).clamp(1000, 60_000))
 }
@@ -31,7 +31,8 @@ pub(super) struct Meter {
     /// Thousandths of units that it asked for within `span_ms`.
     asked: u64,
     span_ms: u64,
-    /// The amount that was waiting at the last report. If that has been served since, `asked` gets it with the next report.
+    /// The amount that was waiting at the last report. If that has been served since, `asked` gets it with the next
+    /// report.
     waiting: u64,
     /// Its largest recent reservation that had to wait, and when.
     size: (u64, Tick),

@@ -1,9 +1,9 @@
 //! The leader's side of quotas: who wants what, and who is to get or return it. None of this outlasts the leadership.
 //!
-//! Each resource has a *pool*, which divides it among its *users*. Slots and capacities have a pool in `counted`, and rates
-//! one in `rate`. A pool *plans* on the committed state, and has at most one write in flight. Grants are read from the
-//! committed state, so nothing is granted before it is stored, and no renewal waits for a write. When an executor has
-//! something to gain or to give back, it gets a *hint* to renew at once.
+//! Each resource has a *pool*, which divides it among its *users*. Slots and capacities have a pool in `counted`, and
+//! rates one in `rate`. A pool *plans* on the committed state, and has at most one write in flight. Grants are read
+//! from the committed state, so nothing is granted before it is stored, and no renewal waits for a write. When an
+//! executor has something to gain or to give back, it gets a *hint* to renew at once.
 
 mod bucket;
 mod callers;
@@ -39,7 +39,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// A plan visits every user. So a pool with more users than this does not plan for each report, but once for many.
 const FEW_USERS: usize = 64;
-/// How long such a pool gathers reports, for each user: 20 ms at 1,000. Plans then take a bounded part of the leader's time.
+/// How long such a pool gathers reports, for each user: 20 ms at 1,000. Plans then take a bounded part of the leader's
+/// time.
 const GATHER_PER_USER: Duration = Duration::from_micros(20);
 
 /// What the allocator wants done.
@@ -216,7 +217,10 @@ impl Allocator {
             if old.map(kind) != new.map(kind) {
                 self.pools.remove(name);
             }
-            if let (Some(old), Some(new), Some(Pool::Rate(pool))) = (old, new, self.pools.get_mut(name)) {
+            if let Some(old) = old
+                && let Some(new) = new
+                && let Some(Pool::Rate(pool)) = self.pools.get_mut(name)
+            {
                 for (_, amount) in new.credits.iter().filter(|credit| !old.credits.contains(credit)) {
                     pool.forgive(now, *amount);
                 }
@@ -380,7 +384,9 @@ impl Allocator {
         for name in std::mem::take(&mut self.reported) {
             match self.gathers_until.get(&name).filter(|until| now < **until) {
                 Some(until) => self.wakes.hasten(name, *until),
-                None => _ = self.dirty.insert(name),
+                None => {
+                    self.dirty.insert(name);
+                }
             }
         }
 
@@ -433,9 +439,8 @@ impl Allocator {
     ) -> Vec<QuotaCommand> {
         let configure = |definition: &_| QuotaCommand::Configure(name.clone(), *definition, self.utc_ms(now));
         let mut commands = Vec::from_iter(self.configured.get(name).map(configure));
-        let (Some(pool), Some(callers)) = (self.pools.get_mut(name), self.callers.get_mut(name)) else {
-            return commands;
-        };
+        let Some(pool) = self.pools.get_mut(name) else { return commands };
+        let Some(callers) = self.callers.get_mut(name) else { return commands };
         let context = self.times.context(now, state, name);
 
         // Free the slots that have lingered long enough, and begin a new period if one is due.
@@ -478,8 +483,8 @@ impl Allocator {
     }
 }
 
-/// The catalog with its version, or `None` if there are no resources. The version is a hash and not a counter, so it stays
-/// correct after a restore from a backup.
+/// The catalog with its version, or `None` if there are no resources. The version is a hash and not a counter, so it
+/// stays correct after a restore from a backup.
 fn versioned_catalog(state: &ClusterState) -> Option<(u64, Arc<Catalog>)> {
     state.quotas().resources().next()?;
     let catalog = state.quotas().catalog();

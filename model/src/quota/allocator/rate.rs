@@ -1,10 +1,10 @@
 //! The pool of a rate. It divides the rate and its burst into *shares*, from which executors fill their own buckets.
 //!
-//! What no executor may use fills the leader's bucket, which serves callers and executors whose shares are too small. A user
-//! is *short* if it waits for tokens or was refused. Then new *targets* are computed from what each user wants.
+//! What no executor may use fills the leader's bucket, which serves callers and executors whose shares are too small. A
+//! user is *short* if it waits for tokens or was refused. Then new *targets* are computed from what each user wants.
 //!
-//! The shares in use must never add up to more than the rate. So a share is lowered first, and another is raised only once
-//! the executor has confirmed that and the change is stored.
+//! The shares in use must never add up to more than the rate. So a share is lowered first, and another is raised only
+//! once the executor has confirmed that and the change is stored.
 
 mod callers;
 mod savings;
@@ -73,14 +73,15 @@ impl User {
         self.unconfirmed.iter().fold(self.confirmed, |most, (_, share)| most.at_least(*share))
     }
 
-    /// The share to tell it next. A rate without a burst, or a burst without a rate, is useless to it and stays with the leader.
+    /// The share to tell it next. A rate without a burst, or a burst without a rate, is useless to it and stays with
+    /// the leader.
     fn next_share(&self, stored: Share) -> Share {
         let share = self.target.at_most(stored);
         if share.burst > 0 && share.rate > 0 { share } else { Share::default() }
     }
 
-    /// Whether it has `spent` nearly its whole share in a short time, which shows that the share is too small. At a high rate
-    /// this is the only sign, because a reservation waits so briefly that reports miss it.
+    /// Whether it has `spent` nearly its whole share in a short time, which shows that the share is too small. At a
+    /// high rate this is the only sign, because a reservation waits so briefly that reports miss it.
     fn is_saturated(&self, now: Tick, window: Duration, spent: u64) -> bool {
         let rate = self.may_use().rate;
         let elapsed = now.since(self.meter.at);
@@ -357,8 +358,8 @@ impl RatePool {
     fn plan_shares(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
         self.update_targets(context);
 
-        // An executor keeps what it may be using, and what is stored of its target. The targets do not change until this write
-        // has ended, so no grant in the meantime exceeds what the write stores.
+        // An executor keeps what it may be using, and what is stored of its target. The targets do not change until
+        // this write has ended, so no grant in the meantime exceeds what the write stores.
         let kept = |executor: &ExecutorId, user: &User| {
             user.target.at_most(context.holding(*executor).share).at_least(user.may_use())
         };

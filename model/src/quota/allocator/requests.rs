@@ -86,8 +86,8 @@ impl Allocator {
         }
     }
 
-    /// Restarts the ttls after the leader was paused. Callers could not extend them then, so they get as much time as from a
-    /// new leader.
+    /// Restarts the ttls after the leader was paused. Callers could not extend them then, so they get as much time as
+    /// from a new leader.
     pub fn restart_ttls(&mut self, now: Tick, state: &ClusterState) {
         for (name, callers) in &mut self.callers {
             callers.restart_ttls(&self.times.context(now, state, name));
@@ -103,8 +103,10 @@ impl Allocator {
             callers.track(now, *key, new);
             self.dirty.insert(name.clone());
 
-            // When a reservation of a rate is closed, its unused tokens go back to the bucket, and an overrun becomes a debt.
-            if let (Some(Reservation { end: None, .. }), Some(Pool::Rate(pool))) = (old, self.pools.get_mut(name))
+            // When a reservation of a rate is closed, its unused tokens go back to the bucket, and an overrun becomes a
+            // debt.
+            if let Some(Reservation { end: None, .. }) = old
+                && let Some(Pool::Rate(pool)) = self.pools.get_mut(name)
                 && let Some(&Reservation { amount, end: Some(End::Closed { used }), .. }) = new
             {
                 pool.bucket.add(now, amount.saturating_sub(used));

@@ -33,9 +33,9 @@ pub(super) fn fair_level(whole: u64, wants: impl Iterator<Item = u64>) -> u64 {
 
 /// Divides a rate. In each want, `burst` is the size of one reservation.
 ///
-/// Wants are met from the smallest up, and the rest goes evenly to all `executors`. Each gets burst for one reservation; of
-/// the remaining burst half goes evenly and half with the rate. The parts of executors without a want stay with the leader.
-/// So does everything if the rate or the burst is too small to divide.
+/// Wants are met from the smallest up, and the rest goes evenly to all `executors`. Each gets burst for one
+/// reservation; of the remaining burst half goes evenly and half with the rate. The parts of executors without a want
+/// stay with the leader. So does everything if the rate or the burst is too small to divide.
 pub(super) fn share_out(whole: Share, wants: &[Share], executors: u64) -> Vec<Share> {
     let users = wants.len() as u64;
     let sizes = sum(wants.iter().map(|want| want.burst));

@@ -1,8 +1,9 @@
 //! Decides which executor gets slots or capacity next, and which gives some back.
 //!
-//! Executors are served in the order in which they began to wait. While one cannot be served, all return what is idle, so
-//! the pieces collect at the leader. Slots that stay busy are taken back only for an executor that is below its fair part,
-//! holds too few for its first reservation, or has stalled. So executors with their fair parts work without the leader.
+//! Executors are served in the order in which they began to wait. While one cannot be served, all return what is idle,
+//! so the pieces collect at the leader. Slots that stay busy are taken back only for an executor that is below its fair
+//! part, holds too few for its first reservation, or has stalled. So executors with their fair parts work without the
+//! leader.
 
 use super::Context;
 use super::sharing::fair_level;
@@ -138,7 +139,8 @@ impl Round {
     fn take_turns(&mut self) -> bool {
         let fair = fair_level(self.room, self.contenders.iter().map(|it| sum([it.in_use, it.demand.total])));
 
-        // First serve those that starve or stay within their fair part. If too little is free, the others must give up slots.
+        // First serve those that starve or stay within their fair part. If too little is free, the others must give up
+        // slots.
         for at in self.line.clone() {
             let contender = &self.contenders[at];
             let first = contender.demand.first;
@@ -191,7 +193,8 @@ impl Round {
         }
     }
 
-    /// Grants more than was asked for, to save later calls and writes. The extra is small, because a crash would write it off.
+    /// Grants more than was asked for, to save later calls and writes. The extra is small, because a crash would write
+    /// it off.
     fn grant_ahead(&mut self, executors: u64) {
         for contender in self.contenders.iter_mut().filter(|it| it.decision.more > 0 && it.lacks(it.demand.total) == 0)
         {

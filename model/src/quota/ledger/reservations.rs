@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The key of a record that keeps version 0.1.0 from leading while any reservation is open. That version would grant the
-/// reserved amounts a second time. It reads the record as a resource with an invalid name, and refuses the store with
-/// this key in its message.
+/// The key of a record that keeps version 0.1.0 from leading while any reservation is open. That version would grant
+/// the reserved amounts a second time. It reads the record as a resource with an invalid name, and refuses the store
+/// with this key in its message.
 const GUARD_KEY: &str = "quota/open.reservations.need.manager.0.1.1";
 
 /// A reservation's row. It outlives the reservation for a while, so that a repeated request gets the same answer.
@@ -202,8 +202,8 @@ impl Ledger {
         }
     }
 
-    /// Ends a reservation, unless it has ended already. Use above the reserved amount is spent too, even if the reservation
-    /// belongs to an earlier period.
+    /// Ends a reservation, unless it has ended already. Use above the reserved amount is spent too, even if the
+    /// reservation belongs to an earlier period.
     fn end_reservation(&mut self, name: &ResourceName, key: ReservationKey, end: End) {
         let Some(row) = self.open_row(name, key) else { return };
         row.end = Some(end);

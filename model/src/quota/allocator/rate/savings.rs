@@ -40,7 +40,8 @@ impl RatePool {
             self.asked_at = Some(now);
         }
 
-        // Do not save the tokens that waiting reservations need, or that will go to executors with their shares of the burst.
+        // Do not save the tokens that waiting reservations need, or that will go to executors with their shares of the
+        // burst.
         let shared =
             self.users.values().fold(Share::default(), |all, user| all.plus(user.target.at_least(user.may_use())));
         let spare = self.bucket.all_tokens(now).saturating_sub(demand).min(self.whole.minus(shared).burst);

@@ -111,7 +111,8 @@ impl RatePool {
             (None, None) => context.patience(),
         };
 
-        // More tokens may come soon. Changing shares may bring back what others have saved, and a write may lower the floor.
+        // More tokens may come soon. Changing shares may bring back what others have saved, and a write may lower the
+        // floor.
         let since = pending_since.unwrap_or(now).min(self.reshared_at);
         let saved = self.bucket.floor > 0 && self.bucket.all_tokens(now) >= sum([ahead, missing]);
         let pending = saved || (!self.is_settled() && now.since(since) < context.patience());
