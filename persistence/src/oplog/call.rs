@@ -1,10 +1,10 @@
-//! A write, as a store's queue holds it.
+//! A write to an oplog as a value, so that the SQL stores can queue it and batch it with others.
 
 use super::layers::{Chunk, Content};
 use super::{Append, EntryIndex, Writer};
 use leasehold_model::{AgentId, ShardId};
 
-/// What was asked.
+/// One writing call of a store, with its arguments.
 #[derive(Debug)]
 pub(super) enum Call {
     Claim {
@@ -51,13 +51,13 @@ impl Call {
         if let Self::Claim { agent, shard, writer } = self { Some((agent, *shard, *writer)) } else { None }
     }
 
-    /// An append to the primary layer.
+    /// The append, if this call appends to the primary layer.
     #[cfg(feature = "sqlite")]
     pub const fn as_append(&self) -> Option<&Append> {
         if let Self::Append(append) = self { Some(append) } else { None }
     }
 
-    /// How much of it is entries' bodies, or a chunk.
+    /// The size of the entries' bodies or of the inline chunk that this call writes.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Append(append) => append.entries.iter().map(|entry| entry.body.len()).sum(),

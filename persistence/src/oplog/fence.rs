@@ -1,7 +1,8 @@
-//! What a store answers a writer, given the oplog's record (F1 to F5).
+//! The fencing rules: whether an oplog's record lets a writer claim, read, write or delete it.
 //!
-//! The memory store applies these rules itself. The SQL stores use them to fence reads and to explain a refused write. The
-//! conditions of the writes must run inside the server, in SQL or Lua; the conformance suite holds them to the same rules.
+//! The memory store applies these rules itself. The SQL stores use them to fence reads and to explain a refused write.
+//! The conditions of the writes must run inside the server, in SQL or Lua; the conformance suite holds them to the same
+//! rules.
 
 use super::{Error, Writer};
 
@@ -12,7 +13,7 @@ pub(super) struct Record {
     pub deleted: bool,
 }
 
-/// The refusal where there is no record, or the writer has deleted the oplog.
+/// The error for an oplog that has no record, or that this writer has deleted.
 pub(super) const fn absent(offered: Writer) -> Error {
     Error::Fenced { recorded: None, offered }
 }
@@ -43,7 +44,7 @@ impl Record {
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Fencing {
-    /// They are.
+    /// Appends are checked.
     #[default]
     On,
     /// The baseline for measuring what the fence costs.

@@ -1,9 +1,9 @@
-//! A gate that stops whoever passes until it is released: how tests hold a write inside a store.
+//! A gate at which callers wait until it is released. Tests use it to pause a write inside a store.
 
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Closed when made; released once and for all. Clones are the same gate.
+/// A gate that starts closed, and stays open once it is released. Clones share one gate.
 #[derive(Debug, Clone)]
 pub struct Gate {
     arrived: Arc<Semaphore>,
@@ -20,7 +20,7 @@ impl Gate {
     /// Waits until the gate is released.
     pub async fn pass(&self) {
         self.arrived.add_permits(1);
-        // The semaphore is never closed; its permit goes back at once, so everybody after the first passes too.
+        // Dropping the one permit at once lets the next caller pass too. The semaphore is never closed.
         drop(self.open.acquire().await);
     }
 

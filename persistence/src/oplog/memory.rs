@@ -51,7 +51,7 @@ pub enum Call {
     Listing,
 }
 
-/// What a handle was asked and did.
+/// Counts of the calls through one handle.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Calls that arrived, by kind.
@@ -78,9 +78,9 @@ struct Oplog {
     life: Life,
     /// The first index of the present life.
     base: u64,
-    /// Without gaps from `base` on.
+    /// The archive layer, which has no gaps from `base` on.
     chunks: Vec<Chunk>,
-    /// Of this life's entries, wherever they are.
+    /// The idempotency keys of this life's entries, in both layers.
     keys: BTreeMap<String, EntryIndex>,
     snapshot: Option<EntryIndex>,
     /// The primary layer.
@@ -100,15 +100,17 @@ impl Oplog {
         EntryIndex(self.primary_from() + self.entries.len() as u64)
     }
 
-    /// Whether `append` may be written; then what is known of its entries wherever they go is.
+    /// Checks the index and the idempotency keys of `append`, and then records its keys and its newest snapshot. The
+    /// caller stores the entries.
     fn admit(&mut self, append: &Append) -> Result<(), Error> {
         if self.next() != append.expected {
             return Err(Error::IndexConflict { expected: append.expected, found: self.next() });
         }
-        if let Some(key) = append.entries.iter().filter_map(|e| e.key.as_ref()).find(|key| self.keys.contains_key(*key))
-        {
+        let mut keys = append.entries.iter().filter_map(|entry| entry.key.as_ref());
+        if let Some(key) = keys.find(|key| self.keys.contains_key(*key)) {
             return Err(key_taken(key));
         }
+
         for (entry, at) in append.entries.iter().zip(append.expected.0..) {
             if let Some(key) = &entry.key {
                 self.keys.insert(key.clone(), EntryIndex(at));
@@ -138,14 +140,14 @@ struct Script {
     counts: Counts,
 }
 
-/// A handle; see the module's documentation.
+/// One process's handle on oplogs in memory.
 #[derive(Debug, Default)]
 pub struct MemoryOplogStore {
     oplogs: Arc<Mutex<BTreeMap<AgentId, Oplog>>>,
     script: Mutex<Script>,
 }
 
-/// Nothing is left half changed by a panic here: every change is complete before the guard goes.
+/// Locks `mutex`. A poisoned lock is safe to use, because no change here can panic halfway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(abort_or_recover)
 }
@@ -163,19 +165,19 @@ impl MemoryOplogStore {
         Self { oplogs: Arc::clone(&self.oplogs), script: Mutex::default() }
     }
 
-    /// The oplogs as a replica has them that stops following now.
+    /// A copy of the oplogs, like a replica that stops replicating now.
     #[must_use]
     pub fn replica(&self) -> Self {
         Self { oplogs: Arc::new(Mutex::new(lock(&self.oplogs).clone())), script: Mutex::default() }
     }
 
-    /// `replica` takes over, for every handle: what was written since it stopped following is lost.
+    /// Replaces the oplogs of every handle with those of `replica`, which loses what was written since it was made.
     pub fn fail_over(&self, replica: &Self) {
         let kept = lock(&replica.oplogs).clone();
         *lock(&self.oplogs) = kept;
     }
 
-    /// The next `call` through this handle meets `fault`. Faults of a kind queue up, one per call.
+    /// Injects `fault` into the next `call` through this handle. Several faults for one kind of call are used in turn.
     pub fn script(&self, call: Call, fault: Fault) {
         lock(&self.script).faults.push_back((call, fault));
     }
@@ -186,6 +188,7 @@ impl MemoryOplogStore {
         lock(&self.script).counts.clone()
     }
 
+    /// Counts a call, and takes the next fault that is scripted for its kind.
     fn arrive(&self, call: Call) -> Option<Fault> {
         let mut script = lock(&self.script);
         *script.counts.calls.entry(call).or_default() += 1;
@@ -194,7 +197,7 @@ impl MemoryOplogStore {
         script.faults.remove(at).map(|(_, fault)| fault)
     }
 
-    /// Applies `change` as the scripted fault for `call` says.
+    /// Runs `change` on the oplogs, with the next fault that is scripted for `call`.
     async fn perform<T>(
         &self,
         call: Call,
@@ -212,7 +215,7 @@ impl MemoryOplogStore {
     }
 }
 
-/// The oplog, if `writer` may write it and it is not deleted.
+/// The agent's oplog, if its record names `offered` and it is not deleted.
 fn open<'a>(
     oplogs: &'a mut BTreeMap<AgentId, Oplog>,
     agent: &AgentId,

@@ -1,10 +1,16 @@
-//! The executors' store: one oplog per agent, guarded by a record of who may write it (rules F1-F7).
+//! The executors' store, which keeps one *oplog* for each agent: an append-only list of entries.
 //!
-//! An oplog's life, in every backend: a claim creates the record, appends follow it, a deletion removes the entries
-//! and leaves the record as a tombstone. A claim at the same or a higher epoch begins a new life, whose indexes go on
-//! where the old one's ended: no index is ever used twice, so a write left over from the old life can never land in
-//! the new one. Until then a deleted oplog answers its own writer `Fenced { recorded: None }`, others
-//! `Fenced { recorded: Some(newer) }`; deleting it again is fine.
+//! When a shard moves, its former owner may still be running, and must not write any more. So each oplog has a *record*
+//! that names its one [`Writer`], an epoch and an executor. A new owner *claims* the oplog by putting itself into the
+//! record, and the store refuses (*fences*) every other writer. [`OplogStore`] is the interface, with backends in
+//! memory, SQLite, PostgreSQL and Redis. Older entries can move into an archive (see [`layers`]).
+//!
+//! A *life* of an oplog lasts from a claim to a deletion. A deletion removes the entries, and leaves the record as a
+//! tombstone. The next claim begins a new life, whose indexes continue where the old ones ended. Since no index is used
+//! twice, a delayed write from the old life cannot land in the new one.
+//!
+//! Between two lives, the recorded writer gets `Fenced { recorded: None }`, and others get
+//! `Fenced { recorded: Some(writer) }`. The recorded writer may repeat the deletion.
 
 pub mod audit;
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
@@ -38,7 +44,8 @@ pub use sqlite::SqliteOplogStore;
 use async_trait::async_trait;
 use leasehold_model::{AgentId, ShardEpoch, ShardId};
 
-/// Position of an entry in its oplog, from 1, without gaps: below `i64::MAX`. A deleted oplog's are not used again.
+/// The position of an entry in its oplog. Indexes start at 1, have no gaps, and stay below `i64::MAX`. They are not
+/// reused after a deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EntryIndex(pub u64);
 
@@ -54,7 +61,7 @@ pub enum EntryKind {
 /// An entry to append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewEntry {
-    /// What it is.
+    /// Whether it is an invocation or a snapshot.
     pub kind: EntryKind,
     /// The idempotency key of the invocation, if it had one: 1 to [`MAX_KEY_BYTES`] bytes, unique in its oplog.
     pub key: Option<String>,
@@ -65,7 +72,7 @@ pub struct NewEntry {
 /// A stored entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Where it stands.
+    /// Its position in the oplog.
     pub index: EntryIndex,
     /// Who wrote it.
     pub writer: Writer,
@@ -76,9 +83,10 @@ pub struct Entry {
 /// A successful claim: the oplog as the new owner finds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claimed {
-    /// The index that the next append must expect; 1 for a new oplog, after a deletion where the deleted one ended.
+    /// The index that the next append must expect. It is 1 for a new oplog. After a deletion, it continues the old
+    /// indexes.
     pub next: EntryIndex,
-    /// The newest snapshot, where replay starts; `None`: from the first entry.
+    /// The newest snapshot, where replay starts. Without one, replay starts at the first entry.
     pub snapshot: Option<EntryIndex>,
 }
 
@@ -104,10 +112,10 @@ pub const MAX_KEY_BYTES: usize = 1024;
 /// The longest body of an entry, in bytes.
 pub const MAX_BODY_BYTES: usize = 1 << 20;
 
-/// What became of a call to the store.
+/// Why a call to the store failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The record names another writer, or is absent under an open oplog. Nothing was written.
+    /// The record names another writer, or the oplog is missing or deleted. Nothing was written.
     #[error("fenced: recorded {recorded:?}, offered {offered:?}")]
     Fenced {
         /// Who may write; `None` when the record is absent.
@@ -115,21 +123,21 @@ pub enum Error {
         /// Who tried.
         offered: Writer,
     },
-    /// The oplog's next index is another. Nothing was written.
+    /// The oplog's next index is not the expected one. Nothing was written.
     #[error("the next index is {found:?}, not {expected:?}")]
     IndexConflict {
-        /// The writer's belief.
+        /// The index that the writer expected.
         expected: EntryIndex,
-        /// What is stored.
+        /// The index that the store has.
         found: EntryIndex,
     },
     /// Provably nothing was written; the same may succeed later (locked, full, unreachable).
     #[error("the oplog store is unavailable: {0}")]
     Unavailable(String),
-    /// It may or may not have been written: read back before doing anything else (F7).
+    /// The write may or may not be stored. The caller must read the oplog back before it does anything else.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// What is stored cannot be right; says where.
+    /// The stored data is invalid.
     #[error("corrupt oplog at {place}: {what}")]
     Corrupt {
         /// Which agent and entry.
@@ -149,7 +157,7 @@ impl Append {
         EntryIndex(self.expected.0.saturating_add(self.entries.len() as u64))
     }
 
-    /// The bounds that every backend keeps, before it touches storage.
+    /// Checks the limits of an append. Every backend does so before it touches storage.
     ///
     /// # Errors
     /// [`Error::Invalid`], naming the bound and what was given.
@@ -168,6 +176,7 @@ impl Append {
                 i64::MAX - 1
             )));
         }
+
         let mut keys = std::collections::BTreeSet::new();
         for entry in &self.entries {
             if entry.body.len() > MAX_BODY_BYTES {
@@ -197,13 +206,13 @@ fn check_writer(writer: Writer) -> Result<(), Error> {
     Ok(())
 }
 
-/// A database's integers are signed: nothing stored is beyond.
+/// Converts a number for a signed column. A larger one becomes `i64::MAX`, which is above every stored index.
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-/// The same words from every backend.
+/// The error for an idempotency key that is already in the oplog. All backends use this text.
 fn key_taken(key: &str) -> Error {
     Error::Invalid(format!("idempotency key {key:?} is in the oplog already"))
 }
@@ -213,21 +222,25 @@ fn key_taken(key: &str) -> Error {
 /// Dropping a returned future must be safe: an append then has an unknown outcome.
 #[async_trait]
 pub trait OplogStore: Send + Sync + 'static {
-    /// F1: takes the record by one conditional write, and marks the agent as running.
+    /// Makes `writer` the oplog's writer by one conditional write, and marks the agent as running (F1).
     ///
     /// # Errors
-    /// [`Error::Fenced`] when the record is higher, or equal with another executor. A deleted oplog keeps its
-    /// record (F4), so that an older owner cannot bring it back (case 30).
+    /// [`Error::Fenced`] if the record has a higher epoch, or the same epoch with another executor. A deleted oplog
+    /// keeps its record, so that an older owner cannot bring it back.
     async fn claim(&self, agent: &AgentId, shard: ShardId, writer: Writer) -> Result<Claimed, Error>;
 
-    /// F3: appends all entries or none, checked against the record and the expected index in the same transaction.
-    /// Returns the next index. Concurrent appends of several agents are grouped into one durable write.
+    /// Appends all entries or none, and returns the next index.
+    ///
+    /// The record and the expected index are checked in the same transaction (F3). Concurrent appends of several agents
+    /// are grouped into one durable write.
     ///
     /// # Errors
-    /// [`Error::Fenced`], [`Error::IndexConflict`]: nothing written. [`Error::Unknown`]: read back (F7).
+    /// After [`Error::Fenced`] or [`Error::IndexConflict`], nothing was written. After [`Error::Unknown`], the caller
+    /// must read back.
     async fn append(&self, append: Append) -> Result<EntryIndex, Error>;
 
-    /// Entries from `from` on, ascending, at most `limit`; fenced like a write, so that a stale owner notices on reads too (case 8).
+    /// Reads up to `limit` entries from `from` on, in order. Reads are fenced like writes, so a former owner learns of
+    /// its loss from them too.
     ///
     /// # Errors
     /// [`Error::Fenced`] when the record is not `writer`'s.
@@ -239,11 +252,13 @@ pub trait OplogStore: Send + Sync + 'static {
     /// As [`OplogStore::read`].
     async fn find(&self, agent: &AgentId, writer: Writer, key: &str) -> Result<Option<Entry>, Error>;
 
-    /// F5: removes every entry before `expected`, the next index, keeping the record. Fenced. Deleting what is deleted is
-    /// fine. A deletion that comes late, after a new life has begun to be written, finds another index and removes nothing of it (case 28).
+    /// Removes all entries and keeps the record (F5). This is fenced, and may be repeated.
+    ///
+    /// `expected` must be the next index. So a delayed deletion removes nothing from a new life that already has
+    /// entries.
     ///
     /// # Errors
-    /// As [`OplogStore::append`]; fenced removes nothing.
+    /// As [`OplogStore::append`]. A fenced deletion removes nothing.
     async fn delete(&self, agent: &AgentId, writer: Writer, expected: EntryIndex) -> Result<(), Error>;
 
     /// Marks the agent as not running: it is not recovered by the next owner. Fenced.
@@ -258,15 +273,17 @@ pub trait OplogStore: Send + Sync + 'static {
     /// Unavailable or corrupt.
     async fn running(&self, shard: ShardId, after: Option<&AgentId>, limit: u32) -> Result<Vec<AgentId>, Error>;
 
-    /// Agents of `shard` that are not deleted, after `after`, ascending, at most `limit`, each with whether it is marked as
-    /// running. Not fenced.
+    /// Agents of `shard` that are not deleted, after `after`, ascending, at most `limit`, each with whether it is
+    /// marked as running. Not fenced.
     ///
     /// # Errors
     /// Unavailable or corrupt.
     async fn agents(&self, shard: ShardId, after: Option<&AgentId>, limit: u32) -> Result<Vec<(AgentId, bool)>, Error>;
 
-    /// As [`OplogStore::agents`] for several `shards`, which ascend: by shard, then id. `after` is of the first shard.
-    /// By default the shards are asked for one by one, a few at a time.
+    /// As [`OplogStore::agents`] for several `shards`, which must be in ascending order. The result is sorted by shard
+    /// and then by id. `after` applies only to the first shard.
+    ///
+    /// By default this calls `agents` for each shard, several at a time.
     ///
     /// # Errors
     /// Unavailable or corrupt.
@@ -279,7 +296,10 @@ pub trait OplogStore: Send + Sync + 'static {
         const AT_ONCE: usize = 32;
         let mut listed = Vec::new();
         for group in shards.chunks(AT_ONCE) {
-            let ask = |shard: &ShardId| self.agents(*shard, after.filter(|_| *shard == shards[0]), limit);
+            let ask = |shard: &ShardId| {
+                let after = if *shard == shards[0] { after } else { None };
+                self.agents(*shard, after, limit)
+            };
             let asked: Vec<_> = group.iter().map(ask).collect();
             for (shard, agents) in group.iter().zip(futures::future::try_join_all(asked).await?) {
                 listed.extend(agents.into_iter().map(|(agent, running)| (*shard, agent, running)));

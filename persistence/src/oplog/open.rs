@@ -7,26 +7,27 @@ use leasehold_model::{ClusterName, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Stores in memory share one mark: executors that keep nothing may work together, but not beside those that keep oplogs.
+/// Stores in memory share one mark: executors that keep nothing may work together, but not beside those that keep
+/// oplogs.
 const MEMORY_MARK: StoreMark = StoreMark::from_u128(1);
 
 /// A store, and what an operator should know of it.
 pub struct Opened {
-    /// The store, which has an archive layer for whoever puts one in front ([`super::layers::Layered`]).
+    /// The store. Wrap it in [`super::layers::Layered`] to use its archive layer.
     pub store: Arc<dyn ChunkStore>,
     /// Settings of the server that weaken what it promises.
     pub warnings: Vec<Warning>,
-    /// The mark inside the store. The first opening puts it there.
+    /// The store's mark: a random id that tells it from other stores. It is written when the store is first opened.
     pub mark: StoreMark,
 }
 
 impl Opened {
-    fn sound(store: impl ChunkStore, mark: StoreMark) -> Self {
+    fn without_warnings(store: impl ChunkStore, mark: StoreMark) -> Self {
         Self { store: Arc::new(store), warnings: Vec::new(), mark }
     }
 }
 
-/// Refuses a `url` with which no server could be reached, without trying to.
+/// Refuses a malformed `url`, without connecting to it.
 ///
 /// # Errors
 /// [`Error::Invalid`], as [`open`] would.
@@ -44,31 +45,37 @@ pub fn check(url: &StoreUrl) -> Result<(), Error> {
     }
 }
 
-/// Opens the oplogs of `cluster` at `url`. `step_around_after` is SQLite's, see its settings; a store in SQLite is one cluster's.
+/// Opens the oplogs of `cluster` at `url`.
+///
+/// `step_around_after` applies only to SQLite, whose `Settings` explain it. A store in SQLite belongs to one cluster.
 ///
 /// # Errors
-/// [`Error::Invalid`] when the backend was not built in (names the cargo feature), or keeps no oplogs; otherwise as the backend's own opening.
+/// [`Error::Invalid`] when the backend was not built in (names the cargo feature), or keeps no oplogs; otherwise as the
+/// backend's own opening.
 pub async fn open(url: &StoreUrl, cluster: &ClusterName, step_around_after: Duration) -> Result<Opened, Error> {
     let fresh = StoreMark(uuid::Uuid::new_v4());
-    // Some of it is of use only to a backend that may not be built in.
+
+    // The two `let _` avoid warnings in builds that lack a backend, or have all of them.
     let _ = (cluster, step_around_after, fresh);
     let absent = |name: &str, feature: &str| {
         Error::Invalid(format!("{url}: this build has no {name} store; build it with the cargo feature `{feature}`"))
     };
     let _ = &absent;
+
     match url {
-        StoreUrl::Memory => Ok(Opened::sound(MemoryOplogStore::new(), MEMORY_MARK)),
+        StoreUrl::Memory => Ok(Opened::without_warnings(MemoryOplogStore::new(), MEMORY_MARK)),
         #[cfg(feature = "sqlite")]
         StoreUrl::Sqlite(folder) => {
             let settings = super::sqlite::Settings { step_around_after, ..Default::default() };
             let store = super::SqliteOplogStore::open(folder, settings).await?;
-            // Whoever was here before, under a name that was a mistake, has left nothing.
+            // If another cluster name opened this folder but stored no oplog, that was a mistake, and this cluster may
+            // take it.
             if super::sqlite::owner::check(folder, cluster).is_err() && store.is_empty().await? {
                 super::sqlite::owner::forget(folder)?;
             }
             super::sqlite::owner::note(folder, cluster)?;
             let mark = store.mark(fresh).await?;
-            Ok(Opened::sound(store, mark))
+            Ok(Opened::without_warnings(store, mark))
         }
         #[cfg(not(feature = "sqlite"))]
         StoreUrl::Sqlite(_) => Err(absent("SQLite", "sqlite")),

@@ -1,4 +1,4 @@
-//! Walks through all oplogs of a store, whatever its backend.
+//! Runs an audit: reads every oplog of a store, has `walk` check it, and adds the results up in a [`Report`].
 
 use super::report::MAX_FINDINGS;
 use super::walk::{Found, Seen, Walk};
@@ -11,23 +11,25 @@ use std::collections::{BTreeMap, BTreeSet};
 const NAMES: u32 = 1024;
 /// Entries in one page.
 const ENTRIES: u32 = 512;
-/// How often the walk through one oplog is begun anew, because the oplog changed its life or its file meanwhile.
+/// How often the check of one oplog is tried, if its life or its database file keeps changing meanwhile.
 const ATTEMPTS: u32 = 16;
 
 /// What to check, and what to take for granted.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
-    /// Only these oplogs; none: all.
+    /// The oplogs to check. If this is empty, all are checked.
     pub only: Vec<String>,
-    /// Oplogs whose epochs were cleared, each with the next index as it was each time: at those indexes epochs may begin anew.
+    /// The oplogs whose writer an operator has cleared, each with its next index at each clearing. At those indexes,
+    /// the epoch may fall.
     pub cleared: BTreeMap<String, BTreeSet<u64>>,
 }
 
-/// Reads the whole store. `progress` is told now and then how far it is.
+/// Checks the store's oplogs. `progress` gets the report so far after each one.
 ///
 /// # Errors
-/// [`Error::Unavailable`] when the store cannot be read, [`Error::Corrupt`] when it is none, [`Error::Invalid`] when `only` names an oplog
-/// that is not there. Whatever is wrong with records and entries is in the report.
+/// [`Error::Unavailable`] if the store cannot be read, [`Error::Corrupt`] if it is not a valid store, and
+/// [`Error::Invalid`] if `only` names a missing oplog. Problems in records and entries are no errors: they are in the
+/// report.
 pub async fn check(
     layers: Layers<'_>,
     options: &Options,
@@ -44,9 +46,11 @@ pub async fn check(
         }
         return Ok(report);
     }
+
     for what in store.faults().await? {
         report.find(Finding { rule: Rule::Readable, agent: None, index: None, writer: None, what });
     }
+
     let mut after = None;
     loop {
         let names = store.names(after.as_deref(), NAMES).await?;
@@ -57,7 +61,7 @@ pub async fn check(
         });
         let mut walks = stream::iter(walks).buffered(store.width().max(1));
         while let Some((name, seen)) = walks.try_next().await? {
-            // Gone since its name was read: only a store that was emptied does that.
+            // A record is never deleted, so it can vanish only if somebody empties the store.
             let vanished = || Seen::broken(None, Rule::Readable, "its record went away while the store was read");
             take(&mut report, &name, seen.unwrap_or_else(vanished));
             progress(&report);
@@ -65,6 +69,8 @@ pub async fn check(
         after = Some(last);
     }
 }
+
+/// Adds the results of the oplog `name` to `report`.
 fn take(report: &mut Report, name: &str, seen: Seen) {
     let kind = name.split_once('/').map_or(name, |(kind, _)| kind);
     report.total.add(&seen.usage);
@@ -75,6 +81,7 @@ fn take(report: &mut Report, name: &str, seen: Seen) {
     if seen.usage.oplogs > 0 && report.largest.as_ref().is_none_or(|(_, most)| seen.usage.bytes > *most) {
         report.largest = Some((name.to_owned(), seen.usage.bytes));
     }
+
     report.greatest_epoch = report.greatest_epoch.max(seen.greatest_epoch);
     if seen.unsettled {
         report.unsettled.push(name.to_owned());
@@ -85,74 +92,83 @@ fn take(report: &mut Report, name: &str, seen: Seen) {
             report.unread.push((name.to_owned(), why));
         }
     }
-    let untold = seen.found - seen.findings.len() as u64;
+
+    let omitted = seen.found - seen.findings.len() as u64;
     for Found { rule, index, writer, what } in seen.findings {
         report.find(Finding { rule, agent: Some(name.to_owned()), index, writer, what });
     }
-    report.found += untold;
+    report.found += omitted;
 }
-/// Reads one oplog to its end. `None`: there is none.
+
+/// Checks one oplog to its end. Returns `None` if it does not exist.
 async fn walk(layers: Layers<'_>, name: &str, cleared: Option<&BTreeSet<u64>>) -> Result<Option<Seen>, Error> {
     for _ in 0..ATTEMPTS {
         let mut reader = layers.read(name, EntryIndex(1), Depth::Heads);
         let Some(first) = reader.part(ENTRIES).await? else { return Ok(None) };
-        if let Some(seen) = along(layers, (name, &mut reader), first, cleared).await? {
+        if let Some(seen) = walk_parts(layers, name, &mut reader, first, cleared).await? {
             return Ok(Some(seen));
         }
     }
     Ok(Some(Seen { unsettled: true, ..Seen::default() }))
 }
 
-/// From its first part on. `None`: it changed its life or its file, so that its parts do not belong together.
-async fn along(
+/// One attempt of [`walk`], starting with the part `first`. Returns `None` if the oplog's life or database file
+/// changed, so that its parts do not belong together.
+async fn walk_parts(
     layers: Layers<'_>,
-    (name, reader): (&str, &mut Reader<'_>),
+    name: &str,
+    reader: &mut Reader<'_>,
     first: Part,
     cleared: Option<&BTreeSet<u64>>,
 ) -> Result<Option<Seen>, Error> {
-    let begun = first.life();
-    let mut walk = Walk::new(begun.1.unwrap_or(EntryIndex(1)), cleared.cloned().unwrap_or_default());
+    let life = first.life();
+    let (_, base) = life;
+    let mut walk = Walk::new(base.unwrap_or(EntryIndex(1)), cleared.cloned().unwrap_or_default());
     let mut part = first;
     loop {
         let more = part.more;
-        // Looked up in a later life they lead elsewhere; behind chunks there is always another part, which tells of that.
-        for (index, what) in astray(layers, name, &part.chunks).await? {
+        // If the oplog has begun a new life, these findings are false. But another part always follows one with chunks,
+        // and then the change of life discards this attempt.
+        for (index, what) in misdirected_keys(layers, name, &part.chunks).await? {
             walk.seen.find(Rule::KeysFound, Some(index), None, what);
         }
+
         let record = walk.part(part);
         if more.is_none() {
             walk.end(record);
             return Ok(Some(walk.seen));
         }
+
         part = match reader.part(ENTRIES).await? {
-            Some(part) if part.life() == begun => part,
+            Some(part) if part.life() == life => part,
             Some(_) | None => return Ok(None),
         };
     }
 }
 
 /// Archived entries whose idempotency keys do not lead to them any more.
-async fn astray(
+async fn misdirected_keys(
     layers: Layers<'_>,
     name: &str,
     chunks: &[Result<ChunkPart, Damage>],
 ) -> Result<Vec<(u64, String)>, Error> {
-    let mut astray = Vec::new();
+    let mut misdirected = Vec::new();
     for entries in chunks.iter().flatten().filter_map(|chunk| chunk.entries.as_ref().ok()) {
         let keyed = entries.iter().filter_map(|read| Some((read.entry.index, read.entry.entry.key.as_deref()?)));
         let (indexes, keys): (Vec<_>, Vec<_>) = keyed.unzip();
         if keys.is_empty() {
             continue;
         }
+
         let positions = layers.store.positions(name, &keys).await?;
         for ((index, key), found) in indexes.into_iter().zip(keys).zip(positions) {
             if found != Some(index) {
                 let to = found.map_or_else(|| "nothing".to_owned(), |at| format!("entry {}", at.0));
-                astray.push((index.0, format!("its idempotency key {key:?} leads to {to}")));
+                misdirected.push((index.0, format!("its idempotency key {key:?} leads to {to}")));
             }
         }
     }
-    Ok(astray)
+    Ok(misdirected)
 }
 
 #[cfg(test)]

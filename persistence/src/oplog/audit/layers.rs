@@ -1,7 +1,7 @@
 //! Reading an oplog through both layers, without a fence.
 //!
-//! Entries never change, and go one way only: so a walk that asks at each step where the layers meet sees each of them once, whatever is
-//! moved meanwhile.
+//! Entries never change, and move only from the primary layer to the archive. Each step asks the store anew where the
+//! layers meet, so a reader sees each entry once, even if entries are moved meanwhile.
 
 use super::{ChunkPage, Damage, Depth, OplogAudit, Page, Read, Record};
 use crate::oplog::layers::blobs::Blobs;
@@ -11,15 +11,15 @@ use crate::oplog::{EntryIndex, Error};
 /// Chunks that are read at a time.
 const CHUNKS: u32 = 4;
 
-/// How often a step is begun anew because the oplog changed its life under it.
+/// How often a step is tried if the oplog keeps beginning a new life meanwhile.
 const ATTEMPTS: u32 = 16;
 
-/// A store, and the blob storage of its archive, if that is at hand.
+/// A store, with the blob storage of its archive if that is configured.
 #[derive(Clone, Copy)]
 pub struct Layers<'a> {
-    /// Indexed storage.
+    /// The store that has the records, the primary layer and the list of chunks.
     pub store: &'a dyn OplogAudit,
-    /// Blob storage.
+    /// The blob storage, which has the chunks that are not in the list itself.
     pub blobs: Option<&'a dyn Blobs>,
 }
 
@@ -34,7 +34,7 @@ impl std::fmt::Debug for Layers<'_> {
 pub enum Unread {
     /// They are damaged or lost.
     Damaged(String),
-    /// Blob storage is not at hand.
+    /// Blob storage is not configured, or cannot be reached.
     Away(String),
 }
 
@@ -45,7 +45,7 @@ pub struct ChunkPart {
     pub first: EntryIndex,
     /// Its last entry.
     pub last: EntryIndex,
-    /// Bytes of it that are stored, if they were read.
+    /// The chunk's stored size in bytes, or 0 if it could not be read.
     pub stored: u64,
     /// Its entries, from where the step began.
     pub entries: Result<Vec<Read>, Unread>,
@@ -56,39 +56,39 @@ pub struct ChunkPart {
 pub struct Part {
     /// The record, of the same moment as the entries.
     pub record: Result<Record, Damage>,
-    /// Of the archive layer.
+    /// Chunks of the archive layer.
     pub chunks: Vec<Result<ChunkPart, Damage>>,
-    /// What the list of chunks lacks or has too much, at which index.
+    /// Set if the list of chunks does not end exactly where the primary layer begins.
     pub seam: Option<Damage>,
-    /// Of the primary layer.
+    /// Entries of the primary layer.
     pub entries: Vec<Result<Read, Damage>>,
-    /// Where the next part begins; `None`: this was the last one.
+    /// Where the next part begins, or `None` if this is the last one.
     pub more: Option<EntryIndex>,
     /// See [`Page::source`].
     pub source: u64,
 }
 
 impl Part {
-    /// The life that it belongs to: parts of different ones do not belong together.
+    /// The part's source, and the first index of its oplog's life. Two parts belong together only if these are equal.
     #[must_use]
     pub fn life(&self) -> (u64, Option<EntryIndex>) {
         (self.source, self.record.as_ref().ok().map(|record| record.base))
     }
 }
 
-/// A walk along one oplog.
+/// Reads one oplog part by part.
 #[derive(Debug)]
 pub struct Reader<'a> {
     layers: Layers<'a>,
     name: &'a str,
     depth: Depth,
     next: Option<EntryIndex>,
-    /// Where the layers met when they were asked last.
+    /// Where the primary layer began at the last step that read chunks.
     archived_before: EntryIndex,
 }
 
 impl<'a> Layers<'a> {
-    /// A store whose blob storage, if it has any, is not at hand.
+    /// A store without access to blob storage.
     #[must_use]
     pub fn indexed(store: &'a dyn OplogAudit) -> Self {
         Self { store, blobs: None }
@@ -100,6 +100,7 @@ impl<'a> Layers<'a> {
         Reader { layers: self, name, depth, next: Some(from), archived_before: EntryIndex(0) }
     }
 
+    /// Loads and decodes a listed chunk, and keeps its entries from `at` on.
     async fn part(
         &self,
         chunk: Result<Chunk, Damage>,
@@ -146,8 +147,10 @@ impl<'a> Layers<'a> {
 }
 
 impl Reader<'_> {
-    /// The next part, with at most `limit` entries of the primary layer; `None`: the oplog has ended, or there is none. Whoever gets parts of
-    /// different lives begins anew.
+    /// Reads the next part, with at most `limit` entries of the primary layer. Returns `None` after the last part, or
+    /// if the oplog does not exist.
+    ///
+    /// If [`Part::life`] changes between parts, the caller must start again.
     ///
     /// # Errors
     /// As [`OplogAudit::page`].
@@ -155,7 +158,7 @@ impl Reader<'_> {
         let Some(from) = self.next else { return Ok(None) };
         let Layers { store, .. } = self.layers;
         for _ in 0..ATTEMPTS {
-            // Where the archive layer is read entries of the primary one are of no use.
+            // While the reader is in the archive layer, it needs only the page's record.
             let limit = if from < self.archived_before { 1 } else { limit };
             let Some(page) = store.page(self.name, from, self.depth, limit).await? else { return Ok(None) };
             let record = match &page.record {
@@ -166,12 +169,14 @@ impl Reader<'_> {
                     return Ok(Some(Part { record, chunks: Vec::new(), seam: None, entries, more, source }));
                 }
             };
+
             self.archived_before = record.primary_from;
             let at = from.max(record.base);
             let Some(listed) = store.chunks(self.name, at, CHUNKS).await? else { return Ok(None) };
-            if (listed.base, listed.source) != (record.base, page.source) {
+            if listed.base != record.base || listed.source != page.source {
                 continue;
             }
+
             let (seam, next) = self.seam(at, &listed);
             let mut chunks = Vec::with_capacity(listed.chunks.len());
             for chunk in listed.chunks {
@@ -188,17 +193,20 @@ impl Reader<'_> {
         )))
     }
 
-    /// Where the walk goes on after these chunks, and what is wrong if the list ends with them at another place than the primary layer begins.
+    /// Checks that the list of chunks, if it ends in `listed`, ends where the primary layer begins. Also returns the
+    /// index at which the next part begins.
     fn seam(&self, at: EntryIndex, listed: &ChunkPage) -> (Option<Damage>, EntryIndex) {
         let past = |chunk: &Result<Chunk, Damage>| match chunk {
             Ok(chunk) => chunk.last.0.saturating_add(1),
             Err(damage) => damage.index.map_or(at.0, |last| last.saturating_add(1)),
         };
-        let (end, primary_from) = (listed.chunks.last().map_or(at.0, past), listed.primary_from.0);
-        let whole = listed.chunks.len() < CHUNKS as usize || end >= primary_from;
-        if !whole {
+        let end = listed.chunks.last().map_or(at.0, past);
+        let primary_from = listed.primary_from.0;
+        let list_has_ended = listed.chunks.len() < CHUNKS as usize || end >= primary_from;
+        if !list_has_ended {
             return (None, EntryIndex(end.max(at.0 + 1)));
         }
+
         let what = format!("the list of chunks ends before {end}, the primary layer begins at {primary_from}");
         let seam = (end != primary_from).then_some(Damage { index: Some(end), what });
         (seam, EntryIndex(end.max(primary_from)))

@@ -1,8 +1,11 @@
-//! Reads a store from outside the fence, and proves or refutes what the fence promises.
+//! Audits a store: reads all its oplogs without claiming them, and checks that they obey the fencing rules.
 //!
-//! An [`OplogAudit`] is one backend's way to its records, entries and chunks, without a claim and without a write; a [`Reader`] goes
-//! through both layers; [`check`] has the rules, once for all of them. Executors may be at work meanwhile: each [`Page`] is one moment of the
-//! store, and the walk through an oplog begins again when the oplog is deleted, or its store replaced, under it.
+//! Each backend implements [`OplogAudit`], which gives raw access to its records, entries and chunks. A [`Reader`]
+//! follows one oplog through the archive layer and the primary layer. [`check`] applies the rules, which are the same
+//! for all backends.
+//!
+//! Executors may keep working during an audit. Each [`Page`] is a consistent snapshot, and the check of an oplog starts
+//! again if the oplog is deleted or its database file is replaced meanwhile.
 
 mod check;
 mod layers;
@@ -26,9 +29,9 @@ pub use AgentStatus as Standing;
 /// Whether an oplog's agent runs, is suspended or was deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgentStatus {
-    /// Its agent is not recovered by the next owner.
+    /// The next owner does not recover the agent.
     Suspended,
-    /// Its agent is.
+    /// The next owner recovers the agent.
     Running,
     /// Its entries are gone, its record stays.
     Deleted,
@@ -43,17 +46,17 @@ pub struct Record {
     pub shard: ShardId,
     /// Who may write.
     pub writer: Writer,
-    /// What it is for.
+    /// Whether the agent runs, is suspended or was deleted.
     pub standing: AgentStatus,
     /// The first index of the present life.
     pub base: EntryIndex,
     /// Entries of this life before it are in the archive layer.
     pub primary_from: EntryIndex,
-    /// The next index, as a claim would be told.
+    /// The next index, as a claim would return it.
     pub next: EntryIndex,
-    /// The newest snapshot, as a claim would be told.
+    /// The newest snapshot, as a claim would return it.
     pub snapshot: Option<EntryIndex>,
-    /// What only this backend keeps beside a record, and is wrong.
+    /// Problems in the data that this backend keeps beside the record, such as Redis' sets of running agents.
     pub faults: Vec<String>,
 }
 
@@ -66,36 +69,36 @@ pub struct Read {
     pub size: u64,
 }
 
-/// What is stored there cannot be right.
+/// A stored entry or record that is invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
-    /// Which entry; `None`: the record.
+    /// The entry's index, or `None` for the record.
     pub index: Option<u64>,
     /// What is wrong.
     pub what: String,
 }
 
-/// A part of one oplog, all of it as of one moment.
+/// A consistent snapshot of an oplog's record and some of its entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
     /// Its record.
     pub record: Result<Record, Damage>,
     /// Entries of the primary layer, ascending.
     pub entries: Vec<Result<Read, Damage>>,
-    /// Where the next page begins; `None`: this was the last one.
+    /// Where the next page begins, or `None` if this is the last one.
     pub more: Option<EntryIndex>,
-    /// Which of the files that follow each other was read; 0 where there is but one.
+    /// The generation of the SQLite file that was read. It is 0 for other backends.
     pub source: u64,
 }
 
-/// A part of one oplog's list of chunks, all of it as of one moment.
+/// A consistent snapshot of a part of an oplog's list of chunks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunkPage {
     /// The first index of the present life.
     pub base: EntryIndex,
     /// Where the list ends.
     pub primary_from: EntryIndex,
-    /// Chunks from the one that holds the index asked for on, ascending.
+    /// The chunks in order, starting with the one that contains the requested index.
     pub chunks: Vec<Result<Chunk, Damage>>,
     /// See [`Page::source`].
     pub source: u64,
@@ -104,9 +107,9 @@ pub struct ChunkPage {
 /// How much of an entry is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Depth {
-    /// All but the body.
+    /// Everything except the body.
     Heads,
-    /// All.
+    /// The whole entry.
     Bodies,
 }
 
@@ -119,10 +122,10 @@ pub trait OplogAudit: Send + Sync + 'static {
     /// What is wrong with the store as a whole.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when it cannot be read; [`Error::Corrupt`] when it is none.
+    /// [`Error::Unavailable`] if the store cannot be read. [`Error::Corrupt`] if it is not a valid store.
     async fn faults(&self) -> Result<Vec<String>, Error>;
 
-    /// How many oplogs there are about, deleted ones included.
+    /// The approximate number of oplogs, including deleted ones.
     ///
     /// # Errors
     /// As [`OplogAudit::faults`].
@@ -146,19 +149,20 @@ pub trait OplogAudit: Send + Sync + 'static {
     /// As [`OplogAudit::faults`]; what is wrong with a chunk's place in the list is in the page.
     async fn chunks(&self, name: &str, from: EntryIndex, limit: u32) -> Result<Option<ChunkPage>, Error>;
 
-    /// Where the oplog called `name` finds each of these idempotency keys, in their order.
+    /// The index that each of these idempotency keys leads to in the oplog `name`, in the order of `keys`.
     ///
     /// # Errors
     /// As [`OplogAudit::faults`].
     async fn positions(&self, name: &str, keys: &[&str]) -> Result<Vec<Option<EntryIndex>>, Error>;
 
-    /// Puts `to` into the record of `name` if it holds `found`; whether it did. Touches no entry.
+    /// Replaces the writer in the record of `name` with `to`, if it is `found`. Returns whether it did. No entry
+    /// changes.
     ///
     /// # Errors
     /// [`Error::Unavailable`]: nothing was written. [`Error::Unknown`]: it may have been.
     async fn clear(&self, name: &str, found: Writer, to: Writer) -> Result<bool, Error>;
 
-    /// How many calls at once are of use.
+    /// How many concurrent calls this backend benefits from.
     fn width(&self) -> usize {
         1
     }
@@ -166,7 +170,7 @@ pub trait OplogAudit: Send + Sync + 'static {
 
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
 impl AgentStatus {
-    /// As every backend numbers it.
+    /// Decodes the stored number of a status, which is the same in every backend.
     pub(super) fn numbered(number: i64) -> Result<Self, String> {
         match number {
             0 => Ok(Self::Suspended),
@@ -177,7 +181,7 @@ impl AgentStatus {
     }
 }
 
-/// Where each of `keys` was found, in their order.
+/// Arranges the `found` pairs of key and index in the order of `keys`.
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 pub(super) fn in_order(
     keys: &[&str],
@@ -189,20 +193,20 @@ pub(super) fn in_order(
 
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
 impl Damage {
-    /// Of the record.
+    /// Damage of the record.
     pub(super) fn record(error: &Error) -> Self {
-        Self { index: None, what: told(error) }
+        Self { index: None, what: describe(error) }
     }
 
-    /// Of the entry at `index`.
+    /// Damage of the entry at `index`.
     pub(super) fn entry(index: u64, error: &Error) -> Self {
-        Self { index: Some(index), what: told(error) }
+        Self { index: Some(index), what: describe(error) }
     }
 }
 
-/// Without the place, which a finding names by itself.
+/// The text of `error`. That of a corruption omits the place, because a finding names the place itself.
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
-fn told(error: &Error) -> String {
+fn describe(error: &Error) -> String {
     match error {
         Error::Corrupt { what, .. } => what.clone(),
         Error::Fenced { .. }

@@ -5,17 +5,19 @@ use crate::oplog::Error;
 use crate::url::StoreUrl;
 use leasehold_model::ClusterName;
 
-/// Opens the oplogs of `cluster` at `url` without a fence. Nothing is made there: what is not there is an error.
+/// Opens the oplogs of `cluster` at `url` for an audit. This creates nothing, so a missing store is an error.
 ///
 /// # Errors
-/// [`Error::Invalid`] when the URL names no store that can be read, or one of another build; [`Error::Unavailable`] when there is none, or
-/// it is away; [`Error::Corrupt`] when it is no store.
+/// [`Error::Invalid`] if the URL names no store that can be read, or one with another build's schema.
+/// [`Error::Unavailable`] if the store is missing or unreachable. [`Error::Corrupt`] if it is not a valid store.
 pub async fn open(url: &StoreUrl, cluster: &ClusterName) -> Result<Box<dyn OplogAudit>, Error> {
+    // The two `let _` avoid warnings in builds that lack a backend, or have all of them.
     let _ = cluster;
     let absent = |name: &str, feature: &str| {
         Error::Invalid(format!("{url}: this build has no {name} store; build it with the cargo feature `{feature}`"))
     };
     let _ = &absent;
+
     match url {
         StoreUrl::Memory => {
             let why = "oplogs in memory are their executor's own, there is nothing to read; name sqlite:, postgres: or redis:";

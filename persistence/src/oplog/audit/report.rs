@@ -4,22 +4,22 @@ use crate::oplog::Writer;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Findings that are told in full; the others are counted.
+/// The most findings that a report lists. Further ones are only counted.
 pub const MAX_FINDINGS: usize = 100;
 
 /// What the fence promises of a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rule {
-    /// Indexes follow each other without a gap from the first of the life to the next that the record names, in one layer each: the list of
-    /// chunks ends where the primary layer begins.
+    /// Indexes have no gaps, from the first of the oplog's life to the record's next index. The list of chunks ends
+    /// exactly where the primary layer begins.
     Contiguous,
     /// Along an oplog epochs never fall: nobody wrote after a later owner had.
     EpochsNeverFall,
     /// In an oplog, each epoch has one writer.
     OneWriterPerEpoch,
-    /// The record is not below any entry, and of the same writer at the same epoch.
+    /// No entry has a higher epoch than the record, or the record's epoch with another executor.
     RecordNotBelow,
-    /// An idempotency key stands in an oplog once.
+    /// An idempotency key appears only once in an oplog.
     KeysUnique,
     /// The newest snapshot, where a recovery begins, is the one that the record names.
     NewestSnapshot,
@@ -57,9 +57,9 @@ impl fmt::Display for Rule {
 pub struct Finding {
     /// Which promise is broken.
     pub rule: Rule,
-    /// In which oplog; `None`: in the store as a whole.
+    /// The oplog, or `None` for the store as a whole.
     pub agent: Option<String>,
-    /// At which entry; `None`: at the record.
+    /// The entry's index, or `None` for the record.
     pub index: Option<u64>,
     /// Who wrote that entry, or holds that record, if it can be read.
     pub writer: Option<Writer>,
@@ -79,12 +79,12 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Why oplogs are counted together.
+/// A group of oplogs whose usage is added up.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// Their agents are of one type.
+    /// The oplogs of all agents of one type.
     Type(String),
-    /// They belong to one shard.
+    /// The oplogs of one shard.
     Shard(u32),
 }
 
@@ -97,7 +97,7 @@ pub struct Usage {
     pub running: u64,
     /// Deleted ones, of which only the record is left.
     pub deleted: u64,
-    /// Entries of the others.
+    /// Entries of the oplogs that are not deleted.
     pub entries: u64,
     /// Snapshots among the entries.
     pub snapshots: u64,
@@ -112,7 +112,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Adds another one's.
+    /// Adds the counts of `other`.
     pub fn add(&mut self, other: &Self) {
         self.oplogs += other.oplogs;
         self.running += other.running;
@@ -129,23 +129,24 @@ impl Usage {
 /// What a store holds, and whether it is as the fence promises.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// All of it.
+    /// The usage of all oplogs.
     pub total: Usage,
-    /// By type, and by shard.
+    /// The usage by type and by shard.
     pub by: BTreeMap<Kind, Usage>,
     /// The oplog with the most bytes, and how many.
     pub largest: Option<(String, u64)>,
-    /// The greatest epoch anywhere: a manager's must be above.
+    /// The greatest epoch in any record or entry. The manager's next epochs must be higher.
     pub greatest_epoch: u64,
-    /// Oplogs that changed again and again while they were read, so that nothing can be said of them.
+    /// Oplogs that could not be checked, because they kept changing while they were read.
     pub unsettled: Vec<String>,
-    /// The first hundred oplogs of which a part is in blob storage that was not to be had, with why: nothing can be said of that part.
+    /// The first hundred oplogs with chunks that could not be checked because blob storage was unavailable, each with
+    /// the reason.
     pub unread: Vec<(String, String)>,
-    /// All of those oplogs.
+    /// The number of all such oplogs.
     pub left_unread: u64,
     /// The first hundred findings.
     pub findings: Vec<Finding>,
-    /// All findings.
+    /// The number of all findings.
     pub found: u64,
 }
 

@@ -1,4 +1,7 @@
-//! The rules, along one oplog.
+//! Checks the audit's [`Rule`]s for one oplog.
+//!
+//! A [`Walk`] is given the oplog's chunks and entries in order, and its record at the end. It remembers just enough of
+//! the earlier entries to check each new one, and collects the results in a [`Seen`].
 
 use super::report::MAX_FINDINGS;
 use super::{AgentStatus, ChunkPart, Damage, Part, Read, Record, Rule, Unread, Usage};
@@ -6,17 +9,18 @@ use crate::oplog::{EntryIndex, EntryKind, Writer};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// One oplog, as it was found.
+/// The results of checking one oplog.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub shard: Option<u32>,
     pub usage: Usage,
     pub greatest_epoch: u64,
     pub findings: Vec<Found>,
-    /// With those that are not told.
+    /// The number of all findings, including those that `findings` omits.
     pub found: u64,
+    /// Whether the oplog kept changing, so that it could not be checked.
     pub unsettled: bool,
-    /// Why a part of it could not be had.
+    /// Why some of its chunks could not be fetched from blob storage.
     pub unread: Option<String>,
 }
 
@@ -46,24 +50,27 @@ impl Seen {
         self.find(Rule::Readable, damage.index, None, damage.what);
     }
 }
-/// The way along one oplog.
+
+/// The state of the check of one oplog.
 pub(super) struct Walk {
     pub seen: Seen,
-    /// The index that belongs here.
+    /// The index that the next entry should have.
     next: u64,
-    /// The indexes from which on entries are of another count of epochs, those that are ahead.
+    /// The indexes ahead at which an operator cleared the writer, so that the epoch may fall there.
     cleared: BTreeSet<u64>,
+    /// The writer of the previous entry.
     last: Option<Writer>,
-    /// Who wrote under each epoch first.
+    /// The first writer that was seen for each epoch.
     writers: BTreeMap<u64, Writer>,
-    /// The greatest epoch's writer among the entries, and where it wrote last.
-    above: Option<(Writer, u64)>,
-    /// 128 bits of each key's hash, with its index.
+    /// The writer and index of the last entry that has the greatest epoch.
+    highest: Option<(Writer, u64)>,
+    /// The index of each idempotency key, by a 128-bit hash of the key.
     keys: HashMap<(u64, u64), u64>,
     snapshot: Option<EntryIndex>,
     /// Entries in chunks that were not read, as ranges.
     unread: Vec<(EntryIndex, EntryIndex)>,
-    /// The entries before `next` were in the primary layer when they were read. They may have moved since, with those from here on.
+    /// Whether the previous entry was read from the primary layer. If so, it may have been archived since, and the next
+    /// chunk may begin before `next`.
     in_primary: bool,
 }
 
@@ -75,7 +82,7 @@ impl Walk {
             cleared,
             last: None,
             writers: BTreeMap::new(),
-            above: None,
+            highest: None,
             keys: HashMap::new(),
             snapshot: None,
             unread: Vec::new(),
@@ -83,7 +90,7 @@ impl Walk {
         }
     }
 
-    /// Goes through a part; answers the record that belongs to it.
+    /// Checks the chunks and entries of `part`, and returns the record that was read with them.
     pub fn part(&mut self, part: Part) -> Result<Record, Damage> {
         for chunk in part.chunks {
             self.chunk(chunk);
@@ -108,19 +115,25 @@ impl Walk {
                 return self.seen.damaged(damage);
             }
         };
+
         let begins = if self.in_primary && first.0 < self.next { self.next } else { first.0 };
         if begins != self.next {
             let what = format!("the list has a chunk {} to {} where {} belongs", first.0, last.0, self.next);
             self.seen.find(Rule::Contiguous, Some(first.0), None, what);
         }
+
         let count = last.0.saturating_sub(first.0).saturating_add(1);
         let usage = &mut self.seen.usage;
-        (usage.chunks, usage.archived, usage.stored) =
-            (usage.chunks + 1, usage.archived + count, usage.stored.saturating_add(stored));
+        usage.chunks += 1;
+        usage.archived += count;
+        usage.stored = usage.stored.saturating_add(stored);
+
         match entries {
             Ok(entries) => {
                 self.next = begins;
-                entries.into_iter().for_each(|read| self.visit(Ok(read)));
+                for read in entries {
+                    self.visit(Ok(read));
+                }
             }
             Err(unread) => {
                 usage.entries += last.0.saturating_sub(begins).saturating_add(1);
@@ -142,22 +155,28 @@ impl Walk {
                 return self.seen.damaged(damage);
             }
         };
-        let (index, writer) = (entry.index.0, entry.writer);
-        let at = (Some(index), Some(writer));
+
+        let index = entry.index.0;
+        let writer = entry.writer;
         self.seen.usage.entries += 1;
         self.seen.usage.bytes = self.seen.usage.bytes.saturating_add(size);
+
         if index != self.next {
             let what = format!("index {index} where {} belongs", self.next);
-            self.seen.find(Rule::Contiguous, at.0, at.1, what);
+            self.seen.find(Rule::Contiguous, Some(index), Some(writer), what);
         }
         self.next = index.saturating_add(1);
+
         if self.cleared.first().is_some_and(|next| index >= *next) {
-            // What was written before the clearing is of another count of epochs.
+            // The writer was cleared before this entry, so earlier epochs are not comparable with later ones.
             self.cleared.retain(|next| *next > index);
-            (self.last, self.above) = (None, None);
+            self.last = None;
+            self.highest = None;
             self.writers.clear();
         }
-        self.epochs(index, writer);
+
+        self.check_epoch(index, writer);
+
         if entry.entry.kind == EntryKind::Snapshot {
             self.seen.usage.snapshots += 1;
             self.snapshot = Some(entry.index);
@@ -166,29 +185,32 @@ impl Walk {
             && let Some(before) = self.keys.insert(hashed(key), index)
         {
             let what = format!("idempotency key {key:?} stands at entry {before} already");
-            self.seen.find(Rule::KeysUnique, at.0, at.1, what);
+            self.seen.find(Rule::KeysUnique, Some(index), Some(writer), what);
         }
     }
 
-    fn epochs(&mut self, index: u64, writer: Writer) {
+    fn check_epoch(&mut self, index: u64, writer: Writer) {
         let epoch = writer.epoch.get();
         self.seen.greatest_epoch = self.seen.greatest_epoch.max(epoch);
         if let Some(last) = self.last.filter(|last| last.epoch > writer.epoch) {
             let what = format!("epoch {epoch} after {}", last.epoch);
             self.seen.find(Rule::EpochsNeverFall, Some(index), Some(writer), what);
         }
+
         let first = *self.writers.entry(epoch).or_insert(writer);
         if first != writer {
             let what = format!("epoch {epoch} written by {} and by {}", first.executor, writer.executor);
             self.seen.find(Rule::OneWriterPerEpoch, Some(index), Some(writer), what);
         }
-        if self.above.is_none_or(|(above, _)| above.epoch <= writer.epoch) {
-            self.above = Some((writer, index));
+
+        if self.highest.is_none_or(|(highest, _)| highest.epoch <= writer.epoch) {
+            self.highest = Some((writer, index));
         }
         self.last = Some(writer);
     }
 
-    /// `record` is of the same moment as the last page: whatever was written before that is not above it.
+    /// Checks `record` against the entries. It must have been read together with the last page, so that no entry is
+    /// newer than it.
     pub fn end(&mut self, record: Result<Record, Damage>) {
         let record = match record {
             Ok(record) => record,
@@ -197,33 +219,45 @@ impl Walk {
                 return self.seen.damaged(damage);
             }
         };
-        let holder = Some(record.writer);
+
+        let recorded = Some(record.writer);
         self.seen.shard = Some(record.shard.0);
         match record.standing {
             AgentStatus::Deleted => self.seen.usage.deleted = 1,
             AgentStatus::Suspended => self.seen.usage.oplogs = 1,
-            AgentStatus::Running => (self.seen.usage.oplogs, self.seen.usage.running) = (1, 1),
+            AgentStatus::Running => {
+                self.seen.usage.oplogs = 1;
+                self.seen.usage.running = 1;
+            }
         }
+
         self.seen.greatest_epoch = self.seen.greatest_epoch.max(record.writer.epoch.get());
         for what in record.faults {
-            self.seen.find(Rule::Readable, None, holder, what);
+            self.seen.find(Rule::Readable, None, recorded, what);
         }
+
         if self.next != record.next.0 {
             let what = format!("its entries end before index {}, its record goes on at {}", self.next, record.next.0);
-            self.seen.find(Rule::Contiguous, None, holder, what);
+            self.seen.find(Rule::Contiguous, None, recorded, what);
         }
-        let within = |at: EntryIndex| self.unread.iter().any(|(first, last)| (*first..=*last).contains(&at));
-        if self.snapshot != record.snapshot && !record.snapshot.is_some_and(within) {
-            let told = |at: Option<EntryIndex>| at.map_or_else(|| "none".to_owned(), |at| at.0.to_string());
-            let (found, named) = (told(self.snapshot), told(record.snapshot));
+
+        let is_unread = |at: EntryIndex| self.unread.iter().any(|(first, last)| (*first..=*last).contains(&at));
+        if self.snapshot != record.snapshot && !record.snapshot.is_some_and(is_unread) {
+            let shown = |at: Option<EntryIndex>| at.map_or_else(|| "none".to_owned(), |at| at.0.to_string());
+            let found = shown(self.snapshot);
+            let named = shown(record.snapshot);
             let what = format!("its newest snapshot is {found}, its record names {named}");
-            self.seen.find(Rule::NewestSnapshot, None, holder, what);
+            self.seen.find(Rule::NewestSnapshot, None, recorded, what);
         }
-        let above = self.above.filter(|(writer, _)| {
+
+        // If the writer was cleared after the last entry, the record's epoch is not comparable with the entries'.
+        let above = self.highest.filter(|(writer, _)| {
             writer.epoch > record.writer.epoch || (writer.epoch == record.writer.epoch && *writer != record.writer)
         });
-        if let Some((writer, index)) = above.filter(|_| self.cleared.is_empty()) {
-            let (epoch, executor) = (record.writer.epoch, record.writer.executor);
+        if self.cleared.is_empty()
+            && let Some((writer, index)) = above
+        {
+            let Writer { epoch, executor } = record.writer;
             let what = format!("written above its record, which is epoch {epoch} of {executor}");
             self.seen.find(Rule::RecordNotBelow, Some(index), Some(writer), what);
         }

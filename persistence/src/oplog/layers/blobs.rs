@@ -1,5 +1,5 @@
-//! Blob storage, as far as the archive needs it: objects that are put once under a fresh path, read, listed and deleted. Nothing here is
-//! fenced or conditional.
+//! Blob storage, as far as the archive needs it: objects that are put once under a fresh path, read, listed and
+//! deleted. Nothing here is fenced or conditional.
 
 use crate::oplog::Error;
 use crate::oplog::memory::{Fault, carried_out};
@@ -13,23 +13,25 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// A place for objects. Paths are relative to its root, see [`super::names::ObjectPath`].
 #[async_trait]
 pub trait Blobs: Send + Sync + 'static {
-    /// What errors call it.
+    /// The name of this storage in errors.
     fn place(&self) -> String;
 
-    /// Stores an object, whole or not at all, durably. A path is used once: what is there is never replaced, as far as the storage knows how.
-    /// Putting the same again is fine.
+    /// Stores an object atomically and durably. Putting the same bytes again succeeds.
+    ///
+    /// An existing object is never replaced, if the storage supports conditional puts.
     ///
     /// # Errors
-    /// [`Error::Unavailable`]: it may be there or not, or come there later; nobody knows its path. Also when another object is there.
+    /// [`Error::Unavailable`]. The object may have been stored, or may appear later, which is harmless because no list
+    /// names it. The same error is returned if another object is at `path`.
     async fn put(&self, path: &str, bytes: Vec<u8>) -> Result<(), Error>;
 
-    /// An object's bytes; `None`: it is not there.
+    /// An object's bytes, or `None` if it does not exist.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
     async fn get(&self, path: &str) -> Result<Option<Vec<u8>>, Error>;
 
-    /// Removes an object; one that is not there is fine.
+    /// Removes an object. This succeeds if it does not exist.
     ///
     /// # Errors
     /// [`Error::Unavailable`]: it may be gone or not.
@@ -48,7 +50,7 @@ pub enum BlobCall {
     Get,
     /// [`Blobs::delete`]
     Delete,
-    /// [`Blobs::list`]; of faults, `Refuse` alone.
+    /// [`Blobs::list`], which treats every fault as `Refuse`.
     List,
 }
 
@@ -60,7 +62,7 @@ pub struct MemoryBlobs {
     away: Mutex<bool>,
 }
 
-/// Nothing is left half changed by a panic here: every change is complete before the guard goes.
+/// Locks `mutex`. A poisoned lock is safe to use, because no change here can panic halfway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(abort_or_recover)
 }
@@ -76,12 +78,12 @@ impl MemoryBlobs {
         Self { objects: Arc::clone(&self.objects), ..Self::default() }
     }
 
-    /// The next `call` meets `fault`. Faults of a kind queue up, one per call.
+    /// Injects `fault` into the next `call`. Several faults for one kind of call are used in turn.
     pub fn script(&self, call: BlobCall, fault: Fault) {
         lock(&self.faults).push_back((call, fault));
     }
 
-    /// From now on nothing, or everything again, can be reached.
+    /// Makes every call fail for as long as `away` is set.
     pub fn set_away(&self, away: bool) {
         *lock(&self.away) = away;
     }
@@ -107,7 +109,7 @@ impl MemoryBlobs {
         change: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> T + Send,
     ) -> Result<T, Error> {
         let fault = self.arrive(call)?;
-        // Blob storage knows no unknown outcome: nobody relies on what was not acknowledged.
+        // `Blobs` reports no unknown outcomes, because nobody relies on a put that was not acknowledged.
         carried_out(fault, async { Ok(change(&mut lock(&self.objects))) }).await.map_err(|_| refused())
     }
 }
@@ -119,11 +121,11 @@ impl Blobs for MemoryBlobs {
     }
 
     async fn put(&self, path: &str, bytes: Vec<u8>) -> Result<(), Error> {
-        let there = self.perform(BlobCall::Put, |objects| {
-            let there = objects.entry(path.to_owned()).or_insert_with(|| bytes.clone());
-            *there == bytes
+        let has_these_bytes = self.perform(BlobCall::Put, |objects| {
+            let stored = objects.entry(path.to_owned()).or_insert_with(|| bytes.clone());
+            *stored == bytes
         });
-        if there.await? {
+        if has_these_bytes.await? {
             return Ok(());
         }
         let what = "there is another object already; it was not replaced";

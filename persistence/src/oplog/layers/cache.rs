@@ -1,6 +1,8 @@
-//! Chunks that were read lately, so that a page is not a whole chunk's decompression. Indexes are never used twice, so a chunk that was read
-//! once stays right; whether it may be read is asked of the store each time. Only a store that lost entries uses their indexes again, and
-//! whoever goes on there claims the oplog first: then its chunks are forgotten.
+//! A cache of decoded chunks, so that reading a few entries does not decompress their whole chunk each time.
+//!
+//! Indexes are never reused, so a cached chunk stays correct. The exception is a store that lost entries in a failover
+//! or a restore. A writer must then claim the oplog again, and a claim drops the agent's cached chunks. The cache does
+//! not bypass the fence: each read still asks the store first.
 
 use crate::oplog::{Entry, EntryIndex};
 use hashlink::LruCache;
@@ -9,9 +11,9 @@ use leasehold_model::poison::abort_or_recover;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Bytes of entries that are kept.
+/// The most bytes of entries in the cache.
 const MAX_BYTES: usize = 32 << 20;
-/// Chunks that are kept.
+/// The most chunks in the cache.
 const MAX_CHUNKS: usize = 256;
 
 /// The entries of a chunk, ascending.
@@ -26,7 +28,7 @@ struct Kept {
     bytes: usize,
 }
 
-/// See the module's documentation.
+/// The recently used chunks of all agents.
 #[derive(Debug)]
 pub(super) struct Cache(Mutex<LruCache<Key, Kept>>);
 
@@ -61,6 +63,7 @@ impl Cache {
         if bytes > MAX_BYTES {
             return;
         }
+
         let mut chunks = self.lock();
         chunks.insert((agent.clone(), first.index..=last.index), Kept { entries: Arc::clone(entries), bytes });
         let mut total: usize = chunks.iter().map(|(_, kept)| kept.bytes).sum();

@@ -10,8 +10,9 @@
 //! | length of the entries before compression | 4 |
 //! | the entries, as one zstd frame | the rest |
 //!
-//! Each entry: kind (1: invocation, 2: snapshot), epoch (8), executor (16), length of the key (2; 0: none), key, length of the body (4),
-//! body. Numbers are big-endian. Decoding is total: any bytes are a chunk or an error that says what is wrong.
+//! Each entry: kind (1: invocation, 2: snapshot), epoch (8), executor (16), length of the key (2; 0: none), key, length
+//! of the body (4), body. Numbers are big-endian. Decoding is total: any bytes are a chunk or an error that says what
+//! is wrong.
 
 use crate::oplog::{
     Entry, EntryIndex, EntryKind, MAX_BODY_BYTES, MAX_ENTRIES_PER_APPEND, MAX_KEY_BYTES, NewEntry, Writer,
@@ -35,14 +36,14 @@ pub const MAX_RAW: usize = MAX_ENTRIES_PER_APPEND * (MAX_BODY_BYTES + MAX_KEY_BY
 const MAGIC: [u8; 4] = *b"LHAC";
 /// Magic, format, checksum, first index, count, raw length.
 const HEAD: usize = 4 + 1 + 8 + 8 + 4 + 4;
-/// Where what the checksum is of begins.
+/// The offset of the first byte that the checksum covers.
 const SUMMED: usize = 4 + 1 + 8;
-/// Of an entry: kind, epoch, executor, the two lengths.
+/// The fixed fields of an entry: kind, epoch, executor and the two lengths.
 const ENTRY_HEAD: usize = 1 + 8 + 16 + 2 + 4;
-/// Fast; stronger levels gain little on entries of a few hundred bytes.
+/// The zstd level. It is a fast one, because higher levels gain little on entries of a few hundred bytes.
 const LEVEL: i32 = 3;
 
-/// Why bytes are no chunk.
+/// Why bytes could not be decoded as a chunk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// Not the beginning of a chunk.
@@ -51,22 +52,22 @@ pub enum Error {
     /// Written by a newer build.
     #[error("format {found}: this build reads {FORMAT}; use a newer build")]
     Format {
-        /// What stands there.
+        /// The chunk's format.
         found: u8,
     },
     /// Damaged, or another agent's.
     #[error("its checksum is wrong: it is damaged, or belongs to another agent")]
     Checksum,
-    /// Another chunk than the list says.
+    /// The chunk has other indexes than the list says.
     #[error("it holds {count} entries from {first}, the list says {wanted_first} to {wanted_last}")]
     Range {
         /// Its first index.
         first: u64,
-        /// Its entries.
+        /// Its number of entries.
         count: u32,
-        /// What the list says.
+        /// The first index according to the list.
         wanted_first: u64,
-        /// What the list says.
+        /// The last index according to the list.
         wanted_last: u64,
     },
     /// Its entries cannot be decompressed, or not to the length that it says.
@@ -75,7 +76,7 @@ pub enum Error {
     /// What was decompressed is no list of entries.
     #[error("entry {at}: {what}")]
     Entry {
-        /// Which.
+        /// The entry's index.
         at: u64,
         /// What is wrong with it.
         what: String,
@@ -96,22 +97,24 @@ pub fn raw_length(entry: &NewEntry) -> usize {
     ENTRY_HEAD + entry.key.as_ref().map_or(0, String::len) + entry.body.len()
 }
 
-/// A chunk of `entries`, the first of which stands at `first`.
+/// Encodes `entries` as a chunk. The first of them has the index `first`.
 ///
 /// # Panics
-/// When an entry is beyond the bounds of [`crate::oplog::Append::check`], which every stored one keeps.
+/// If an entry exceeds the limits of [`crate::oplog::Append::check`], which no stored entry does.
 #[must_use]
 pub fn encode<'a>(
     agent: &AgentId,
     first: EntryIndex,
     entries: impl IntoIterator<Item = (Writer, &'a NewEntry)>,
 ) -> Vec<u8> {
-    let (mut raw, mut count) = (Vec::new(), 0_u32);
+    let mut raw = Vec::new();
+    let mut count = 0_u32;
     for (writer, entry) in entries {
         put(&mut raw, writer, entry);
         count += 1;
     }
     let length = u32::try_from(raw.len()).expect("MAX_RAW is below 4 GiB");
+
     let mut bytes = Vec::with_capacity(HEAD + raw.len() / 2);
     bytes.extend(MAGIC);
     bytes.push(FORMAT);
@@ -120,6 +123,7 @@ pub fn encode<'a>(
     bytes.extend(count.to_be_bytes());
     bytes.extend(length.to_be_bytes());
     bytes.extend(zstd::bulk::compress(&raw, LEVEL).expect("a slice can be compressed into memory"));
+
     let sum = checksum(agent, &bytes[SUMMED..]).to_be_bytes();
     bytes[SUMMED - 8..SUMMED].copy_from_slice(&sum);
     bytes
@@ -151,9 +155,12 @@ pub fn decode(agent: &AgentId, (first, last): (EntryIndex, EntryIndex), bytes: &
     if head[4] != FORMAT {
         return Err(Error::Format { found: head[4] });
     }
+
     let mut numbers = &head[5..];
-    let (sum, found_first) = (take_u64(&mut numbers), take_u64(&mut numbers));
-    let (count, length) = (take_u32(&mut numbers), take_u32(&mut numbers));
+    let sum = take_u64(&mut numbers);
+    let found_first = take_u64(&mut numbers);
+    let count = take_u32(&mut numbers);
+    let length = take_u32(&mut numbers);
     if checksum(agent, &bytes[SUMMED..]) != sum {
         return Err(Error::Checksum);
     }
@@ -161,21 +168,32 @@ pub fn decode(agent: &AgentId, (first, last): (EntryIndex, EntryIndex), bytes: &
     if found_first != first.0 || wanted != Some(u64::from(count)) {
         return Err(Error::Range { first: found_first, count, wanted_first: first.0, wanted_last: last.0 });
     }
+
     entries(first, count, &decompress(frame, length as usize)?)
 }
 
-/// Decodes `bytes` as they are, and again with the magic, the checksum and the range that they would need: what is behind those is to be tried.
+/// Fuzzes the decoder with `bytes` as they are, and then with a valid magic, checksum and range, so that the code after
+/// those checks is reached too.
 ///
 /// # Panics
-/// When a chunk is not written as it was read.
+/// If a decoded chunk does not survive being encoded again.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn decode_any(bytes: &[u8]) {
     let agent = AgentId::new("counter/a").expect("it is one");
     let one = EntryIndex(1);
     let _ = decode(&agent, (one, one), bytes);
-    let Some((_, mut numbers)) = bytes.split_at_checked(SUMMED).filter(|_| bytes.len() >= HEAD) else { return };
-    let (first, count) = (take_u64(&mut numbers), take_u32(&mut numbers));
-    let (Some(last), false) = (first.checked_add(u64::from(count)), count == 0) else { return };
+
+    if bytes.len() < HEAD {
+        return;
+    }
+    let mut numbers = &bytes[SUMMED..];
+    let first = take_u64(&mut numbers);
+    let count = take_u32(&mut numbers);
+    if count == 0 {
+        return;
+    }
+    let Some(last) = first.checked_add(u64::from(count)) else { return };
+
     let ends = (EntryIndex(first), EntryIndex(last - 1));
     let sum = checksum(&agent, &bytes[SUMMED..]).to_be_bytes();
     let sound = [&MAGIC[..], &[FORMAT], &sum, &bytes[SUMMED..]].concat();
@@ -184,7 +202,8 @@ pub(crate) fn decode_any(bytes: &[u8]) {
     assert_eq!(decode(&agent, ends, &written), Ok(entries));
 }
 
-/// As much memory as there is data for: a length that lies reserves nothing.
+/// Decompresses `frame`, which must yield `length` bytes. The buffer grows with the data, so a false `length` allocates
+/// nothing.
 fn decompress(frame: &[u8], length: usize) -> Result<Vec<u8>, Error> {
     if length > MAX_RAW {
         return Err(Error::Compression(format!("they are to be {length} bytes, {MAX_RAW} at most make sense")));
@@ -216,6 +235,7 @@ fn entries(first: EntryIndex, count: u32, mut raw: &[u8]) -> Result<Vec<Entry>, 
 fn entry(index: EntryIndex, raw: &mut &[u8]) -> Result<Entry, Error> {
     let wrong = |what: String| Error::Entry { at: index.0, what };
     let short = || wrong("it is cut short".to_owned());
+
     let kind = match take(raw, 1).ok_or_else(short)?[0] {
         1 => EntryKind::Invocation,
         2 => EntryKind::Snapshot,
@@ -225,11 +245,13 @@ fn entry(index: EntryIndex, raw: &mut &[u8]) -> Result<Entry, Error> {
     let epoch = ShardEpoch::owned(take_u64(&mut numbers)).map_err(|error| wrong(error.to_string()))?;
     let executor = take(raw, 16).ok_or_else(short)?;
     let executor = ExecutorId::from_slice("executor", executor).map_err(|error| wrong(error.to_string()))?;
+
     let length = take(raw, 2).ok_or_else(short)?;
     let key = take(raw, usize::from(u16::from_be_bytes([length[0], length[1]]))).ok_or_else(short)?;
     let key = String::from_utf8(key.to_vec()).map_err(|error| wrong(format!("key: {error}")))?;
     let mut length = take(raw, 4).ok_or_else(short)?;
     let body = take(raw, take_u32(&mut length) as usize).ok_or_else(short)?;
+
     let entry = NewEntry { kind, key: (!key.is_empty()).then_some(key), body: body.to_vec() };
     Ok(Entry { index, writer: Writer { epoch, executor }, entry })
 }
@@ -240,7 +262,7 @@ fn take<'a>(from: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
     Some(taken)
 }
 
-/// Zero if they are not all there: callers have checked the length.
+/// Takes a big-endian number. Callers check the length first, and too few bytes yield 0.
 fn take_u64(from: &mut &[u8]) -> u64 {
     take(from, 8).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes)
 }

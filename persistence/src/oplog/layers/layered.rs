@@ -1,4 +1,7 @@
-//! [`Layered`]: an oplog store with an archive layer beneath it.
+//! [`Layered`], which presents both layers as one oplog store, and moves entries into the archive layer.
+//!
+//! A move reads the oldest entries, compresses them, stores the bytes, and then lists the chunk. Only that last step
+//! changes the oplog, so a move can be interrupted at any point.
 
 use super::blobs::Blobs;
 use super::cache::Cache;
@@ -14,13 +17,14 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Entries of the primary layer that are read at a time for a move.
 const PAGE: u32 = 256;
 
-/// Chunks that are moved before an append to the archive layer finds the primary one empty; the next attempt goes on.
+/// The most chunks that one append to the archive layer moves to empty the primary layer. If more are left, the append
+/// fails, and its retry continues.
 const MOVES_BEFORE_APPEND: u32 = 64;
 
 /// Where new chunks go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArchiveTo {
-    /// Into the list, in indexed storage.
+    /// Into the list itself, in the oplog store.
     List,
     /// Into blob storage.
     Blobs,
@@ -29,7 +33,7 @@ pub enum ArchiveTo {
 /// What one move did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moved {
-    /// Entries moved; 0: there was nothing to do.
+    /// The number of entries moved, which is 0 if there was nothing to do.
     pub entries: u64,
     /// Their bytes before compression.
     pub raw: u64,
@@ -42,19 +46,19 @@ pub struct Moved {
 /// What an executor does with the archive layer. Every call may be dropped, and repeated.
 #[async_trait]
 pub trait Archive: Send + Sync + 'static {
-    /// Moves the oldest entries of the primary layer that are before `upto`, one chunk of them, if there are at least `least`.
+    /// Moves one chunk of the oldest entries out of the primary layer, within the limits of `upto`.
     ///
     /// # Errors
-    /// As [`OplogStore::append`]. Each entry is in one of the layers all the same.
+    /// As [`OplogStore::append`]. After any error, each entry is still in exactly one layer.
     async fn archive(&self, agent: &AgentId, shard: ShardId, writer: Writer, upto: Upto) -> Result<Moved, Error>;
 
-    /// Appends straight to the archive layer, as one chunk: nothing of it is ever in the primary one. What that layer holds is moved first.
+    /// Appends straight to the archive layer, as one chunk. Any entries in the primary layer are archived first.
     ///
     /// # Errors
     /// As [`OplogStore::append`].
     async fn append_straight(&self, shard: ShardId, append: Append) -> Result<EntryIndex, Error>;
 
-    /// Removes the agent's objects that no list names and none ever will. Safe for anybody, at any time.
+    /// Removes the agent's objects that no list names or ever will. Any process may call this at any time.
     ///
     /// # Errors
     /// [`Error::Unavailable`]: some may be left, which a later sweep finds.
@@ -70,13 +74,13 @@ pub trait Archive: Send + Sync + 'static {
 /// Which entries a move may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Upto {
-    /// Those before this one.
+    /// Only entries before this index are moved.
     pub index: EntryIndex,
-    /// None, unless there are this many.
+    /// Nothing is moved unless at least this many entries can be.
     pub least: u64,
 }
 
-/// See the module's documentation. Cheap to make; one per process, for its cache.
+/// An oplog store that reads through both layers. A process should share one, because it has the cache of chunks.
 pub struct Layered {
     pub(super) store: Arc<dyn ChunkStore>,
     pub(super) blobs: Option<Arc<dyn Blobs>>,
@@ -91,32 +95,36 @@ impl std::fmt::Debug for Layered {
 }
 
 impl Layered {
-    /// `store`, with new chunks in its list. What was once archived into blob storage cannot be read.
+    /// Wraps `store`, and keeps new chunks in its list. Chunks in blob storage cannot be read without
+    /// [`Self::reading`].
     #[must_use]
     pub fn in_list(store: Arc<dyn ChunkStore>) -> Self {
         Self { store, blobs: None, to: ArchiveTo::List, cache: Cache::default() }
     }
 
-    /// The same, reading what was once archived into `blobs`.
+    /// Lets this store read chunks that were archived into `blobs` earlier.
     #[must_use]
     pub fn reading(self, blobs: Arc<dyn Blobs>) -> Self {
         Self { blobs: Some(blobs), ..self }
     }
 
-    /// `store`, with new chunks in `blobs`. What was archived into the list stays readable.
+    /// Wraps `store`, and puts new chunks into `blobs`. Chunks in the list stay readable.
     #[must_use]
     pub fn in_blobs(store: Arc<dyn ChunkStore>, blobs: Arc<dyn Blobs>) -> Self {
         Self { blobs: Some(blobs), to: ArchiveTo::Blobs, ..Self::in_list(store) }
     }
 
-    /// Puts the bytes where chunks go; they exist for nobody yet.
+    /// Puts a chunk's bytes into blob storage if new chunks go there, and returns the content for the list.
     async fn put(
         &self,
-        (agent, shard, writer): (&AgentId, ShardId, Writer),
-        (first, last): (EntryIndex, EntryIndex),
+        agent: &AgentId,
+        shard: ShardId,
+        writer: Writer,
+        first: EntryIndex,
+        last: EntryIndex,
         bytes: Vec<u8>,
     ) -> Result<Content, Error> {
-        let Some(blobs) = self.blobs.as_ref().filter(|_| self.to == ArchiveTo::Blobs) else {
+        let (ArchiveTo::Blobs, Some(blobs)) = (self.to, &self.blobs) else {
             return Ok(Content::Inline(bytes));
         };
         let name = ObjectName { first, last, writer, hash: xxh3_64(&bytes) };
@@ -125,21 +133,26 @@ impl Layered {
         Ok(Content::Blob(path))
     }
 
-    /// The oldest entries of the primary layer before `upto.index`, as many as fill a chunk, and where that layer begins.
+    /// Reads the oldest entries of the primary layer that `upto` allows, up to one chunk. Also returns where that layer
+    /// begins.
     async fn oldest(&self, agent: &AgentId, writer: Writer, upto: Upto) -> Result<(Vec<Entry>, EntryIndex), Error> {
-        let (mut oldest, mut raw, mut from) = (Vec::<Entry>::new(), 0, EntryIndex(1));
+        let mut oldest = Vec::<Entry>::new();
+        let mut raw = 0;
+        let mut from = EntryIndex(1);
         loop {
             let page = self.store.page(agent, writer, from, PAGE).await?;
             let movable = upto.index.0.saturating_sub(page.primary_from.0);
             if oldest.is_empty() && movable < upto.least.max(1) {
                 return Ok((oldest, page.primary_from));
             }
+
             let full = page.entries.len() == PAGE as usize;
             let begins = oldest.first().map(|entry| entry.index);
-            // Somebody of this process has moved them meanwhile.
+            // Another task of this process has moved these entries meanwhile.
             if begins.is_some_and(|begins| begins != page.primary_from) {
                 return Ok((Vec::new(), page.primary_from));
             }
+
             for entry in page.entries {
                 if entry.index >= upto.index || raw >= chunk::TARGET_BYTES || oldest.len() >= chunk::MAX_ENTRIES {
                     return Ok((oldest, page.primary_from));
@@ -155,7 +168,7 @@ impl Layered {
     }
 }
 
-/// Compresses beside the caller's thread: a chunk takes milliseconds.
+/// Encodes a chunk on a blocking thread, because compressing it takes milliseconds.
 async fn encoded(agent: &AgentId, first: EntryIndex, entries: Vec<(Writer, NewEntry)>) -> Result<Vec<u8>, Error> {
     let agent = agent.clone();
     let encode = move || chunk::encode(&agent, first, entries.iter().map(|(writer, entry)| (*writer, entry)));
@@ -171,32 +184,37 @@ impl Archive for Layered {
         else {
             return Ok(Moved { entries: 0, raw: 0, stored: 0, primary_from });
         };
+
         let raw = oldest.iter().map(|entry| chunk::raw_length(&entry.entry) as u64).sum();
         let entries = oldest.len() as u64;
         let parts = oldest.into_iter().map(|entry| (entry.writer, entry.entry)).collect();
         let bytes = encoded(agent, first, parts).await?;
+
         let stored = bytes.len() as u64;
-        let content = self.put((agent, shard, writer), (first, last), bytes).await?;
+        let content = self.put(agent, shard, writer, first, last, bytes).await?;
         self.store.move_out(agent, writer, Chunk { first, last, content }).await?;
         Ok(Moved { entries, raw, stored, primary_from: EntryIndex(last.0.saturating_add(1)) })
     }
 
     async fn append_straight(&self, shard: ShardId, append: Append) -> Result<EntryIndex, Error> {
         append.check()?;
+
         let Append { agent, writer, expected, entries } = append;
         let last = EntryIndex(expected.0 + entries.len() as u64 - 1);
         let stub = |entry: &NewEntry| NewEntry { body: Vec::new(), ..entry.clone() };
         let stubs = entries.iter().map(stub).collect();
         let stubs = Append { agent: agent.clone(), writer, expected, entries: stubs };
+
         let bytes = encoded(&agent, expected, entries.into_iter().map(|entry| (writer, entry)).collect()).await?;
-        let content = self.put((&agent, shard, writer), (expected, last), bytes).await?;
+        let content = self.put(&agent, shard, writer, expected, last, bytes).await?;
         let chunk = Chunk { first: expected, last, content };
+
         for _ in 0..MOVES_BEFORE_APPEND {
             match self.store.append_chunk(stubs.clone(), chunk.clone()).await {
                 Err(Error::IndexConflict { found, .. }) if found < expected => {}
-                told => return told,
+                outcome => return outcome,
             }
-            // The agent's type was another kind once, and its newest entries are in the primary layer.
+            // The primary layer has entries from a time when this agent's type appended there. Archive them first.
             let moved = self.archive(&agent, shard, writer, Upto { index: expected, least: 1 }).await?;
             if moved.entries == 0 {
                 break;

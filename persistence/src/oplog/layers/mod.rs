@@ -1,4 +1,5 @@
-//! The archive layer: older entries, in compressed chunks.
+//! The archive layer, which keeps an oplog's older entries in compressed *chunks*. The newer ones are in the *primary
+//! layer*, stored one by one.
 //!
 //! ```text
 //!  index:   first            primary_from            next
@@ -6,14 +7,15 @@
 //!             └─ archive layer ┘└──── primary layer ─────┘
 //! ```
 //!
-//! An oplog's chunks are a list without gaps from the first index of its life on; where it ends the primary layer begins
-//! (`primary_from`). The list and that number change in one fenced write: so an entry is in one of the two, and which one it is does not
-//! depend on when it is asked for. Chunks are never changed; they go with the agent.
+//! The store keeps a *list* of each oplog's chunks, without gaps from the first index of its life. The primary layer
+//! begins where the list ends, at `primary_from`. One fenced write changes both, so each entry is always in exactly one
+//! layer. A chunk never changes, and is deleted with its agent.
 //!
-//! A chunk's content stands in the list itself, or in blob storage, where nothing can be fenced: an object is put there first, under a
-//! name that nobody else uses, and exists for readers once the list names it. What no list names is swept away later ([`Archive::sweep_agent`]).
+//! A chunk's bytes are either in the list itself, or in an *object* in blob storage, such as S3. Blob storage cannot
+//! fence. So an object is first put under a unique name, and counts only once the list names it. Objects that no list
+//! names are deleted later by a *sweep* ([`Archive::sweep_agent`]).
 //!
-//! [`ChunkStore`] is what a backend does, [`Layered`] what the agents see.
+//! Backends implement [`ChunkStore`]. Agents use [`Layered`], which reads through both layers.
 
 pub mod blobs;
 mod cache;
@@ -35,7 +37,7 @@ use leasehold_model::AgentId;
 /// The most chunks that one call of a store returns.
 pub const MAX_CHUNKS_PER_READ: u32 = 16;
 
-/// Where the bytes of a chunk are; [`chunk`] says what they are.
+/// Where the bytes of a chunk are. [`chunk`] describes their format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
     /// In the list itself.
@@ -62,7 +64,7 @@ pub struct Listed {
     pub first: EntryIndex,
     /// Its last entry.
     pub last: EntryIndex,
-    /// The path of the object that holds its bytes; `None`: they are in the list.
+    /// The path of the object that has its bytes, or `None` if they are in the list.
     pub object: Option<String>,
 }
 
@@ -73,7 +75,8 @@ pub struct Page {
     pub first: EntryIndex,
     /// Entries before it are in the archive layer, all others in the primary one.
     pub primary_from: EntryIndex,
-    /// Entries of the primary layer, ascending and without gaps, from the greater of `primary_from` and what was asked for.
+    /// Consecutive entries of the primary layer. They start at the requested index, or at `primary_from` if that is
+    /// later.
     pub entries: Vec<Entry>,
 }
 
@@ -82,11 +85,11 @@ pub struct Page {
 pub enum Found {
     /// An entry of the primary layer.
     Entry(Entry),
-    /// It stands at this index in the archive layer.
+    /// The entry is in the archive layer, at this index.
     Archived(EntryIndex),
 }
 
-/// What [`ChunkStore::listing`] found: one moment of the record and a part of the list.
+/// What [`ChunkStore::listing`] found: a consistent snapshot of the record and a part of the list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listing {
     /// Who may write.
@@ -97,33 +100,39 @@ pub struct Listing {
     pub chunks: Vec<Listed>,
 }
 
-/// Indexed storage of the archive layer: what an [`OplogStore`] does beside, so that [`Layered`] can move entries. Its own
-/// [`OplogStore::read`] and [`OplogStore::find`] refuse where entries of the archive would be needed.
+/// An [`OplogStore`] that also keeps the list of chunks, so that [`Layered`] can move entries into the archive layer.
 ///
-/// Keys of archived entries stay unique and are found; a claim's newest snapshot may be an archived one.
+/// Its own [`OplogStore::read`] and [`OplogStore::find`] fail for archived entries. The idempotency keys of such
+/// entries stay unique and can still be looked up. The newest snapshot that a claim returns may be archived.
 #[async_trait]
 pub trait ChunkStore: OplogStore {
-    /// Moves the entries of `chunk` out of the primary layer: lists the chunk and takes their bodies away, in one write that is
-    /// fenced as an append is. Listing what is listed is fine, as after an unknown outcome.
+    /// Moves the entries of `chunk` out of the primary layer. One fenced write lists the chunk and removes the entries'
+    /// bodies.
+    ///
+    /// Repeating a move succeeds, so it can be retried after an unknown outcome.
     ///
     /// # Errors
-    /// [`Error::Fenced`]; [`Error::IndexConflict`] when the primary layer does not begin with the chunk's first entry (`found` is where it
-    /// begins), or has not its last one (`found` is the next index). Nothing was written.
+    /// [`Error::Fenced`], or [`Error::IndexConflict`] in two cases: the primary layer does not begin with the chunk's
+    /// first entry (`found` is where it begins), or it lacks the last one (`found` is the next index). Nothing was
+    /// written.
     async fn move_out(&self, agent: &AgentId, writer: Writer, chunk: Chunk) -> Result<(), Error>;
 
-    /// Appends entries straight to the archive layer: lists the chunk that holds them and moves the next index past it, in one write that is
-    /// fenced as [`OplogStore::append`] is. `stubs` are the entries without their bodies: kinds, and keys, which stay unique and are found.
-    /// The primary layer must be empty, so that the list stays without gaps.
+    /// Appends entries straight to the archive layer. One fenced write lists their chunk and moves the next index past
+    /// it.
+    ///
+    /// `stubs` are the entries without their bodies, from which the store learns their kinds and idempotency keys. The
+    /// primary layer must be empty, so that the list has no gap.
     ///
     /// # Errors
-    /// As [`OplogStore::append`]; [`Error::IndexConflict`] also when the primary layer has entries (`found` is the first of them, and less than
-    /// expected). Nothing was written.
+    /// As [`OplogStore::append`]; [`Error::IndexConflict`] also when the primary layer has entries (`found` is the
+    /// first of them, and less than expected). Nothing was written.
     async fn append_chunk(&self, stubs: Append, chunk: Chunk) -> Result<EntryIndex, Error>;
 
-    /// Whether any list names an object in blob storage. Where one was named once, it may say so for ever.
+    /// Whether any list names an object in blob storage. A backend may keep returning `true` after the last such list
+    /// is gone.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when that cannot be told now.
+    /// [`Error::Unavailable`] if the store cannot be read now.
     async fn has_objects(&self) -> Result<bool, Error>;
 
     /// Where the layers of the oplog meet, and at most `limit` entries of the primary one. Fenced.
@@ -132,8 +141,8 @@ pub trait ChunkStore: OplogStore {
     /// As [`OplogStore::read`].
     async fn page(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Page, Error>;
 
-    /// Chunks from the one that holds entry `from` on (or the first of this life, if that is later), ascending, at most `limit` and
-    /// [`MAX_CHUNKS_PER_READ`]. Fenced.
+    /// Reads chunks in order, starting with the one that contains the entry `from`, or else with the first of this
+    /// life. Returns at most `limit`, and at most [`MAX_CHUNKS_PER_READ`]. Fenced.
     ///
     /// # Errors
     /// As [`OplogStore::read`].
@@ -145,7 +154,8 @@ pub trait ChunkStore: OplogStore {
     /// As [`OplogStore::read`].
     async fn look_up(&self, agent: &AgentId, writer: Writer, key: &str) -> Result<Option<Found>, Error>;
 
-    /// The record and the chunks whose first entry is in `first..=last`, as of one moment. Not fenced. `None`: the oplog has no record.
+    /// Reads, in one snapshot, the record and the chunks whose first entry is in `first..=last`. Returns `None` if the
+    /// oplog has no record. Not fenced.
     ///
     /// # Errors
     /// Unavailable or corrupt.
@@ -173,11 +183,13 @@ impl Found {
     }
 }
 
-/// What a move came to, if its chunk is listed already: it was moved before, and that was not known.
+/// Turns the index conflict of a move into success if its chunk is listed already, because an earlier attempt moved it.
+/// Any other `outcome` is returned as it is.
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
 pub(super) async fn moved_before(
     store: &dyn ChunkStore,
-    (agent, writer): (&AgentId, Writer),
+    agent: &AgentId,
+    writer: Writer,
     chunk: &Chunk,
     outcome: Result<(), Error>,
 ) -> Result<(), Error> {
@@ -193,7 +205,7 @@ pub(super) async fn moved_before(
     outcome
 }
 
-/// What a store answers by itself where entries of the archive layer would be needed.
+/// The error for a read of archived entries that did not go through [`Layered`].
 fn archived(agent: &AgentId, primary_from: EntryIndex) -> Error {
     Error::Invalid(format!(
         "entries of {agent} before {} are in the archive layer: read them through it",
@@ -201,13 +213,15 @@ fn archived(agent: &AgentId, primary_from: EntryIndex) -> Error {
     ))
 }
 
-/// Whether `stubs` and `chunk` are an append of the same entries, checked before storage is touched.
+/// Checks that `stubs` and `chunk` describe the same entries. Every backend does so before it touches storage.
 pub(super) fn check_append(stubs: &Append, chunk: &Chunk) -> Result<(), Error> {
     stubs.check()?;
     check_move(chunk)?;
-    let stripped = stubs.entries.iter().all(|stub| stub.body.is_empty());
-    if chunk.first != stubs.expected || chunk.last.0 + 1 != stubs.end().0 || !stripped {
-        let (first, last) = (chunk.first.0, chunk.last.0);
+
+    let first = chunk.first.0;
+    let last = chunk.last.0;
+    let has_no_bodies = stubs.entries.iter().all(|stub| stub.body.is_empty());
+    if chunk.first != stubs.expected || last + 1 != stubs.end().0 || !has_no_bodies {
         let what = format!(
             "chunk of the entries {first} to {last} for {} stubs from {} on",
             stubs.entries.len(),
@@ -218,9 +232,10 @@ pub(super) fn check_append(stubs: &Append, chunk: &Chunk) -> Result<(), Error> {
     Ok(())
 }
 
-/// The bounds of a chunk that is to be moved, checked before storage is touched.
+/// Checks the index range of a chunk. Every backend does so before it touches storage.
 pub(super) fn check_move(chunk: &Chunk) -> Result<(), Error> {
-    let (first, last) = (chunk.first.0, chunk.last.0);
+    let first = chunk.first.0;
+    let last = chunk.last.0;
     if first == 0 || last < first || last >= i64::MAX as u64 || last - first >= chunk::MAX_ENTRIES as u64 {
         return Err(Error::Invalid(format!(
             "chunk of the entries {first} to {last}: 1 to {} entries from 1 on are accepted",

@@ -1,4 +1,6 @@
-//! Where objects are in blob storage: `SHARD/AGENT/FIRST-LAST-EPOCH-EXECUTOR-HASH.chunk`. What no list names can be judged by that alone.
+//! The paths of objects in blob storage: `SHARD/AGENT/FIRST-LAST-EPOCH-EXECUTOR-HASH.chunk`.
+//!
+//! A path has all that a sweep needs to decide whether the object is garbage, so a sweep never reads an object.
 
 use super::{EntryIndex, Listing, Writer};
 use leasehold_model::{AgentId, ExecutorId, ShardEpoch, ShardId};
@@ -11,7 +13,7 @@ pub struct ObjectPath {
     pub shard: ShardId,
     /// Whose entries it holds.
     pub agent: AgentId,
-    /// Which.
+    /// The last part of the path.
     pub name: ObjectName,
 }
 
@@ -22,14 +24,15 @@ impl fmt::Display for ObjectPath {
 }
 
 impl ObjectPath {
-    /// The path that `text` is, exactly as it is written; `None`: it is none of ours.
+    /// Parses `text`. Returns `None` unless it is exactly what `Display` writes for a path.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (folders, name) = text.rsplit_once('/')?;
         let (shard, agent) = folders.split_once('/')?;
-        let (shard, agent) = (ShardId(shard.parse().ok()?), AgentId::new(unescaped(agent)?).ok()?);
+        let shard = ShardId(shard.parse().ok()?);
+        let agent = AgentId::new(unescaped(agent)?).ok()?;
         let path = Self { shard, agent, name: ObjectName::parse(name)? };
-        // One spelling each: what is deleted is what was listed.
+        // Accept only one spelling, because a sweep deletes the path that it prints from this value.
         (path.to_string() == text).then_some(path)
     }
 }
@@ -51,8 +54,10 @@ const MAX_PART: usize = 200;
 
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-/// Readable where that is short enough: letters, digits, `-`, `_` and `.` as they are, other bytes as `=` and two hexadecimal digits. Longer ones as `+` and
-/// base 64 in parts.
+/// Turns an agent's id into a folder name.
+///
+/// Letters, digits, `-`, `_` and `.` stay, and every other byte becomes `=` with two hexadecimal digits. If that is
+/// longer than [`MAX_PART`], the name is instead `+` and the id in base 64, split into nested folders.
 fn escaped(id: &str) -> String {
     let mut text = String::with_capacity(id.len() + 8);
     for byte in id.bytes() {
@@ -66,6 +71,7 @@ fn escaped(id: &str) -> String {
     if text.len() <= MAX_PART {
         return text;
     }
+
     let mut text = String::from("+");
     for (number, group) in id.as_bytes().chunks(3).enumerate() {
         // Parts of 200 digits: 50 groups.
@@ -110,10 +116,11 @@ fn unescaped(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// The last part of an object's path: numbers with all their digits, so that objects of an agent are listed in the order of their entries.
+/// The last part of an object's path. Its numbers are padded, so that an agent's objects sort in the order of their
+/// entries.
 ///
-/// Only the writer that made a name ever lists it, and only while the primary layer begins with its first entry. So of an object that is
-/// not in the list, the name tells whether it can still come there.
+/// Only the writer in the name ever adds the object to the list, and only while the primary layer begins with its first
+/// entry. So the name shows whether an unlisted object can still be listed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObjectName {
     /// The chunk's first entry.
@@ -122,7 +129,7 @@ pub struct ObjectName {
     pub last: EntryIndex,
     /// Who put it.
     pub writer: Writer,
-    /// Of its bytes (XXH3): what is put again under the same name is the same.
+    /// The XXH3 hash of its bytes, so that two objects with the same name have the same content.
     pub hash: u64,
 }
 
@@ -135,17 +142,20 @@ impl fmt::Display for ObjectName {
 }
 
 impl ObjectName {
-    /// The name that `text` is, exactly as it is written; `None`: it is none of ours.
+    /// Parses `text`. Returns `None` unless it is exactly what `Display` writes for a name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.strip_suffix(".chunk")?.split('-');
         let mut number = || parts.next()?.parse::<u64>().ok();
-        let (first, last, epoch) = (number()?, number()?, number()?);
+        let first = number()?;
+        let last = number()?;
+        let epoch = number()?;
         let executor = u128::from_str_radix(parts.next()?, 16).ok()?;
         let hash = u64::from_str_radix(parts.next()?, 16).ok()?;
+
         let writer = Writer { epoch: ShardEpoch::owned(epoch).ok()?, executor: ExecutorId::from_u128(executor) };
         let name = Self { first: EntryIndex(first), last: EntryIndex(last), writer, hash };
-        // One spelling each: what is deleted is what was listed.
+        // Accept only one spelling, because a sweep deletes the name that it prints from this value.
         (name.to_string() == text).then_some(name)
     }
 }

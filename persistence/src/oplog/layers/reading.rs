@@ -1,5 +1,7 @@
-//! Reading through both layers. Each step asks the store where the layers meet, under the fence; chunks never change. So a move under way
-//! changes where an entry is read, not whether.
+//! Reads an oplog through both layers, as its writer.
+//!
+//! Each read first asks the store, under the fence, where the layers meet. Chunks never change, so a concurrent move
+//! affects only which layer an entry is read from.
 
 use super::cache::Entries;
 use super::{Chunk, Content, Found, Layered, MAX_CHUNKS_PER_READ, Page, chunk};
@@ -11,7 +13,7 @@ use std::sync::Arc;
 /// Objects that are fetched at a time.
 const FETCHES: usize = 8;
 
-/// How often a read begins anew because the agent was deleted, and began another life, under it.
+/// How often a read is tried if the agent keeps being deleted and begun again meanwhile.
 const ATTEMPTS: u32 = 5;
 
 impl Layered {
@@ -28,8 +30,8 @@ impl Layered {
             if begin >= page.primary_from {
                 return Ok(page.entries);
             }
-            let mut found = Vec::new();
-            if self.archived((agent, writer), (begin, &page), limit as usize, &mut found).await? {
+
+            if let Some(mut found) = self.archived(agent, writer, begin, &page, limit as usize).await? {
                 let left = limit as usize - found.len();
                 found.extend(page.entries.into_iter().take(left));
                 return Ok(found);
@@ -38,44 +40,54 @@ impl Layered {
         Err(Error::Unavailable(format!("{agent} was deleted and began anew several times while it was read")))
     }
 
-    /// Entries of the archive layer from `begin` on, up to the primary one or to `limit`. False: they belong to a life that is over.
+    /// Reads up to `limit` archived entries, from `begin` to the start of `page`'s primary layer.
+    ///
+    /// Returns `None` if the oplog has begun a new life since `page` was read.
     async fn archived(
         &self,
-        (agent, writer): (&AgentId, Writer),
-        (begin, page): (EntryIndex, &Page),
+        agent: &AgentId,
+        writer: Writer,
+        begin: EntryIndex,
+        page: &Page,
         limit: usize,
-        found: &mut Vec<Entry>,
-    ) -> Result<bool, Error> {
-        let (mut at, mut ahead) = (begin, 1);
+    ) -> Result<Option<Vec<Entry>>, Error> {
+        let mut found: Vec<Entry> = Vec::new();
+        let mut at = begin;
+        let mut ahead = 1;
         while at < page.primary_from && found.len() < limit {
             let chunks = match self.cache.find(agent, at) {
                 Some(chunk) => vec![chunk],
                 None => {
                     let listed = self.store.chunks(agent, writer, at, ahead).await?;
-                    // One was not enough: the next ones may be as small.
+                    // If one chunk is not enough, the chunks are probably small, so fetch many next time.
                     ahead = MAX_CHUNKS_PER_READ;
                     self.fetched(agent, listed).await?
                 }
             };
+
             let before = at;
             for entries in &chunks {
-                let holds = entries.first().is_some_and(|first| first.index <= at);
-                let Some(last) = entries.last().filter(|last| holds && last.index >= at) else { break };
+                let (Some(first), Some(last)) = (entries.first(), entries.last()) else { break };
+                if !(first.index..=last.index).contains(&at) {
+                    break;
+                }
                 let room = limit - found.len();
-                // What was moved since the page was read is in the page.
+                // Skip entries that were archived after `page` was read, because `page` has them.
                 let missing = at..page.primary_from;
                 found.extend(entries.iter().filter(|entry| missing.contains(&entry.index)).take(room).cloned());
                 at = EntryIndex(last.index.0.saturating_add(1));
             }
             if at == before {
-                return self.gap(agent, writer, at, page).await.map(|()| false);
+                self.check_gap(agent, writer, at, page).await?;
+                return Ok(None);
             }
         }
-        Ok(true)
+        Ok(Some(found))
     }
 
-    /// The list has no chunk for an entry that is in no other place: the agent is in another life by now, or it is lost.
-    async fn gap(&self, agent: &AgentId, writer: Writer, at: EntryIndex, before: &Page) -> Result<(), Error> {
+    /// Called when no chunk has the archived entry `at`. That is fine if the oplog has begun a new life, and otherwise
+    /// the entry is lost.
+    async fn check_gap(&self, agent: &AgentId, writer: Writer, at: EntryIndex, before: &Page) -> Result<(), Error> {
         let now = self.store.page(agent, writer, at, 0).await?;
         if now.first != before.first {
             return Ok(());
@@ -95,10 +107,11 @@ impl Layered {
             Some(Found::Entry(entry)) => return Ok(Some(entry)),
             Some(Found::Archived(at)) => at,
         };
+
         let entry = self.read_through(agent, writer, at, 1).await?.into_iter().next();
         match entry {
             Some(entry) if entry.index == at && entry.entry.key.as_deref() == Some(key) => Ok(Some(entry)),
-            // Deleted meanwhile; what is there now has another index.
+            // The oplog was deleted meanwhile, and this entry belongs to its next life.
             Some(entry) if entry.index != at => Ok(None),
             None => Ok(None),
             Some(_) => {
@@ -108,7 +121,7 @@ impl Layered {
         }
     }
 
-    /// The entries of listed chunks, in order; they are kept for the next reader.
+    /// Loads and decodes `chunks`, in order, and adds them to the cache.
     async fn fetched(&self, agent: &AgentId, chunks: Vec<Chunk>) -> Result<Vec<Entries>, Error> {
         let fetches = futures::stream::iter(chunks.into_iter().map(|chunk| self.fetch(agent, chunk)));
         fetches.buffered(FETCHES).try_collect().await
@@ -120,6 +133,7 @@ impl Layered {
             Content::Blob(path) => (self.object(agent, &path).await?, format!(", object {path:?}")),
         };
         let place = format!("chunk {} to {} of {agent}{object}", first.0, last.0);
+
         let whose = agent.clone();
         let decoded = tokio::task::spawn_blocking(move || chunk::decode(&whose, (first, last), &bytes)).await;
         let decoded =
@@ -135,7 +149,7 @@ impl Layered {
                 "entries of {agent} are in blob storage, object {path:?}, and this executor has none: set oplog.archive.url to what it was"
             )));
         };
-        // Not there may be a folder that is not mounted as well as an object that somebody deleted: waiting may mend it.
+        // A missing object counts as unavailable, not as corrupt, because its folder may just not be mounted.
         blobs.get(path).await?.ok_or_else(|| {
             let place = blobs.place();
             Error::Unavailable(format!(

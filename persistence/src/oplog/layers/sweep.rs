@@ -1,8 +1,9 @@
-//! Removing objects that no list names: what is left of moves that were cut short, of fenced writers, and of deleted agents.
+//! Sweeps blob storage for objects that no list names. Interrupted moves, fenced writers and deleted agents leave them
+//! behind.
 //!
-//! An object is deleted when it is in no list and none can ever name it (see [`ObjectPath::is_garbage`]); no clock has a say. Objects are
-//! seen first and the list is read then: so one that is listed meanwhile is found there. An agent without a record keeps its objects: of a
-//! store that was wiped or restored nothing can be said.
+//! An object is deleted only if no list can ever name it (see [`ObjectPath::is_garbage`]), which needs no clock. A
+//! sweep lists the objects first and reads the oplog's list afterwards, so it finds a chunk that was listed in between.
+//! An agent without a record keeps its objects, because its store may have been wiped or restored.
 
 use super::names::ObjectPath;
 use super::{Layered, blobs::Blobs};
@@ -11,10 +12,10 @@ use futures::StreamExt;
 use leasehold_model::AgentId;
 use std::collections::BTreeMap;
 
-/// Objects that are judged at a time.
+/// How many objects are checked at a time.
 const BATCH: usize = 512;
 
-/// Objects that one sweep looks at, which are those whose paths come first: what is beyond is never looked at, and that is told.
+/// The most objects that one sweep looks at. It logs a warning if it stops there.
 const MAX_OBJECTS: u64 = 100_000;
 
 /// What a sweep did.
@@ -35,14 +36,16 @@ impl Layered {
             let mut by_agent = BTreeMap::<AgentId, Vec<ObjectPath>>::new();
             for text in batch {
                 swept.seen += 1;
-                // What is none of ours stays.
+                // A path that is not one of ours is left alone.
                 if let Some(path) = ObjectPath::parse(&text?) {
                     by_agent.entry(path.agent.clone()).or_default().push(path);
                 }
             }
+
             for (agent, paths) in by_agent {
-                swept.deleted += self.judge(&**blobs, &agent, &paths).await?;
+                swept.deleted += self.delete_garbage(&**blobs, &agent, &paths).await?;
             }
+
             if swept.seen >= MAX_OBJECTS {
                 tracing::warn!(
                     folder,
@@ -55,8 +58,8 @@ impl Layered {
         Ok(swept)
     }
 
-    /// Deletes what is garbage among an agent's objects.
-    async fn judge(&self, blobs: &dyn Blobs, agent: &AgentId, paths: &[ObjectPath]) -> Result<u64, Error> {
+    /// Deletes the garbage among an agent's objects, and returns how many that were.
+    async fn delete_garbage(&self, blobs: &dyn Blobs, agent: &AgentId, paths: &[ObjectPath]) -> Result<u64, Error> {
         let firsts = || paths.iter().map(|path| path.name.first);
         let Some((least, greatest)) = firsts().min().zip(firsts().max()) else { return Ok(0) };
         let Some(listing) = self.store.listing(agent, least, greatest).await? else { return Ok(0) };

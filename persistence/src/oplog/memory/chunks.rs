@@ -12,7 +12,8 @@ fn move_out(oplog: &mut Oplog, chunk: Chunk) -> Result<(), Error> {
     if oplog.chunks.contains(&chunk) {
         return Ok(());
     }
-    let (first, last, primary_from) = (chunk.first, chunk.last, oplog.primary_from());
+    let Chunk { first, last, .. } = chunk;
+    let primary_from = oplog.primary_from();
     if first.0 != primary_from {
         return Err(Error::IndexConflict { expected: first, found: EntryIndex(primary_from) });
     }
@@ -25,7 +26,10 @@ fn move_out(oplog: &mut Oplog, chunk: Chunk) -> Result<(), Error> {
 }
 
 fn append_chunk(oplog: &mut Oplog, stubs: &Append, chunk: Chunk) -> Result<EntryIndex, Error> {
-    if let Some(first) = oplog.entries.first().filter(|_| oplog.next() == stubs.expected) {
+    // The primary layer must be empty. If the expected index is wrong too, `admit` reports that instead.
+    if oplog.next() == stubs.expected
+        && let Some(first) = oplog.entries.first()
+    {
         return Err(Error::IndexConflict { expected: stubs.expected, found: first.index });
     }
     oplog.admit(stubs)?;

@@ -1,4 +1,4 @@
-//! What may happen to a call, exactly.
+//! The faults that tests can inject into a call of a store in memory.
 
 use crate::oplog::{Error, Gate};
 use std::time::Duration;
@@ -6,23 +6,23 @@ use std::time::Duration;
 /// What happens to one call.
 #[derive(Debug, Clone)]
 pub enum Fault {
-    /// It takes this long before it is applied.
+    /// The call waits this long before it is applied.
     DelayBefore(Duration),
-    /// It is applied at once, its answer takes this long.
+    /// The call is applied at once, and its answer is delayed this long.
     DelayAfter(Duration),
-    /// It is applied only once the gate is released.
+    /// The call is applied only once the gate is released.
     HoldBefore(Gate),
-    /// It is applied at once, its answer waits for the gate.
+    /// The call is applied at once, and its answer waits for the gate.
     HoldAfter(Gate),
-    /// It is not applied: `Unavailable`.
+    /// The call is not applied, and fails with `Unavailable`.
     Refuse,
-    /// It is not applied: `Unknown`.
+    /// The call is not applied, and fails with `Unknown`.
     LoseRequest,
-    /// It is applied: `Unknown`.
+    /// The call is applied, and fails with `Unknown`.
     LoseAnswer,
 }
 
-/// Carries a call out as `fault` says.
+/// Runs `call` with `fault` injected.
 pub(crate) async fn carried_out<T>(
     fault: Option<Fault>,
     call: impl Future<Output = Result<T, Error>>,

@@ -1,4 +1,4 @@
-//! The oplogs of a cluster, read without a fence.
+//! The audit's access to a cluster's oplogs in PostgreSQL. It reads them without a fence.
 
 use super::chunks::chunk_if_any;
 use super::error::{corrupt, unusable};
@@ -15,9 +15,9 @@ use sqlx::{Postgres, Row, query};
 use std::fmt;
 use std::time::Duration;
 
-/// Sessions, and so calls at once.
+/// The number of sessions, which is also the number of concurrent calls.
 const SESSIONS: usize = 4;
-/// How long the server works on one statement: longer than an executor's, which somebody waits for.
+/// The statement timeout. It is longer than an executor's, because no request waits for an audit.
 const STATEMENT: Duration = Duration::from_secs(60);
 
 const CLUSTERS: &str = "SELECT id, name FROM clusters ORDER BY name";
@@ -27,7 +27,10 @@ const STRAY_CHUNKS: &str =
     "SELECT count(*) FROM chunks c WHERE NOT EXISTS (SELECT 1 FROM records r WHERE r.id = c.oplog)";
 const NAMES: &str = "SELECT agent FROM records WHERE cluster = $1 AND agent > $2 ORDER BY agent LIMIT $3";
 
-/// One statement sees one state. The next index and the newest snapshot are what a claim would find.
+/// Builds the query for a record and a page of its entries. They are consistent, because one statement reads both.
+///
+/// `$body` is the expression for an entry's body. The next index and the newest snapshot are those that a claim would
+/// return.
 macro_rules! page {
     ($body:literal) => {
         concat!(
@@ -69,18 +72,20 @@ impl fmt::Debug for PostgresAudit {
 type Asked = Query<'static, Postgres, PgArguments>;
 
 impl PostgresAudit {
-    /// Opens the oplogs of `cluster` at `url`; makes nothing there.
+    /// Opens the oplogs of `cluster` at `url`. This creates nothing in the database.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the URL, the credentials or the tables are not right, or the cluster has no oplogs there;
-    /// [`Error::Unavailable`] when the server is away.
+    /// [`Error::Invalid`] when the URL, the credentials or the tables are not right, or the cluster has no oplogs
+    /// there; [`Error::Unavailable`] when the server is away.
     pub async fn open(url: &str, cluster: &ClusterName) -> Result<Self, Error> {
         let settings = Settings { statement_timeout: STATEMENT, silence: STATEMENT * 2, ..Settings::default() };
         let server = setup::server(url, cluster, &settings)?;
         let first = server.connect_first().await?;
         let sessions = Pool::open(&server, SESSIONS, Purpose::Inspection, first).await?;
         let mut lent = sessions.lend().await?;
-        let (newest, known) = (TABLES.stored_version(&server, lent.connection()).await?, TABLES.newest_usable);
+
+        let newest = TABLES.stored_version(&server, lent.connection()).await?;
+        let known = TABLES.newest_usable;
         if newest == 0 {
             return Err(unusable(&server.place, "no oplogs are here: the schema leasehold_oplogs is missing"));
         }
@@ -89,6 +94,7 @@ impl PostgresAudit {
                 format!("schema version {newest}, this build reads {known}: use the build that the executors run");
             return Err(unusable(&server.place, why));
         }
+
         let place = format!("{}, table clusters", server.place);
         let listed = server.bounded(query(CLUSTERS).fetch_all(lent.connection())).await;
         let listed = listed.map_err(|failed| server.unwritten(&place, &failed))?;
@@ -136,7 +142,8 @@ impl OplogAudit for PostgresAudit {
         SESSIONS
     }
 
-    /// Of all clusters in the database: an entry without a record is nobody's.
+    /// Counts entries and chunks without a record. That covers the whole database, because such rows belong to no
+    /// cluster.
     async fn faults(&self) -> Result<Vec<String>, Error> {
         let mut faults = Vec::new();
         for (what, asked) in [("entries", STRAY), ("chunks", STRAY_CHUNKS)] {
@@ -165,9 +172,11 @@ impl OplogAudit for PostgresAudit {
         };
         let asked = query(sql).bind(self.cluster).bind(name.to_owned()).bind(signed(from.0)).bind(i64::from(limit));
         let rows = self.rows(asked).await?;
+
         let Some(first) = rows.first() else { return Ok(None) };
         let place = self.place();
         let record = record(first, &place).map_err(|error| Damage::record(&error));
+
         let mut entries = Vec::with_capacity(rows.len());
         let mut last = None;
         for row in &rows {
@@ -176,8 +185,9 @@ impl OplogAudit for PostgresAudit {
             last = Some(index);
             entries.push(read(row, &place).map_err(|error| Damage::entry(index, &error)));
         }
-        let full = rows.len() >= limit as usize;
-        let more = last.filter(|_| full).map(|last| EntryIndex(last.saturating_add(1)));
+
+        let is_full = rows.len() >= limit as usize;
+        let more = if is_full { last.map(|last| EntryIndex(last.saturating_add(1))) } else { None };
         Ok(Some(Page { record, entries, more, source: 0 }))
     }
 
@@ -187,7 +197,9 @@ impl OplogAudit for PostgresAudit {
         let Some(first) = rows.first() else { return Ok(None) };
         let place = self.place();
         let at = |column| rows::index(rows::get(first, column, &place)?, &place);
-        let (base, primary_from) = (at("base")?, at("primary_from")?);
+        let base = at("base")?;
+        let primary_from = at("primary_from")?;
+
         let last = |row: &PgRow| row.try_get::<Option<i64>, _>("last").ok().flatten().unwrap_or(0).unsigned_abs();
         let chunks = rows.iter().filter_map(|row| {
             let chunk = chunk_if_any(row, &place).transpose()?;
@@ -214,7 +226,7 @@ impl OplogAudit for PostgresAudit {
         let asked = asked.bind(signed(found.epoch.get())).bind(bytes(found));
         let answer = self.sessions.server.bounded(asked.fetch_optional(lent.connection())).await;
         if let Some(lost) = self.sessions.give_back(lent, &answer) {
-            // Nothing is read back here: whoever clears an oplog is told that nobody knows, and clears it again.
+            // The outcome is not read back. The operator learns that it is unknown, and can clear the oplog again.
             drop(self.sessions.bury(lost).await);
         }
         answer.map(|row| row.is_some()).map_err(|failed| self.sessions.server.failed_write(&failed).into())
@@ -229,6 +241,7 @@ fn record(row: &PgRow, place: &str) -> Result<Record, Error> {
         let index = u64::try_from(value).ok().filter(|index| *index > 0);
         index.map(EntryIndex).ok_or_else(|| corrupt(place, format!("{column} {value}: 1 and more make sense")))
     };
+
     let shard = integer("shard")?;
     let shard = u32::try_from(shard);
     let state = row.try_get::<i16, _>("state").map_err(|error| corrupt(place, error))?;
@@ -237,7 +250,7 @@ fn record(row: &PgRow, place: &str) -> Result<Record, Error> {
     Ok(Record {
         agent,
         shard: ShardId(shard.map_err(|_| corrupt(place, "its shard: 0 to 4294967295 make sense"))?),
-        writer: rows::writer(row, ("held_epoch", "held_executor"), place)?,
+        writer: rows::writer(row, "held_epoch", "held_executor", place)?,
         standing,
         base: index("base")?,
         primary_from: index("primary_from")?,

@@ -12,23 +12,27 @@ use async_trait::async_trait;
 use leasehold_model::AgentId;
 use sqlx::postgres::PgRow;
 
+/// Reads the record of the agent `$2` in the cluster `$1`, with up to `$4` chunks that end at the index `$3` or later.
 const CHUNKS: &str = "SELECT r.epoch AS held_epoch, r.executor AS held_executor, r.state, c.first, c.last, c.object, c.content \
      FROM records r LEFT JOIN chunks c ON c.oplog = r.id AND c.last >= greatest($3::bigint, r.base) \
      WHERE r.cluster = $1 AND r.agent = $2 ORDER BY c.last LIMIT $4";
 
+/// Reads the record, with the chunks that begin between `$3` and `$4`. `$5` bounds their last index, which is what the
+/// primary key has.
 const LISTING: &str = "SELECT r.epoch AS held_epoch, r.executor AS held_executor, greatest(r.base, r.primary_from) AS primary_from, \
      c.first, c.last, c.object FROM records r LEFT JOIN chunks c ON c.oplog = r.id \
      AND c.last BETWEEN greatest($3::bigint, r.base) AND $5 AND c.first BETWEEN $3 AND $4 \
      WHERE r.cluster = $1 AND r.agent = $2 ORDER BY c.last";
 
-/// The chunk's indexes and its object, unless the record stands alone.
+/// The indexes and the object of a row's chunk, or `None` if the row has only the record.
 fn listed(row: &PgRow, place: &str) -> Result<Option<Listed>, Error> {
     let Some(first) = get::<Option<i64>>(row, "first", place)? else { return Ok(None) };
-    let (first, last) = (index(first, place)?, index(get(row, "last", place)?, place)?);
+    let first = index(first, place)?;
+    let last = index(get(row, "last", place)?, place)?;
     Ok(Some(Listed { first, last, object: get(row, "object", place)? }))
 }
 
-/// The chunk of a row; `None` when the record stands alone.
+/// The chunk of a row, or `None` if the row has only the record.
 pub(super) fn chunk_if_any(row: &PgRow, place: &str) -> Result<Option<Chunk>, Error> {
     let Some(Listed { first, last, object }) = listed(row, place)? else { return Ok(None) };
     let content = match object {
@@ -43,7 +47,7 @@ impl ChunkStore for PostgresOplogStore {
     async fn move_out(&self, agent: &AgentId, writer: Writer, chunk: Chunk) -> Result<(), Error> {
         check_move(&chunk)?;
         let moved = self.call(Call::MoveOut { agent: agent.clone(), writer, chunk: chunk.clone() }).await.map(drop);
-        moved_before(self, (agent, writer), &chunk, moved).await
+        moved_before(self, agent, writer, &chunk, moved).await
     }
 
     async fn append_chunk(&self, stubs: Append, chunk: Chunk) -> Result<EntryIndex, Error> {
@@ -60,12 +64,14 @@ impl ChunkStore for PostgresOplogStore {
     async fn page(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Page, Error> {
         self.settled(agent).await?;
         let asked = sqlx::query(rows::READ).bind(self.cluster).bind(agent.as_str().to_owned());
-        // A limit of 0 would hide the record too.
+        // Fetch at least one row, because the rows also carry the record.
         let rows = self.rows(asked.bind(signed(from.0)).bind(i64::from(limit.max(1)))).await?;
         let place = rows::at_oplog(self.place(), agent);
         self.counted(rows::admitted(&rows, writer, &place))?;
+
         let at = |name| rows.first().map_or(Ok(1), |row| get(row, name, &place));
-        let (first, primary_from) = (index(at("base")?, &place)?, index(at("primary_from")?, &place)?);
+        let first = index(at("base")?, &place)?;
+        let primary_from = index(at("primary_from")?, &place)?;
         let entries = rows.iter().take(limit as usize).filter_map(|row| rows::entry_if_any(row, &place).transpose());
         Ok(Page { first, primary_from, entries: entries.collect::<Result<_, _>>()? })
     }
@@ -86,6 +92,7 @@ impl ChunkStore for PostgresOplogStore {
         let rows = self.rows(asked).await?;
         let place = rows::at_oplog(self.place(), agent);
         self.counted(rows::admitted(&rows, writer, &place))?;
+
         let Some(row) = rows.first() else { return Ok(None) };
         let Some(entry) = rows::entry_if_any(row, &place)? else { return Ok(None) };
         let archived = entry.index < index(get(row, "primary_from", &place)?, &place)?;
@@ -99,7 +106,7 @@ impl ChunkStore for PostgresOplogStore {
         let place = rows::at_oplog(self.place(), agent);
         let Some(row) = rows.first() else { return Ok(None) };
         Ok(Some(Listing {
-            writer: rows::writer(row, ("held_epoch", "held_executor"), &place)?,
+            writer: rows::writer(row, "held_epoch", "held_executor", &place)?,
             primary_from: index(get(row, "primary_from", &place)?, &place)?,
             chunks: rows.iter().filter_map(|row| listed(row, &place).transpose()).collect::<Result<_, _>>()?,
         }))

@@ -1,7 +1,10 @@
-//! Carries out one batch on a session, and answers its calls.
+//! Runs one batch of writes on a session, and answers its calls.
 //!
-//! A call whose record another transaction has locked (a commit that the server holds, a predecessor's last write) goes back to
-//! the queue. It does not wait in the server, where it would hold up the others.
+//! The statement returns only the calls that it wrote. For the others, a second query reads their records to find out
+//! why they were refused.
+//!
+//! A call whose record another transaction has locked (a commit that the server holds, a predecessor's last write) goes
+//! back to the queue. It does not wait in the server, where it would hold up the others.
 
 use super::ends::Ends;
 use super::error::{Outcome, of_write};
@@ -24,14 +27,15 @@ use tokio::time::Instant;
 /// How soon a call whose record was locked is tried again.
 const TRY_LOCKED_AFTER: Duration = Duration::from_millis(25);
 
-/// Rounds of removing a deleted life's entries: as many as 2^32 entries need.
+/// The most rounds of removing a deleted life's entries, which is enough for 2^32 of them.
 const MAX_PURGES: usize = 1 << 20;
 
 pub(super) struct Job {
     pub call: Call,
     pub answer: Reply<Claimed>,
-    /// Since when its record is somebody else's.
+    /// When this call first found its record locked by another transaction.
     locked: Option<Instant>,
+    /// The earliest time for the next attempt.
     pub not_before: Option<Instant>,
 }
 
@@ -40,7 +44,7 @@ impl Job {
         Self { call, answer, locked: None, not_before: None }
     }
 
-    /// A caller that is gone took its interest along; what was written stays written.
+    /// Sends the outcome to the caller. If the caller is gone, the outcome is dropped, and the write stays.
     fn answer(self, outcome: Result<Claimed, Error>) {
         drop(self.answer.send(outcome));
     }
@@ -56,8 +60,8 @@ impl Queued for Job {
     }
 }
 
-/// What the batches share.
-pub(super) struct Carrier {
+/// Runs batches of writes. All concurrent batches share one.
+pub(super) struct Dispatcher {
     pub sessions: Pool,
     pub settings: Settings,
     pub cluster: i32,
@@ -66,15 +70,15 @@ pub(super) struct Carrier {
     pub unsettled: Arc<Unsettled<AgentId>>,
 }
 
-/// How a round on one session ended for the calls that are not answered yet.
+/// The calls of a batch that one statement left unanswered.
 enum Round {
-    /// Their records are somebody else's.
+    /// Their records were locked by another transaction, so they are tried again later.
     Locked(Vec<Job>),
-    /// Nothing was written; each by itself says whose fault it is.
+    /// Nothing was written, and any one call may be the cause. So each must be run alone.
     Apart(Vec<Job>),
 }
 
-impl Carrier {
+impl Dispatcher {
     fn place(&self) -> &str {
         &self.sessions.server.place
     }
@@ -83,9 +87,9 @@ impl Carrier {
         self.sessions.server.unwritten(self.place(), failed).into()
     }
 
-    /// Returns the calls that are to be tried again.
-    pub async fn carry(&self, mut batch: Vec<Job>) -> Vec<Job> {
-        // One order everywhere, so that two processes that make records cannot deadlock.
+    /// Runs `batch` and answers its calls. Returns those that must be tried again.
+    pub async fn run_batch(&self, mut batch: Vec<Job>) -> Vec<Job> {
+        // All processes insert records in the same order, so that they cannot deadlock.
         batch.sort_unstable_by(|one, other| one.call.agent().cmp(other.call.agent()));
         let locked = match self.round(batch).await {
             Round::Locked(jobs) => jobs,
@@ -98,17 +102,20 @@ impl Carrier {
                 locked
             }
         };
-        locked.into_iter().filter_map(|job| self.again(job)).collect()
+        locked.into_iter().filter_map(|job| self.retry_or_fail(job)).collect()
     }
 
-    /// Tries a locked call again after a while, unless that was long enough.
-    fn again(&self, mut job: Job) -> Option<Job> {
+    /// Schedules a retry of a call whose record was locked. After the lock timeout, it fails the call and returns
+    /// `None`.
+    fn retry_or_fail(&self, mut job: Job) -> Option<Job> {
         let now = Instant::now();
         let patience = self.settings.lock_timeout;
-        if now.duration_since(*job.locked.get_or_insert(now)) < patience {
+        let locked_since = *job.locked.get_or_insert(now);
+        if now.duration_since(locked_since) < patience {
             job.not_before = Some(now + TRY_LOCKED_AFTER);
             return Some(job);
         }
+
         let place = at_oplog(self.place(), job.call.agent());
         let what = format!(
             "{place}: another session has had its record, or the table, locked for {patience:?}; its transaction has not ended"
@@ -117,12 +124,12 @@ impl Carrier {
         None
     }
 
-    /// Carries a batch out with one statement, and answers whom it can.
+    /// Runs `batch` as one statement, and answers the calls whose outcome is then known.
     async fn round(&self, batch: Vec<Job>) -> Round {
         let mut lent = match self.sessions.lend().await {
             Ok(lent) => lent,
             Err(error) => {
-                batch.into_iter().for_each(|job| job.answer(Err(error.clone().into())));
+                fail_all(batch, &error.into());
                 return Round::Locked(Vec::new());
             }
         };
@@ -130,33 +137,38 @@ impl Carrier {
         if let (Kind::Append | Kind::AppendChunk, Some(gate)) = (kind, &self.settings.hold) {
             gate.pass().await;
         }
+
         let calls: Vec<_> = batch.iter().map(|job| &job.call).collect();
         let server = lent.backend().started;
         let fencing = self.settings.fencing;
         let connection = lent.connection();
         let written = match self.ends.continued_by(&calls, server) {
-            Some(appends) => self.sessions.server.bounded(writes::go_on(connection, fencing, &appends)).await,
-            None => {
-                self.sessions.server.bounded(writes::write(connection, self.cluster, (kind, fencing), &calls)).await
+            Some(appends) => {
+                self.sessions.server.bounded(writes::append_at_known_end(connection, fencing, &appends)).await
             }
+            None => self.sessions.server.bounded(writes::write(connection, self.cluster, kind, fencing, &calls)).await,
         };
-        let failed = match written {
-            Ok(done) => {
-                self.counters.commits.fetch_add(1, Ordering::Relaxed);
-                let mut refused = Vec::new();
-                for (job, done) in batch.into_iter().zip(done) {
-                    match done {
-                        Some(done) => {
-                            self.ends.learn(&job.call, &done, server);
-                            self.done(&mut lent, job, done).await;
-                        }
-                        None => refused.push(job),
-                    }
+        let done = match written {
+            Ok(done) => done,
+            Err(failed) => return self.on_failure(lent, batch, failed).await,
+        };
+
+        self.counters.commits.fetch_add(1, Ordering::Relaxed);
+        let mut refused = Vec::new();
+        for (job, done) in batch.into_iter().zip(done) {
+            match done {
+                Some(done) => {
+                    self.ends.learn(&job.call, &done, server);
+                    self.done(&mut lent, job, done).await;
                 }
-                return Round::Locked(self.judge(lent, refused).await);
+                None => refused.push(job),
             }
-            Err(failed) => failed,
-        };
+        }
+        Round::Locked(self.explain_refusals(lent, refused).await)
+    }
+
+    /// Handles a batch whose statement failed as a whole.
+    async fn on_failure(&self, lent: Lent, batch: Vec<Job>, failed: Failed) -> Round {
         match of_write(&self.sessions.server, &failed) {
             Outcome::Taken | Outcome::OneOfThem(_) if batch.len() > 1 => {
                 let _ = self.sessions.give_back(lent, &Err::<(), _>(failed));
@@ -169,7 +181,7 @@ impl Carrier {
             }
             Outcome::OneOfThem(error) => {
                 let _ = self.sessions.give_back(lent, &Err::<(), _>(failed));
-                batch.into_iter().for_each(|job| job.answer(Err(error.clone())));
+                fail_all(batch, &error);
                 Round::Locked(Vec::new())
             }
             Outcome::Unknown(error) => {
@@ -180,13 +192,15 @@ impl Carrier {
                     let agents = batch.iter().map(|job| job.call.agent().clone()).collect();
                     self.unsettled.watch(&self.sessions.server, lost, agents);
                 }
-                batch.into_iter().for_each(|job| job.answer(Err(error.clone())));
+                fail_all(batch, &error);
                 Round::Locked(Vec::new())
             }
         }
     }
 
-    /// Answers a call that was carried out, and finishes a deletion (F5). What stays of it is invisible, and removed by the next claim.
+    /// Answers a call that was written, after removing the rows that a deleted life left in its oplog.
+    ///
+    /// If that removal fails, the rows stay invisible, and the next claim removes them.
     async fn done(&self, lent: &mut Lent, job: Job, done: Done) {
         if done.leftovers {
             let oplog = done.oplog;
@@ -204,15 +218,18 @@ impl Carrier {
         job.answer(Ok(done.claimed));
     }
 
-    /// Says of calls that were not carried out why; returns those that only somebody's lock can have stopped.
-    async fn judge(&self, mut lent: Lent, refused: Vec<Job>) -> Vec<Job> {
+    /// Reads the records of the `refused` calls, and answers each with the reason.
+    ///
+    /// Returns the calls that their records allow, which only another transaction's lock can have stopped.
+    async fn explain_refusals(&self, mut lent: Lent, refused: Vec<Job>) -> Vec<Job> {
         if refused.is_empty() {
             self.sessions.put_back(lent);
             return refused;
         }
+
         let agents: Vec<_> = refused.iter().map(|job| job.call.agent()).collect();
         let asked = self.sessions.server.bounded(async {
-            match rows::standing(lent.connection(), (self.cluster, self.place()), &agents).await {
+            match rows::read_records(lent.connection(), self.cluster, self.place(), &agents).await {
                 Ok(found) => Ok(Ok(found)),
                 Err(Broken::Corrupt(error)) => Ok(Err(error)),
                 Err(Broken::Sql(error)) => Err(error),
@@ -220,17 +237,19 @@ impl Carrier {
         });
         let asked = asked.await;
         let _ = self.sessions.give_back(lent, &asked);
+
         let found = asked.map_err(|failed| self.unwritten(&failed)).and_then(|found| found);
         let found = match found {
             Ok(found) => found,
             Err(error) => {
-                refused.into_iter().for_each(|job| job.answer(Err(error.clone())));
+                fail_all(refused, &error);
                 return Vec::new();
             }
         };
+
         let mut locked = Vec::new();
-        for (job, standing) in refused.into_iter().zip(found) {
-            match verdict(&job.call, standing) {
+        for (job, row) in refused.into_iter().zip(found) {
+            match refusal(&job.call, row) {
                 Some(error) => job.answer(Err(error)),
                 None => locked.push(job),
             }
@@ -238,7 +257,9 @@ impl Carrier {
         locked
     }
 
-    /// An index or a key was there already: says which, or removes what a deleted life left in its way.
+    /// Handles calls that broke a unique constraint, and answers each with the index or key that is taken.
+    ///
+    /// If neither is, rows of a deleted life were in the way. They are purged, and the call is returned for a retry.
     async fn find_taken(&self, mut lent: Lent, batch: Vec<Job>) -> Vec<Job> {
         let mut locked = Vec::new();
         for job in batch {
@@ -246,24 +267,26 @@ impl Carrier {
                 locked.push(job);
                 continue;
             };
+
             let asked = self.sessions.server.bounded(async {
                 let agents = [&append.agent];
                 let connection = lent.connection();
-                let standing = match rows::standing(connection, (self.cluster, self.place()), &agents).await {
+                let row = match rows::read_records(connection, self.cluster, self.place(), &agents).await {
                     Ok(found) => found.first().copied().flatten(),
                     Err(Broken::Corrupt(error)) => return Ok(Some(error)),
                     Err(Broken::Sql(error)) => return Err(error),
                 };
-                if let Some(error) = verdict(&job.call, standing) {
+                if let Some(error) = refusal(&job.call, row) {
                     return Ok(Some(error));
                 }
-                let Some(RecordRow { oplog, .. }) = standing else { return Ok(None) };
+                let Some(RecordRow { oplog, .. }) = row else { return Ok(None) };
                 if let Some(key) = rows::taken_key(connection, oplog, append).await? {
                     return Ok(Some(key_taken(&key)));
                 }
                 rows::purge(connection, oplog).await?;
                 Ok(None)
             });
+
             match asked.await {
                 Ok(Some(error)) => job.answer(Err(error)),
                 Ok(None) => locked.push(job),
@@ -280,9 +303,15 @@ impl Carrier {
     }
 }
 
-/// Why the call was not carried out, as its record stands; `None` when it would be now.
-fn verdict(call: &Call, standing: Option<RecordRow>) -> Option<Error> {
-    let record = standing.map(|row| Record { writer: row.writer, deleted: row.deleted });
+fn fail_all(jobs: Vec<Job>, error: &Error) {
+    for job in jobs {
+        job.answer(Err(error.clone()));
+    }
+}
+
+/// The error that `call` gets with this record, or `None` if the record allows the call.
+fn refusal(call: &Call, row: Option<RecordRow>) -> Option<Error> {
+    let record = row.map(|row| Record { writer: row.writer, deleted: row.deleted });
     let present = |offered| record.ok_or(fence::absent(offered));
     let admitted = match *call {
         Call::Claim { writer, .. } => record?.admit_claim(writer),
@@ -295,22 +324,23 @@ fn verdict(call: &Call, standing: Option<RecordRow>) -> Option<Error> {
     if let Err(fenced) = admitted {
         return Some(fenced);
     }
-    let standing = standing?;
+
+    let row = row?;
     match call {
-        Call::Append(append) | Call::AppendChunk { stubs: append, .. } if append.expected != standing.next => {
-            Some(Error::IndexConflict { expected: append.expected, found: standing.next })
+        Call::Append(append) | Call::AppendChunk { stubs: append, .. } if append.expected != row.next => {
+            Some(Error::IndexConflict { expected: append.expected, found: row.next })
         }
-        Call::AppendChunk { chunk, .. } if chunk.first != standing.primary_from => {
-            Some(Error::IndexConflict { expected: chunk.first, found: standing.primary_from })
+        Call::AppendChunk { chunk, .. } if chunk.first != row.primary_from => {
+            Some(Error::IndexConflict { expected: chunk.first, found: row.primary_from })
         }
-        Call::Delete { expected, .. } if !standing.deleted && *expected != standing.next => {
-            Some(Error::IndexConflict { expected: *expected, found: standing.next })
+        Call::Delete { expected, .. } if !row.deleted && *expected != row.next => {
+            Some(Error::IndexConflict { expected: *expected, found: row.next })
         }
-        Call::MoveOut { chunk, .. } if chunk.first != standing.primary_from => {
-            Some(Error::IndexConflict { expected: chunk.first, found: standing.primary_from })
+        Call::MoveOut { chunk, .. } if chunk.first != row.primary_from => {
+            Some(Error::IndexConflict { expected: chunk.first, found: row.primary_from })
         }
-        Call::MoveOut { chunk, .. } if chunk.last >= standing.next => {
-            Some(Error::IndexConflict { expected: EntryIndex(chunk.last.0.saturating_add(1)), found: standing.next })
+        Call::MoveOut { chunk, .. } if chunk.last >= row.next => {
+            Some(Error::IndexConflict { expected: EntryIndex(chunk.last.0.saturating_add(1)), found: row.next })
         }
         Call::Append(_)
         | Call::AppendChunk { .. }

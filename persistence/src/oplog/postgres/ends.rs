@@ -1,8 +1,9 @@
-//! Where oplogs end, as far as this process knows: what the server told it last of those that it writes.
+//! Remembers where the oplogs that this process writes end, so that an append can use a cheaper statement.
 //!
-//! Nobody but the record's writer can make an oplog longer, and nothing makes it shorter within a life. So while the record is still the writer's,
-//! which an append finds out under its lock, there is no gap before an index that the server once called the next. That holds for the server
-//! that said so, as long as it runs: one that was restored, or took over, may have lost it.
+//! An append normally checks that the previous entry exists. But only the record's writer can extend an oplog, and
+//! nothing shortens it within a life. So while the record names the same writer, which every append checks, there is no
+//! gap before an index that the server once returned as the next. This holds only for that run of that server: a
+//! restored or promoted one may have lost entries.
 
 use super::writes::Done;
 use crate::oplog::call::Call;
@@ -12,7 +13,7 @@ use leasehold_model::{AgentId, ExecutorId};
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard};
 
-/// Oplogs that are known; beyond it all are forgotten, which costs each a look.
+/// The most oplogs that are remembered. Beyond that all are forgotten, and each one's next append uses the full check.
 const MAX_KNOWN: usize = 1 << 16;
 
 /// The end of one oplog.
@@ -21,7 +22,8 @@ struct End {
     oplog: i64,
     next: EntryIndex,
     writer: Writer,
-    /// Which server said so, see [`crate::postgres::backend::Backend::started`].
+    /// The server that reported this end, identified by its start time (see
+    /// [`crate::postgres::backend::Backend::started`]).
     server: i64,
 }
 
@@ -31,17 +33,17 @@ pub(super) struct Continued<'a> {
     pub appends: Vec<(i64, &'a Append)>,
 }
 
-/// See the module's documentation.
+/// The known end of each agent's oplog.
 #[derive(Debug, Default)]
 pub(super) struct Ends(Mutex<HashMap<AgentId, End>>);
 
 impl Ends {
-    /// Nothing is left half changed by a panic here.
+    /// Locks the map. A poisoned lock is safe to use, because no change here can panic halfway.
     fn known(&self) -> MutexGuard<'_, HashMap<AgentId, End>> {
         self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// Takes note of what a call came to at `server`.
+    /// Remembers where the oplog ends after `call` was written at `server`.
     pub fn learn(&self, call: &Call, done: &Done, server: i64) {
         let writer = match call {
             Call::Claim { writer, .. } => *writer,
@@ -49,6 +51,7 @@ impl Ends {
             Call::Delete { .. } | Call::Suspend { .. } | Call::MoveOut { .. } => return,
         };
         let end = End { oplog: done.oplog, next: done.claimed.next, writer, server };
+
         let mut known = self.known();
         if let Some(known) = known.get_mut(call.agent()) {
             *known = end;
@@ -60,7 +63,7 @@ impl Ends {
         known.insert(call.agent().clone(), end);
     }
 
-    /// Nobody knows what became of `calls`, and so where their oplogs end.
+    /// Forgets the ends of the oplogs of `calls`, whose outcome is unknown.
     pub fn forget<'a>(&self, calls: impl Iterator<Item = &'a Call>) {
         let mut known = self.known();
         for call in calls {
@@ -74,8 +77,8 @@ impl Ends {
         let continued = |call: &&'a Call| {
             let Call::Append(append) = *call else { return None };
             let end = known.get(&append.agent)?;
-            let here = (end.next, end.writer, end.server) == (append.expected, append.writer, server);
-            here.then_some((end.oplog, append))
+            let continues = end.next == append.expected && end.writer == append.writer && end.server == server;
+            continues.then_some((end.oplog, append))
         };
         let appends: Vec<_> = calls.iter().map(continued).collect::<Option<_>>()?;
         let executor = appends.first()?.1.writer.executor;

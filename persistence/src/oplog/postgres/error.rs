@@ -1,4 +1,4 @@
-//! What an error of PostgreSQL means to an executor.
+//! Classifies PostgreSQL's errors for the oplog store: whether a write was rolled back, and what to do next.
 
 use crate::oplog::Error;
 use crate::postgres::error::{LOCK_NOT_AVAILABLE, UNIQUE_VIOLATION, code, is_rolled_back};
@@ -15,33 +15,35 @@ impl From<postgres::Error> for Error {
     }
 }
 
-/// What a failed statement that commits by itself comes to.
+/// What the failure of a batch's statement means.
 pub(super) enum Outcome {
-    /// It was rolled back, and the reason may lie with one of its calls.
+    /// The statement was rolled back, and any one of its calls may be the cause.
     OneOfThem(Error),
-    /// Somebody has a record or a table locked; it was rolled back.
+    /// The statement was rolled back, because another transaction has locked a record or a table.
     Locked,
-    /// An index or a key is taken; it was rolled back.
+    /// The statement was rolled back, because an index or an idempotency key is taken.
     Taken,
-    /// It may have been committed, or may be yet.
+    /// The statement may have been committed, or may still be.
     Unknown(Error),
 }
 
 pub(super) fn of_write(server: &Server, failed: &Failed) -> Outcome {
+    if !is_rolled_back(failed) {
+        return Outcome::Unknown(server.failed_write(failed).into());
+    }
     match code(failed) {
-        _ if !is_rolled_back(failed) => Outcome::Unknown(server.failed_write(failed).into()),
         Some(UNIQUE_VIOLATION) => Outcome::Taken,
         Some(LOCK_NOT_AVAILABLE) => Outcome::Locked,
         _ => Outcome::OneOfThem(server.failed_write(failed).into()),
     }
 }
 
-/// A store that cannot be opened until somebody changes something.
+/// The error for a store that cannot be opened until an operator changes something.
 pub(super) fn unusable(place: &str, why: impl std::fmt::Display) -> Error {
     Error::Invalid(format!("{place}: {why}"))
 }
 
-/// A row that cannot be.
+/// The error for an invalid row.
 pub(super) fn corrupt(place: &str, what: impl std::fmt::Display) -> Error {
     Error::Corrupt { place: place.to_owned(), what: what.to_string() }
 }

@@ -1,4 +1,4 @@
-//! The store's mark: the column `mark` of the cluster's row.
+//! The store's mark, a random id that tells it from other stores. It is in the column `mark` of the cluster's row.
 
 use super::PostgresOplogStore;
 use super::error::corrupt;
@@ -11,7 +11,8 @@ use sqlx::{query, query_scalar};
 impl PostgresOplogStore {
     /// The store's mark, which becomes `fresh` if it has none.
     pub(in crate::oplog) async fn mark(&self, fresh: StoreMark) -> Result<StoreMark, Error> {
-        let (server, mut lent) = (&self.readers.server, self.readers.lend().await?);
+        let server = &self.readers.server;
+        let mut lent = self.readers.lend().await?;
         let answer = server.bounded(mark(lent.connection(), self.cluster, fresh)).await;
         // If a lost session still writes the mark, the next opening reads it.
         let _ = self.readers.give_back(lent, &answer);

@@ -1,24 +1,28 @@
 //! Oplogs in a PostgreSQL database, shared by all executors of a cluster; many clusters share one database.
 //!
 //! # The fence
-//! Every write is one statement that begins by locking the oplog's record, under the condition that it is the writer's (see `writes`). PostgreSQL
-//! lets one transaction at a time have that lock, and asks the condition of the row that it finds once it has it. So of an append and a claim
-//! one comes first: either the claim finds the appended entries, or the append finds the claim. An append writes nothing but its entries: that
-//! none is at its index yet their primary key says; that there is no gap, the entry before, or what this server told this process last (see `ends`).
+//! Every write is one statement, which first locks the oplog's record on the condition that it names the writer (see
+//! `writes`). PostgreSQL gives that lock to one transaction at a time, and checks the condition on the newest row. So
+//! an append and a claim are ordered: either the claim finds the appended entries, or the append finds the claim.
 //!
-//! **A commit that the server holds** (case 31: a full disk's retry, a replica that does not answer, a trigger) keeps its row locked; what
-//! it wrote is seen by nobody. The next owner's claim skips the row and is tried again, for at most `lock_timeout`; it is answered
-//! `Unavailable` after that, and goes through as soon as the transaction ends, one way or the other. The server ends a
-//! statement that takes longer than `statement_timeout` by itself, also if the executor that sent it is frozen or gone.
+//! An append writes only its entries. Their primary key ensures that the indexes are free. To rule out a gap, the
+//! append checks that the previous entry exists, unless this process already knows where the oplog ends (see `ends`).
+//!
+//! # Commits that hang
+//! A commit can hang in the server, for example on a full disk or a replica that does not answer. It keeps the record
+//! locked, and its entries are not visible yet. The next owner's claim skips the locked record and is retried. It
+//! succeeds as soon as that transaction ends, or fails with `Unavailable` after `lock_timeout`. The server itself ends
+//! a statement that exceeds `statement_timeout`, even if the executor that sent it is frozen or gone.
 //!
 //! # Unknown outcomes
-//! A statement whose session was lost, or that was cancelled, may have been committed. Before the caller is told so, the session
-//! is ended at the server, so that what a reader finds after that stays so. One that cannot be ended, or must not be because its commit may wait
-//! for a synchronous standby, is watched until it has ended: reads of the oplogs that it wrote are unavailable until then (see `unsettled`).
+//! A statement that was cancelled, or whose session was lost, may have been committed. Before the caller learns that,
+//! the session is ended at the server, so that a later read shows the final outcome. Sometimes that fails, or is unsafe
+//! because the commit waits for a synchronous standby. Then the session is watched, and reads of the oplogs that it
+//! wrote are unavailable until it has ended (see `unsettled`).
 //!
 //! # Sessions
-//! Writes and reads have sessions of their own (`writers`, `readers`). Writes of different agents are grouped: one statement, one
-//! commit. A pooler in transaction mode is refused at the opening.
+//! Writes and reads have separate sessions. Writes of different agents are grouped into one statement and one commit. A
+//! pooler in transaction mode is refused when the store is opened.
 
 mod audit;
 mod chunks;
@@ -40,7 +44,7 @@ use crate::postgres::unsettled::Unsettled;
 use crate::postgres::{Pool, Purpose, durability};
 use crate::queue::{self, Submitter};
 use async_trait::async_trait;
-use dispatch::{Carrier, Job};
+use dispatch::{Dispatcher, Job};
 use ends::Ends;
 use leasehold_model::{AgentId, ClusterName, ShardId};
 use sqlx::Postgres;
@@ -51,10 +55,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What the store may take.
+/// The store's limits and timeouts.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Sessions that write: as many statements at a time. Default 2, at least 1.
+    /// The number of sessions that write, each one statement at a time. Default 2, at least 1.
     pub writers: usize,
     /// Sessions that read. Default 3, at least 1.
     pub readers: usize,
@@ -68,7 +72,7 @@ pub struct Settings {
     pub silence: Duration,
     /// Always on, except in benchmarks.
     pub fencing: Fencing,
-    /// Where tests hold appends.
+    /// A gate at which tests pause appends.
     pub hold: Option<Gate>,
 }
 
@@ -96,7 +100,7 @@ pub(crate) struct Counters {
     fenced: AtomicU64,
 }
 
-/// A process's handle on the store. Dropping it answers what was sent, then ends.
+/// A process's handle on the store. When it is dropped, the queued calls are still carried out.
 pub struct PostgresOplogStore {
     jobs: Submitter<Job>,
     readers: Pool,
@@ -118,27 +122,34 @@ impl PostgresOplogStore {
     /// Opens the oplogs of `cluster` at `url`, and makes the tables if there are none. Needs a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the URL, the credentials or the database are wrong, when a newer build made the tables, or when a
-    /// pooler in transaction mode is between; [`Error::Corrupt`] when the tables are not as we made them; [`Error::Unavailable`] otherwise.
+    /// [`Error::Invalid`] when the URL, the credentials or the database are wrong, when a newer build made the tables,
+    /// or when a pooler in transaction mode is between; [`Error::Corrupt`] when the tables are not as we made them;
+    /// [`Error::Unavailable`] otherwise.
     pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
-        let sizes = (settings.writers.max(1), settings.readers.max(1));
-        let settings = Settings { writers: sizes.0, readers: sizes.1, ..settings };
+        let settings = Settings { writers: settings.writers.max(1), readers: settings.readers.max(1), ..settings };
         let server = setup::server(url, cluster, &settings)?;
-        let (mut first, second) = (server.connect_first().await?, server.connect_first().await?);
+        let mut first = server.connect_first().await?;
+        let second = server.connect_first().await?;
         let warnings = durability::check(&server, &mut first.connection).await?;
-        let writers = Pool::open(&server, sizes.0, Purpose::Writes, first).await?;
-        let readers = Pool::open(&server, sizes.1, Purpose::Reads, second).await?;
-        // Others may be making the tables: that is waited for with a reader's patience.
+        let writers = Pool::open(&server, settings.writers, Purpose::Writes, first).await?;
+        let readers = Pool::open(&server, settings.readers, Purpose::Reads, second).await?;
+
+        // Use a reading session, because it waits longer for a lock, and another executor may be creating the tables.
         readers.prepare(&setup::TABLES).await?;
         let number = setup::cluster_number(&readers, cluster).await?;
+
         let counters = Arc::new(Counters::default());
         let (jobs, queue) = queue::channel(&server.place, schedule::BATCH);
-        let (counted, ends) = (Arc::clone(&counters), Ends::default());
         let unsettled = Unsettled::new();
-        let shared = Arc::clone(&unsettled);
-        let carrier =
-            Carrier { sessions: writers, settings, cluster: number, counters: counted, ends, unsettled: shared };
-        tokio::spawn(schedule::run(Arc::new(carrier), queue));
+        let dispatcher = Dispatcher {
+            sessions: writers,
+            settings,
+            cluster: number,
+            counters: Arc::clone(&counters),
+            ends: Ends::default(),
+            unsettled: Arc::clone(&unsettled),
+        };
+        tokio::spawn(schedule::run(Arc::new(dispatcher), queue));
         Ok(Self { jobs, readers, unsettled, cluster: number, counters, warnings })
     }
 
@@ -175,12 +186,12 @@ impl PostgresOplogStore {
         self.counted(self.jobs.submit(|answer| Job::new(call, answer)).await)
     }
 
-    /// The rows of one statement, which writes nothing.
+    /// Runs a statement that only reads, and returns its rows.
     async fn rows(&self, asked: Asked) -> Result<Vec<PgRow>, Error> {
         Ok(self.readers.read(asked).await?)
     }
 
-    /// See [`Unsettled::settled`].
+    /// Fails while a write to `agent` with an unknown outcome may still be committed. See [`Unsettled::settled`].
     async fn settled(&self, agent: &AgentId) -> Result<(), Error> {
         Ok(self.unsettled.settled(agent, &self.readers, || rows::at_oplog(self.place(), agent)).await?)
     }
@@ -247,6 +258,6 @@ impl OplogStore for PostgresOplogStore {
         let asked = sqlx::query(rows::RECORDED).bind(self.cluster).bind(agent.as_str().to_owned());
         let rows = self.rows(asked).await?;
         let place = rows::at_oplog(self.place(), agent);
-        rows.first().map(|row| rows::writer(row, ("epoch", "executor"), &place)).transpose()
+        rows.first().map(|row| rows::writer(row, "epoch", "executor", &place)).transpose()
     }
 }

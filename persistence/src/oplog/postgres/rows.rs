@@ -1,4 +1,7 @@
-//! What is read, and how rows become values: every row is checked before it leaves this module.
+//! The queries that read oplogs in PostgreSQL, and the decoding of their rows. Every value is checked as it is decoded.
+//!
+//! A fenced read joins the record to its entries. There, `held_epoch` and `held_executor` are the record's writer, and
+//! `epoch` and `executor` are an entry's.
 
 use super::error::corrupt;
 use crate::oplog::fence::{self, Record};
@@ -21,27 +24,30 @@ const PURGED_AT_ONCE: i64 = 4096;
 /// Chunks of deleted lives that one statement removes.
 const CHUNKS_PURGED_AT_ONCE: i64 = 64;
 
-const STANDING: &str = "SELECT w.number, r.id, r.epoch, r.executor, r.state, greatest(r.base, r.primary_from) AS primary_from, \
+/// Reads the records of the agents `$2` in the cluster `$1`. `number` is the agent's position in `$2`, from 1.
+const RECORDS: &str = "SELECT w.number, r.id, r.epoch, r.executor, r.state, greatest(r.base, r.primary_from) AS primary_from, \
      greatest(r.base, (SELECT max(e.idx) + 1 FROM entries e WHERE e.oplog = r.id)) AS next FROM UNNEST($2::text[]) WITH ORDINALITY AS w (agent, number) CROSS JOIN LATERAL \
      (SELECT * FROM records o WHERE o.cluster = $1 AND o.agent = w.agent COLLATE \"C\" OFFSET 0) r";
 
-/// Only what no reader sees goes, so this needs no fence.
+/// Removes up to `$2` entries of deleted lives from the oplog `$1`. No reader sees them, so this needs no fence.
 const PURGE: &str = "DELETE FROM entries WHERE oplog = $1 AND idx < (SELECT base FROM records WHERE id = $1) \
      AND idx <= (SELECT max(idx) FROM (SELECT idx FROM entries WHERE oplog = $1 ORDER BY idx LIMIT $2) oldest)";
 
 const PURGE_CHUNKS: &str = "DELETE FROM chunks WHERE oplog = $1 AND last < (SELECT base FROM records WHERE id = $1) \
      AND last <= (SELECT max(last) FROM (SELECT last FROM chunks WHERE oplog = $1 ORDER BY last LIMIT $2) oldest)";
 
-/// The first of these keys that the oplog has.
+/// Finds one of the idempotency keys `$2` in the oplog `$1`.
 const TAKEN: &str = "SELECT e.key FROM entries e JOIN records r ON r.id = e.oplog WHERE e.oplog = $1 AND e.key = ANY ($2) AND e.idx >= r.base LIMIT 1";
 
-/// One statement sees one state: the record and the entries belong together.
+/// Reads the record of the agent `$2` in the cluster `$1`, with up to `$4` entries from the index `$3` on. They are
+/// consistent, because one statement reads both.
 pub(super) const READ: &str = "SELECT r.epoch AS held_epoch, r.executor AS held_executor, r.state, \
      r.base, greatest(r.base, r.primary_from) AS primary_from, \
      e.idx, e.epoch, e.executor, e.kind, e.key, e.body \
      FROM records r LEFT JOIN entries e ON e.oplog = r.id AND e.idx >= greatest($3::bigint, r.base, r.primary_from) \
      WHERE r.cluster = $1 AND r.agent = $2 ORDER BY e.idx LIMIT $4";
 
+/// Reads the record of the agent `$2` in the cluster `$1`, with the entry that has the idempotency key `$3`.
 pub(super) const FIND: &str = "SELECT r.epoch AS held_epoch, r.executor AS held_executor, r.state, \
      greatest(r.base, r.primary_from) AS primary_from, \
      e.idx, e.epoch, e.executor, e.kind, e.key, e.body \
@@ -62,7 +68,7 @@ pub(super) const AGENTS_OF: &str = "SELECT shard, agent, state FROM records WHER
 
 pub(super) const RECORDED: &str = "SELECT epoch, executor FROM records WHERE cluster = $1 AND agent = $2";
 
-/// A record as it stands.
+/// An oplog's record, with the indexes that a write is checked against.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RecordRow {
     pub oplog: i64,
@@ -72,11 +78,11 @@ pub(super) struct RecordRow {
     pub primary_from: EntryIndex,
 }
 
-/// Why a write, or its answer, is not one.
+/// Why reading records failed.
 pub(super) enum Broken {
-    /// What the driver says.
+    /// The query failed.
     Sql(sqlx::Error),
-    /// The answer cannot be.
+    /// A row is invalid.
     Corrupt(Error),
 }
 
@@ -86,14 +92,16 @@ impl From<sqlx::Error> for Broken {
     }
 }
 
-/// Of each agent the record, if it has one.
-pub(super) async fn standing(
+/// Reads the record of each of `agents`, in their order. An agent without one gets `None`.
+pub(super) async fn read_records(
     connection: &mut PgConnection,
-    (cluster, place): (i32, &str),
+    cluster: i32,
+    place: &str,
     agents: &[&AgentId],
 ) -> Result<Vec<Option<RecordRow>>, Broken> {
     let names: Vec<_> = agents.iter().map(|agent| agent.as_str()).collect();
-    let rows = query(STANDING).bind(cluster).bind(names).fetch_all(connection).await?;
+    let rows = query(RECORDS).bind(cluster).bind(names).fetch_all(connection).await?;
+
     let mut found = vec![None; agents.len()];
     for row in rows {
         let at = usize::try_from(row.try_get::<i64, _>("number")?).unwrap_or(0).wrapping_sub(1);
@@ -102,7 +110,7 @@ pub(super) async fn standing(
         let read = || {
             Ok(RecordRow {
                 oplog: get(&row, "id", &place)?,
-                writer: writer(&row, ("epoch", "executor"), &place)?,
+                writer: writer(&row, "epoch", "executor", &place)?,
                 deleted: state(&row, &place)? == DELETED,
                 next: index(get(&row, "next", &place)?, &place)?,
                 primary_from: index(get(&row, "primary_from", &place)?, &place)?,
@@ -113,7 +121,7 @@ pub(super) async fn standing(
     Ok(found)
 }
 
-/// The first of the append's keys that oplog number `oplog` has.
+/// One of the append's idempotency keys that the oplog numbered `oplog` already has.
 pub(super) async fn taken_key(
     connection: &mut PgConnection,
     oplog: i64,
@@ -124,7 +132,7 @@ pub(super) async fn taken_key(
     row.map(|row| row.try_get(0)).transpose()
 }
 
-/// Removes some entries of deleted lives; whether there may be more.
+/// Removes some entries and chunks of deleted lives. Returns whether there may be more.
 pub(super) async fn purge(connection: &mut PgConnection, oplog: i64) -> Result<bool, sqlx::Error> {
     let full = |rows: u64, limit: i64| i64::try_from(rows).is_ok_and(|count| count == limit);
     let entries = query(PURGE).bind(oplog).bind(PURGED_AT_ONCE).execute(&mut *connection).await?.rows_affected();
@@ -158,12 +166,12 @@ pub(super) fn index(value: i64, place: &str) -> Result<EntryIndex, Error> {
     }
 }
 
-/// The epoch and identity in two columns of a row.
-pub(super) fn writer(row: &PgRow, (epoch, executor): (&str, &str), place: &str) -> Result<Writer, Error> {
-    let number: i64 = get(row, epoch, place)?;
+/// Decodes a writer from two columns of a row.
+pub(super) fn writer(row: &PgRow, epoch_column: &str, executor_column: &str, place: &str) -> Result<Writer, Error> {
+    let number: i64 = get(row, epoch_column, place)?;
     let epoch = u64::try_from(number).map_err(|_| corrupt(place, format!("epoch {number}: 1 and more make sense")))?;
     let epoch = ShardEpoch::owned(epoch).map_err(|error| corrupt(place, error))?;
-    let bytes: &[u8] = get(row, executor, place)?;
+    let bytes: &[u8] = get(row, executor_column, place)?;
     let executor = ExecutorId::from_slice("executor", bytes).map_err(|error| corrupt(place, error))?;
     Ok(Writer { epoch, executor })
 }
@@ -171,11 +179,11 @@ pub(super) fn writer(row: &PgRow, (epoch, executor): (&str, &str), place: &str) 
 /// Checks the record of a fenced read. The rows are those of [`READ`] or [`FIND`].
 pub(super) fn admitted(rows: &[PgRow], offered: Writer, place: &str) -> Result<(), Error> {
     let row = rows.first().ok_or(fence::absent(offered))?;
-    let writer = writer(row, ("held_epoch", "held_executor"), place)?;
+    let writer = writer(row, "held_epoch", "held_executor", place)?;
     Record { writer, deleted: state(row, place)? == DELETED }.admit(offered)
 }
 
-/// The entry of a row of [`READ`] or [`FIND`]; `None` when the record stands alone.
+/// The entry in a row of [`READ`] or [`FIND`], or `None` if the row has only the record.
 pub(super) fn entry_if_any(row: &PgRow, place: &str) -> Result<Option<Entry>, Error> {
     let Some(at) = get::<Option<i64>>(row, "idx", place)? else { return Ok(None) };
     let index = index(at, place)?;
@@ -187,8 +195,10 @@ pub(super) fn entry_if_any(row: &PgRow, place: &str) -> Result<Option<Entry>, Er
         2 => EntryKind::Snapshot,
         other => return Err(corrupt(&place, format!("kind {other}: 1 or 2 make sense"))),
     };
-    let (key, body) = (get(row, "key", &place)?, get(row, "body", &place)?);
-    Ok(Some(Entry { index, writer: writer(row, ("epoch", "executor"), &place)?, entry: NewEntry { kind, key, body } }))
+
+    let key = get(row, "key", &place)?;
+    let body = get(row, "body", &place)?;
+    Ok(Some(Entry { index, writer: writer(row, "epoch", "executor", &place)?, entry: NewEntry { kind, key, body } }))
 }
 
 /// The agent of a row, and whether it is marked as running.

@@ -1,6 +1,6 @@
 //! The task that gives batches to the writing sessions. A batch has calls of one kind.
 
-use super::dispatch::{Carrier, Job};
+use super::dispatch::{Dispatcher, Job};
 use super::writes::Kind;
 use crate::queue::{BatchLimits, BusyKeys, Queue};
 use std::sync::Arc;
@@ -8,29 +8,30 @@ use std::time::Duration;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-/// One statement.
+/// The limits of a batch, which is one statement.
 pub(super) const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 50 };
 
 /// Waiting calls are split over free sessions only if each gets this many.
 const WORTH_A_SESSION: usize = 64;
 
-/// How long a few calls wait for a much larger batch to end, so that they can join its callers' next one. The server flushes
-/// commits one after the other, and a small one delays the others as much as a large one does.
+/// How long a few calls wait for a much larger batch to end, so that they can share the next batch with its callers.
+///
+/// The server flushes commits one after the other, and a small commit delays the others as much as a large one.
 const JOIN_WITHIN: Duration = Duration::from_millis(10);
 
 /// The agents of a batch that has ended, and its calls that are to be tried again.
 type Ended = (BusyKeys, Vec<Job>);
 
 struct Scheduler {
-    carrier: Arc<Carrier>,
+    dispatcher: Arc<Dispatcher>,
     queue: Queue<Job>,
     batches: JoinSet<Ended>,
     last_start: Instant,
 }
 
 /// Serves until the store is dropped and every call is answered.
-pub(super) async fn run(carrier: Arc<Carrier>, queue: Queue<Job>) {
-    let mut scheduler = Scheduler { carrier, queue, batches: JoinSet::new(), last_start: Instant::now() };
+pub(super) async fn run(dispatcher: Arc<Dispatcher>, queue: Queue<Job>) {
+    let mut scheduler = Scheduler { dispatcher, queue, batches: JoinSet::new(), last_start: Instant::now() };
     let mut open = true;
     loop {
         scheduler.queue.gather().await;
@@ -38,6 +39,7 @@ pub(super) async fn run(carrier: Arc<Carrier>, queue: Queue<Job>) {
             scheduler.finish(ended);
         }
         let wake = scheduler.start_batches();
+
         let receiving = open && scheduler.free_sessions() > 0;
         tokio::select! {
             received = scheduler.queue.receive(), if receiving => open = received,
@@ -46,15 +48,15 @@ pub(super) async fn run(carrier: Arc<Carrier>, queue: Queue<Job>) {
             else => break,
         }
     }
-    scheduler.carrier.sessions.close().await;
+    scheduler.dispatcher.sessions.close().await;
 }
 
 impl Scheduler {
     fn free_sessions(&self) -> usize {
-        self.carrier.settings.writers - self.batches.len()
+        self.dispatcher.settings.writers - self.batches.len()
     }
 
-    /// Starts what can start. Returns when to look again, if calls wait for nothing but time.
+    /// Starts as many batches as it can. If the remaining calls wait only for a time, returns that time.
     fn start_batches(&mut self) -> Option<Instant> {
         let now = Instant::now();
         while self.free_sessions() > 0 && self.queue.waiting().len() > 0 {
@@ -63,7 +65,9 @@ impl Scheduler {
             if waiting < WORTH_A_SESSION && 2 * waiting < self.queue.under_way() && now < join_until {
                 return Some(join_until);
             }
+
             let sessions = (waiting / WORTH_A_SESSION).clamp(1, self.free_sessions());
+            // The first call that is due sets the batch's kind.
             let mut kind = None;
             let (batch, agents) = self.queue.take(waiting.div_ceil(sessions), |job| {
                 let own = Kind::of(&job.call);
@@ -72,8 +76,9 @@ impl Scheduler {
             if batch.is_empty() {
                 return self.queue.waiting().filter_map(|job| job.not_before).filter(|at| *at > now).min();
             }
-            let carrier = Arc::clone(&self.carrier);
-            self.batches.spawn(async move { (agents, carrier.carry(batch).await) });
+
+            let dispatcher = Arc::clone(&self.dispatcher);
+            self.batches.spawn(async move { (agents, dispatcher.run_batch(batch).await) });
             self.last_start = now;
         }
         None

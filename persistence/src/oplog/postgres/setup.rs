@@ -17,7 +17,7 @@ pub(super) const TABLES: TableGroup =
 /// The database of the oplogs of `cluster`.
 ///
 /// # Errors
-/// [`Error::Invalid`] when `url` is none, or names a file that cannot be used.
+/// [`Error::Invalid`] if `url` is malformed, or names a file that cannot be used.
 pub(super) fn server(url: &str, cluster: &ClusterName, settings: &Settings) -> Result<Arc<Server>, Error> {
     let timeouts = Timeouts {
         connect: settings.connect_timeout,
@@ -33,10 +33,12 @@ pub(super) fn server(url: &str, cluster: &ClusterName, settings: &Settings) -> R
 
 /// The number under which the oplogs of `cluster` are stored.
 pub(super) async fn cluster_number(pool: &Pool, cluster: &ClusterName) -> Result<i32, Error> {
-    // Read first: a number is not to be used up by every start.
+    // Read before inserting, because even an insert that does nothing uses up a number of the sequence.
     const NUMBER: &str = "SELECT id FROM clusters WHERE name = $1";
     const ENTER: &str = "INSERT INTO clusters (name) VALUES ($1) ON CONFLICT DO NOTHING";
-    let (server, mut lent) = (&pool.server, pool.lend().await?);
+
+    let server = &pool.server;
+    let mut lent = pool.lend().await?;
     let place = format!("{}, table clusters", server.place);
     for _ in 0..2 {
         let number =

@@ -1,10 +1,20 @@
-//! What is written.
+//! The statements that write oplogs in PostgreSQL.
 //!
-//! Each write is one statement, which is one transaction and one round trip, for any number of agents. It begins by locking the records;
-//! those that another transaction has are left out. PostgreSQL asks the conditions on a record of the newest version of the row, once that is
-//! locked, even if it is newer than what the statement sees of other tables (isolation level "read committed"). Of the entries it may see too
-//! little: those of a transaction that ended a moment ago. So an append trusts what it sees only where that is safe (see [`APPEND`]), and
-//! what must know the end of an oplog asks the function `stands`, which looks anew.
+//! A batch of calls of one kind, for any number of agents, is one statement: one transaction and one round trip. The
+//! statement first locks the calls' records, and skips those that another transaction has locked. It returns a row for
+//! each call that it wrote.
+//!
+//! At the isolation level "read committed", PostgreSQL checks a record's condition on the newest version of the row,
+//! once that is locked. But the statement reads entries from its own, older snapshot, so it may miss those of a
+//! transaction that has just committed. An append therefore relies on that snapshot only where it is safe (see
+//! [`APPEND`]). A statement that needs the end of an oplog calls the SQL function `stands`, which takes a new snapshot.
+//!
+//! Except in [`APPEND_AT_KNOWN_END`], `$1` is the cluster, and `$2` to `$4` are arrays of the calls' agents, epochs and executors. A
+//! record's `state` is 0 for suspended, 1 for running and 2 for deleted. Its `base` is the first index of the present
+//! life.
+//!
+//! A *stub* is the row of an archived entry, without its body. One is kept for each entry with an idempotency key, for
+//! the newest snapshot, and for the oplog's last entry, which determines the next index.
 
 use super::ends::Continued;
 use crate::oplog::call::Call;
@@ -16,7 +26,7 @@ use sqlx::query::Query;
 use sqlx::{Postgres, Row, query};
 use std::collections::HashSet;
 
-/// What a batch does: each is a statement of its own.
+/// The kind of a batch's calls. Each kind has its own statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Claim,
@@ -40,9 +50,11 @@ impl Kind {
     }
 }
 
-/// The calls' agents and writers, numbered from 1, and the number of each agent's oplog, if there is one (which it never loses). The
-/// subquery of its own, OFFSET and all, makes that one look into the index for each agent, whatever the planner thinks of the table. A
-/// text of a parameter has another collation than the tables' columns.
+/// The step `wanted`: a row for each call, with its agent, writer, `number` from 1, and the `id` of its record if there
+/// is one. `$more` and `$columns` add further arrays and their column names.
+///
+/// The subquery with `OFFSET 0` forces one index lookup for each agent, whatever the planner estimates. `COLLATE` is
+/// needed because a text parameter has another collation than the columns.
 macro_rules! wanted {
     ($more:literal, $columns:literal) => {
         concat!(
@@ -58,7 +70,8 @@ macro_rules! wanted {
     };
 }
 
-/// The records that a condition holds for, locked; those that another transaction has are left out.
+/// The step `free`: locks the records in `wanted` for which `$condition` holds, and skips those that another
+/// transaction has locked.
 macro_rules! free {
     ($condition:expr) => {
         concat!(
@@ -70,8 +83,10 @@ macro_rules! free {
     };
 }
 
-/// Updates the records of `$those`, which are locked, if the condition holds. (What is compared with ANY looks superfluous: it keeps the
-/// planner from reading the whole table for the sake of a join, however small that was when it planned.)
+/// The step `changed`: applies `$set` to the locked records in the step `$those` for which `$condition` holds.
+///
+/// The comparison with `ANY` looks redundant. It keeps the planner from scanning the whole table for the join, even if
+/// the table was small when the plan was made.
 macro_rules! update {
     ($set:literal, $those:literal, $condition:expr) => {
         concat!(
@@ -88,21 +103,24 @@ macro_rules! update {
     };
 }
 
-/// That a claim may take the record.
+/// The condition that a claim may take the record.
 macro_rules! claimable {
     () => {
         "(r.epoch < w.epoch OR (r.epoch = w.epoch AND r.executor = w.executor))"
     };
 }
 
-/// That it is the writer's.
+/// The condition that the record names the call's writer, followed by `$more`.
 macro_rules! ours {
     ($more:literal) => {
         concat!("r.epoch = w.epoch AND r.executor = w.executor", $more)
     };
 }
 
-/// F1, with the records of agents that have none.
+/// Claims oplogs. `$5` has the calls' shards.
+///
+/// `made` inserts the missing records, and `changed` takes over the existing ones. The result has each oplog's next
+/// index and newest snapshot.
 const CLAIM: &str = concat!(
     wanted!(", $5::bigint[]", "shard,"),
     "made AS (INSERT INTO records (cluster, agent, shard, epoch, executor, state, base) \
@@ -114,7 +132,13 @@ const CLAIM: &str = concat!(
      UNION ALL SELECT w.number, m.id, m.base, m.base, NULL FROM made m JOIN wanted w ON w.agent = m.agent"
 );
 
-/// The calls of an append, with their records, as `$held`, if `$condition`; and their entries.
+/// Builds the statement that appends entries.
+///
+/// `held` reads the records that are not deleted, and locks them with `$lock`. Their `floor` is where the primary layer
+/// begins. `ours` keeps the calls for which `$condition` holds, and `written` inserts their entries.
+///
+/// `$5` has each call's expected index. `$6` to `$10` have, for each entry, its call's number, index, kind, key and
+/// body.
 macro_rules! append {
     ($lock:literal, $condition:literal) => {
         concat!(
@@ -133,22 +157,29 @@ macro_rules! append {
     };
 }
 
-/// F3. That nothing is there yet at the expected index, the entries' primary key says; that there is no gap before it, the entry before: if
-/// the statement does not see that, although it is there, the call is tried again.
+/// The fenced append.
+///
+/// The entries' primary key ensures that the expected index is free. To rule out a gap, the index must be the first of
+/// the primary layer, or the previous entry must exist. If the statement's snapshot misses that entry, the call is
+/// tried again.
 const APPEND: &str = append!(
     " FOR NO KEY UPDATE SKIP LOCKED",
     " AND h.epoch = w.epoch AND h.executor = w.executor AND (w.expected = h.floor OR (w.expected > h.floor \
      AND (SELECT true FROM entries e WHERE e.oplog = h.id AND e.idx = w.expected - 1)))"
 );
 
-/// The other side of a benchmark's comparison: the same rows, unconditionally.
+/// [`APPEND`] without its conditions, so that a benchmark can measure what the fence costs.
 #[cfg(feature = "unfenced")]
 const UNFENCED: &str = append!("", "");
 
-/// Entries of one executor, each with its columns and the first index of its append, into oplogs whose numbers are known. The
-/// oplogs written come back in one row, which costs both sides less than a row for each. Sessions that write use no nested loops,
-/// so `$held` is read once.
-macro_rules! go_on {
+/// Builds the statement that appends entries of one executor to oplogs whose numbers are known.
+///
+/// `$4` is the executor. The other parameters have, for each entry, its oplog (`$1`), index (`$2`), epoch (`$3`), kind
+/// (`$5`), key (`$6`) and body (`$7`), and the first index of its append (`$8`).
+///
+/// The query `$held` selects the records. It runs once, because the writing sessions turn nested loops off. The written
+/// oplogs are returned as one array, which is cheaper than a row for each.
+macro_rules! append_at_known_end {
     ($held:literal, $condition:literal) => {
         concat!(
             "WITH written AS (INSERT INTO entries (oplog, idx, epoch, executor, kind, key, body) \
@@ -163,19 +194,25 @@ macro_rules! go_on {
     };
 }
 
-/// F3, of appends that are known to leave no gap ([`super::ends`]). It is the append's first index that must not be in the archive layer: if it were
-/// each entry's own, the rest of an append would be written without its beginning. With `=`, the join would hash the epochs too.
-const GO_ON: &str = go_on!(
+/// The fenced append at ends that this process knows, where there can be no gap (see [`super::ends`]).
+///
+/// `floor` is compared with the append's first index. Comparing each entry's own index could write the end of an append
+/// without its beginning. `IS NOT DISTINCT FROM` stands for `=`, which would make the join hash the epochs too.
+const APPEND_AT_KNOWN_END: &str = append_at_known_end!(
     "SELECT id, epoch, greatest(base, primary_from) AS floor FROM records \
      WHERE id = ANY ($1) AND state <> 2 AND executor = $4 FOR NO KEY UPDATE SKIP LOCKED",
     " AND h.epoch IS NOT DISTINCT FROM e.epoch AND h.floor <= e.first"
 );
 
-/// As [`UNFENCED`]: into oplogs that are there, whoever writes.
+/// [`APPEND_AT_KNOWN_END`] without the check of the writer, for the same benchmark as [`UNFENCED`].
 #[cfg(feature = "unfenced")]
-const GO_ON_UNFENCED: &str = go_on!("SELECT id FROM records WHERE id = ANY ($1) AND state <> 2", "");
+const UNFENCED_AT_KNOWN_END: &str =
+    append_at_known_end!("SELECT id FROM records WHERE id = ANY ($1) AND state <> 2", "");
 
-/// F5: the base moves past the last entry; that alone deletes them for every reader.
+/// Deletes oplogs. `$5` has the calls' expected indexes.
+///
+/// `found` reads each oplog's next index, and `changed` moves the base there. That hides the entries from every reader,
+/// and their rows are purged later.
 const DELETE: &str = concat!(
     wanted!(", $5::bigint[]", "expected,"),
     free!(ours!("")),
@@ -195,7 +232,9 @@ const SUSPEND: &str = concat!(
     "SELECT number, id FROM changed"
 );
 
-/// Entries that a chunk may concern.
+/// The condition that an entry belongs to an oplog in the step `moved`, and satisfies `$among`.
+///
+/// The outer bounds on `idx` look redundant. They let the planner use the index without a nested loop.
 macro_rules! of_moved {
     ($among:literal) => {
         concat!(
@@ -206,7 +245,7 @@ macro_rules! of_moved {
     };
 }
 
-/// Stubs of snapshots that were the newest.
+/// The step `outdated`: deletes the stubs of earlier snapshots that are not the newest any more.
 macro_rules! outdated {
     () => {
         "outdated AS (DELETE FROM entries e USING moved m WHERE e.oplog = ANY (ARRAY (SELECT id FROM moved)) AND e.oplog = m.id \
@@ -214,11 +253,16 @@ macro_rules! outdated {
     };
 }
 
-/// Lists the chunks of records whose primary layer begins with them and has them. Whoever moves entries has read them, so that this statement
-/// sees them too. (What bounds the entries twice looks superfluous: it makes the index lead to them, without a nested loop.)
+/// Moves entries into the archive layer. `$5` to `$8` have each chunk's first index, last index, object and content.
 ///
-/// What needs no stub is removed, and so is what the last entry of the chunk before left while it was the oplog's last one, or a snapshot while
-/// it was the newest.
+/// 1. `free` locks the records whose primary layer begins with the chunk and has its last entry. The caller has read
+///    those entries, so the statement's snapshot has them too.
+/// 2. `changed` moves the start of the primary layer past the chunk.
+/// 3. `moved` finds each oplog's last entry (`tip`) and newest snapshot (`newest`).
+/// 4. `listed` inserts the chunks.
+/// 5. `removed` deletes the entries that need no stub. That includes the one just before the chunk, which may have had
+///    a stub for being the last.
+/// 6. `emptied` turns the other entries into stubs, and `outdated` deletes old stubs of snapshots.
 const MOVE: &str = concat!(
     wanted!(", $5::bigint[], $6::bigint[], $7::text[], $8::bytea[]", "first, last, object, content,"),
     free!(ours!(
@@ -240,7 +284,10 @@ const MOVE: &str = concat!(
     " SELECT number, id FROM changed"
 );
 
-/// Lists the chunks of records whose primary layer is empty, and leaves the stubs that a move would leave.
+/// Appends chunks to oplogs whose primary layer is empty, and leaves the same stubs as [`MOVE`] would.
+///
+/// `$5` to `$8` are as in [`MOVE`], and `$9` has each chunk's newest snapshot. `$10` to `$13` have, for each stub, its
+/// call's number, index, kind and key.
 const APPEND_CHUNK: &str = concat!(
     wanted!(
         ", $5::bigint[], $6::bigint[], $7::text[], $8::bytea[], $9::bigint[]",
@@ -262,17 +309,17 @@ const APPEND_CHUNK: &str = concat!(
     " SELECT number, id FROM changed"
 );
 
-/// What a call that was carried out came to.
+/// The result of a call that was written.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Done {
     pub claimed: Claimed,
     /// The oplog's number.
     pub oplog: i64,
-    /// Entries of a deleted life may be left in it.
+    /// Whether rows of a deleted life may be left in the oplog.
     pub leftovers: bool,
 }
 
-/// The columns that every write has.
+/// The parameters `$2` to `$4`: the agent and writer of each call.
 struct Callers<'a> {
     agents: Vec<&'a str>,
     epochs: Vec<i64>,
@@ -298,12 +345,14 @@ impl<'a> Callers<'a> {
     }
 }
 
-/// Carries out `calls`, all of `kind` and of different agents, for `cluster`. Of each, what it came to, if its condition held and nobody
-/// else had its record.
+/// Writes `calls`, which must all be of `kind` and for different agents.
+///
+/// Returns a result for each call. It is `None` if the call's condition failed, or if its record was locked.
 pub(super) async fn write(
     connection: &mut PgConnection,
     cluster: i32,
-    (kind, fencing): (Kind, Fencing),
+    kind: Kind,
+    fencing: Fencing,
     calls: &[&Call],
 ) -> Result<Vec<Option<Done>>, sqlx::Error> {
     let Callers { agents, epochs, executors } = Callers::of(calls.iter().copied());
@@ -319,6 +368,7 @@ pub(super) async fn write(
         Kind::MoveOut => MOVE,
         Kind::AppendChunk => APPEND_CHUNK,
     };
+
     let ask = query(sql).bind(cluster).bind(agents).bind(epochs).bind(executors);
     let ask = match kind {
         Kind::Claim => ask.bind(calls.iter().map(|call| shard(call)).collect::<Vec<i64>>()),
@@ -331,20 +381,21 @@ pub(super) async fn write(
             bind_stubs(bind_moves(ask, &chunks), &calls.iter().filter_map(|call| append(call)).collect::<Vec<_>>())
         }
     };
+
     let mut done = vec![None; calls.len()];
-    // To the end of the answer, which comes after the commit; the rows alone come before it.
+    // Read to the end of the answer, which comes after the commit. The rows themselves arrive before the commit.
     for row in ask.fetch_all(connection).await? {
         let number: i64 = row.try_get("number")?;
         let at = usize::try_from(number).unwrap_or(0).wrapping_sub(1);
         if let (Some(call), Some(place)) = (calls.get(at), done.get_mut(at)) {
-            *place = Some(carried_out(call, &row)?);
+            *place = Some(decode_done(call, &row)?);
         }
     }
     Ok(done)
 }
 
-/// The same for appends that go on where their oplogs are known to end.
-pub(super) async fn go_on(
+/// As [`write`], for appends that continue where their oplogs are known to end.
+pub(super) async fn append_at_known_end(
     connection: &mut PgConnection,
     fencing: Fencing,
     Continued { executor, appends }: &Continued<'_>,
@@ -353,10 +404,11 @@ pub(super) async fn go_on(
         || appends.iter().flat_map(|(oplog, append)| append.entries.iter().map(move |entry| (*oplog, append, entry)));
     let indexes = appends.iter().flat_map(|(_, append)| (append.expected.0..append.end().0).map(signed));
     let sql = match fencing {
-        Fencing::On => GO_ON,
+        Fencing::On => APPEND_AT_KNOWN_END,
         #[cfg(feature = "unfenced")]
-        Fencing::Off => GO_ON_UNFENCED,
+        Fencing::Off => UNFENCED_AT_KNOWN_END,
     };
+
     let ask = query(sql)
         .bind(entries().map(|(oplog, ..)| oplog).collect::<Vec<_>>())
         .bind(indexes.collect::<Vec<_>>())
@@ -366,6 +418,7 @@ pub(super) async fn go_on(
         .bind(entries().map(|(.., entry)| entry.key.as_deref()).collect::<Vec<_>>())
         .bind(entries().map(|(.., entry)| entry.body.as_slice()).collect::<Vec<_>>())
         .bind(entries().map(|(_, append, _)| signed(append.expected.0)).collect::<Vec<_>>());
+
     let rows = ask.fetch_all(connection).await?;
     let written = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get::<Vec<i64>, _>(0)?;
     let written: HashSet<_> = written.into_iter().collect();
@@ -378,16 +431,18 @@ pub(super) async fn go_on(
 
 type Asked<'a> = Query<'a, Postgres, PgArguments>;
 
-/// The last of its snapshots.
+/// The index of the append's last snapshot.
 fn newest(append: &&Append) -> Option<i64> {
     let snapshots = append.entries.iter().rposition(|entry| entry.kind == EntryKind::Snapshot);
     snapshots.map(|at| signed(append.expected.0.saturating_add(at as u64)))
 }
 
-/// What stays in the primary layer of appends to the archive.
+/// Binds `$9` to `$13` of [`APPEND_CHUNK`]: the newest snapshots, and the entries that need a stub.
 fn bind_stubs<'a>(ask: Asked<'a>, appends: &[&'a Append]) -> Asked<'a> {
-    let (mut numbers, mut indexes): (Vec<i64>, Vec<i64>) = Default::default();
-    let (mut kinds, mut keys): (Vec<i16>, Vec<Option<&str>>) = Default::default();
+    let mut numbers: Vec<i64> = Vec::new();
+    let mut indexes: Vec<i64> = Vec::new();
+    let mut kinds: Vec<i16> = Vec::new();
+    let mut keys: Vec<Option<&str>> = Vec::new();
     for (append, number) in appends.iter().zip(1_i64..) {
         let newest = newest(append);
         for (entry, at) in append.entries.iter().zip((append.expected.0..).map(signed)) {
@@ -399,17 +454,22 @@ fn bind_stubs<'a>(ask: Asked<'a>, appends: &[&'a Append]) -> Asked<'a> {
             }
         }
     }
+
     let snapshots = appends.iter().map(newest).collect::<Vec<Option<i64>>>();
     ask.bind(snapshots).bind(numbers).bind(indexes).bind(kinds).bind(keys)
 }
 
+/// Binds `$5` to `$10` of [`APPEND`].
 fn bind_appends<'a>(ask: Asked<'a>, appends: &[&'a Append]) -> Asked<'a> {
-    let (mut entries, mut indexes, mut numbers): (Vec<&NewEntry>, Vec<i64>, Vec<i64>) = Default::default();
+    let mut entries: Vec<&NewEntry> = Vec::new();
+    let mut indexes: Vec<i64> = Vec::new();
+    let mut numbers: Vec<i64> = Vec::new();
     for (append, number) in appends.iter().zip(1_i64..) {
         entries.extend(&append.entries);
         indexes.extend((append.expected.0..append.end().0).map(signed));
         numbers.extend(append.entries.iter().map(|_| number));
     }
+
     ask.bind(appends.iter().map(|append| signed(append.expected.0)).collect::<Vec<_>>())
         .bind(numbers)
         .bind(indexes)
@@ -418,6 +478,7 @@ fn bind_appends<'a>(ask: Asked<'a>, appends: &[&'a Append]) -> Asked<'a> {
         .bind(entries.iter().map(|entry| entry.body.as_slice()).collect::<Vec<_>>())
 }
 
+/// Binds `$5` to `$8` of [`MOVE`] and [`APPEND_CHUNK`].
 fn bind_moves<'a>(ask: Asked<'a>, chunks: &[&'a Chunk]) -> Asked<'a> {
     let object = |chunk: &&'a Chunk| match &chunk.content {
         Content::Blob(path) => Some(path.as_str()),
@@ -472,7 +533,8 @@ const fn number_of(kind: EntryKind) -> i16 {
     }
 }
 
-fn carried_out(call: &Call, row: &PgRow) -> Result<Done, sqlx::Error> {
+/// Decodes the row that the statement returned for `call`.
+fn decode_done(call: &Call, row: &PgRow) -> Result<Done, sqlx::Error> {
     let index = |value: i64| EntryIndex(value.unsigned_abs());
     let leftovers = || Ok::<_, sqlx::Error>(row.try_get::<i64, _>("base")? > 1);
     let (next, snapshot, leftovers) = match call {
@@ -482,7 +544,7 @@ fn carried_out(call: &Call, row: &PgRow) -> Result<Done, sqlx::Error> {
         }
         Call::Append(append) | Call::AppendChunk { stubs: append, .. } => (append.end(), None, false),
         Call::Delete { expected, .. } => (*expected, None, leftovers()?),
-        // Nobody asks where these leave the oplog.
+        // The callers of these two ignore the next index.
         Call::Suspend { .. } | Call::MoveOut { .. } => (EntryIndex(1), None, false),
     };
     Ok(Done { claimed: Claimed { next, snapshot }, oplog: row.try_get("id")?, leftovers })

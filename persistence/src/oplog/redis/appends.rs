@@ -1,11 +1,12 @@
-//! Appends of many agents, written by one script at a time.
+//! Batches the appends of many agents into one script.
 //!
-//! Each connection has a task that takes its appends in the order in which they were begun. While one script is under way it collects those for
-//! the next; each is judged by itself. An append whose caller went away is carried out like any other. Other calls about an agent wait until
-//! its earlier appends [are settled](Appends::settled), so that all calls about an agent keep their order.
+//! Each connection has a task that takes its appends in order, and collects the next batch while a script is under way.
+//! An append is carried out even if its caller has gone. Other calls about an agent wait until its earlier appends [are
+//! settled](Appends::settled), so all calls about an agent keep their order.
 //!
-//! Without an answer in time, every append of the script has an unknown outcome. Once a script was silent for a quarter of
-//! [`Settings::silence`](super::Settings), the task waits for it only as long as all its callers do.
+//! If a script gets no answer in time, all its appends have an unknown outcome. After a quarter of
+//! [`Settings::silence`](super::Settings), the task also gives up as soon as one more of the script's callers stops
+//! waiting.
 
 use super::link::{Effect, Failure, Link, Place};
 use super::values::{Answer, accepted, encode, epoch};
@@ -21,7 +22,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use tokio::time::timeout;
 
-/// One script: it holds the server up for some 2 ms.
+/// The limits of a batch. Such a script blocks the server for about 2 ms.
 const BATCH: BatchLimits = BatchLimits { calls: 256, bytes: 1 << 20, idle_yields: 8 };
 
 /// An append, and whom to answer.
@@ -30,7 +31,7 @@ struct Job {
     key: String,
     append: Append,
     answer: Reply<()>,
-    /// Counted while this is not answered.
+    /// A clone of [`Appends::unsettled`], which counts this job until it is answered.
     _unsettled: Arc<()>,
 }
 
@@ -59,11 +60,12 @@ impl Queued for Asked {
 /// The appends of one connection.
 pub(super) struct Appends {
     queue: Submitter<Asked>,
+    /// Each unanswered append has a clone, so the reference count shows whether there are any.
     unsettled: Arc<()>,
 }
 
 impl Appends {
-    /// Begins the task. It ends when this is gone and what was asked is answered.
+    /// Starts the task. It ends once this value is dropped and the queued calls are answered.
     pub fn new(place: Arc<Place>, link: Arc<Link>) -> Self {
         let (queue, asked) = queue::channel(&place.name, BATCH);
         tokio::spawn(run(place, link, asked));
@@ -96,8 +98,8 @@ async fn run(place: Arc<Place>, link: Arc<Link>, mut queue: Queue<Asked>) {
             }
         }
         if !batch.jobs.is_empty() {
-            let told = batch.written(&place, &link).await;
-            batch.answer(&place, told);
+            let reply = batch.written(&place, &link).await;
+            batch.answer(&place, reply);
         }
     }
 }
@@ -122,61 +124,67 @@ impl Batch {
         call
     }
 
-    /// Has it written, and waits for the answer: the refusals, by the index of their appends.
+    /// Runs the batch's script. Returns the refusals, by the position of their appends in the batch.
     async fn written(&mut self, place: &Place, link: &Link) -> Result<BTreeMap<usize, Answer>, Failure> {
         let script = self.script(place.settings.fencing);
         let mut written = pin!(link.ask::<(usize, Vec<(usize, Answer)>)>(&script));
         let (judged, refused) = match timeout(place.settings.silence / 4, &mut written).await {
-            Ok(told) => told?,
+            Ok(reply) => reply?,
             Err(_) => {
                 let waiting = self.jobs.iter_mut().filter(|job| !job.answer.is_closed());
                 let mut leaving: FuturesUnordered<_> = waiting.map(|job| job.answer.closed()).collect();
                 tokio::select! {
-                    told = written => told?,
+                    reply = written => reply?,
                     _ = leaving.next() => return Err(Failure::Lost("no answer, and a caller waits no longer".into())),
                 }
             }
         };
+
         if judged == self.jobs.len() {
             return Ok(refused.into_iter().collect());
         }
         Err(Failure::Lost(format!("{judged} answers to {} appends", self.jobs.len())))
     }
 
-    fn answer(&mut self, place: &Place, told: Result<BTreeMap<usize, Answer>, Failure>) {
+    fn answer(&mut self, place: &Place, reply: Result<BTreeMap<usize, Answer>, Failure>) {
         let jobs = std::mem::take(&mut self.jobs);
-        match told {
+        match reply {
             Ok(mut refused) => {
                 for (at, Job { append, answer, .. }) in jobs.into_iter().enumerate() {
-                    let asked = (append.writer, append.expected);
-                    let outcome = refused
-                        .remove(&at)
-                        .map_or(Ok(()), |refusal| accepted(refusal, asked, &place.at_oplog(&append.agent)).map(drop));
-                    // A caller that is gone took its interest along; what was written stays written.
+                    let outcome = match refused.remove(&at) {
+                        Some(refusal) => {
+                            accepted(refusal, append.writer, append.expected, &place.at_oplog(&append.agent)).map(drop)
+                        }
+                        None => Ok(()),
+                    };
+                    // If the caller is gone, the outcome is dropped, and the write stays.
                     let _ = answer.send(outcome);
                 }
             }
             Err(failure) => {
-                // Of many, nobody knows whose fault it is.
+                // With several appends, it is unknown which one caused the failure.
                 let failure = if jobs.len() > 1 { failure.of_many() } else { failure };
                 for Job { append, answer, .. } in jobs {
-                    let _ = answer.send(Err(failure.told(Effect::Writes, &place.at_oplog(&append.agent))));
+                    let _ = answer.send(Err(failure.to_error(Effect::Writes, &place.at_oplog(&append.agent))));
                 }
             }
         }
     }
 }
 
-/// The arguments of one append, as [`scripts::APPENDING`] wants them.
+/// Adds the arguments of one append, in the order that [`scripts::APPENDING`] expects.
 fn add(call: &mut ScriptInvocation<'_>, append: &Append) {
     let keys: Vec<_> = key_fields(append).collect();
     let snapshot = newest_snapshot(append);
     let fields = 1 + append.entries.len() + keys.len() + usize::from(snapshot.is_some());
+
     call.arg(epoch(append.writer)).arg(append.writer.executor.as_bytes().as_slice());
     call.arg(append.expected.0).arg(keys.len()).arg(2 * fields);
     for (key, _) in &keys {
         call.arg(key);
     }
+
+    // The fields to set, each followed by its value.
     call.arg("next").arg(append.end().0);
     for (entry, at) in append.entries.iter().zip(append.expected.0..) {
         call.arg(at).arg(encode(append.writer, entry));

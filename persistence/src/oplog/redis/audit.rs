@@ -1,10 +1,10 @@
-//! The oplogs of a cluster, read without a fence by scripts that write nothing.
+//! The audit's access to a cluster's oplogs in Redis. It reads them without a fence.
 
 use super::chunks::chunk;
 use super::link::{Effect, Link, Place};
 use super::trust;
 use super::values::{self, Answer, HEAD, corrupt, decode};
-use super::{MOST_EXACT, Settings, epoch, key_field};
+use super::{MAX_EXACT_IN_LUA, Settings, epoch, key_field};
 use crate::oplog::audit::{AgentStatus, ChunkPage, Damage, Depth, OplogAudit, Page, Read, Record};
 use crate::oplog::{EntryIndex, Error, MAX_KEY_BYTES, Writer};
 use async_trait::async_trait;
@@ -17,15 +17,20 @@ use std::ops::Bound;
 use std::sync::{Arc, LazyLock};
 use tokio::sync::OnceCell;
 
-/// Calls at once on the one connection.
+/// How many calls run concurrently on the one connection.
 const WIDTH: usize = 16;
 /// Keys that the server looks at for one step of a scan.
 const SCANNED: u32 = 1000;
-/// Fields of an oplog that the server looks at in one step: as many as it reads entries at once.
+/// How many fields of an oplog the server looks at in one step of a scan.
 const FIELDS: u32 = 500;
 
-/// The record, what stands beside it, and entries; all at one moment. KEYS: the oplog; the shard's sets are made
-/// of ARGV. ARGV: from, limit, how much of an entry, the running set's name without its shard, the suspended set's likewise, the agent.
+/// Reads a record and a page of its entries atomically.
+///
+/// KEYS: the oplog. ARGV: the first index, the limit, the most bytes of an entry, the key prefixes of the running and
+/// the suspended sets, and the agent.
+///
+/// Returns the twelve values that [`record`] decodes, of which the last is where the next page begins. Then come the
+/// index, size and bytes of each entry.
 static PAGE: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "
@@ -65,9 +70,11 @@ return found
     )
 });
 
-/// One step of a scan through all fields beside the record's, each judged by the record as it is at that moment: an entry belongs to the
-/// primary layer, a key leads into the present life. KEYS: the oplog. ARGV: where the scan stands, how many fields. Answers where it goes on, and
-/// a field that does not belong there.
+/// One step of a scan for fields that do not belong in an oplog. An entry must be in the primary layer, and an
+/// idempotency key must lead into the present life.
+///
+/// KEYS: the oplog. ARGV: the scan's cursor, and the number of fields. Returns the next cursor, and the stray field if
+/// it found one.
 static STRAY: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "
@@ -91,8 +98,11 @@ return {step[1]}
     )
 });
 
-/// KEYS: oplog, chunks, their order. ARGV: an index that the first chunk holds or precedes, limit. Answers where the present life and the primary
-/// layer begin, and chunks; one whose bytes are gone has none.
+/// Reads a page of an oplog's chunks.
+///
+/// KEYS: the oplog, its chunks and their order. ARGV: the lowest last index of a chunk, and the limit. Returns where
+/// the present life and the primary layer begin, and then each chunk's first index, last index and content. A missing
+/// content is empty.
 static CHUNKS: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "
@@ -109,7 +119,7 @@ return found
     )
 });
 
-/// KEYS: oplog. ARGV: epoch and executor found, those to put in.
+/// Replaces the record's writer. KEYS: the oplog. ARGV: the expected epoch and executor, and then the new ones.
 static CLEAR: LazyLock<Script> = LazyLock::new(|| {
     Script::new(
         "
@@ -126,7 +136,7 @@ pub struct RedisAudit {
     place: Arc<Place>,
     link: Link,
     prefix: String,
-    /// Every oplog's name, as the one scan found them: a scan has no order.
+    /// The names of all oplogs. They are scanned once and sorted here, because Redis scans in no order.
     names: OnceCell<BTreeSet<String>>,
 }
 
@@ -137,18 +147,19 @@ impl fmt::Debug for RedisAudit {
 }
 
 impl RedisAudit {
-    /// Opens the oplogs of `cluster` at `url`; makes nothing there.
+    /// Opens the oplogs of `cluster` at `url`. This creates nothing in the server.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the URL, the credentials or the server are not right, or the cluster has no oplogs there;
-    /// [`Error::Unavailable`] when the server is away.
+    /// [`Error::Invalid`] when the URL, the credentials or the server are not right, or the cluster has no oplogs
+    /// there; [`Error::Unavailable`] when the server is away.
     pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let client = trust::client(url, settings.ca_file.as_deref())?;
         let prefix = format!("leasehold:{cluster}:");
         let name = format!("Redis {}, cluster {cluster}", without_password(url));
         let schema = format!("{prefix}schema");
         let place = Arc::new(Place { client, settings, name, schema });
-        demand(&place).await?;
+
+        require_schema_key(&place).await?;
         let link = Link::new(Arc::clone(&place));
         link.open().await?;
         Ok(Self { place, link, prefix, names: OnceCell::new() })
@@ -163,7 +174,8 @@ impl RedisAudit {
     }
 
     async fn scan(&self) -> Result<BTreeSet<String>, Error> {
-        let (before, after) = (format!("{}{{", self.prefix), "}:oplog");
+        let before = format!("{}{{", self.prefix);
+        let after = "}:oplog";
         let mut names = BTreeSet::new();
         let mut cursor = "0".to_owned();
         loop {
@@ -171,7 +183,7 @@ impl RedisAudit {
             ask.arg("SCAN").arg(&cursor).arg("MATCH").arg(format!("{before}*{after}")).arg("COUNT").arg(SCANNED);
             let (next, keys): (String, Vec<Vec<u8>>) = self.link.read(&ask, &self.place.name).await?;
             for key in keys {
-                // A name that is no text is found by its page.
+                // A name that is not UTF-8 is kept in a lossy form, so that the check of its page reports it.
                 let key = String::from_utf8_lossy(&key).into_owned();
                 let name = key.strip_prefix(&before).and_then(|rest| rest.strip_suffix(after));
                 names.extend(name.map(str::to_owned));
@@ -201,8 +213,9 @@ impl RedisAudit {
     }
 }
 
-/// The layout's version is there before anything of it is: opening a link would make it.
-async fn demand(place: &Place) -> Result<(), Error> {
+/// Fails if the cluster has never stored anything here. This uses its own connection, because opening a link would
+/// create the key of the layout's version.
+async fn require_schema_key(place: &Place) -> Result<(), Error> {
     let Place { client, settings, name, schema } = place;
     let limit = settings.connect_timeout;
     let config = AsyncConnectionConfig::new().set_connection_timeout(Some(limit)).set_response_timeout(Some(limit));
@@ -244,20 +257,25 @@ impl OplogAudit for RedisAudit {
             Depth::Heads => HEAD + MAX_KEY_BYTES,
             Depth::Bodies => usize::MAX >> 12,
         };
+
         let mut call = PAGE.prepare_invoke();
         call.key(self.key(name, "oplog"));
         call.arg(from.0).arg(limit).arg(part);
         call.arg(format!("{}running:", self.prefix)).arg(format!("{}suspended:", self.prefix)).arg(name);
         let place = format!("{}: oplog {name:?}", self.place.name);
-        let told = self.link.call(Effect::Reads, &call, &place).await?;
-        let Some((head, rest)) = told.split_first_chunk::<12>() else {
-            return if told.is_empty() { Ok(None) } else { Err(corrupt(&place, "a script answered nonsense")) };
+        let reply = self.link.call(Effect::Reads, &call, &place).await?;
+
+        let Some((head, rest)) = reply.split_first_chunk::<12>() else {
+            return if reply.is_empty() { Ok(None) } else { Err(corrupt(&place, "a script answered nonsense")) };
         };
+
         let mut record = record(name, head, &place).map_err(|error| Damage::record(&error));
-        let more = (!head[11].is_empty()).then(|| values::index(&head[11], &place)).transpose()?;
+        let more = if head[11].is_empty() { None } else { Some(values::index(&head[11], &place)?) };
+        // With the last page, also look for stray fields.
         if let (Ok(record), None) = (&mut record, more) {
             record.faults.extend(self.stray(name, &place).await?);
         }
+
         let entries = rest.chunks_exact(3).map(|part| read(part, depth, &place)).collect();
         Ok(Some(Page { record, entries, more, source: 0 }))
     }
@@ -265,16 +283,18 @@ impl OplogAudit for RedisAudit {
     async fn chunks(&self, name: &str, from: EntryIndex, limit: u32) -> Result<Option<ChunkPage>, Error> {
         let mut call = CHUNKS.prepare_invoke();
         call.key(self.key(name, "oplog")).key(self.key(name, "chunks")).key(self.key(name, "chunk-order"));
-        call.arg(from.0.min(MOST_EXACT)).arg(limit);
+        call.arg(from.0.min(MAX_EXACT_IN_LUA)).arg(limit);
         let place = format!("{}: oplog {name:?}", self.place.name);
-        let told = self.link.call(Effect::Reads, &call, &place).await?;
-        let [base, primary_from, listed @ ..] = told.as_slice() else { return Ok(None) };
+        let reply = self.link.call(Effect::Reads, &call, &place).await?;
+        let [base, primary_from, listed @ ..] = reply.as_slice() else { return Ok(None) };
+
         let last = |part: &[Vec<u8>]| values::index(&part[1], &place).map_or(0, |last| last.0);
         let chunks = listed.chunks_exact(3).map(|part| {
             let chunk = chunk([&part[0], &part[1], &part[2]], &place);
             chunk.map_err(|error| Damage::entry(last(part), &error))
         });
-        let (base, primary_from) = (values::index(base, &place)?, values::index(primary_from, &place)?);
+        let base = values::index(base, &place)?;
+        let primary_from = values::index(primary_from, &place)?;
         Ok(Some(ChunkPage { base, primary_from, chunks: chunks.collect(), source: 0 }))
     }
 
@@ -296,34 +316,43 @@ impl OplogAudit for RedisAudit {
             call.arg(epoch(writer)).arg(writer.executor.as_bytes().as_slice());
         }
         let place = format!("{}: oplog {name:?}", self.place.name);
-        let told: Answer = self.link.call(Effect::Writes, &call, &place).await?;
-        Ok(told.first().is_some_and(|word| word == b"1"))
+        let reply: Answer = self.link.call(Effect::Writes, &call, &place).await?;
+        Ok(reply.first().is_some_and(|word| word == b"1"))
     }
 }
 
-fn record(name: &str, told: &[Vec<u8>; 12], place: &str) -> Result<Record, Error> {
-    let [epoch, executor, shard, state, base, next, snapshot, fields, running, suspended, primary, _] = told;
+/// Decodes the first twelve values that [`PAGE`] returns.
+fn record(name: &str, reply: &[Vec<u8>; 12], place: &str) -> Result<Record, Error> {
+    let [epoch, executor, shard, state, base, next, snapshot, fields, running, suspended, primary, _] = reply;
     let number = |text: &[u8], what: &str| {
         let read = std::str::from_utf8(text).ok().and_then(|text| text.parse::<u64>().ok());
         read.ok_or_else(|| corrupt(place, format!("{what} {:?} is no number", String::from_utf8_lossy(text))))
     };
+
     let standing = AgentStatus::numbered(number(state, "state")?.try_into().unwrap_or(i64::MAX))
         .map_err(|what| corrupt(place, what))?;
     let shard = u32::try_from(number(shard, "shard")?);
-    let (base, next) = (values::index(base, place)?, values::index(next, place)?);
+    let base = values::index(base, place)?;
+    let next = values::index(next, place)?;
+
+    // Beside the record, the hash has a field for each entry of the primary layer and for each idempotency key.
     let mut faults = Vec::new();
     let fields = number(fields, "count")?;
     let primary_from = values::index(primary, place)?;
-    let (primary, all) = (next.0.saturating_sub(primary_from.0), next.0.saturating_sub(base.0));
+    let primary = next.0.saturating_sub(primary_from.0);
+    let all = next.0.saturating_sub(base.0);
     match fields.checked_sub(primary) {
         None => faults.push(format!("{fields} entries and keys are stored where its record means {primary} entries")),
         Some(keys) if keys > all => faults.push(format!("{keys} idempotency keys of {all} entries")),
         Some(_) => {}
     }
-    let listed = (running == b"1", suspended == b"1");
-    if listed != (standing == AgentStatus::Running, standing == AgentStatus::Suspended) {
-        faults.push(format!("it is {standing:?}, and listed as running: {}, as suspended: {}", listed.0, listed.1));
+
+    let in_running = running == b"1";
+    let in_suspended = suspended == b"1";
+    if in_running != (standing == AgentStatus::Running) || in_suspended != (standing == AgentStatus::Suspended) {
+        faults.push(format!("it is {standing:?}, and listed as running: {in_running}, as suspended: {in_suspended}"));
     }
+
     Ok(Record {
         agent: AgentId::new(name).map_err(|error| corrupt(place, error))?,
         shard: ShardId(shard.map_err(|_| corrupt(place, "its shard: 0 to 4294967295 make sense"))?),
@@ -332,12 +361,12 @@ fn record(name: &str, told: &[Vec<u8>; 12], place: &str) -> Result<Record, Error
         base,
         primary_from,
         next,
-        snapshot: (!snapshot.is_empty()).then(|| values::index(snapshot, place)).transpose()?,
+        snapshot: if snapshot.is_empty() { None } else { Some(values::index(snapshot, place)?) },
         faults,
     })
 }
 
-/// Index, size, and as much of the entry as was asked for.
+/// Decodes one entry from the reply of [`PAGE`]: its index, its size, and its bytes, which may be cut short.
 fn read(part: &[Vec<u8>], depth: Depth, place: &str) -> Result<Read, Damage> {
     let [index, size, value] = part else {
         return Err(Damage { index: None, what: "a script answered nonsense".into() });

@@ -2,7 +2,7 @@
 
 use super::link::Effect;
 use super::values::{self, corrupt, decode, index};
-use super::{MOST_EXACT, NONE, RedisOplogStore, key_field, key_fields, newest_snapshot, scripts};
+use super::{MAX_EXACT_IN_LUA, NO_INDEX, RedisOplogStore, key_field, key_fields, newest_snapshot, scripts};
 use crate::oplog::layers::{
     Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, check_append, check_move, chunk,
     moved_before,
@@ -10,10 +10,10 @@ use crate::oplog::layers::{
 use crate::oplog::{Append, EntryIndex, Error, Writer};
 use async_trait::async_trait;
 use leasehold_model::AgentId;
-use redis::{Cmd, Script};
+use redis::{Cmd, Script, ScriptInvocation};
 use std::sync::atomic::Ordering;
 
-/// A chunk as the list has it: how to read it, then what it is.
+/// Encodes a chunk's content for the list: `i` and the inline bytes, or `o` and the object's path.
 fn stored(content: &Content) -> Vec<u8> {
     match content {
         Content::Inline(bytes) => [b"i", bytes.as_slice()].concat(),
@@ -21,9 +21,10 @@ fn stored(content: &Content) -> Vec<u8> {
     }
 }
 
-/// First index, last index and content.
+/// Decodes a chunk from its first index, last index and stored content.
 pub(super) fn chunk([first, last, stored]: [&[u8]; 3], place: &str) -> Result<Chunk, Error> {
-    let (first, last) = (index(first, place)?, index(last, place)?);
+    let first = index(first, place)?;
+    let last = index(last, place)?;
     let content = match stored.split_first() {
         Some((b'i', bytes)) => Content::Inline(bytes.to_vec()),
         Some((b'o', path)) => {
@@ -35,17 +36,18 @@ pub(super) fn chunk([first, last, stored]: [&[u8]; 3], place: &str) -> Result<Ch
     Ok(Chunk { first, last, content })
 }
 
-fn chunks(told: &[Vec<u8>], place: &str) -> Result<Vec<Chunk>, Error> {
-    told.chunks_exact(3).map(|part| chunk([&part[0], &part[1], &part[2]], place)).collect()
+fn chunks(reply: &[Vec<u8>], place: &str) -> Result<Vec<Chunk>, Error> {
+    reply.chunks_exact(3).map(|part| chunk([&part[0], &part[1], &part[2]], place)).collect()
 }
 
 impl RedisOplogStore {
-    /// A key that is there once any list may name an object: to look at all lists would take too long.
+    /// The key that exists once any list may name an object in blob storage. Searching all lists would take too long.
     fn objects_mark(&self) -> String {
         format!("{}objects", self.prefix)
     }
 
-    /// Makes it before the first list names one.
+    /// Creates the key [`Self::objects_mark`] if `chunk` is in blob storage. This must happen before the chunk is
+    /// listed.
     async fn mark_objects(&self, chunk: &Chunk) -> Result<(), Error> {
         if matches!(chunk.content, Content::Blob(_)) && !self.marked.load(Ordering::Relaxed) {
             let mut call = scripts::MARKING.prepare_invoke();
@@ -56,19 +58,20 @@ impl RedisOplogStore {
         Ok(())
     }
 
-    async fn tell(
+    /// Begins a call of a script that uses the chunks: as `prepare`, with the two keys of the chunks and with `args`.
+    fn prepare_with_chunks<'a>(
         &self,
-        (script, effect): (&Script, Effect),
-        (agent, writer): (&AgentId, Writer),
+        script: &'a Script,
+        agent: &AgentId,
+        writer: Writer,
         args: [&[u8]; 4],
-        expected: EntryIndex,
-    ) -> Result<Vec<Vec<u8>>, Error> {
+    ) -> ScriptInvocation<'a> {
         let mut call = self.prepare(script, agent, writer);
         call.key(self.key(agent, "chunks")).key(self.key(agent, "chunk-order"));
         for arg in args {
             call.arg(arg);
         }
-        self.run((agent, writer), (effect, &call), expected).await
+        call
     }
 }
 
@@ -77,10 +80,15 @@ impl ChunkStore for RedisOplogStore {
     async fn move_out(&self, agent: &AgentId, writer: Writer, chunk: Chunk) -> Result<(), Error> {
         check_move(&chunk)?;
         self.mark_objects(&chunk).await?;
-        let (first, last, past) = (chunk.first.0.to_string(), chunk.last.0.to_string(), (chunk.last.0 + 1).to_string());
+
+        let first = chunk.first.0.to_string();
+        let last = chunk.last.0.to_string();
+        let past = (chunk.last.0 + 1).to_string();
         let args = [first.as_bytes(), last.as_bytes(), past.as_bytes(), &stored(&chunk.content)];
-        let told = self.tell((&scripts::MOVING, Effect::Writes), (agent, writer), args, chunk.first).await;
-        let outcome = match told.as_deref() {
+        let call = self.prepare_with_chunks(&scripts::MOVING, agent, writer, args);
+        let reply = self.run(agent, writer, Effect::Writes, &call, chunk.first).await;
+
+        let outcome = match reply.as_deref() {
             Ok([word, next]) if word == b"short" => {
                 let found = index(next, &self.at_oplog(agent))?;
                 Err(Error::IndexConflict { expected: EntryIndex(chunk.last.0 + 1), found })
@@ -88,16 +96,18 @@ impl ChunkStore for RedisOplogStore {
             Ok(_) => Ok(()),
             Err(error) => Err(error.clone()),
         };
-        moved_before(self, (agent, writer), &chunk, outcome).await
+        moved_before(self, agent, writer, &chunk, outcome).await
     }
 
     async fn append_chunk(&self, stubs: Append, chunk: Chunk) -> Result<EntryIndex, Error> {
         check_append(&stubs, &chunk)?;
         self.mark_objects(&chunk).await?;
-        let (agent, writer) = (&stubs.agent, stubs.writer);
+        let agent = &stubs.agent;
+        let writer = stubs.writer;
         if let Some(gate) = &self.place.settings.hold {
             gate.pass().await;
         }
+
         let mut call = self.prepare(&scripts::APPENDING_CHUNK, agent, writer);
         call.key(self.key(agent, "chunks")).key(self.key(agent, "chunk-order"));
         let snapshot = newest_snapshot(&stubs).map_or_else(String::new, |at| at.to_string());
@@ -106,7 +116,8 @@ impl ChunkStore for RedisOplogStore {
         for (key, at) in key_fields(&stubs) {
             call.arg(key).arg(at);
         }
-        self.run((agent, writer), (Effect::Writes, &call), stubs.expected).await?;
+
+        self.run(agent, writer, Effect::Writes, &call, stubs.expected).await?;
         Ok(stubs.end())
     }
 
@@ -118,10 +129,11 @@ impl ChunkStore for RedisOplogStore {
 
     async fn page(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Page, Error> {
         let mut call = self.prepare(&scripts::READING, agent, writer);
-        call.arg(from.0.min(MOST_EXACT)).arg(limit);
-        let told = self.run((agent, writer), (Effect::Reads, &call), NONE).await?;
+        call.arg(from.0.min(MAX_EXACT_IN_LUA)).arg(limit);
+        let reply = self.run(agent, writer, Effect::Reads, &call, NO_INDEX).await?;
+
         let place = self.at_oplog(agent);
-        let [first, primary_from, entries @ ..] = told.as_slice() else {
+        let [first, primary_from, entries @ ..] = reply.as_slice() else {
             return Err(corrupt(&place, "a read was answered with nonsense"));
         };
         let entries =
@@ -130,18 +142,20 @@ impl ChunkStore for RedisOplogStore {
     }
 
     async fn chunks(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Vec<Chunk>, Error> {
-        let (from, limit) = (from.0.min(MOST_EXACT).to_string(), limit.min(MAX_CHUNKS_PER_READ).to_string());
+        let from = from.0.min(MAX_EXACT_IN_LUA).to_string();
+        let limit = limit.min(MAX_CHUNKS_PER_READ).to_string();
         let args = [from.as_bytes(), limit.as_bytes(), b"", b""];
-        let told = self.tell((&scripts::READING_CHUNKS, Effect::Reads), (agent, writer), args, NONE).await?;
-        chunks(&told, &self.at_oplog(agent))
+        let call = self.prepare_with_chunks(&scripts::READING_CHUNKS, agent, writer, args);
+        let reply = self.run(agent, writer, Effect::Reads, &call, NO_INDEX).await?;
+        chunks(&reply, &self.at_oplog(agent))
     }
 
     async fn look_up(&self, agent: &AgentId, writer: Writer, key: &str) -> Result<Option<Found>, Error> {
         let mut call = self.prepare(&scripts::FINDING, agent, writer);
         call.arg(key_field(key));
-        let told = self.run((agent, writer), (Effect::Reads, &call), NONE).await?;
+        let reply = self.run(agent, writer, Effect::Reads, &call, NO_INDEX).await?;
         let place = self.at_oplog(agent);
-        match told.as_slice() {
+        match reply.as_slice() {
             [] => Ok(None),
             [at] => index(at, &place).map(|at| Some(Found::Archived(at))),
             [at, value] => decode(at, value, &place).map(|entry| Some(Found::Entry(entry))),
@@ -152,11 +166,12 @@ impl ChunkStore for RedisOplogStore {
     async fn listing(&self, agent: &AgentId, first: EntryIndex, last: EntryIndex) -> Result<Option<Listing>, Error> {
         let mut call = scripts::LISTING_CHUNKS.prepare_invoke();
         call.key(self.key(agent, "oplog")).key(self.key(agent, "chunks")).key(self.key(agent, "chunk-order"));
-        let greatest = last.0.min(MOST_EXACT);
-        call.arg(first.0.min(MOST_EXACT)).arg(greatest).arg(greatest + chunk::MAX_ENTRIES as u64);
+        let greatest = last.0.min(MAX_EXACT_IN_LUA);
+        call.arg(first.0.min(MAX_EXACT_IN_LUA)).arg(greatest).arg(greatest + chunk::MAX_ENTRIES as u64);
         let place = self.at_oplog(agent);
-        let told = self.link(agent).call(Effect::Reads, &call, &place).await?;
-        let [epoch, executor, primary_from, listed @ ..] = told.as_slice() else { return Ok(None) };
+        let reply = self.link(agent).call(Effect::Reads, &call, &place).await?;
+
+        let [epoch, executor, primary_from, listed @ ..] = reply.as_slice() else { return Ok(None) };
         let listed = chunks(listed, &place)?.into_iter().map(|Chunk { first, last, content }| Listed {
             first,
             last,

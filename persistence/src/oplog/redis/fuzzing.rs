@@ -1,4 +1,4 @@
-//! Entries and answers of scripts; see [`crate::fuzzing`].
+//! Feeds arbitrary bytes to the decoders of Redis' entries and of the scripts' answers, for [`crate::fuzzing`].
 
 use super::values::{accepted, decode, encode};
 use crate::oplog::{EntryIndex, Writer};
@@ -10,9 +10,9 @@ pub(crate) fn decode_entry(bytes: &[u8]) {
     assert_eq!(decode(b"1", &written, "here").as_ref(), Ok(&entry));
 }
 
-/// An answer whose words are told apart by zero bytes.
+/// Decodes `bytes` as a script's answer, whose words are separated by zero bytes.
 pub(crate) fn decode_answer(bytes: &[u8]) {
     let words = bytes.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect();
     let offered = Writer { epoch: ShardEpoch::MAX, executor: ExecutorId::from_u128(1) };
-    let _ = accepted(words, (offered, EntryIndex(1)), "here");
+    let _ = accepted(words, offered, EntryIndex(1), "here");
 }

@@ -1,4 +1,7 @@
-//! One connection on which calls follow each other, made anew when it is lost.
+//! A *link*: one connection to Redis that keeps its calls in order, and is replaced when it is lost.
+//!
+//! A script that was sent on a lost connection may still run. So before a link uses a new connection, it ends the old
+//! one at the server. This module also classifies failures by whether the call may have been carried out.
 
 use super::Settings;
 use super::server::{self, Unfit};
@@ -32,7 +35,7 @@ impl Place {
         format!("{}: oplog {:?}", self.name, agent.as_str())
     }
 
-    /// Why the first exchange with the server came to nothing.
+    /// The error for a failure to connect, with a hint if the URL's scheme may be wrong.
     pub fn unopened(&self, error: &RedisError) -> Error {
         let encrypted = matches!(self.client.last().get_connection_info().addr(), ConnectionAddr::TcpTls { .. });
         let hint = if encrypted && error.is_timeout() {
@@ -42,32 +45,33 @@ impl Place {
         } else {
             ""
         };
-        let told = format!("{}: {}{hint}", self.name, said(error));
-        if wrong(error) { Error::Invalid(told) } else { Error::Unavailable(told) }
+        let message = format!("{}: {}{hint}", self.name, describe(error));
+        if is_misconfiguration(error) { Error::Invalid(message) } else { Error::Unavailable(message) }
     }
 }
 
-/// What a connection is, and was.
+/// A link's connection, and what is needed to end it after it is lost.
 #[derive(Default)]
 struct State {
     connection: Option<MultiplexedConnection>,
-    /// The present or the last connection's number, and the run of the server that gave it.
+    /// The `CLIENT ID` of the present or last connection, and the `run_id` of the server that gave it.
     known: Option<(i64, String)>,
-    /// Counts connections.
+    /// The number of the present or last connection, from 1.
     generation: u64,
 }
 
-/// See the module's documentation.
+/// A connection to Redis that is replaced when it is lost.
 pub(super) struct Link {
     place: Arc<Place>,
     state: Mutex<State>,
-    /// The generation on which somebody waited in vain; 0 for none.
-    doubted: AtomicU64,
+    /// The generation of a connection that must be replaced because it stayed silent, or 0 (see [`Waiting`]).
+    silent_generation: AtomicU64,
 }
 
-/// A call whose answer is waited for. Dropped before it [was answered](Self::answered), after it was silent for a quarter of
-/// [`Settings::silence`], it puts the connection in doubt: its caller's patience may be shorter than that span, and a connection whose packets
-/// vanish would be kept for ever. A caller that goes away sooner says nothing of the connection.
+/// Guards the wait for an answer, to notice a dead connection even if callers give up before [`Settings::silence`].
+///
+/// If this is dropped [unanswered](Self::answered) after at least a quarter of that time, the connection is marked for
+/// replacement. Otherwise impatient callers would keep a connection whose packets vanish for ever.
 struct Waiting<'a> {
     link: &'a Link,
     generation: u64,
@@ -83,7 +87,7 @@ impl Waiting<'_> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if self.since.elapsed() >= self.link.place.settings.silence / 4 {
-            self.link.doubted.store(self.generation, Ordering::Release);
+            self.link.silent_generation.store(self.generation, Ordering::Release);
         }
     }
 }
@@ -97,13 +101,13 @@ pub(super) enum Effect {
 
 impl Link {
     pub fn new(place: Arc<Place>) -> Self {
-        Self { place, state: Mutex::default(), doubted: AtomicU64::new(0) }
+        Self { place, state: Mutex::default(), silent_generation: AtomicU64::new(0) }
     }
 
-    /// Connects, and says what an operator should know of the server.
+    /// Connects, and returns the warnings about the server's settings.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when it has to be changed; [`Error::Unavailable`] otherwise.
+    /// [`Error::Invalid`] if the server or the settings must be changed. Otherwise [`Error::Unavailable`].
     pub async fn open(&self) -> Result<Vec<Warning>, Error> {
         let mut state = self.state.lock().await;
         let found = self.connect(&mut state).await;
@@ -116,13 +120,14 @@ impl Link {
 
     fn unfit(&self, unfit: Unfit) -> Error {
         match unfit {
-            Unfit::Failed(error) => Error::Unavailable(format!("{}: {}", self.place.name, said(&error))),
+            Unfit::Failed(error) => Error::Unavailable(format!("{}: {}", self.place.name, describe(&error))),
             Unfit::Never(why) | Unfit::NotNow(why) => Error::Unavailable(format!("{}: {why}", self.place.name)),
         }
     }
 
-    /// Makes a connection, ends its predecessor at the server, so that whatever was under way on it has been carried out or never will be, and
-    /// looks the server over: it may be another one than before.
+    /// Makes a new connection, and inspects the server, which may be another one than before.
+    ///
+    /// It also ends the previous connection at the server. After that, each of its calls has either run or never will.
     async fn connect(&self, state: &mut State) -> Result<Vec<Warning>, Unfit> {
         let limit = self.place.settings.connect_timeout;
         let config = AsyncConnectionConfig::new().set_connection_timeout(Some(limit)).set_response_timeout(Some(limit));
@@ -130,16 +135,18 @@ impl Link {
         let mut fresh = client.get_multiplexed_async_connection_with_config(&config).await?;
         let number = Cmd::new().arg("CLIENT").arg("ID").query_async::<i64>(&mut fresh).await?;
         let (run, warnings) = server::inspect(&mut fresh).await?;
-        // A server that was restarted has nothing under way, and gives the number to somebody else.
+
+        // A restarted server has none of our calls under way, and may have given the old id to another client.
         if let Some((last, _)) = state.known.as_ref().filter(|(_, of)| *of == run) {
             let ended = Cmd::new().arg("CLIENT").arg("KILL").arg("ID").arg(*last).query_async::<i64>(&mut fresh).await;
             if let Err(error) = ended {
-                // Not allowed to: then what is under way is bound by its index alone.
+                // Without the right to kill it, only its expected index guards against a delayed write.
                 tracing::warn!(place = self.place.name, %error, "a lost connection could not be ended at the server");
             }
         }
+
         server::schema(&mut fresh, &self.place.schema).await?;
-        // Each call has a deadline of its own, see `call`.
+        // This is only a backstop, because `waited` gives each call its own deadline.
         fresh.set_response_timeout(self.place.settings.silence.saturating_mul(2));
         *state = State { connection: Some(fresh), known: Some((number, run)), generation: state.generation + 1 };
         Ok(warnings)
@@ -147,7 +154,7 @@ impl Link {
 
     async fn connection(&self) -> Result<(MultiplexedConnection, u64), Error> {
         let mut state = self.state.lock().await;
-        if self.doubted.load(Ordering::Acquire) == state.generation {
+        if self.silent_generation.load(Ordering::Acquire) == state.generation {
             state.connection = None;
         }
         if state.connection.is_none() {
@@ -160,7 +167,7 @@ impl Link {
             .ok_or_else(|| Error::Unavailable(format!("{}: not connected", self.place.name)))
     }
 
-    /// Gives a connection up, unless somebody has already.
+    /// Drops the connection of `generation`, unless it was replaced already.
     async fn lost(&self, generation: u64) {
         let mut state = self.state.lock().await;
         if state.generation == generation {
@@ -168,14 +175,14 @@ impl Link {
         }
     }
 
-    /// Runs a script; `at` is what it is about.
+    /// Runs a script. `at` names its subject in errors.
     pub async fn call(&self, effect: Effect, script: &ScriptInvocation<'_>, at: &str) -> Result<Answer, Error> {
-        self.ask(script).await.map_err(|failure| failure.told(effect, at))
+        self.ask(script).await.map_err(|failure| failure.to_error(effect, at))
     }
 
-    /// Runs a script, whatever its answer is.
+    /// Runs a script, and decodes its answer as `T`.
     pub async fn ask<T: FromRedisValue>(&self, script: &ScriptInvocation<'_>) -> Result<T, Failure> {
-        let (mut connection, generation) = self.connection().await.map_err(Failure::Away)?;
+        let (mut connection, generation) = self.connection().await.map_err(Failure::NotSent)?;
         let asked = self.waited(generation, script.invoke_async::<T>(&mut connection)).await;
         self.outcome(asked, generation).await
     }
@@ -184,10 +191,10 @@ impl Link {
     pub async fn read<T: FromRedisValue>(&self, command: &Cmd, at: &str) -> Result<T, Error> {
         let (mut connection, generation) = self.connection().await?;
         let asked = self.waited(generation, command.query_async::<T>(&mut connection)).await;
-        self.outcome(asked, generation).await.map_err(|failure| failure.told(Effect::Reads, at))
+        self.outcome(asked, generation).await.map_err(|failure| failure.to_error(Effect::Reads, at))
     }
 
-    /// The answer, or that there was none in time.
+    /// Waits for the answer to `asked`. The outer error says that none came in time.
     async fn waited<T>(
         &self,
         generation: u64,
@@ -200,6 +207,7 @@ impl Link {
         answer
     }
 
+    /// Classifies the result of [`Self::waited`], and drops the connection if it cannot be used any more.
     async fn outcome<T>(&self, asked: Result<Result<T, RedisError>, String>, generation: u64) -> Result<T, Failure> {
         let (why, answered) = match asked {
             Ok(Ok(answer)) => return Ok(answer),
@@ -209,7 +217,7 @@ impl Link {
                     self.lost(generation).await;
                     return Err(Failure::Refused(error.to_string()));
                 }
-                Meaning::Nonsense => return Err(Failure::Nonsense(error.to_string())),
+                Meaning::Corrupt => return Err(Failure::Corrupt(error.to_string())),
                 Meaning::Lost => (error.to_string(), true),
             },
             Err(silence) => (silence, false),
@@ -222,55 +230,56 @@ impl Link {
 
 /// Why a call has no answer.
 pub(super) enum Failure {
-    /// It was not sent.
-    Away(Error),
+    /// The call was not sent.
+    NotSent(Error),
     /// The server refused it before its first write.
     Refused(String),
-    /// What is stored is not as we made it.
-    Nonsense(String),
-    /// It may have been carried out.
+    /// The stored data is invalid.
+    Corrupt(String),
+    /// The call may have been carried out.
     Lost(String),
 }
 
 impl Failure {
-    /// Of a script about many oplogs: which of them is not as we made it, it does not say.
+    /// Adjusts the failure of a script that wrote many oplogs. It does not say which one is corrupt, so the outcome of
+    /// each is unknown.
     pub fn of_many(self) -> Self {
         match self {
-            Self::Nonsense(why) => Self::Lost(why),
-            Self::Away(_) | Self::Refused(_) | Self::Lost(_) => self,
+            Self::Corrupt(why) => Self::Lost(why),
+            Self::NotSent(_) | Self::Refused(_) | Self::Lost(_) => self,
         }
     }
 
-    /// For a caller; `at` is what the call was about.
-    pub fn told(&self, effect: Effect, at: &str) -> Error {
+    /// The error for the caller. `at` names the call's subject.
+    pub fn to_error(&self, effect: Effect, at: &str) -> Error {
         match (self, effect) {
-            (Self::Away(error), _) => error.clone(),
-            (Self::Nonsense(why), _) => corrupt(at, why),
+            (Self::NotSent(error), _) => error.clone(),
+            (Self::Corrupt(why), _) => corrupt(at, why),
             (Self::Refused(why), _) | (Self::Lost(why), Effect::Reads) => Error::Unavailable(format!("{at}: {why}")),
             (Self::Lost(why), Effect::Writes) => Error::Unknown(format!("{at}: {why}")),
         }
     }
 }
 
-/// Waiting does not mend it.
-fn wrong(error: &RedisError) -> bool {
+/// Whether `error` comes from wrong credentials, settings or certificates, so that a retry would not help.
+fn is_misconfiguration(error: &RedisError) -> bool {
     matches!(error.kind(), ErrorKind::AuthenticationFailed | ErrorKind::InvalidClientConfig)
         || matches!(error.code(), Some("NOAUTH" | "WRONGPASS" | "NOPERM"))
         || trust::refusal(error).is_some()
 }
 
-/// Why there is no connection.
-fn said(error: &RedisError) -> String {
+/// The text for a failure to connect, with advice if TLS is the cause.
+fn describe(error: &RedisError) -> String {
     trust::refusal(error).unwrap_or_else(|| error.to_string())
 }
 
 enum Meaning {
     /// The server refused the script before its first write.
     Refused,
-    /// The same, as a replica does: it was the primary when it was connected to, and its name may lead to another one by now.
+    /// The server refused the script because it has become a replica. A new connection may reach the new primary.
     Demoted,
-    /// What is stored is not as we made it.
-    Nonsense,
+    /// The stored data is invalid.
+    Corrupt,
     /// The connection is of no use any more.
     Lost,
 }
@@ -280,15 +289,15 @@ enum Meaning {
     reason = "the type is open: of what is added, nothing is known of the connection"
 )]
 fn meaning(error: &RedisError) -> Meaning {
-    // A key of another type; or a script that ran into a value which it cannot have written.
+    // `Corrupt` covers a key of the wrong type, and a script that failed on a value that we never write.
     match error.kind() {
-        ErrorKind::Server(ServerErrorKind::ResponseError) => Meaning::Nonsense,
+        ErrorKind::Server(ServerErrorKind::ResponseError) => Meaning::Corrupt,
         ErrorKind::Server(ServerErrorKind::ReadOnly) => Meaning::Demoted,
         ErrorKind::Server(_) => Meaning::Refused,
-        ErrorKind::Extension if error.code() == Some("WRONGTYPE") => Meaning::Nonsense,
+        ErrorKind::Extension if error.code() == Some("WRONGTYPE") => Meaning::Corrupt,
         // OOM, MISCONF, BUSY, NOREPLICAS, NOAUTH and the like.
         ErrorKind::Extension => Meaning::Refused,
-        ErrorKind::UnexpectedReturnType => Meaning::Nonsense,
+        ErrorKind::UnexpectedReturnType => Meaning::Corrupt,
         _ => Meaning::Lost,
     }
 }

@@ -1,4 +1,4 @@
-//! The store's mark: the key `leasehold:CLUSTER:mark`.
+//! The store's mark, a random id that tells it from other stores. It is in the key `leasehold:CLUSTER:mark`.
 
 use super::RedisOplogStore;
 use super::link::Effect;
@@ -16,11 +16,12 @@ return redis.call('GET', KEYS[1])
 impl RedisOplogStore {
     /// The store's mark, which becomes `fresh` if it has none.
     pub(in crate::oplog) async fn mark(&self, fresh: StoreMark) -> Result<StoreMark, Error> {
-        let (script, key) = (Script::new(MARK), format!("{}mark", self.prefix));
+        let script = Script::new(MARK);
+        let key = format!("{}mark", self.prefix);
         let place = format!("{}, key {key}", self.place.name);
         // The first link is connected already.
         let answer = self.links[0].ask::<String>(script.key(key).arg(fresh.to_string())).await;
-        let text = answer.map_err(|failure| failure.told(Effect::Writes, &place))?;
+        let text = answer.map_err(|failure| failure.to_error(Effect::Writes, &place))?;
         text.parse().map_err(|error| corrupt(&place, error))
     }
 }

@@ -1,22 +1,25 @@
-//! Oplogs in a Redis server, shared by all executors of a cluster; many clusters share one server, told apart by their names in
-//! the keys.
+//! Oplogs in a Redis server, shared by all executors of a cluster; many clusters share one server, told apart by their
+//! names in the keys.
 //!
 //! # The fence
-//! Every call is one script, and Redis runs one at a time (see `scripts`): an append checks the record and the index in the script
-//! that writes. Appends of many agents share one (see `appends`), where each is judged by itself. Record, entries and keys of an agent share a hash tag.
+//! Every fenced call is a Lua script (see `scripts`), and Redis runs one script at a time. So an append checks the
+//! record and the index atomically with its write. Appends of many agents share one script, which checks each on its
+//! own (see `appends`). All keys of an agent have the same hash tag.
 //!
 //! # What Redis keeps
-//! What is acknowledged is as durable as the server is set: with `appendonly yes` and `appendfsync always` it is on its disk. Anything less
-//! is warned about at the opening. Replicas are asked for nothing: a failover to one that lagged behind loses what was acknowledged
-//! meanwhile, and may bring an old record back; so may a restart that loses the last second. Owners that the manager makes after
-//! that get higher epochs, which fence the others again; what was lost stays lost.
+//! An acknowledged write is only as durable as the server's settings make it. With `appendonly yes` and
+//! `appendfsync always` it is on disk, and anything less causes a warning when the store is opened.
 //!
-//! Cluster mode, replicas, Sentinels and a `maxmemory-policy` that evicts records are refused. A server that is full (`noeviction`) refuses
-//! appends before they write anything.
+//! Writes do not wait for replicas. A failover to a lagging replica loses acknowledged writes, and may bring an old
+//! record back. So may a restart that loses the last second. Later owners get higher epochs, which fence the earlier
+//! ones again, but the lost writes stay lost.
+//!
+//! Cluster mode, replicas, Sentinels and a `maxmemory-policy` that evicts records are refused. A server that is full
+//! (`noeviction`) refuses appends before they write anything.
 //!
 //! # Unknown outcomes
-//! A script whose answer was lost may have run, or may run yet. Before the same process asks anything else about the agent, it ends
-//! the lost connection at the server, so that what a reader finds after that stays so.
+//! A script whose answer was lost may have run, or may still run. Before this process sends anything else about the
+//! agent, it ends the lost connection at the server, so that a later read shows the final outcome.
 
 mod appends;
 mod audit;
@@ -52,31 +55,38 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use values::{accepted, corrupt, epoch, index};
 
-/// Connections. Every call about an agent goes over the same one, so that they keep their order; a long answer holds up a part of the others only.
+/// The number of connections. All calls about one agent use the same one, so that they keep their order. A long answer
+/// delays only the calls on its own connection.
 const LINKS: usize = 4;
 
-/// Lua counts exactly up to here.
-const MOST_EXACT: u64 = 1 << 53;
+/// The largest integer up to which Lua's floating-point numbers are exact.
+const MAX_EXACT_IN_LUA: u64 = 1 << 53;
 
-/// What the store may take.
+/// The store's timeouts and other settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// How long making a connection may take, and each question before its first use. Default 5 s.
+    /// How long making a connection may take, and also each command that sets it up. Default 5 s.
     pub connect_timeout: Duration,
     /// After how long without an answer a connection is given up. Default 10 s.
     pub silence: Duration,
-    /// With `rediss://`: who signs the server's certificate, in PEM. Default: somebody whom the system trusts.
+    /// With `rediss://`, the PEM file of the authority that signs the server's certificate. By default, the system's
+    /// authorities are trusted.
     pub ca_file: Option<PathBuf>,
     /// Always on, except in benchmarks.
     pub fencing: Fencing,
-    /// Where tests hold appends.
+    /// A gate at which tests pause appends.
     pub hold: Option<Gate>,
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        let (connect_timeout, silence) = (Duration::from_secs(5), Duration::from_secs(10));
-        Self { connect_timeout, silence, ca_file: None, fencing: Fencing::On, hold: None }
+        Self {
+            connect_timeout: Duration::from_secs(5),
+            silence: Duration::from_secs(10),
+            ca_file: None,
+            fencing: Fencing::On,
+            hold: None,
+        }
     }
 }
 
@@ -84,13 +94,14 @@ impl Default for Settings {
 pub struct RedisOplogStore {
     place: Arc<Place>,
     links: Vec<Arc<Link>>,
-    /// Of each link.
+    /// The queue of appends for each of `links`.
     appends: Vec<Appends>,
     /// `leasehold:CLUSTER:`, before every key.
     prefix: String,
     warnings: Vec<Warning>,
     fenced: AtomicU64,
-    /// See [`RedisOplogStore::mark_objects`].
+    /// Whether this handle has noted in the store that chunks may be in blob storage (see
+    /// [`RedisOplogStore::mark_objects`]).
     marked: AtomicBool,
 }
 
@@ -101,22 +112,25 @@ impl fmt::Debug for RedisOplogStore {
 }
 
 impl RedisOplogStore {
-    /// Opens the oplogs of `cluster` at `url` (`redis://[USER:PASSWORD@]HOST:PORT[/DATABASE]`, or `rediss://` for TLS). Needs a tokio runtime.
+    /// Opens the oplogs of `cluster` at `url` (`redis://[USER:PASSWORD@]HOST:PORT[/DATABASE]`, or `rediss://` for TLS).
+    /// Needs a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the URL or the credentials are wrong, when the server is in Cluster mode, evicts keys or is too old, or
-    /// when a newer build has written to it; [`Error::Unavailable`] otherwise.
+    /// [`Error::Invalid`] when the URL or the credentials are wrong, when the server is in Cluster mode, evicts keys or
+    /// is too old, or when a newer build has written to it; [`Error::Unavailable`] otherwise.
     pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let client = trust::client(url, settings.ca_file.as_deref())?;
         let prefix = format!("leasehold:{cluster}:");
         let name = format!("Redis {}, cluster {cluster}", without_password(url));
         let place = Arc::new(Place { client, settings, name, schema: format!("{prefix}schema") });
+
         let links: Vec<_> = (0..LINKS).map(|_| Arc::new(Link::new(Arc::clone(&place)))).collect();
         let mut warnings = Vec::new();
-        // The others connect when they are needed.
+        // The other links connect when they are first used.
         if let Some(first) = links.first() {
             warnings = first.open().await?;
         }
+
         let appends = links.iter().map(|link| Appends::new(Arc::clone(&place), Arc::clone(link))).collect();
         Ok(Self { place, links, appends, prefix, warnings, fenced: AtomicU64::new(0), marked: AtomicBool::new(false) })
     }
@@ -134,24 +148,24 @@ impl RedisOplogStore {
     }
 
     fn link(&self, by: impl Hash) -> &Link {
-        &self.links[at_link(by)]
+        &self.links[link_index(by)]
     }
 
     fn key(&self, agent: &AgentId, what: &str) -> String {
         format!("{}{{{}}}:{what}", self.prefix, agent.as_str())
     }
 
-    /// The set of a shard's running agents, without the shard.
+    /// The key of a shard's set of running agents, to which the shard's number must be appended.
     fn running_set(&self) -> String {
         format!("{}running:", self.prefix)
     }
 
-    /// The set of a shard's suspended agents, without the shard.
+    /// The key of a shard's set of suspended agents, to which the shard's number must be appended.
     fn suspended_set(&self) -> String {
         format!("{}suspended:", self.prefix)
     }
 
-    /// As `ZRANGEBYLEX` wants it.
+    /// The lower bound for `ZRANGEBYLEX` that selects the agents after `after`.
     fn beyond(after: Option<&AgentId>) -> String {
         after.map_or_else(|| "-".to_owned(), |agent| format!("({}", agent.as_str()))
     }
@@ -160,6 +174,7 @@ impl RedisOplogStore {
         self.place.at_oplog(agent)
     }
 
+    /// Begins a call of `script` with the oplog's key as `KEYS[1]`, and the writer as `ARGV[1]` and `ARGV[2]`.
     fn prepare<'a>(&self, script: &'a Script, agent: &AgentId, writer: Writer) -> ScriptInvocation<'a> {
         let mut call = script.prepare_invoke();
         call.key(self.key(agent, "oplog"));
@@ -167,17 +182,20 @@ impl RedisOplogStore {
         call
     }
 
-    /// Runs a prepared script about `agent`, after the appends that were begun before it.
+    /// Runs a prepared script about `agent`, once its earlier appends have their outcomes. `expected` is the index that
+    /// an index conflict reports.
     async fn run(
         &self,
-        (agent, writer): (&AgentId, Writer),
-        (effect, call): (Effect, &ScriptInvocation<'_>),
+        agent: &AgentId,
+        writer: Writer,
+        effect: Effect,
+        call: &ScriptInvocation<'_>,
         expected: EntryIndex,
     ) -> Result<Vec<Vec<u8>>, Error> {
         let place = self.at_oplog(agent);
-        self.appends[at_link(agent)].settled(agent).await;
+        self.appends[link_index(agent)].settled(agent).await;
         let answer = self.link(agent).call(effect, call, &place).await?;
-        self.counted(accepted(answer, (writer, expected), &place))
+        self.counted(accepted(answer, writer, expected, &place))
     }
 
     fn counted<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
@@ -188,8 +206,8 @@ impl RedisOplogStore {
     }
 }
 
-/// Which link is whose: the same one for all calls about an agent.
-fn at_link(by: impl Hash) -> usize {
+/// The index of the link for an agent or a shard. It is always the same for the same value.
+fn link_index(by: impl Hash) -> usize {
     let mut hasher = DefaultHasher::new();
     by.hash(&mut hasher);
     usize::try_from(hasher.finish() % LINKS as u64).unwrap_or(0)
@@ -201,7 +219,7 @@ fn newest_snapshot(append: &Append) -> Option<u64> {
     newest.map(|at| append.expected.0 + at as u64)
 }
 
-/// The field of an idempotency key in the oplog's hash, where no other begins with this sign.
+/// The field of an idempotency key in the oplog's hash. No other field begins with `#`.
 fn key_field(key: &str) -> String {
     format!("#{key}")
 }
@@ -212,8 +230,8 @@ fn key_fields(append: &Append) -> impl Iterator<Item = (String, u64)> {
     entries.filter_map(|(entry, at)| Some((key_field(entry.key.as_deref()?), at)))
 }
 
-/// No index is expected.
-const NONE: EntryIndex = EntryIndex(0);
+/// The placeholder for calls that expect no index.
+const NO_INDEX: EntryIndex = EntryIndex(0);
 
 #[async_trait]
 impl OplogStore for RedisOplogStore {
@@ -221,12 +239,13 @@ impl OplogStore for RedisOplogStore {
         check_writer(writer)?;
         let mut call = self.prepare(&scripts::CLAIMING, agent, writer);
         call.arg(shard.0).arg(self.running_set()).arg(agent.as_str()).arg(self.suspended_set());
-        let told = self.run((agent, writer), (Effect::Writes, &call), NONE).await?;
+        let reply = self.run(agent, writer, Effect::Writes, &call, NO_INDEX).await?;
+
         let place = self.at_oplog(agent);
-        let [next, snapshot] = told.as_slice() else {
+        let [next, snapshot] = reply.as_slice() else {
             return Err(corrupt(&place, "a claim was answered with nonsense"));
         };
-        let snapshot = (!snapshot.is_empty()).then(|| index(snapshot, &place)).transpose()?;
+        let snapshot = if snapshot.is_empty() { None } else { Some(index(snapshot, &place)?) };
         Ok(Claimed { next: index(next, &place)?, snapshot })
     }
 
@@ -237,7 +256,7 @@ impl OplogStore for RedisOplogStore {
             gate.pass().await;
         }
         let key = self.key(&append.agent, "oplog");
-        self.counted(self.appends[at_link(&append.agent)].append(key, append).await)?;
+        self.counted(self.appends[link_index(&append.agent)].append(key, append).await)?;
         Ok(end)
     }
 
@@ -254,13 +273,13 @@ impl OplogStore for RedisOplogStore {
         let mut call = self.prepare(&scripts::DELETING, agent, writer);
         call.key(self.key(agent, "chunks")).key(self.key(agent, "chunk-order"));
         call.arg(self.running_set()).arg(agent.as_str()).arg(self.suspended_set()).arg(expected.0);
-        self.run((agent, writer), (Effect::Writes, &call), expected).await.map(drop)
+        self.run(agent, writer, Effect::Writes, &call, expected).await.map(drop)
     }
 
     async fn suspend(&self, agent: &AgentId, writer: Writer) -> Result<(), Error> {
         let mut call = self.prepare(&scripts::SUSPENDING, agent, writer);
         call.arg(self.running_set()).arg(agent.as_str()).arg(self.suspended_set());
-        self.run((agent, writer), (Effect::Writes, &call), NONE).await.map(drop)
+        self.run(agent, writer, Effect::Writes, &call, NO_INDEX).await.map(drop)
     }
 
     async fn running(&self, shard: ShardId, after: Option<&AgentId>, limit: u32) -> Result<Vec<AgentId>, Error> {
@@ -277,11 +296,14 @@ impl OplogStore for RedisOplogStore {
         call.key(format!("{}{}", self.suspended_set(), shard.0)).key(format!("{}{}", self.running_set(), shard.0));
         call.arg(Self::beyond(after)).arg(limit);
         let place = format!("{}: shard {shard}", self.place.name);
-        let told = self.link(shard).call(Effect::Reads, &call, &place).await?;
-        let names: Result<Vec<_>, _> = told.into_iter().map(String::from_utf8).collect();
+        let reply = self.link(shard).call(Effect::Reads, &call, &place).await?;
+
+        // The reply has the number of suspended agents, then their ids, and then the ids of the running ones.
+        let names: Result<Vec<_>, _> = reply.into_iter().map(String::from_utf8).collect();
         let names = names.map_err(|error| corrupt(&place, error))?;
         let Some((count, names)) = names.split_first() else { return Err(corrupt(&place, "no answer")) };
         let suspended: usize = count.parse().map_err(|error| corrupt(&place, error))?;
+
         let listed = names.iter().enumerate().map(|(at, name)| Ok((AgentId::new(name.as_str())?, at >= suspended)));
         let listed: Result<BTreeMap<_, _>, InvalidValue> = listed.collect();
         Ok(listed.map_err(|error| corrupt(&place, error))?.into_iter().take(limit as usize).collect())

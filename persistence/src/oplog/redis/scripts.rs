@@ -1,35 +1,49 @@
-//! The scripts: each call is one of them, or a part of one, and Redis runs one at a time.
+//! The Lua scripts of the Redis store. Redis runs one script at a time, so each is atomic.
 //!
-//! Keys: the oplog (a hash: the record's fields epoch, executor, shard, state, base, next, snapshot, and `primary`: where the primary
-//! layer begins, if not at the base; beside them the entries by index, and the indexes by idempotency key, `#` before it: so an append
-//! reads once and writes once); the archive layer's chunks (a hash from the first index to `i` with the bytes,
-//! or `o` with an object's path) and their order (a sorted set of first indexes by the last ones). The running agents of a shard are a
-//! sorted set of their own, and so are the suspended ones. Lua's numbers are floating: epochs are compared as texts of 19
-//! digits, indexes as texts for equality. A script checks everything before its first write; one of many appends checks each before that one's. A
-//! server that is full refuses a first write that takes memory, and none after it: so nothing is ever half written, and what makes room, or is needed
-//! for that, begins with a removal.
+//! The constants are fragments, which the statics at the end join into scripts. In a script about one oplog, `KEYS[1]`
+//! is the oplog, and `ARGV[1]` and `ARGV[2]` are the writer's epoch and executor. Each fragment's comment lists the
+//! arguments after those. If a script uses the chunks, `KEYS[2]` has them and `KEYS[3]` has their order.
+//!
+//! # Keys
+//! - The oplog is one hash, so that an append needs one read and one write. It has the entries by index, and the index
+//!   of each idempotency key under `#KEY`. The record is its fields `epoch`, `executor`, `shard`, `state`, `base`,
+//!   `next`, `snapshot` and `primary`. `state` is 0 for suspended, 1 for running and 2 for deleted. `primary` is where
+//!   the primary layer begins, and is absent if that is `base`.
+//! - The chunks are a hash from a chunk's first index to `i` and its bytes, or to `o` and its object's path.
+//! - The order of the chunks is a sorted set of their first indexes, scored by their last ones.
+//! - Each shard has a sorted set of its running agents, and one of its suspended agents.
+//!
+//! # Rules for scripts
+//! Lua's numbers are floats. So epochs are compared as texts of 19 digits, and indexes are tested for equality as
+//! texts.
+//!
+//! A script makes all checks before its first write, and a batch of appends does so for each append. A full server
+//! refuses a script's first write if that needs memory, but no later one, so nothing is ever half written. A script
+//! that must work on a full server therefore begins with a removal.
 
 use redis::Script;
 use std::sync::LazyLock;
 
-/// What a script needs of the record, KEYS\[1\].
+/// Reads the record into `r`.
 const RECORD: &str = "local r = redis.call('HMGET', KEYS[1], 'epoch', 'executor', 'state', 'next', 'base', 'shard')\n";
 
-/// Who asks, where a script is about one oplog.
-const ASKER: &str = "local epoch, executor = ARGV[1], ARGV[2]\n";
+/// Names the calling writer, in a script about one oplog.
+const CALLER: &str = "local epoch, executor = ARGV[1], ARGV[2]\n";
 
-/// The fence.
+/// Refuses the call unless the record names the calling writer.
 const FENCE: &str = "
 if not r[1] then return {'absent'} end
 if r[1] ~= epoch or r[2] ~= executor then return {'fenced', r[1], r[2]} end
 ";
 
-/// Where the primary layer begins. Appends need not know.
+/// Reads where the primary layer begins. Ordinary appends do not need that.
 const PRIMARY: &str = "local primary = redis.call('HGET', KEYS[1], 'primary') or r[5]\n";
 
+/// Refuses the call if the oplog is deleted.
 const ALIVE: &str = "if r[3] == '2' then return {'absent'} end\n";
 
-/// F1. ARGV: the shard, the running set's name without it, the agent, the suspended set's name likewise.
+/// Claims an oplog. ARGV: the shard, the key prefix of the running sets, the agent, and the key prefix of the suspended
+/// sets. Returns the next index and the newest snapshot.
 const CLAIM: &str = "
 local r = redis.call('HMGET', KEYS[1], 'epoch', 'executor', 'state', 'next', 'shard', 'snapshot', 'base')
 if r[1] and (r[1] > ARGV[1] or (r[1] == ARGV[1] and r[2] ~= ARGV[2])) then return {'fenced', r[1], r[2]} end
@@ -41,9 +55,13 @@ redis.call('ZADD', ARGV[4] .. ARGV[3], 0, ARGV[5])
 return {'ok', r[4] or '1', r[6] or ''}
 ";
 
-/// Appends to many oplogs, KEYS, each judged by itself. ARGV of each, one after the other: epoch, executor, expected index, how many idempotency
-/// keys, how many arguments after them; the keys' fields; then what is to be set, fields with values, `next` first. A key of another type
-/// is this oplog's damage alone; nothing else can fail here once there was a write.
+/// Begins the function `append`, which checks and writes one append of a batch. KEYS are the batch's oplogs.
+///
+/// For each append, ARGV has the epoch, the executor, the expected index, the number of idempotency keys, and the
+/// number of arguments after those keys. Then come the keys' fields, and then the fields and values to set, with `next`
+/// first. In ARGV, `at` is the append's start, `set` is its first field to set, and `past` is its end.
+///
+/// `pcall` makes a key of the wrong type fail only its own append. Nothing else can fail after the batch's first write.
 const EACH: &str = "
 local redis, ARGV, unpack = redis, ARGV, unpack
 local function append(key, at, set, past)
@@ -52,7 +70,7 @@ local function append(key, at, set, past)
     if r.err then return {'damaged', r.err} end
 ";
 
-/// F3. What an append writes, it writes by one command.
+/// Ends the function `append`: checks the index and the idempotency keys, and then writes everything with one command.
 const APPEND: &str = "
     if r[4] ~= expected then return {'next', r[4]} end
     for i = 5, #r do
@@ -62,8 +80,8 @@ const APPEND: &str = "
 end
 ";
 
-/// The other side of a benchmark's comparison: the same without looking at the record and the index. Idempotency keys stay unique, as they do
-/// in a table without the fence.
+/// The function `append` without the checks of the record and the index, so that a benchmark can measure what they
+/// cost. Idempotency keys are still checked, as an SQL table's unique index would.
 #[cfg(feature = "unfenced")]
 const UNFENCED: &str = "
 local redis, ARGV, unpack = redis, ARGV, unpack
@@ -76,7 +94,7 @@ local function append(key, at, set, past)
 end
 ";
 
-/// Answers how many appends it has judged, and the refusal of each that was not written, after its index from 0.
+/// Calls `append` for each oplog. Returns the number of appends, and each refusal with its append's position from 0.
 const ALL: &str = "
 local refused, at = {}, 1
 for i = 1, #KEYS do
@@ -89,7 +107,8 @@ end
 return {#KEYS, refused}
 ";
 
-/// ARGV: first index, limit. Answers the base, where the primary layer begins, and entries of that.
+/// Reads entries. ARGV: the first index and the limit. Returns the base, the start of the primary layer, and the index
+/// and bytes of each entry.
 const READ: &str = "
 local found = {'ok', r[5], primary}
 local from = math.max(tonumber(ARGV[3]), tonumber(primary))
@@ -108,7 +127,8 @@ end
 return found
 ";
 
-/// ARGV: the key's field. Answers the index, and the entry if it is in the primary layer.
+/// Looks up an idempotency key. ARGV: the key's field. Returns its index, and also the entry if that is in the primary
+/// layer.
 const FIND: &str = "
 local at = redis.call('HGET', KEYS[1], ARGV[3])
 if not at then return {'ok'} end
@@ -118,8 +138,9 @@ if not value then return {'hole', at} end
 return {'ok', at, value}
 ";
 
-/// F5. ARGV: the running set's name without its shard, the agent, the suspended set's name likewise, the expected index. Frees
-/// memory first, so that a server that is full does not refuse it; what is left of the oplog is its record.
+/// Deletes an oplog, and leaves only its record. It frees memory first, so that a full server does not refuse it.
+///
+/// ARGV: the key prefix of the running sets, the agent, the key prefix of the suspended sets, and the expected index.
 const DELETE: &str = "
 if r[3] ~= '2' and r[4] ~= ARGV[6] then return {'next', r[4]} end
 redis.call('UNLINK', KEYS[1], KEYS[2], KEYS[3])
@@ -129,7 +150,7 @@ redis.call('HSET', KEYS[1], 'epoch', r[1], 'executor', r[2], 'shard', r[6], 'sta
 return {'ok'}
 ";
 
-/// ARGV as for a deletion, without the index.
+/// Suspends an agent. ARGV is as for [`DELETE`], without the index.
 const SUSPEND: &str = "
 redis.call('ZREM', ARGV[3] .. r[6], ARGV[4])
 redis.call('HSET', KEYS[1], 'state', '0')
@@ -137,7 +158,10 @@ redis.call('ZADD', ARGV[5] .. r[6], 0, ARGV[4])
 return {'ok'}
 ";
 
-/// Suspended and running agents of a shard, at one moment: the first ones' count, then both. KEYS: the two sets. ARGV: after whom, limit.
+/// Lists a shard's agents. KEYS: its suspended set and its running set. ARGV: the lower bound and the limit, with no
+/// writer before them.
+///
+/// Returns the number of suspended agents, then those agents, and then the running ones.
 const LIST: &str = "
 local suspended = redis.call('ZRANGEBYLEX', KEYS[1], ARGV[1], '+', 'LIMIT', 0, ARGV[2])
 local found = {tostring(#suspended)}
@@ -146,8 +170,9 @@ for _, agent in ipairs(redis.call('ZRANGEBYLEX', KEYS[2], ARGV[1], '+', 'LIMIT',
 return found
 ";
 
-/// ARGV: first index, last, the one after, the chunk. KEYS: beside the usual ones the chunks and their order; what is of another type fails while it
-/// is counted.
+/// Moves entries into the archive layer. ARGV: the first index, the last index, the index after it, and the chunk.
+///
+/// `HLEN` and `ZCARD` only make the script fail before its first write if one of those keys has the wrong type.
 const MOVE: &str = "
 if primary ~= ARGV[3] then return {'next', primary} end
 if tonumber(ARGV[4]) >= tonumber(r[4]) then return {'ok', 'short', r[4]} end
@@ -166,7 +191,10 @@ redis.call('ZADD', KEYS[3], ARGV[4], ARGV[3])
 return {'ok'}
 ";
 
-/// F3, straight to the archive layer. ARGV: expected index, the one after, the newest snapshot's or nothing, last index, the chunk; keys' fields with indexes.
+/// Appends a chunk straight to the archive layer.
+///
+/// ARGV: the expected index, the next index after the append, the newest snapshot or an empty text, the last index, and
+/// the chunk. Then come the idempotency keys' fields, each with its index.
 const APPEND_CHUNK: &str = "
 if r[4] ~= ARGV[3] then return {'next', r[4]} end
 if primary ~= ARGV[3] then return {'next', primary} end
@@ -180,7 +208,8 @@ redis.call('ZADD', KEYS[3], ARGV[6], ARGV[3])
 return {'ok'}
 ";
 
-/// ARGV: an index that the first chunk holds or precedes, limit.
+/// Reads chunks. ARGV: the lowest last index of a chunk, and the limit. Returns each chunk's first index, last index
+/// and content.
 const CHUNKS: &str = "
 local found = {'ok'}
 for _, first in ipairs(redis.call('ZRANGEBYSCORE', KEYS[3], ARGV[3], '+inf', 'LIMIT', 0, ARGV[4])) do
@@ -193,14 +222,16 @@ end
 return found
 ";
 
-/// Notes that lists may name objects.
+/// Sets the key which says that lists may name objects. It begins with a removal, so that it works on a full server.
 const MARK: &str = "
 redis.call('DEL', KEYS[1])
 redis.call('SET', KEYS[1], 1)
 return {'ok'}
 ";
 
-/// Without the fence. KEYS: record, chunks, their order. ARGV: least and greatest first index, the greatest last one.
+/// Reads the record and lists chunks, without a fence and without their inline bytes.
+///
+/// ARGV has no writer, but the least and the greatest first index, and then the greatest last index.
 const CHUNK_LIST: &str = "
 local r = redis.call('HMGET', KEYS[1], 'epoch', 'executor', 'primary', 'base')
 if not r[1] then return {} end
@@ -224,14 +255,14 @@ pub(super) static CLAIMING: LazyLock<Script> = LazyLock::new(|| script(&[CLAIM])
 pub(super) static APPENDING: LazyLock<Script> = LazyLock::new(|| script(&[EACH, FENCE, ALIVE, APPEND, ALL]));
 #[cfg(feature = "unfenced")]
 pub(super) static APPENDING_UNFENCED: LazyLock<Script> = LazyLock::new(|| script(&[UNFENCED, ALL]));
-pub(super) static READING: LazyLock<Script> = LazyLock::new(|| script(&[ASKER, RECORD, FENCE, ALIVE, PRIMARY, READ]));
-pub(super) static FINDING: LazyLock<Script> = LazyLock::new(|| script(&[ASKER, RECORD, FENCE, ALIVE, PRIMARY, FIND]));
-pub(super) static DELETING: LazyLock<Script> = LazyLock::new(|| script(&[ASKER, RECORD, FENCE, DELETE]));
-pub(super) static SUSPENDING: LazyLock<Script> = LazyLock::new(|| script(&[ASKER, RECORD, FENCE, ALIVE, SUSPEND]));
-pub(super) static MOVING: LazyLock<Script> = LazyLock::new(|| script(&[ASKER, RECORD, FENCE, ALIVE, PRIMARY, MOVE]));
+pub(super) static READING: LazyLock<Script> = LazyLock::new(|| script(&[CALLER, RECORD, FENCE, ALIVE, PRIMARY, READ]));
+pub(super) static FINDING: LazyLock<Script> = LazyLock::new(|| script(&[CALLER, RECORD, FENCE, ALIVE, PRIMARY, FIND]));
+pub(super) static DELETING: LazyLock<Script> = LazyLock::new(|| script(&[CALLER, RECORD, FENCE, DELETE]));
+pub(super) static SUSPENDING: LazyLock<Script> = LazyLock::new(|| script(&[CALLER, RECORD, FENCE, ALIVE, SUSPEND]));
+pub(super) static MOVING: LazyLock<Script> = LazyLock::new(|| script(&[CALLER, RECORD, FENCE, ALIVE, PRIMARY, MOVE]));
 pub(super) static APPENDING_CHUNK: LazyLock<Script> =
-    LazyLock::new(|| script(&[ASKER, RECORD, FENCE, ALIVE, PRIMARY, APPEND_CHUNK]));
-pub(super) static READING_CHUNKS: LazyLock<Script> = LazyLock::new(|| script(&[ASKER, RECORD, FENCE, ALIVE, CHUNKS]));
+    LazyLock::new(|| script(&[CALLER, RECORD, FENCE, ALIVE, PRIMARY, APPEND_CHUNK]));
+pub(super) static READING_CHUNKS: LazyLock<Script> = LazyLock::new(|| script(&[CALLER, RECORD, FENCE, ALIVE, CHUNKS]));
 pub(super) static MARKING: LazyLock<Script> = LazyLock::new(|| script(&[MARK]));
 pub(super) static LISTING_CHUNKS: LazyLock<Script> = LazyLock::new(|| script(&[CHUNK_LIST]));
 pub(super) static LISTING: LazyLock<Script> = LazyLock::new(|| script(&[LIST]));

@@ -1,24 +1,24 @@
-//! What the server is and how it is set: refused if the fence or an acknowledgement could not be kept there.
+//! Inspects a Redis server when a connection is made. A server that could break the fence is refused, and one that
+//! could lose acknowledged writes causes warnings.
 
 use crate::oplog::Warning;
 use redis::aio::MultiplexedConnection;
 use redis::{Cmd, RedisError, RedisResult};
 use std::collections::HashMap;
 
-/// Errors inside scripts keep their codes from this version on.
-const OLDEST: u32 = 7;
+/// The oldest major version of Redis that is accepted. From it on, errors inside scripts keep their codes.
+const OLDEST_VERSION: u32 = 7;
 
-/// How the layout of keys is numbered: 1 had no archive layer, 2 kept records and entries apart, 3 idempotency
-/// keys. Builds that know another refuse it.
+/// The version of the layout of keys. A build refuses every version but its own.
 const SCHEMA: u32 = 4;
 
 /// Why a server is not used.
 pub(super) enum Unfit {
-    /// Nothing was learnt of it.
+    /// A command failed, so nothing is known about the server.
     Failed(RedisError),
-    /// It has to be changed.
+    /// An operator must change the server or the settings.
     Never(String),
-    /// It will get right by waiting.
+    /// The server may become usable by itself.
     NotNow(String),
 }
 
@@ -28,17 +28,19 @@ impl From<RedisError> for Unfit {
     }
 }
 
-/// The lines of `INFO`.
+/// Parses the answer of `INFO` into names and values.
 fn lines(info: &str) -> HashMap<&str, &str> {
     info.lines().filter_map(|line| line.split_once(':')).map(|(name, value)| (name, value.trim())).collect()
 }
 
-/// Looks a server over; answers which run of it this is, and what its operator should know.
+/// Refuses an unusable server. Otherwise returns its `run_id`, which changes when it restarts, and the warnings about
+/// its settings.
 pub(super) async fn inspect(connection: &mut MultiplexedConnection) -> Result<(String, Vec<Warning>), Unfit> {
     let text: String = Cmd::new().arg("INFO").query_async(connection).await?;
     let info = lines(&text);
-    fit(&info)?;
+    check_server(&info)?;
     let run = info.get("run_id").copied().unwrap_or_default().to_owned();
+
     let mut settings = HashMap::new();
     for name in ["appendonly", "appendfsync", "no-appendfsync-on-rewrite", "save", "maxmemory-policy"] {
         let asked: RedisResult<HashMap<String, String>> =
@@ -49,11 +51,13 @@ pub(super) async fn inspect(connection: &mut MultiplexedConnection) -> Result<(S
             Err(error) => return Ok((run, vec![Warning::SettingsUnreadable(error.to_string())])),
         }
     }
+
     let get = |name: &str| settings.get(name).cloned().unwrap_or_default();
-    Ok((run, judge(&get)?))
+    Ok((run, check_settings(&get)?))
 }
 
-fn fit(info: &HashMap<&str, &str>) -> Result<(), Unfit> {
+/// Refuses a server that has the wrong mode, version or role, or is still loading.
+fn check_server(info: &HashMap<&str, &str>) -> Result<(), Unfit> {
     let get = |name| info.get(name).copied().unwrap_or_default();
     // Valkey calls it `server_mode`.
     let modes = [get("redis_mode"), get("server_mode")];
@@ -65,11 +69,13 @@ fn fit(info: &HashMap<&str, &str>) -> Result<(), Unfit> {
     if modes.contains(&"sentinel") {
         return Err(Unfit::Never("it is a Sentinel, which keeps no data; name the Redis server itself".into()));
     }
+
     let version = get("redis_version");
     let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
-    if major.is_none_or(|major| major < OLDEST) {
-        return Err(Unfit::Never(format!("it is Redis {version:?}; {OLDEST} or newer is needed")));
+    if major.is_none_or(|major| major < OLDEST_VERSION) {
+        return Err(Unfit::Never(format!("it is Redis {version:?}; {OLDEST_VERSION} or newer is needed")));
     }
+
     if get("loading") == "1" {
         return Err(Unfit::NotNow("it is loading its data".into()));
     }
@@ -79,7 +85,9 @@ fn fit(info: &HashMap<&str, &str>) -> Result<(), Unfit> {
     Ok(())
 }
 
-fn judge(get: &dyn Fn(&str) -> String) -> Result<Vec<Warning>, Unfit> {
+/// Checks the settings that `get` returns. It refuses a policy that could evict records, and warns about weak
+/// durability.
+fn check_settings(get: &dyn Fn(&str) -> String) -> Result<Vec<Warning>, Unfit> {
     let policy = get("maxmemory-policy");
     if policy.starts_with("allkeys") {
         return Err(Unfit::Never(format!(
@@ -87,6 +95,7 @@ fn judge(get: &dyn Fn(&str) -> String) -> Result<Vec<Warning>, Unfit> {
              set maxmemory-policy noeviction"
         )));
     }
+
     let mut warnings = Vec::new();
     match (get("appendonly").as_str(), get("appendfsync")) {
         ("yes", fsync) if fsync == "always" => {}
@@ -102,7 +111,7 @@ fn judge(get: &dyn Fn(&str) -> String) -> Result<Vec<Warning>, Unfit> {
     Ok(warnings)
 }
 
-/// Notes the layout's version, or refuses another build's.
+/// Stores the layout's version if there is none, and refuses any other version.
 pub(super) async fn schema(connection: &mut MultiplexedConnection, key: &str) -> Result<(), Unfit> {
     let set = Cmd::new().arg("SET").arg(key).arg(SCHEMA).arg("NX").query_async::<()>(connection).await;
     let found: Option<String> = Cmd::new().arg("GET").arg(key).query_async(connection).await?;
@@ -115,7 +124,7 @@ pub(super) async fn schema(connection: &mut MultiplexedConnection, key: &str) ->
             "key {key} says schema version {older}, an older build's, and this build reads {SCHEMA}: use the older build, or name another database of the server"
         ))),
         Some((_, text)) => Err(Unfit::Never(format!("key {key} is {text:?}, which is no version of this store"))),
-        // Full, or without a disk: it was not set, and says why.
+        // The key was not set. If the server is full or cannot write its disk, the error of `SET` says so.
         None => match set {
             Err(error) => Err(error.into()),
             Ok(()) => Err(Unfit::NotNow(format!("key {key} went away while the store was opened"))),
@@ -150,7 +159,7 @@ mod tests {
             ("loading:0", "loading:1", "not now: it is loading"),
         ] {
             let info = if from.is_empty() { good.to_owned() } else { good.replace(from, to) };
-            assert!(told(fit(&lines(&info))).starts_with(part), "{to}: {}", told(fit(&lines(&info))));
+            assert!(told(check_server(&lines(&info))).starts_with(part), "{to}: {}", told(check_server(&lines(&info))));
         }
     }
 
@@ -160,7 +169,7 @@ mod tests {
             let settings =
                 [("appendonly", appendonly), ("appendfsync", fsync), ("save", save), ("maxmemory-policy", policy)];
             let settings = settings.map(|(name, value)| (name, value.to_owned()));
-            judge(&|name| {
+            check_settings(&|name| {
                 settings.iter().find(|(known, _)| *known == name).map(|(_, value)| value.clone()).unwrap_or_default()
             })
         };
@@ -178,6 +187,6 @@ mod tests {
     #[test]
     fn a_valkey_sentinel_is_refused_as_a_sentinel() {
         let info = "redis_version:7.2.4\r\nserver_name:valkey\r\nserver_mode:sentinel\r\n";
-        assert!(told(fit(&lines(info))).starts_with("never: it is a Sentinel"));
+        assert!(told(check_server(&lines(info))).starts_with("never: it is a Sentinel"));
     }
 }

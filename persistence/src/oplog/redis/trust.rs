@@ -1,4 +1,4 @@
-//! Whom a client over TLS trusts to be the server.
+//! Builds the Redis client, with the certificate authorities that it trusts for TLS.
 
 use crate::oplog::Error;
 use crate::tls;
@@ -6,25 +6,29 @@ use leasehold_credentials::{Authorities, File, Reread};
 use redis::{Client, RedisError, TlsCertificates};
 use std::path::Path;
 
-/// The setting that names whom to trust.
+/// The setting that names the file of trusted certificates.
 const CA_KEY: &str = "oplog.ca_file";
 
-/// A client of the server at `url`, which connects to nobody yet. `ca_file` counts for `rediss://` alone.
+/// Builds a client for `url`, without connecting. `ca_file` applies only to `rediss://`.
 ///
 /// # Errors
-/// [`Error::Invalid`] when the URL is none, or there is nobody to trust in the file.
+/// [`Error::Invalid`] if the URL is malformed, or if the file has no usable certificate.
 pub(in crate::oplog) fn client(url: &str, ca_file: Option<&Path>) -> Result<Reread<Client>, Error> {
-    let (url, ca_file) = (url.to_owned(), ca_file.map(|path| File::new(CA_KEY, path)));
+    let url = url.to_owned();
+    let ca_file = ca_file.map(|path| File::new(CA_KEY, path));
     Reread::new(move || read(&url, ca_file.as_ref())).map_err(Error::Invalid)
 }
 
 fn read(url: &str, ca_file: Option<&File>) -> Result<Client, String> {
     let encrypted = url.starts_with("rediss://");
     if encrypted {
-        // This client asks for the process's choice and panics where a service brings two without choosing. A choice that was made stands.
+        // The Redis client uses the process's default crypto provider, and panics if a service links two without
+        // choosing one. This keeps a choice that was already made.
         let _ = rustls::crypto::ring::default_provider().install_default();
     }
-    let client = match ca_file.filter(|_| encrypted) {
+
+    let ca_file = if encrypted { ca_file } else { None };
+    let client = match ca_file {
         Some(file) => {
             let pem = Authorities::parse(&file.read()?)?.pem.into_bytes();
             Client::build_with_tls(url, TlsCertificates { client_tls: None, root_cert: Some(pem) })
@@ -34,7 +38,7 @@ fn read(url: &str, ca_file: Option<&File>) -> Result<Client, String> {
     client.map_err(|error| format!("no URL of a Redis server: {error}"))
 }
 
-/// What to change, if the server was refused for what it is.
+/// Says what to change if `error` comes from a TLS handshake that a retry would not mend.
 pub(super) fn refusal(error: &RedisError) -> Option<String> {
     tls::lasting(error, CA_KEY)
 }

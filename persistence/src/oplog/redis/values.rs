@@ -1,17 +1,18 @@
-//! How entries and records stand in Redis, and how an answer becomes a value: every answer is checked before it leaves this module.
+//! Encodes entries for Redis, and decodes entries and the answers of scripts. Every value is checked as it is decoded.
 
 use crate::oplog::{Entry, EntryIndex, EntryKind, Error, NewEntry, Writer, key_taken};
 use leasehold_model::{ExecutorId, ShardEpoch};
 
-/// The first byte of an entry: how the rest is to be read.
+/// The first byte of an entry, which is the version of its format.
 const FORMAT: u8 = 1;
 
 /// Bytes before the key: format, kind, epoch, executor, the key's length.
 pub(super) const HEAD: usize = 1 + 1 + 8 + 16 + 2;
 
-/// What a script answers: a word, and what belongs to it.
+/// A script's answer: a word such as `ok` or `fenced`, followed by its values.
 pub(super) type Answer = Vec<Vec<u8>>;
 
+/// The writer's epoch, padded to 19 digits so that scripts can compare epochs as texts.
 pub(super) fn epoch(writer: Writer) -> String {
     format!("{:019}", writer.epoch.get())
 }
@@ -30,7 +31,7 @@ pub(super) fn encode(writer: Writer, entry: &NewEntry) -> Vec<u8> {
     });
     bytes.extend_from_slice(&writer.epoch.get().to_be_bytes());
     bytes.extend_from_slice(writer.executor.as_bytes());
-    // At most 1024 bytes, checked before; no key has none.
+    // A key has 1 to 1024 bytes, which was checked before. So a length of 0 means that there is no key.
     bytes.extend_from_slice(&u16::try_from(key.len()).unwrap_or(u16::MAX).to_be_bytes());
     bytes.extend_from_slice(key);
     bytes.extend_from_slice(&entry.body);
@@ -42,6 +43,7 @@ pub(super) fn decode(at: &[u8], bytes: &[u8], place: &str) -> Result<Entry, Erro
     let place = format!("{place}, entry {}", index.0);
     let short = || corrupt(&place, format!("{} bytes are no entry", bytes.len()));
     let (head, rest) = bytes.split_at_checked(HEAD).ok_or_else(short)?;
+
     let [FORMAT, kind, ..] = *head else {
         return Err(corrupt(&place, format!("format {}: {FORMAT} is known", head[0])));
     };
@@ -53,6 +55,7 @@ pub(super) fn decode(at: &[u8], bytes: &[u8], place: &str) -> Result<Entry, Erro
     let number = head[2..10].try_into().map_or(0, u64::from_be_bytes);
     let epoch = ShardEpoch::owned(number).map_err(|error| corrupt(&place, error))?;
     let executor = ExecutorId::from_slice("executor", &head[10..26]).map_err(|error| corrupt(&place, error))?;
+
     let length = usize::from(u16::from_be_bytes([head[26], head[27]]));
     let (key, body) = rest.split_at_checked(length).ok_or_else(short)?;
     let key = String::from_utf8(key.to_vec()).map_err(|error| corrupt(&place, error))?;
@@ -64,10 +67,10 @@ fn number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// An index as a script says it.
+/// Decodes an index from a script's answer.
 pub(super) fn index(text: &[u8], place: &str) -> Result<EntryIndex, Error> {
-    let told = number(text).filter(|index| (1..=i64::MAX as u64).contains(index));
-    told.map(EntryIndex).ok_or_else(|| corrupt(place, format!("index {:?}: 1 and more make sense", shown(text))))
+    let parsed = number(text).filter(|index| (1..=i64::MAX as u64).contains(index));
+    parsed.map(EntryIndex).ok_or_else(|| corrupt(place, format!("index {:?}: 1 and more make sense", shown(text))))
 }
 
 fn shown(text: &[u8]) -> String {
@@ -76,16 +79,17 @@ fn shown(text: &[u8]) -> String {
 
 /// The record's writer.
 pub(super) fn writer(epoch: &[u8], executor: &[u8], place: &str) -> Result<Writer, Error> {
-    let told = number(epoch).ok_or_else(|| corrupt(place, format!("epoch {:?} is no number", shown(epoch))))?;
-    let epoch = ShardEpoch::owned(told).map_err(|error| corrupt(place, error))?;
+    let parsed = number(epoch).ok_or_else(|| corrupt(place, format!("epoch {:?} is no number", shown(epoch))))?;
+    let epoch = ShardEpoch::owned(parsed).map_err(|error| corrupt(place, error))?;
     let executor = ExecutorId::from_slice("executor", executor).map_err(|error| corrupt(place, error))?;
     Ok(Writer { epoch, executor })
 }
 
-/// What a script refused; the rest of its answer when it did not.
+/// Returns the values of an `ok` answer, and turns any other answer into an error.
 pub(super) fn accepted(
     mut answer: Answer,
-    (offered, expected): (Writer, EntryIndex),
+    offered: Writer,
+    expected: EntryIndex,
     place: &str,
 ) -> Result<Vec<Vec<u8>>, Error> {
     if answer.first().is_some_and(|word| word == b"ok") {

@@ -1,4 +1,5 @@
-//! The newest complete generation, read without a fence. It makes no generation and steps around nobody.
+//! The audit's access to oplogs in SQLite. It reads the newest complete generation without a fence, and never makes a
+//! new one.
 
 use super::Settings;
 use super::chunks::chunk_if_any;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-/// How often a statement is tried while others have the file, or replace it.
+/// How often a statement is tried while other processes lock or replace the file.
 const ATTEMPTS: u32 = 200;
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -25,7 +26,10 @@ const STRAY: &str = "SELECT count(*) FROM entries WHERE oplog NOT IN (SELECT id 
 const STRAY_CHUNKS: &str = "SELECT count(*) FROM chunks WHERE oplog NOT IN (SELECT id FROM records)";
 const NEWEST_VERSION: &str = "SELECT max(version) FROM _sqlx_migrations";
 
-/// One statement sees one state. The next index and the newest snapshot are what a claim would find.
+/// Builds the query for a record and a page of its entries. They are consistent, because one statement reads both.
+///
+/// `$body` is the expression for an entry's body. The next index and the newest snapshot are those that a claim would
+/// return.
 macro_rules! page {
     ($body:literal) => {
         concat!(
@@ -69,8 +73,8 @@ impl SqliteAudit {
     /// Opens the store in `folder`, which must exist.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when there is no such folder, or another build's store in it; [`Error::Unavailable`] when there is none in it;
-    /// [`Error::Corrupt`] when the file is no database.
+    /// [`Error::Invalid`] if the folder is missing, or its store has another build's schema. [`Error::Unavailable`] if
+    /// the folder has no store. [`Error::Corrupt`] if the file is not a valid database.
     pub async fn open(folder: impl AsRef<Path>) -> Result<Self, Error> {
         let directory = Directory { path: folder.as_ref().to_path_buf(), settings: Settings::default() };
         if !directory.path.exists() {
@@ -79,9 +83,11 @@ impl SqliteAudit {
                 "{folder}: there is no such folder; name the one of the executors' oplog.url"
             )));
         }
+
         let link = connect(&directory).await?;
         let place = directory.database(link.held.number).display().to_string();
         let audit = Self { directory, link: Mutex::new(link) };
+
         let (rows, _) = audit.rows(NEWEST_VERSION, SqliteArguments::default()).await?;
         let found: Option<i64> = match rows.first() {
             Some(row) => row.try_get(0).map_err(|error| classify(&place, &error))?,
@@ -101,7 +107,8 @@ impl SqliteAudit {
         self.link.lock().await.held.number
     }
 
-    /// The rows of one statement, from what was the newest complete generation after it ran, and that generation's number.
+    /// Runs a statement on the newest complete generation, and repeats it if a newer one appears meanwhile. Returns the
+    /// rows and the generation's number.
     async fn rows(&self, sql: &'static str, arguments: SqliteArguments) -> Result<(Vec<SqliteRow>, u64), Error> {
         let mut link = self.link.lock().await;
         for _ in 0..ATTEMPTS {
@@ -129,8 +136,10 @@ impl SqliteAudit {
         value.map(i64::unsigned_abs).map_err(|error| classify(&place, &error))
     }
 
+    /// Runs `steps` in one transaction, and returns whether the last one returned a row.
+    ///
     /// # Errors
-    /// With whether the transaction may have been committed.
+    /// The error comes with a flag that says whether the transaction may have been committed.
     async fn write(
         &self,
         link: &mut Link,
@@ -165,9 +174,10 @@ impl OplogAudit for SqliteAudit {
     async fn faults(&self) -> Result<Vec<String>, Error> {
         let (rows, number) = self.rows("PRAGMA integrity_check(1)", SqliteArguments::default()).await?;
         let place = self.directory.database(number).display().to_string();
-        let told: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get::<String, _>(0)).collect();
-        let told = told.map_err(|error| classify(&place, &error))?;
-        let mut faults: Vec<_> = told.into_iter().filter(|told| told != "ok").collect();
+        let lines: Result<Vec<String>, _> = rows.iter().map(|row| row.try_get::<String, _>(0)).collect();
+        let lines = lines.map_err(|error| classify(&place, &error))?;
+        let mut faults: Vec<_> = lines.into_iter().filter(|line| line != "ok").collect();
+
         for (what, asked) in [("entries", STRAY), ("chunks", STRAY_CHUNKS)] {
             let strays = self.number(asked).await?;
             if strays > 0 {
@@ -194,8 +204,10 @@ impl OplogAudit for SqliteAudit {
         };
         let (rows, source) = self.rows(sql, arguments!(name, signed(from.0), i64::from(limit))).await?;
         let Some(first) = rows.first() else { return Ok(None) };
+
         let place = self.place();
         let record = record(first, &place).map_err(|error| Damage::record(&error));
+
         let mut entries = Vec::with_capacity(rows.len());
         let mut last = None;
         for row in &rows {
@@ -204,8 +216,9 @@ impl OplogAudit for SqliteAudit {
             last = Some(index);
             entries.push(read(row, &place).map_err(|error| Damage::entry(index, &error)));
         }
-        let full = rows.len() >= limit as usize;
-        let more = last.filter(|_| full).map(|last| EntryIndex(last.saturating_add(1)));
+
+        let is_full = rows.len() >= limit as usize;
+        let more = if is_full { last.map(|last| EntryIndex(last.saturating_add(1))) } else { None };
         Ok(Some(Page { record, entries, more, source }))
     }
 
@@ -214,7 +227,9 @@ impl OplogAudit for SqliteAudit {
         let Some(first) = rows.first() else { return Ok(None) };
         let place = self.place();
         let at = |column| rows::index(rows::integer(first, column, &place)?, &place);
-        let (base, primary_from) = (at("base")?, at("primary_from")?);
+        let base = at("base")?;
+        let primary_from = at("primary_from")?;
+
         let last = |row: &SqliteRow| row.try_get::<Option<i64>, _>("last").ok().flatten().unwrap_or(0).unsigned_abs();
         let chunks = rows.iter().filter_map(|row| {
             let chunk = chunk_if_any(row, &place).transpose()?;
@@ -239,9 +254,11 @@ impl OplogAudit for SqliteAudit {
         let place = self.directory.database(link.held.number).display().to_string();
         let bytes = |writer: Writer| writer.executor.as_bytes().to_vec();
         let steps = || {
-            let (held, new) = (signed(found.epoch.get()), signed(to.epoch.get()));
+            let held = signed(found.epoch.get());
+            let new = signed(to.epoch.get());
             [(ENTER, arguments!(bytes(to))), (CLEAR, arguments!(name, new, bytes(to), held, bytes(found)))]
         };
+
         for _ in 0..ATTEMPTS {
             let written = self.write(&mut link, steps()).await;
             if self.directory.superseded(link.held.number)? {
@@ -268,6 +285,7 @@ fn record(row: &SqliteRow, place: &str) -> Result<Record, Error> {
         let index = u64::try_from(value).ok().filter(|index| *index > 0);
         index.map(EntryIndex).ok_or_else(|| corrupt(format!("{column} {value}: 1 and more make sense")))
     };
+
     let shard = integer("shard")?;
     let shard = u32::try_from(shard).map_err(|_| corrupt(format!("shard {shard}: 0 to 4294967295 make sense")))?;
     let standing = AgentStatus::numbered(integer("state")?).map_err(corrupt)?;
@@ -275,7 +293,7 @@ fn record(row: &SqliteRow, place: &str) -> Result<Record, Error> {
     Ok(Record {
         agent,
         shard: ShardId(shard),
-        writer: rows::writer(row, ("held_epoch", "held_executor"), place)?,
+        writer: rows::writer(row, "held_epoch", "held_executor", place)?,
         standing,
         base: index("base")?,
         primary_from: index("primary_from")?,

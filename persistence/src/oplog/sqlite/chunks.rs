@@ -1,4 +1,8 @@
 //! The archive layer of oplogs in SQLite.
+//!
+//! A move lists the chunk and deletes its entries, but keeps some as *stubs*, which are rows without a body. A stub is
+//! kept for each entry with an idempotency key, for the newest snapshot, and for the oplog's last entry, which
+//! determines the next index.
 
 use super::SqliteOplogStore;
 use super::generation::classify;
@@ -15,21 +19,24 @@ use leasehold_model::AgentId;
 use sqlx::Row;
 use sqlx::sqlite::{SqliteArguments, SqliteRow};
 
-/// The fence of a move, and that it takes what the primary layer begins with and has.
+/// Moves the start of the primary layer past the chunk `?4..=?5`. The record of the agent `?1` must name the epoch `?2`
+/// and the writer `?3`, and its primary layer must begin with the chunk and contain all of it.
 const MOVE: &str = "UPDATE records SET primary_from = ?5 + 1 WHERE agent = ?1 AND epoch = ?2 AND writer = ?3 AND state < 2 \
     AND max(base, primary_from) = ?4 AND (SELECT max(idx) FROM entries WHERE oplog = records.id) >= ?5 RETURNING id";
 
 const LIST: &str = "INSERT INTO chunks (oplog, first, last, object, content) VALUES (?1, ?2, ?3, ?4, ?5)";
 
-/// What needs no stub, and the stub that the last entry of the chunk before was while it was the oplog's last one.
+/// Deletes the entries `?2..=?3` of the oplog `?1` that need no stub. It includes the entry just before them, which may
+/// have had a stub for being the last.
 const REMOVE: &str = "DELETE FROM entries WHERE oplog = ?1 AND idx BETWEEN ?2 - 1 AND ?3 AND key IS NULL \
     AND idx < (SELECT max(idx) FROM entries WHERE oplog = ?1) \
     AND idx <> ifnull((SELECT max(idx) FROM entries WHERE oplog = ?1 AND kind = 2), 0)";
 
-/// Stubs of snapshots that were the newest.
+/// Deletes the stubs of snapshots before `?2` that are not the newest any more.
 const REMOVE_SNAPSHOTS: &str = "DELETE FROM entries INDEXED BY entries_snapshot WHERE oplog = ?1 AND kind = 2 AND idx < ?2 AND key IS NULL \
     AND idx < (SELECT max(idx) FROM entries WHERE oplog = ?1 AND kind = 2)";
 
+/// Turns the remaining entries `?2..=?3` into stubs.
 const EMPTY: &str = "UPDATE entries SET body = x'' WHERE oplog = ?1 AND idx BETWEEN ?2 AND ?3";
 
 const PRIMARY_FROM: &str = "SELECT max(base, primary_from) AS primary_from FROM records WHERE agent = ?";
@@ -43,7 +50,7 @@ const LISTING: &str = "SELECT r.epoch AS held_epoch, h.executor AS held_executor
     LEFT JOIN chunks c ON c.oplog = r.id AND c.last BETWEEN max(?2, r.base) AND ?4 AND c.first BETWEEN ?2 AND ?3 \
     WHERE r.agent = ?1 ORDER BY c.last";
 
-/// In the columns "object" and "content".
+/// The values of the columns `object` and `content`.
 fn stored(content: &Content) -> (Option<&str>, Option<&[u8]>) {
     match content {
         Content::Inline(bytes) => (None, Some(bytes)),
@@ -57,21 +64,25 @@ impl Rows<'_> {
         done.map(drop).map_err(|error| classify(self.place, &error))
     }
 
-    /// See [`ChunkStore::move_out`], without what was moved before.
+    /// As [`ChunkStore::move_out`], but a chunk that is listed already is an index conflict. `writer` is the number of
+    /// the executor in `offered`.
     pub(super) async fn move_out(
         &mut self,
         agent: &AgentId,
-        (offered, writer): (Writer, i64),
+        offered: Writer,
+        writer: i64,
         Chunk { first, last, content }: &Chunk,
     ) -> Result<(), Error> {
-        let (from, to) = (signed(first.0), signed(last.0));
+        let from = signed(first.0);
+        let to = signed(last.0);
         let values = arguments!(agent.as_str(), signed(offered.epoch.get()), writer, from, to);
         let Some(row) = self.optional(MOVE, values).await? else {
-            return Err(match self.standing(agent, offered).await? {
+            return Err(match self.writer_status(agent, offered).await? {
                 WriterStatus::Fenced(error) => error,
-                WriterStatus::Open { next } => self.unmovable(agent, (*first, *last), next).await?,
+                WriterStatus::Open { next } => self.unmovable(agent, *first, *last, next).await?,
             });
         };
+
         let oplog = integer(&row, "id", &rows::at_oplog(self.place, agent))?;
         let (object, bytes) = stored(content);
         self.execute(LIST, arguments!(oplog, from, to, object, bytes)).await?;
@@ -80,26 +91,28 @@ impl Rows<'_> {
         self.execute(EMPTY, arguments!(oplog, from, to)).await
     }
 
-    /// See [`ChunkStore::append_chunk`]: the stubs as an append, and a move of them in the same transaction.
+    /// As [`ChunkStore::append_chunk`]. It appends the stubs and then moves them, in the same transaction.
     pub(super) async fn append_chunk(
         &mut self,
         stubs: &Append,
-        (oplog, writer): (i64, i64),
+        oplog: i64,
+        writer: i64,
         chunk: &Chunk,
     ) -> Result<EntryIndex, Error> {
         let addressed = [Addressed { append: stubs, oplog, writer }];
         let appended = self.append(&addressed, Fencing::On).await?;
-        let next = appended.into_iter().next().unwrap_or_else(|| Err(self.senseless(&stubs.agent)))?;
-        let moved = self.move_out(&stubs.agent, (stubs.writer, writer), chunk).await;
+        let next = appended.into_iter().next().unwrap_or_else(|| Err(self.unexplained_refusal(&stubs.agent)))?;
+
+        let moved = self.move_out(&stubs.agent, stubs.writer, writer, chunk).await;
         if moved.is_err() {
             for at in stubs.expected.0..stubs.end().0 {
-                self.take_back(oplog, at).await?;
+                self.undo_insert(oplog, at).await?;
             }
         }
         moved.map(|()| next)
     }
 
-    /// F7, after a change of generation: whether exactly this chunk is in the list.
+    /// Whether exactly this chunk is in the list. This tells whether a commit reached the next generation.
     pub(super) async fn lists(
         &mut self,
         agent: &AgentId,
@@ -112,15 +125,17 @@ impl Rows<'_> {
         Ok(self.optional(LISTED, values).await?.is_some())
     }
 
+    /// Finds out why the recorded writer could not move the entries `first..=last`.
     async fn unmovable(
         &mut self,
         agent: &AgentId,
-        (first, last): (EntryIndex, EntryIndex),
+        first: EntryIndex,
+        last: EntryIndex,
         next: EntryIndex,
     ) -> Result<Error, Error> {
         let place = rows::at_oplog(self.place, agent);
         let Some(row) = self.optional(PRIMARY_FROM, arguments!(agent.as_str())).await? else {
-            return Ok(self.senseless(agent));
+            return Ok(self.unexplained_refusal(agent));
         };
         let begins = index(integer(&row, "primary_from", &place)?, &place)?;
         Ok(if begins != first {
@@ -128,7 +143,7 @@ impl Rows<'_> {
         } else if last >= next {
             Error::IndexConflict { expected: EntryIndex(last.0 + 1), found: next }
         } else {
-            self.senseless(agent)
+            self.unexplained_refusal(agent)
         })
     }
 }
@@ -141,14 +156,15 @@ fn column<'r, T: sqlx::Decode<'r, sqlx::Sqlite> + sqlx::Type<sqlx::Sqlite>>(
     row.try_get(name).map_err(|error| corrupt(place, error))
 }
 
-/// The chunk's indexes and its object, unless the record stands alone.
+/// The indexes and the object of a row's chunk, or `None` if the row has only the record.
 fn listed(row: &SqliteRow, place: &str) -> Result<Option<Listed>, Error> {
     let Some(first) = column::<Option<i64>>(row, "first", place)? else { return Ok(None) };
-    let (first, last) = (index(first, place)?, index(integer(row, "last", place)?, place)?);
+    let first = index(first, place)?;
+    let last = index(integer(row, "last", place)?, place)?;
     Ok(Some(Listed { first, last, object: column(row, "object", place)? }))
 }
 
-/// The chunk of a row; `None` when the record stands alone.
+/// The chunk of a row, or `None` if the row has only the record.
 pub(super) fn chunk_if_any(row: &SqliteRow, place: &str) -> Result<Option<Chunk>, Error> {
     let Some(Listed { first, last, object }) = listed(row, place)? else { return Ok(None) };
     let content = match object {
@@ -163,7 +179,7 @@ impl ChunkStore for SqliteOplogStore {
     async fn move_out(&self, agent: &AgentId, writer: Writer, chunk: Chunk) -> Result<(), Error> {
         check_move(&chunk)?;
         let moved = self.call(Call::MoveOut { agent: agent.clone(), writer, chunk: chunk.clone() }).await.map(drop);
-        moved_before(self, (agent, writer), &chunk, moved).await
+        moved_before(self, agent, writer, &chunk, moved).await
     }
 
     async fn append_chunk(&self, stubs: Append, chunk: Chunk) -> Result<EntryIndex, Error> {
@@ -179,12 +195,14 @@ impl ChunkStore for SqliteOplogStore {
     }
 
     async fn page(&self, agent: &AgentId, writer: Writer, from: EntryIndex, limit: u32) -> Result<Page, Error> {
-        // A limit of 0 would hide the record too.
+        // Fetch at least one row, because the rows also carry the record.
         let query = PageQuery { agent: agent.clone(), writer, from, limit: limit.max(1) };
         if let Some(mut page) = self.ask(query, Request::Page).await? {
             page.entries.truncate(limit as usize);
             return Ok(page);
         }
+
+        // The query found no record of this writer. Read the record to report why.
         let place = rows::at_oplog(&self.place(), agent);
         let record = self.rows(rows::RECORD, arguments!(agent.as_str())).await?;
         self.counted(rows::admitted(&record, writer, &place))?;
@@ -217,7 +235,7 @@ impl ChunkStore for SqliteOplogStore {
         let place = rows::at_oplog(&self.place(), agent);
         let Some(row) = rows.first() else { return Ok(None) };
         Ok(Some(Listing {
-            writer: rows::writer(row, ("held_epoch", "held_executor"), &place)?,
+            writer: rows::writer(row, "held_epoch", "held_executor", &place)?,
             primary_from: index(integer(row, "primary_from", &place)?, &place)?,
             chunks: rows.iter().filter_map(|row| listed(row, &place).transpose()).collect::<Result<_, _>>()?,
         }))

@@ -1,5 +1,7 @@
-//! The directory of generations: which one is current, and how a new one comes to be. The argument is in the parent's
-//! documentation; this file keeps its order of events.
+//! The directory of generations: finding the current one, making the next one, and deleting old ones.
+//!
+//! The parent module explains the protocol and its words, such as *marker* and *stepper*. Its safety depends on the
+//! order of the steps here.
 
 use super::{Point, Settings};
 use crate::migrations::{migrator, newest_known};
@@ -18,14 +20,15 @@ use tokio::time::{Instant, sleep};
 static MIGRATIONS: LazyLock<sqlx::migrate::Migrator> =
     LazyLock::new(|| migrator(&[(2, "oplogs", include_str!("../../../migrations/oplog/0002_oplogs.sql"))]));
 
-/// How often a stepper shows that it lives, and how often those who wait look.
+/// How often a stepper writes its heartbeat, and how often the waiting processes read it.
 const HEARTBEAT: Duration = Duration::from_millis(20);
 
-/// At most this much of a wait counts per look: a process that was frozen itself does not blame the others for it.
-pub(super) const LONGEST_LOOK: Duration = Duration::from_millis(100);
+/// The most time that counts between two checks for progress. So a process that was frozen itself does not take the
+/// others for frozen.
+pub(super) const MAX_COUNTED_WAIT: Duration = Duration::from_millis(100);
 
-/// Bytes of a page. Agents append in turn, so that a transaction changes as many pages as there are agents in it, for a row or two each: half of
-/// SQLite's usual size is half as much to write.
+/// The page size. A transaction changes about one page for each of its agents, with only a row or two on it. So half of
+/// SQLite's usual size halves what is written.
 const PAGE_BYTES: u32 = 2048;
 
 /// Pages of the WAL before they are copied into the database.
@@ -34,10 +37,10 @@ const CHECKPOINT_PAGES: u32 = 4000;
 /// A WAL that grew beyond this, because a reader held up checkpoints, is cut back. Twice its usual size.
 const WAL_KEPT_BYTES: u32 = 2 * CHECKPOINT_PAGES * PAGE_BYTES;
 
-/// Results of one call that may lie ready: more than the statements of one call, see `rows::BATCHES`.
+/// How many results of one call sqlx buffers. That is more than a call has statements (see `rows::BATCHES`).
 const ROW_BUFFER: usize = 256;
 
-/// SQLite's own wait inside one call; between calls the task yields.
+/// How long SQLite itself waits for a lock in one call. Between calls, the task yields.
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// What the directory holds, by number.
@@ -45,7 +48,7 @@ pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 pub(super) struct Listing {
     pub databases: BTreeSet<u64>,
     pub markers: BTreeSet<u64>,
-    /// Every number that any file bears.
+    /// The numbers of all files, of any kind.
     pub all: BTreeSet<u64>,
 }
 
@@ -61,21 +64,21 @@ impl Listing {
     }
 }
 
-/// A generation that this process may open: as long as this lives, nobody deletes its files.
+/// A generation that this process may open. Nobody deletes its files while this value lives.
 #[derive(Debug)]
 pub(super) struct Held {
     pub number: u64,
     _in_use: File,
 }
 
-/// The marker of a generation in the making; the lock on it goes with the file.
+/// The marker of a generation that is being made. It stays locked until `file` is closed.
 #[derive(Debug)]
 struct Marker {
     path: PathBuf,
     file: File,
 }
 
-/// The store's directory, with what it may take.
+/// The store's directory, with its settings.
 #[derive(Debug, Clone)]
 pub(super) struct Directory {
     pub path: PathBuf,
@@ -103,7 +106,8 @@ fn primary_code(error: &sqlx::Error) -> Option<i32> {
     error.as_database_error()?.code()?.parse::<i32>().ok().map(|code| code & 0xff)
 }
 
-/// What a statement says that fails on purpose; or one that is wrong, which the next statement will tell.
+/// Whether `error` is the generic one that the fence's statement raises on purpose. A broken statement raises it too,
+/// but then the next statement reports that.
 pub(super) fn is_refusal(error: &sqlx::Error) -> bool {
     const ERROR: i32 = 1;
     primary_code(error) == Some(ERROR)
@@ -147,8 +151,10 @@ impl Directory {
         Ok(listing)
     }
 
-    /// Twice, because a scan may miss what was renamed or removed under it: a database is renamed into place before
-    /// its marker goes, so what the first scan missed of both is there for the whole of the second.
+    /// Lists the directory, by two scans.
+    ///
+    /// One scan can miss both a database that is renamed into place and its marker that is removed. The rename comes
+    /// first, so the database then exists throughout the second scan.
     pub(super) fn list(&self) -> Result<Listing, Error> {
         let first = self.scan()?;
         let mut listing = self.scan()?;
@@ -157,12 +163,14 @@ impl Directory {
         Ok(listing)
     }
 
-    /// Whether a newer generation than `number` exists or is being made.
+    /// Whether a newer generation than `number` exists or is being made. It scans twice, for the reason given at
+    /// [`Self::list`].
     pub(super) fn superseded(&self, number: u64) -> Result<bool, Error> {
         Ok(self.scan()?.beyond(number) || self.scan()?.beyond(number))
     }
 
-    /// The current generation, once none is being made; makes the first one, and steps around a frozen stepper.
+    /// Waits until no generation is being made, and returns the current one. It makes the first generation if there is
+    /// none, and steps around a frozen stepper.
     pub(super) async fn settled(&self, deadline: Instant) -> Result<Held, Error> {
         loop {
             let listing = self.list()?;
@@ -171,7 +179,7 @@ impl Directory {
                     return Ok(held);
                 }
             } else if let Some(marker) = listing.markers.last() {
-                self.outwait(*marker, deadline).await?;
+                self.wait_for_stepper(*marker, deadline).await?;
             } else {
                 self.step().await?;
             }
@@ -182,7 +190,7 @@ impl Directory {
         }
     }
 
-    /// Takes the shared lock that keeps `number`'s files. `None`: it is going away, look again.
+    /// Takes the shared lock that protects the files of generation `number`. Returns `None` if they are being deleted.
     fn hold(&self, number: u64) -> Result<Option<Held>, Error> {
         let path = self.file(number, "inuse");
         let fail = |e: std::io::Error| io(&path, "cannot be locked", &e);
@@ -197,9 +205,9 @@ impl Directory {
         Ok(kept.then_some(Held { number, _in_use: file }))
     }
 
-    /// Waits for the stepper behind `marker`: until it is done, is found dead (its marker is removed), or has shown no
-    /// life for `step_around_after` (it is stepped around).
-    async fn outwait(&self, marker: u64, deadline: Instant) -> Result<(), Error> {
+    /// Waits until the stepper of `marker` is done. If it is dead, this removes its marker. If its heartbeat stops for
+    /// `step_around_after`, this steps around it.
+    async fn wait_for_stepper(&self, marker: u64, deadline: Instant) -> Result<(), Error> {
         let path = self.file(marker, "pending");
         let mut beat = None;
         let mut silent = Duration::ZERO;
@@ -210,8 +218,9 @@ impl Directory {
                 tracing::warn!(marker, "a generation's maker died, its marker is removed");
                 return std::fs::remove_file(&path).map_err(|e| io(&path, "cannot be removed", &e));
             }
+
             let seen = read_beat(&file);
-            silent += looked.elapsed().min(LONGEST_LOOK);
+            silent += looked.elapsed().min(MAX_COUNTED_WAIT);
             looked = Instant::now();
             if beat != Some(seen) {
                 beat = Some(seen);
@@ -226,16 +235,19 @@ impl Directory {
         Ok(())
     }
 
-    /// Makes the next generation out of the current one. Returns without having done so when somebody else began first.
+    /// Makes the next generation from the current one. It does nothing if another process began first.
     pub(super) async fn step(&self) -> Result<(), Error> {
         let listing = self.list()?;
         let newest = listing.databases.last().max(listing.markers.last()).copied().unwrap_or(0);
         let number = newest + 1;
         let Some(marker) = self.mark(number)? else { return Ok(()) };
-        // Ours was created after the listing: somebody may have made, and unmarked, this very generation in between.
+
+        // Between the listing and our marker, another process may have completed this generation and removed its
+        // marker.
         if self.list()?.databases.last().is_some_and(|newest| *newest >= number) {
             return std::fs::remove_file(&marker.path).map_err(|e| io(&marker.path, "cannot be removed", &e));
         }
+
         self.settings.at(Point::Marked).await;
         let copied = tokio::select! {
             copied = self.make(number) => copied,
@@ -245,6 +257,7 @@ impl Directory {
             self.remove(number, &["copy", "copy-wal", "copy-shm", "copy-journal"]);
         }
         std::fs::remove_file(&marker.path).map_err(|e| io(&marker.path, "cannot be removed", &e))?;
+
         if number == 1 {
             tracing::info!(generation = number, made = copied.is_ok(), "a new oplog store");
         } else {
@@ -257,7 +270,9 @@ impl Directory {
         copied
     }
 
-    /// The marker of `number`, locked. `None`: somebody else was first, or took ours for a dead one's before it was locked.
+    /// Creates and locks the marker of `number`.
+    ///
+    /// Returns `None` if another process created it first, or took it for a dead stepper's before it was locked.
     fn mark(&self, number: u64) -> Result<Option<Marker>, Error> {
         let path = self.file(number, "pending");
         let file = match OpenOptions::new().read(true).write(true).create_new(true).open(&path) {
@@ -269,7 +284,8 @@ impl Directory {
         Ok(locked.then_some(Marker { path, file }))
     }
 
-    /// Under the marker: copy what is committed in the newest complete generation, make it durable, then put it in place.
+    /// Copies the newest complete generation, syncs the copy, and renames it to generation `number`. The caller must
+    /// have that generation's marker.
     async fn make(&self, number: u64) -> Result<(), Error> {
         let copy = self.file(number, "copy");
         self.remove(number, &["copy", "copy-wal", "copy-shm", "copy-journal"]);
@@ -281,15 +297,18 @@ impl Directory {
             copied.map_err(|e| classify(&place, &e))?;
             link.close().await.map_err(|e| classify(&place, &e))?;
         }
+
         self.prepare(&copy).await?;
-        let (from, to, folder) = (copy.clone(), self.database(number), self.path.clone());
+        let from = copy.clone();
         let synced = tokio::task::spawn_blocking(move || File::open(&from).and_then(|file| file.sync_all())).await;
         let synced = synced.unwrap_or_else(|e| Err(std::io::Error::other(e)));
         synced.map_err(|e| io(&copy, "cannot be made durable", &e))?;
+
         self.settings.at(Point::Copied).await;
+        let to = self.database(number);
         std::fs::rename(&copy, &to).map_err(|e| io(&to, "cannot be put in place", &e))?;
         self.settings.at(Point::Renamed).await;
-        sync_folder(&folder)
+        sync_folder(&self.path)
     }
 
     /// Holds the newest complete generation, if there is one yet.
@@ -327,7 +346,8 @@ impl Directory {
         if let Some(pages) = self.settings.max_pages {
             options = options.pragma("max_page_count", pages.to_string());
         }
-        // Room for every answer of a batch: the thread that writes does not wait for the one that listens.
+
+        // With room for all results of a batch, SQLite's thread never waits for the task that reads them.
         let options = options.row_buffer_size(ROW_BUFFER).disable_statement_logging();
         let mut link = options.connect().await;
         for _ in 0..50 {
@@ -356,9 +376,9 @@ impl Directory {
         }
     }
 
-    /// Makes the name of the current generation durable, whoever gave it: nothing is acknowledged from a generation
-    /// that a power cut could take back.
-    pub(super) fn settle(&self) -> Result<(), Error> {
+    /// Makes the name of the current generation durable, whichever process renamed it. Nothing may be acknowledged from
+    /// a generation that a power cut could undo.
+    pub(super) fn sync(&self) -> Result<(), Error> {
         sync_folder(&self.path)
     }
 
@@ -373,6 +393,7 @@ impl Directory {
                 }
                 self.remove(number, &["copy", "copy-wal", "copy-shm", "copy-journal", "pending"]);
             }
+
             if number == current {
                 continue;
             }
@@ -384,7 +405,7 @@ impl Directory {
         }
     }
 
-    /// Best effort: what stays is tried again by the next opener.
+    /// Removes files of generation `number`, and ignores errors. The next process that opens the store tries again.
     fn remove(&self, number: u64, extensions: &[&str]) {
         for extension in extensions {
             drop(std::fs::remove_file(self.file(number, extension)));
@@ -410,12 +431,12 @@ fn sync_folder(folder: &Path) -> Result<(), Error> {
 
 fn read_beat(file: &File) -> u64 {
     let mut bytes = [0; 8];
-    // A short or failed read is a beat like any other: only its not changing matters.
+    // A short or failed read is fine, because the caller only looks for changes of the value.
     drop(file.read_at(&mut bytes, 0));
     u64::from_le_bytes(bytes)
 }
 
-/// Counts up in the marker for as long as it is polled; ends only when that fails.
+/// Writes a rising heartbeat into the marker for as long as it is polled. It returns only if a write fails.
 async fn beat(marker: &Marker) -> Error {
     let mut count = 1_u64;
     loop {

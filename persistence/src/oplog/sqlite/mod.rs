@@ -1,44 +1,51 @@
 //! Oplogs in SQLite, shared by all executors of one machine.
 //!
 //! The store is a directory on a local file system (never a network share: it needs working locks and shared memory).
-//! Any number of executor processes open it; each has one task that writes, with calls of all its agents grouped into one
-//! transaction (WAL, `synchronous=FULL`, `BEGIN IMMEDIATE`), and one that reads, with the pages of all its agents found together.
+//! Any number of executor processes may open it. Each has one task that writes, and groups the calls of all its agents
+//! into one transaction (WAL, `synchronous=FULL`, `BEGIN IMMEDIATE`). Another task batches their reads.
 //!
 //! # The frozen writer
 //!
-//! A process that is stopped (SIGSTOP, a paused VM) in the middle of a commit holds SQLite's write lock until it wakes: its
-//! successor could not write, however high its epoch. So the directory holds *generations*, `gen-000001.db` and on. The
-//! current one is the highest that is complete, provided that no higher one is in the making. A writer that has
-//! waited for the lock for `step_around_after` without seeing a commit by anybody *steps around*:
+//! A process that is frozen in the middle of a commit (SIGSTOP, a paused VM) holds SQLite's write lock until it wakes.
+//! Its successor could not write, however high its epoch. So the directory holds *generations* of the database,
+//! `gen-000001.db` and on. The current one is the highest that is complete, provided that no higher one is being made.
 //!
-//! 1. it creates the marker `gen-N.pending` (O_EXCL; N is above every database and marker) and locks it (flock);
-//! 2. *then* it looks for the highest complete generation and copies what is committed there, through a read
-//!    transaction, which the WAL lets no writer block, into `gen-N.copy`, durably;
-//! 3. it renames the copy to `gen-N.db`, makes the name durable, and removes the marker.
+//! A writer that has waited `step_around_after` for the lock, and has seen no commit in that time, *steps around* the
+//! frozen process by making the next generation. Such a *stepper* does this:
 //!
-//! And every process, after each COMMIT and before it acknowledges, looks for a marker or a database above its own
-//! generation. If there is one it acknowledges nothing: it waits for the new generation and looks there whether its entries
-//! are in. If not, they never will be, and the call is carried out anew, where the fence judges it. Reads do the same.
+//! 1. It creates the *marker* `gen-N.pending` (O_EXCL), with N above every database and marker, and locks it (flock).
+//! 2. Only then does it look for the highest complete generation. It copies that into `gen-N.copy`, and syncs the copy.
+//!    The copy is a read, which no writer can block in WAL mode.
+//! 3. It renames the copy to `gen-N.db`, makes the name durable, and removes the marker.
 //!
-//! **Why no acknowledged write is lost.** Let a write be committed in generation g at time c, and checked at t > c. Let the
-//! step that replaces g create its marker at m and read its snapshot at r, so m < r. If c < r the copy has the write. If
-//! c > r then t > c > r > m: the check finds the marker or, the rename coming before the marker's removal, the database.
+//! After each COMMIT and before it acknowledges, every process looks for a marker or a database above its own
+//! generation. If there is one, it waits for the new generation, and checks whether its entries are there. If not, they
+//! never will be, and it repeats the call in the new generation, under the fence as usual. Reads make the same check,
+//! and are repeated too.
 //!
-//! **Why no two generations are current.** Take the complete generation g as the highest without a marker above it. Every
-//! later step creates its marker first and chooses its source after, so its source is g or above: what is not in g's line is in no later one,
-//! which makes "not found there" final. A stepper frozen between its steps holds its marker's lock and is stepped
-//! around by a higher number (it is known from a dead one by the lock, and from a slow one by a heartbeat in the marker).
-//! If it wakes and completes its generation, that is below a complete one, or below a marker, and so never current by itself;
-//! in the second case all its commits come after that marker and are acknowledged by nobody. A dead stepper's marker
-//! is removed by whoever gets its lock, and its copy is never put in place: only the holder of a locked, linked marker renames,
-//! and, as it looks again once it has the marker, never over a generation that exists.
+//! **Why no acknowledged write is lost.** A write that was committed before the stepper took its snapshot is in the
+//! copy. A write that was committed later is also checked later, and so after the marker was created. That check finds
+//! the marker, or else the new database, because the rename comes before the marker's removal.
 //!
-//! Old generations are deleted when nobody holds the shared lock on their `gen-N.inuse`, so no file goes under an open
-//! connection. What remains: a process frozen at the wrong instant, while it holds an *exclusive* lock (the recovery of a WAL
-//! after a crash, the closing of a store's last connection) or between the two copies of the WAL index's header blocks readers too; calls are then
-//! answered `Unavailable` until it wakes or is killed. The instants are short and a freeze that is aimed at commits meets one now and then: twice in about 54
-//! (`make zombie`, which counts it). A copy takes as long as the data is large; meanwhile writes wait. A transaction of a *foreign* program that is
-//! stepped around is lost: nothing else may write to these files.
+//! **Why "not found there" is final.** Let g be the highest complete generation, with no marker above it. Every later
+//! stepper creates its marker before it chooses its source, so its source is g or above. So a write that missed g is in
+//! no later generation either.
+//!
+//! **A frozen or dead stepper.** A frozen stepper still holds its marker's lock, but its heartbeat in the marker stops.
+//! It is stepped around in turn, with a higher number. If it wakes and completes its generation, that is below a
+//! complete generation or a marker, so no commit in it is acknowledged. A dead stepper's marker is removed by whoever
+//! gets its lock. Its copy is never put in place: only a process that has a marker locked renames its copy, and never
+//! over an existing generation.
+//!
+//! An old generation is deleted once nobody holds the shared lock on its `gen-N.inuse`, so no open connection loses its
+//! file.
+//!
+//! # Limits
+//! - A process can also freeze where it blocks readers: while it recovers a WAL after a crash, closes the store's last
+//!   connection, or updates the header of the WAL index. Calls then fail with `Unavailable` until it wakes or is
+//!   killed. These moments are short, but `make zombie`, which aims its freezes at commits, hit one in 2 of about 54.
+//! - A copy takes time in proportion to the data, and writes wait meanwhile.
+//! - No other program may write to these files, because its transaction is lost if it is stepped around.
 
 mod audit;
 mod chunks;
@@ -70,7 +77,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use writer::{Job, WriterTask};
 
-/// Calls waiting for the reader; beyond it callers wait before they are queued.
+/// The most calls that wait for the reader. Further callers wait for room.
 const QUEUE: usize = 1024;
 
 /// Moments at which a test may stop a process.
@@ -91,10 +98,11 @@ pub enum Point {
 /// Called at every [`Point`].
 pub type Probe = Arc<dyn Fn(Point) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// What the store may take.
+/// The store's limits and timeouts.
 #[derive(Clone)]
 pub struct Settings {
-    /// A lock under which nothing was committed for this long is stepped around. Default 1 s; lease profile `fast` 500 ms.
+    /// A lock under which nothing was committed for this long is stepped around. Default 1 s; lease profile `fast` 500
+    /// ms.
     pub step_around_after: Duration,
     /// A call not carried out by then is answered `Unavailable` (or `Unknown`, if it may have been). Default 10 s.
     pub give_up_after: Duration,
@@ -102,7 +110,7 @@ pub struct Settings {
     pub max_pages: Option<u32>,
     /// Always on, except in benchmarks.
     pub fencing: Fencing,
-    /// Where tests stop the process.
+    /// A callback with which tests pause the process.
     pub probe: Option<Probe>,
 }
 
@@ -145,7 +153,7 @@ pub(crate) struct Counters {
     fenced: AtomicU64,
 }
 
-/// A process's handle on the store. Dropping it answers what was sent, then ends.
+/// A process's handle on the store. When it is dropped, the queued calls are still carried out.
 #[derive(Debug)]
 pub struct SqliteOplogStore {
     directory: Directory,
@@ -158,17 +166,19 @@ impl SqliteOplogStore {
     /// Opens the store in `folder`, which is created if it is not there. Needs a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] naming the path when it is no directory, cannot be written, or has a newer build's schema;
-    /// [`Error::Corrupt`] when the database is none.
+    /// [`Error::Unavailable`] naming the path when it is no directory, cannot be written, or has a newer build's
+    /// schema; [`Error::Corrupt`] if the file is not a valid database.
     pub async fn open(folder: impl AsRef<Path>, settings: Settings) -> Result<Self, Error> {
         let path = folder.as_ref().to_path_buf();
         std::fs::create_dir_all(&path).map_err(|e| generation::io(&path, "is no usable directory", &e))?;
         let directory = Directory { path, settings };
         let counters = Arc::new(Counters::default());
+
         let mut writer = WriterTask::new(directory.clone(), Arc::clone(&counters));
         writer.open().await?;
         let (jobs, queue) = queue::channel(&directory.path.display().to_string(), writer::BATCH);
         tokio::spawn(writer.run(queue));
+
         let (asks, questions) = mpsc::channel(QUEUE);
         tokio::spawn(ReaderTask::new(directory.clone()).run(questions));
         Ok(Self { directory, jobs, asks, counters })
@@ -202,7 +212,7 @@ impl SqliteOplogStore {
         self.counted(self.jobs.submit(|answer| Job { call, answer }).await)
     }
 
-    /// The answer, from what is the current generation after it was found.
+    /// Sends `question` to the reader. The answer comes from a generation that was still current after the read.
     async fn ask<Q, A>(&self, question: Q, request: fn(Ask<Q, A>) -> Request) -> Result<A, Error> {
         let (answer, answered) = oneshot::channel();
         let stopped =
@@ -281,6 +291,6 @@ impl OplogStore for SqliteOplogStore {
     async fn recorded(&self, agent: &AgentId) -> Result<Option<Writer>, Error> {
         let rows = self.rows(rows::RECORDED, arguments!(agent.as_str())).await?;
         let place = rows::at_oplog(&self.place(), agent);
-        rows.first().map(|row| rows::writer(row, ("epoch", "executor"), &place)).transpose()
+        rows.first().map(|row| rows::writer(row, "epoch", "executor", &place)).transpose()
     }
 }

@@ -1,4 +1,5 @@
-//! Whose oplogs a folder has: the file `cluster` in it bears the cluster's name. Two clusters in one folder would share their agents.
+//! Ties a folder of oplogs to one cluster, whose name is in the file `cluster`. Two clusters in one folder would share
+//! their agents.
 
 use super::generation::io;
 use crate::oplog::Error;
@@ -10,16 +11,18 @@ use std::path::Path;
 
 const FILE: &str = "cluster";
 
-/// Notes that the oplogs in `folder` are `cluster`'s, unless they are somebody's already.
+/// Records that `folder` belongs to `cluster`, unless it already belongs to a cluster.
 ///
 /// # Errors
 /// As [`check`]; [`Error::Unavailable`] when it cannot be written.
 pub fn note(folder: &Path, cluster: &ClusterName) -> Result<(), Error> {
-    // Drawn, because executors share a process in `dev`, and process ids across containers.
+    // The draft's name is random. A process id would not be unique: executors share a process in `dev`, and containers
+    // reuse ids.
     let draw = RandomState::new().build_hasher().finish();
-    let (file, draft) = (folder.join(FILE), folder.join(format!("{FILE}-{draw:016x}")));
+    let file = folder.join(FILE);
+    let draft = folder.join(format!("{FILE}-{draw:016x}"));
     if !file.exists() {
-        // The name is there whole or not at all, and the first one stays.
+        // A hard link makes the file appear complete, and fails if another process was first.
         let noted = fs::write(&draft, cluster.as_str()).and_then(|()| fs::hard_link(&draft, &file));
         let _ = fs::remove_file(&draft);
         match noted {
@@ -32,7 +35,7 @@ pub fn note(folder: &Path, cluster: &ClusterName) -> Result<(), Error> {
     check(folder, cluster)
 }
 
-/// Takes the name away, of a store that has no oplogs.
+/// Removes the cluster's name from `folder`, which must have no oplogs.
 ///
 /// # Errors
 /// [`Error::Unavailable`] when it cannot be removed.
@@ -41,7 +44,7 @@ pub fn forget(folder: &Path) -> Result<(), Error> {
     fs::remove_file(&file).map_err(|error| io(&file, "cannot be removed", &error))
 }
 
-/// Makes sure that the oplogs in `folder` are not another cluster's than `cluster`.
+/// Refuses a `folder` that belongs to another cluster.
 ///
 /// # Errors
 /// [`Error::Invalid`] naming both; [`Error::Unavailable`] when it cannot be read.

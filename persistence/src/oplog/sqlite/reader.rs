@@ -1,5 +1,6 @@
-//! The one task of a process that reads. Concurrent questions share one connection, and one call of SQLite reads the pages of
-//! several agents. Pages are decoded here, row by row, which keeps that work off the thread that runs all agents.
+//! The one task of a process that reads. Concurrent questions share one connection, and one call of SQLite reads the
+//! pages of several agents. Pages are decoded here, row by row, which keeps that work off the thread that runs all
+//! agents.
 
 use super::generation::{Directory, Held, classify, is_busy};
 use super::rows;
@@ -15,19 +16,19 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// Pages of one call: one of a few counts, so that each is prepared once and reused.
+/// The numbers of pages that one call may read. There are only a few, so that each statement is prepared once.
 const BATCHES: [usize; 4] = [32, 8, 2, 1];
 
-/// The place of 1 among the [`BATCHES`].
+/// The index of the size 1 in [`BATCHES`].
 const ONE: usize = 3;
 
-/// Questions that are taken from the queue together.
+/// The most requests that are taken from the queue together.
 const AT_ONCE: usize = 64;
 
 /// A pause before what could not be read is tried again.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// [`rows::READ`] that many times.
+/// For each size in [`BATCHES`], [`rows::READ`] repeated that many times.
 static PAGES: LazyLock<[String; 4]> = LazyLock::new(|| BATCHES.map(|count| vec![rows::READ; count].join("; ")));
 
 /// The arguments of [`rows::READ`].
@@ -52,14 +53,14 @@ pub(super) struct Statement(pub &'static str, pub SqliteArguments);
 /// A question, and whom to answer.
 pub(super) struct Ask<Q, A> {
     pub question: Q,
-    /// Not answered by then, it is given up.
+    /// The deadline, after which the request fails.
     pub until: Instant,
     pub answer: Reply<A>,
 }
 
 type StatementAsk = Ask<Statement, Vec<SqliteRow>>;
 
-/// The answer is `None` unless the record is the writer's and its oplog lives.
+/// A request for a page. The answer is `None` unless the record names the writer and the oplog is not deleted.
 type PageAsk = Ask<PageQuery, Option<Page>>;
 
 /// What the task is sent.
@@ -101,7 +102,7 @@ impl Round {
     }
 }
 
-/// What SQLite said to one question; `None` if it was busy.
+/// The result of one request, or `None` if SQLite was busy.
 type Outcome<A> = Option<Result<A, Error>>;
 
 /// An open generation.
@@ -128,12 +129,15 @@ impl ReaderTask {
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Request>) {
         let mut round = Round::default();
         while let Some(first) = queue.recv().await {
-            // Callers that were answered together come back together: let them all get in.
+            // Callers that were answered together come back together, so let them all queue their requests.
             tokio::task::yield_now().await;
             round.push(first);
-            while let Some(request) = (round.len() < AT_ONCE).then(|| queue.try_recv().ok()).flatten() {
+            while round.len() < AT_ONCE
+                && let Ok(request) = queue.try_recv()
+            {
                 round.push(request);
             }
+
             while let Some(until) = round.still_wanted() {
                 if let Err(error) = self.answer(&mut round, until).await {
                     round.refuse(until, &error);
@@ -148,11 +152,14 @@ impl ReaderTask {
         self.leave().await;
     }
 
-    /// Answers from what is the current generation after the rows were read. What has to be asked again stays in `round`.
+    /// Runs the requests of `round`, and answers them if the generation is still current afterwards. Requests that must
+    /// be repeated stay in `round`.
     async fn answer(&mut self, round: &mut Round, until: Instant) -> Result<(), Error> {
         let link = self.connected(until).await?;
         let number = link.held.number;
-        let (rows, pages) = (link.statements(&round.statements).await, link.pages(&round.pages).await);
+        let rows = link.statements(&round.statements).await;
+        let pages = link.pages(&round.pages).await;
+
         if self.directory.superseded(number)? {
             self.leave().await;
         } else {
@@ -168,7 +175,7 @@ impl ReaderTask {
             None => {
                 let held = self.directory.settled(until).await?;
                 let connection = self.directory.connect(held.number).await?;
-                self.directory.settle()?;
+                self.directory.sync()?;
                 let file = self.directory.database(held.number).display().to_string();
                 Link { held, connection, file, folder: self.directory.path.display().to_string() }
             }
@@ -193,7 +200,7 @@ impl Link {
         outcomes
     }
 
-    /// Several pages by one call. If that fails they are read one by one, so that each gets its own outcome.
+    /// Reads pages in batches. If a batch fails, its pages are read one by one, so that each gets its own outcome.
     async fn pages(&mut self, mut asks: &[PageAsk]) -> Vec<Outcome<Option<Page>>> {
         let mut outcomes = Vec::with_capacity(asks.len());
         while let Some(which) = BATCHES.iter().position(|count| *count <= asks.len()) {
@@ -206,22 +213,29 @@ impl Link {
                 continue;
             }
             for ask in batch.chunks(1) {
-                outcomes
-                    .push(self.read(ONE, ask).await.map_or_else(|error| self.failed(&error), |mut page| page.pop()));
+                let outcome = match self.read(ONE, ask).await {
+                    Ok(mut pages) => pages.pop(),
+                    Err(error) => self.failed(&error),
+                };
+                outcomes.push(outcome);
             }
         }
         outcomes
     }
 
-    /// One page for each of `batch`. A damaged row fails its own page alone.
+    /// Reads a page for each request of `batch`, whose size is `BATCHES[which]`. A damaged row fails only its own page.
     async fn read(&mut self, which: usize, batch: &[PageAsk]) -> Result<Vec<Result<Option<Page>, Error>>, sqlx::Error> {
         let mut arguments = SqliteArguments::default();
         arguments.reserve(5 * batch.len(), 0);
-        batch.iter().for_each(|ask| ask.question.bind(&mut arguments));
+        for ask in batch {
+            ask.question.bind(&mut arguments);
+        }
+
         let mut results = self.connection.fetch_many(sqlx::query_with(AssertSqlSafe(PAGES[which].as_str()), arguments));
         let mut pages = Vec::with_capacity(batch.len());
         for ask in batch {
-            let (mut page, place) = (Ok(None), rows::at_oplog(&self.folder, &ask.question.agent));
+            let place = rows::at_oplog(&self.folder, &ask.question.agent);
+            let mut page = Ok(None);
             // A result without a row ends the rows of one statement.
             while let Either::Right(row) = results.try_next().await?.ok_or(sqlx::Error::RowNotFound)? {
                 page = page.and_then(|page| rows::page_with(page, &row, &place).map(Some));
@@ -232,7 +246,7 @@ impl Link {
     }
 
     fn failed<A>(&self, error: &sqlx::Error) -> Outcome<A> {
-        (!is_busy(error)).then(|| Err(classify(&self.file, error)))
+        if is_busy(error) { None } else { Some(Err(classify(&self.file, error))) }
     }
 }
 
@@ -247,5 +261,7 @@ fn deliver<Q, A>(asks: &mut Vec<Ask<Q, A>>, outcomes: Vec<Outcome<A>>) {
 }
 
 fn refuse<Q, A>(asks: &mut Vec<Ask<Q, A>>, due: Instant, error: &Error) {
-    asks.extract_if(.., |ask| ask.until <= due).for_each(|ask| drop(ask.answer.send(Err(error.clone()))));
+    for ask in asks.extract_if(.., |ask| ask.until <= due) {
+        drop(ask.answer.send(Err(error.clone())));
+    }
 }

@@ -1,4 +1,8 @@
-//! The SQL, and how rows become values: every row is checked before it leaves this module.
+//! The SQL of oplogs in SQLite, and the decoding of its rows. Every value is checked as it is decoded.
+//!
+//! Rows refer to an oplog by the `id` of its record, and to an executor by its `id` in the table `writers`. These are
+//! called their *numbers*. A record's `state` is 0 for suspended, 1 for running and 2 for deleted, and its `base` is
+//! the first index of the present life. In a fenced read, `held_epoch` and `held_executor` are the record's writer.
 
 use super::generation::{classify, is_refusal};
 use crate::oplog::fence::{self, Record};
@@ -18,25 +22,31 @@ const DELETED: i64 = 2;
 /// State of a record whose agent is marked as running.
 const RUNNING_STATE: i64 = 1;
 
-/// Entries per statement: one of a few lengths, so that each is prepared once and reused.
+/// The numbers of entries that one statement may insert. There are only a few, so that each statement is prepared once.
 const BATCHES: [usize; 4] = [64, 16, 4, 1];
 
-/// The place of 1 among the [`BATCHES`].
+/// The index of the size 1 in [`BATCHES`].
 const ONE: usize = 3;
 
-/// The fence (F3) stands before the insert, in one call and under one write lock, and fails unless *every* entry belongs to the record that
-/// is there and continues its oplog: then nothing behind it is carried out. (The least integer has no absolute value. A
-/// fence inside the insert would check each entry by a statement of its own.)
+/// The fenced append, for each size in [`BATCHES`]. Each append must continue at its oplog's next index.
 static FENCED: LazyLock<[String; 4]> = LazyLock::new(|| {
     BATCHES
         .map(|length| fenced(length, "w.next = ifnull((SELECT max(idx) + 1 FROM entries WHERE oplog = r.id), r.base)"))
 });
 
-/// The same for an append at an end that this process has seen, which leaves no gap. If the oplog has grown since, the
-/// primary key refuses the entry. If that entry was archived or deleted, this condition does.
+/// The cheaper fenced append for an index at which this process has seen the oplog end, so that there can be no gap.
+///
+/// If the oplog has grown since, the primary key refuses the entry. If that entry was archived or deleted, this
+/// condition refuses it.
 static FENCED_AT_KNOWN_END: LazyLock<[String; 4]> =
     LazyLock::new(|| BATCHES.map(|length| fenced(length, "w.next >= r.base AND w.next >= r.primary_from")));
 
+/// Builds two statements for `length` entries: the fence, and then the insert. They run in one call, under one write
+/// lock.
+///
+/// The fence aborts the call unless, for *every* entry, the record names its writer and `index_fits` holds. It aborts
+/// by an overflow: the smallest integer has no absolute value. A fence inside the insert would need a subquery for each
+/// entry.
 fn fenced(length: usize, index_fits: &str) -> String {
     let wanted = vec!["(?, ?, ?, ?)"; length].join(", ");
     let insert = insert(length);
@@ -47,7 +57,7 @@ fn fenced(length: usize, index_fits: &str) -> String {
     )
 }
 
-/// The other side of a benchmark's comparison: the same rows, unconditionally.
+/// The insert without the fence, so that a benchmark can measure what the fence costs.
 #[cfg(feature = "unfenced")]
 static UNFENCED: LazyLock<[String; 4]> = LazyLock::new(|| BATCHES.map(insert));
 
@@ -56,25 +66,28 @@ fn insert(length: usize) -> String {
     format!("INSERT OR IGNORE INTO entries (idx, kind, key, body, epoch, writer, oplog) VALUES {rows}")
 }
 
-/// F1, with where the oplog stands; see [`CLAIMS`].
+/// Claims oplogs, and returns the last entry and the newest snapshot of each. [`CLAIMS`] replaces `@` with the rows.
 const CLAIM: &str = "INSERT INTO records (agent, shard, epoch, writer, state, base) VALUES @ \
     ON CONFLICT (agent) DO UPDATE SET shard = excluded.shard, epoch = excluded.epoch, writer = excluded.writer, state = 1 \
     WHERE epoch < excluded.epoch OR (epoch = excluded.epoch AND writer = excluded.writer) \
     RETURNING agent, id, base, (SELECT max(idx) FROM entries WHERE oplog = id) AS newest, \
     (SELECT max(idx) FROM entries WHERE oplog = id AND kind = 2) AS snapshot";
 
-/// Claims per statement: one of a few counts, so that each is prepared once and reused.
+/// The numbers of claims that one statement may have. There are only a few, so that each statement is prepared once.
 const CLAIM_BATCHES: [usize; 3] = [32, 8, 1];
 
-/// [`CLAIM`] with that many rows. SQLite opens a temporary table for each `RETURNING`, which costs more than a claim.
+/// [`CLAIM`] for each size in [`CLAIM_BATCHES`]. Claims are batched because SQLite opens a temporary table for each
+/// `RETURNING`, which costs more than a claim.
 static CLAIMS: LazyLock<[String; 3]> =
     LazyLock::new(|| CLAIM_BATCHES.map(|count| CLAIM.replace('@', &vec!["(?, ?, ?, ?, 1, 1)"; count].join(", "))));
 
-const STANDING: &str = "SELECT r.id, r.epoch, w.executor, r.state, \
+/// Reads an agent's record and next index.
+const WRITER_STATUS: &str = "SELECT r.id, r.epoch, w.executor, r.state, \
     ifnull((SELECT max(idx) + 1 FROM entries WHERE oplog = r.id), r.base) AS next \
     FROM records r LEFT JOIN writers w ON w.id = r.writer WHERE r.agent = ?";
 
-/// The base moves past the last entry: that alone deletes them for every reader.
+/// Deletes an oplog by moving its base past the last entry. That hides the entries from every reader, and their rows
+/// are purged later.
 const DELETE: &str = "UPDATE records SET state = 2, \
     base = ifnull((SELECT max(idx) + 1 FROM entries WHERE oplog = records.id), base) \
     WHERE agent = ? AND epoch = ? AND writer = ? \
@@ -83,16 +96,18 @@ const DELETE: &str = "UPDATE records SET state = 2, \
 const SUSPEND: &str =
     "UPDATE records SET state = 0 WHERE agent = ? AND epoch = ? AND writer = ? AND state < 2 RETURNING id";
 
-/// Only what no reader sees goes, so this needs no fence.
+/// Removes some entries of deleted lives. No reader sees them, so this needs no fence.
 const PURGE: &str = "DELETE FROM entries WHERE oplog = ?1 AND idx IN (SELECT e.idx FROM entries e JOIN records r ON r.id = e.oplog \
     WHERE e.oplog = ?1 AND e.idx < r.base ORDER BY e.idx LIMIT 4096)";
 
 const PURGE_CHUNKS: &str = "DELETE FROM chunks WHERE oplog = ?1 AND last IN (SELECT c.last FROM chunks c \
     JOIN records r ON r.id = c.oplog WHERE c.oplog = ?1 AND c.last < r.base ORDER BY c.last LIMIT 64)";
 
-/// A page of the primary layer, for the writer that the record names; no row for another. One statement sees one state, so
-/// the record and the entries belong together. Each column of each row is an allocation, and recovery reads many.
-/// (With a bare `LIMIT ?`, SQLite would prepare the statement again whenever it is bound.)
+/// Reads the record and a page of the primary layer, in one snapshot. It returns no row unless the record names the
+/// given writer.
+///
+/// The writer is checked here and not returned, because each column of each row costs an allocation, and recovery reads
+/// many rows. With `LIMIT ?` in place of `LIMIT +?`, SQLite would prepare the statement again whenever it is bound.
 pub(super) const READ: &str = "SELECT r.base, max(r.base, r.primary_from) AS primary_from, \
     e.idx, e.epoch, w.executor, e.kind, e.key, e.body FROM records r CROSS JOIN writers h ON h.id = r.writer \
     LEFT JOIN entries e ON e.oplog = r.id AND e.idx >= max(?, r.base, r.primary_from) \
@@ -121,16 +136,16 @@ pub(super) const AGENTS_OF: &str = "SELECT shard, agent, state FROM records WHER
 pub(super) const RECORDED: &str =
     "SELECT r.epoch, w.executor FROM records r LEFT JOIN writers w ON w.id = r.writer WHERE r.agent = ?";
 
-/// Where a refused call stands.
+/// What an oplog's record says about a writer whose call was refused.
 pub(super) enum WriterStatus {
-    /// The record is the writer's and its oplog lives.
+    /// The record names the writer, and the oplog is not deleted.
     Open {
         next: EntryIndex,
     },
     Fenced(Error),
 }
 
-/// A claim with what the statements need to know of it.
+/// A claim, with the number of its executor in `writer`.
 pub(super) struct Claim<'a> {
     pub agent: &'a AgentId,
     pub shard: ShardId,
@@ -138,14 +153,14 @@ pub(super) struct Claim<'a> {
     pub writer: i64,
 }
 
-/// An append with what the statements need to know of it.
+/// An append, with the numbers of its oplog and its executor.
 pub(super) struct Addressed<'a> {
     pub append: &'a Append,
     pub oplog: i64,
     pub writer: i64,
 }
 
-/// One of its entries, and where it belongs.
+/// One entry of an append, with its index.
 struct Placed<'a> {
     addressed: &'a Addressed<'a>,
     entry: &'a NewEntry,
@@ -161,7 +176,7 @@ fn placed<'a>(appends: &'a [Addressed<'a>]) -> Vec<Placed<'a>> {
     entries
 }
 
-/// Cuts `rest` into [`BATCHES`], each with its place among them.
+/// Cuts `rest` into batches with the sizes in [`BATCHES`]. Each comes with the index of its size.
 fn batches<T>(mut rest: &[T]) -> impl Iterator<Item = (usize, &[T])> {
     std::iter::from_fn(move || {
         let which = BATCHES.iter().position(|length| *length <= rest.len())?;
@@ -175,7 +190,7 @@ pub(super) struct Rows<'a> {
     pub place: &'a str,
 }
 
-/// Binds, where a value that SQLite cannot encode is a broken invariant: only integers, texts and bytes are bound.
+/// Adds values to a statement's arguments. That cannot fail, because only integers, texts and bytes are bound.
 macro_rules! bind {
     ($arguments:expr, $($value:expr),* $(,)?) => {
         $(sqlx::Arguments::add(&mut $arguments, $value).expect("integers, texts and bytes can be encoded");)*
@@ -183,7 +198,7 @@ macro_rules! bind {
 }
 pub(super) use bind;
 
-/// The same from the beginning.
+/// Builds a statement's arguments from values.
 macro_rules! arguments {
     ($($value:expr),* $(,)?) => {{
         let mut arguments = sqlx::sqlite::SqliteArguments::default();
@@ -203,7 +218,7 @@ impl Rows<'_> {
         row.map_err(|e| classify(self.place, &e))
     }
 
-    /// The number of an executor's identity, which is made if `create`.
+    /// The number of `executor`. If it has none and `create` is set, it gets one.
     pub(super) async fn writer(&mut self, executor: ExecutorId, create: bool) -> Result<Option<i64>, Error> {
         const FIND: &str = "SELECT id FROM writers WHERE executor = ?";
         let bytes = executor.as_bytes().as_slice();
@@ -223,7 +238,7 @@ impl Rows<'_> {
         row.map(|row| integer(&row, "id", self.place)).transpose()
     }
 
-    /// F1, for many claims of different agents, and finishes deletions that were cut short (F5). One outcome each, with the oplog's number.
+    /// Claims the oplogs of different agents. Returns an outcome for each claim, with the oplog's number.
     pub(super) async fn claim(&mut self, claims: &[Claim<'_>]) -> Result<Vec<Result<(Claimed, i64), Error>>, Error> {
         let mut outcomes = Vec::with_capacity(claims.len());
         let mut rest = claims;
@@ -234,9 +249,9 @@ impl Rows<'_> {
             for (claim, row) in batch.iter().zip(found) {
                 outcomes.push(match row {
                     Some(row) => self.claimed(claim, &row).await,
-                    None => Err(match self.standing(claim.agent, claim.offered).await? {
+                    None => Err(match self.writer_status(claim.agent, claim.offered).await? {
                         WriterStatus::Fenced(error) => error,
-                        WriterStatus::Open { .. } => self.senseless(claim.agent),
+                        WriterStatus::Open { .. } => self.unexplained_refusal(claim.agent),
                     }),
                 });
             }
@@ -244,7 +259,7 @@ impl Rows<'_> {
         Ok(outcomes)
     }
 
-    /// The records of those that were claimed.
+    /// Runs one batch of claims. Returns each claim's record, or `None` if the claim was refused.
     async fn claim_batch(&mut self, which: usize, batch: &[Claim<'_>]) -> Result<Vec<Option<SqliteRow>>, Error> {
         let mut values = SqliteArguments::default();
         values.reserve(batch.len() * 4, 0);
@@ -253,6 +268,7 @@ impl Rows<'_> {
         }
         let ask = sqlx::query_with(AssertSqlSafe(CLAIMS[which].as_str()), values);
         let rows = ask.fetch_all(&mut *self.link).await.map_err(|e| classify(self.place, &e))?;
+
         let mut found: Vec<_> = batch.iter().map(|_| None).collect();
         for row in rows {
             let agent: &str = row.try_get("agent").map_err(|e| corrupt(self.place, e))?;
@@ -263,11 +279,14 @@ impl Rows<'_> {
         Ok(found)
     }
 
+    /// Decodes the record of a successful claim, and removes the rows that an interrupted purge left in its oplog.
     async fn claimed(&mut self, claim: &Claim<'_>, row: &SqliteRow) -> Result<(Claimed, i64), Error> {
         let place = at_oplog(self.place, claim.agent);
-        let (oplog, base) = (integer(row, "id", &place)?, integer(row, "base", &place)?);
+        let oplog = integer(row, "id", &place)?;
+        let base = integer(row, "base", &place)?;
         let newest: Option<i64> = row.try_get("newest").map_err(|e| classify(&place, &e))?;
         let snapshot: Option<i64> = row.try_get("snapshot").map_err(|e| classify(&place, &e))?;
+
         if base > 1 {
             for leftovers in
                 ["DELETE FROM entries WHERE oplog = ? AND idx < ?", "DELETE FROM chunks WHERE oplog = ? AND last < ?"]
@@ -276,13 +295,15 @@ impl Rows<'_> {
                 removed.map_err(|e| classify(&place, &e))?;
             }
         }
-        // What a deleted life left does not count.
+
+        // Entries before the base belong to a deleted life, and do not count.
         let next = newest.map_or(base, |newest| newest.saturating_add(1).max(base));
         let snapshot = snapshot.filter(|at| *at >= base).map(|at| index(at, &place)).transpose()?;
         Ok((Claimed { next: index(next, &place)?, snapshot }, oplog))
     }
 
-    /// F3, for many appends of different agents. One outcome each; none disturbs another.
+    /// Appends to the oplogs of different agents. Each append gets its own outcome, and a refused one does not affect
+    /// the others.
     pub(super) async fn append(
         &mut self,
         appends: &[Addressed<'_>],
@@ -293,20 +314,25 @@ impl Rows<'_> {
         for (which, batch) in batches(&entries) {
             self.insert(which, batch, fencing, &mut written).await?;
         }
+
         let mut outcomes = Vec::with_capacity(appends.len());
         let mut at = 0;
         for addressed in appends {
             let count = addressed.append.entries.len();
-            let taken = written.get(at..at + count).unwrap_or_default().to_vec();
+            let inserted = written.get(at..at + count).unwrap_or_default().to_vec();
             at += count;
-            let all = taken.len() == count && taken.iter().all(|taken| *taken);
-            outcomes.push(if all { Ok(addressed.append.end()) } else { Err(self.refused(addressed, &taken).await?) });
+            let is_whole = inserted.len() == count && inserted.iter().all(|inserted| *inserted);
+            outcomes.push(if is_whole {
+                Ok(addressed.append.end())
+            } else {
+                Err(self.refused(addressed, &inserted).await?)
+            });
         }
         Ok(outcomes)
     }
 
-    /// F3, for appends at indexes that their oplogs are known to have reached. Returns whether all were written. If not,
-    /// the transaction must be rolled back.
+    /// Appends at indexes where the oplogs are known to have ended. Returns whether all were written. If not, the
+    /// transaction must be rolled back.
     pub(super) async fn append_at_known_ends(
         &mut self,
         appends: &[Addressed<'_>],
@@ -320,7 +346,7 @@ impl Rows<'_> {
         Ok(true)
     }
 
-    /// Adds to `written`, for each entry of the batch, whether it was.
+    /// Inserts a batch of entries, and pushes to `written` whether each one was inserted.
     async fn insert(
         &mut self,
         which: usize,
@@ -337,19 +363,23 @@ impl Rows<'_> {
             written.push(false);
             return Ok(());
         }
-        // One of them is fenced, or a key is taken, which is rare: each by itself says which. What was inserted stood at free indices.
+
+        // An entry is fenced or its key is taken, which is rare. Undo the batch, and insert one by one to learn which.
+        // The fence passed if anything was inserted, so these indexes were free before.
         if inserted > 0 {
             for Placed { addressed, at, .. } in batch {
-                self.take_back(addressed.oplog, *at).await?;
+                self.undo_insert(addressed.oplog, *at).await?;
             }
         }
+
         for entry in batch {
             Box::pin(self.insert(ONE, std::slice::from_ref(entry), fencing, written)).await?;
         }
         Ok(())
     }
 
-    /// How many of the batch were inserted: none if any of them is fenced, not all if a key is taken.
+    /// Runs one statement for `batch`, and returns how many entries it inserted. That is none if any is fenced, and not
+    /// all if a key is taken.
     async fn insert_all(
         &mut self,
         statements: &'static [String; 4],
@@ -364,17 +394,21 @@ impl Rows<'_> {
             #[cfg(feature = "unfenced")]
             Fencing::Off => (UNFENCED[which].as_str(), false),
         };
+
         if fenced {
-            // An append's further entries in this batch continue from where its first one does.
-            let (mut oplog, mut next) = (0, 0);
+            // The fence checks each entry against the first index that its append has in this batch.
+            let mut oplog = 0;
+            let mut next = 0;
             for Placed { addressed, at, .. } in batch {
                 if addressed.oplog != oplog {
-                    (oplog, next) = (addressed.oplog, *at);
+                    oplog = addressed.oplog;
+                    next = *at;
                 }
                 let epoch = signed(addressed.append.writer.epoch.get());
                 bind!(values, addressed.oplog, epoch, addressed.writer, signed(next));
             }
         }
+
         for Placed { addressed, entry, at } in batch {
             let epoch = signed(addressed.append.writer.epoch.get());
             let kind = match entry.kind {
@@ -384,48 +418,56 @@ impl Rows<'_> {
             bind!(values, signed(*at), kind, entry.key.as_deref(), entry.body.as_slice());
             bind!(values, epoch, addressed.writer, addressed.oplog);
         }
+
         let mut results = self.link.fetch_many(sqlx::query_with(sql, values));
-        let (mut ended, mut inserted) = (0, 0);
+        let mut statements_done = 0;
+        let mut inserted = 0;
         loop {
             match results.try_next().await {
-                Ok(Some(Either::Left(done))) => (ended, inserted) = (ended + 1, done.rows_affected()),
+                Ok(Some(Either::Left(done))) => {
+                    statements_done += 1;
+                    inserted = done.rows_affected();
+                }
                 Ok(Some(Either::Right(_))) => {}
                 Ok(None) => return Ok(inserted),
-                Err(error) if fenced && ended == 0 && is_refusal(&error) => return Ok(0),
+                Err(error) if fenced && statements_done == 0 && is_refusal(&error) => return Ok(0),
                 Err(error) => return Err(classify(self.place, &error)),
             }
         }
     }
 
-    pub(super) async fn take_back(&mut self, oplog: i64, at: u64) -> Result<(), Error> {
+    /// Deletes an entry that this transaction inserted.
+    pub(super) async fn undo_insert(&mut self, oplog: i64, at: u64) -> Result<(), Error> {
         let undo = "DELETE FROM entries WHERE oplog = ? AND idx = ?";
         let undone = sqlx::query(undo).bind(oplog).bind(signed(at)).execute(&mut *self.link).await;
         undone.map(drop).map_err(|e| classify(self.place, &e))
     }
 
-    /// Takes back what a refused append wrote of itself, and says why it was refused.
-    async fn refused(&mut self, addressed: &Addressed<'_>, taken: &[bool]) -> Result<Error, Error> {
+    /// Deletes the entries that a refused append has `inserted`, and finds out why it was refused.
+    async fn refused(&mut self, addressed: &Addressed<'_>, inserted: &[bool]) -> Result<Error, Error> {
         let append = addressed.append;
-        for (at, _) in (append.expected.0..).zip(taken).filter(|(_, taken)| **taken) {
-            self.take_back(addressed.oplog, at).await?;
+        for (at, _) in (append.expected.0..).zip(inserted).filter(|(_, inserted)| **inserted) {
+            self.undo_insert(addressed.oplog, at).await?;
         }
-        let next = match self.standing(&append.agent, append.writer).await? {
+
+        let next = match self.writer_status(&append.agent, append.writer).await? {
             WriterStatus::Fenced(error) => return Ok(error),
             WriterStatus::Open { next } => next,
         };
         if next != append.expected {
             return Ok(Error::IndexConflict { expected: append.expected, found: next });
         }
+
         for key in append.entries.iter().filter_map(|entry| entry.key.as_deref()) {
             const TAKEN: &str = "SELECT 1 FROM entries WHERE oplog = ? AND key = ?";
             if self.optional(TAKEN, arguments!(addressed.oplog, key)).await?.is_some() {
                 return Ok(key_taken(key));
             }
         }
-        Ok(self.senseless(&append.agent))
+        Ok(self.unexplained_refusal(&append.agent))
     }
 
-    /// F7, after a change of generation: whether exactly this append is in the oplog.
+    /// Whether exactly this append is in the oplog. This tells whether a commit reached the next generation.
     pub(super) async fn holds(&mut self, append: &Append) -> Result<bool, Error> {
         const STORED: &str = "SELECT e.idx, e.epoch, w.executor, e.kind, e.key, e.body FROM records r \
             JOIN entries e ON e.oplog = r.id AND e.idx >= max(?2, r.base) AND e.idx < ?3 \
@@ -439,27 +481,29 @@ impl Rows<'_> {
         Ok(stored.len() == append.entries.len() && stored.iter().zip(&append.entries).all(|(s, g)| ours(s, g)))
     }
 
-    /// Whether somebody has archived entries where this append was to stand: whose they are is told by reading through the layers.
+    /// Whether the entry at this append's first index is archived. Then only a read through the layers shows who wrote
+    /// it.
     pub(super) async fn archived(&mut self, append: &Append) -> Result<bool, Error> {
         const ARCHIVED: &str = "SELECT 1 FROM records WHERE agent = ?1 AND base <= ?2 AND primary_from > ?2";
         let values = arguments!(append.agent.as_str(), signed(append.expected.0));
         Ok(self.optional(ARCHIVED, values).await?.is_some())
     }
 
-    /// F5: returns the oplog's number, for the purge.
+    /// Deletes an oplog, and returns its number for the purge. `writer` is the number of the executor in `offered`.
     pub(super) async fn delete(
         &mut self,
         agent: &AgentId,
-        (offered, writer): (Writer, i64),
+        offered: Writer,
+        writer: i64,
         expected: EntryIndex,
     ) -> Result<i64, Error> {
         let values = arguments!(agent.as_str(), signed(offered.epoch.get()), writer, signed(expected.0));
         match self.optional(DELETE, values).await? {
             Some(row) => integer(&row, "id", &at_oplog(self.place, agent)),
-            None => Err(match self.standing(agent, offered).await? {
+            None => Err(match self.writer_status(agent, offered).await? {
                 WriterStatus::Fenced(error) => error,
                 WriterStatus::Open { next } if next != expected => Error::IndexConflict { expected, found: next },
-                WriterStatus::Open { .. } => self.senseless(agent),
+                WriterStatus::Open { .. } => self.unexplained_refusal(agent),
             }),
         }
     }
@@ -468,14 +512,14 @@ impl Rows<'_> {
         let values = arguments!(agent.as_str(), signed(offered.epoch.get()), writer);
         match self.optional(SUSPEND, values).await? {
             Some(_) => Ok(()),
-            None => Err(match self.standing(agent, offered).await? {
+            None => Err(match self.writer_status(agent, offered).await? {
                 WriterStatus::Fenced(error) => error,
-                WriterStatus::Open { .. } => self.senseless(agent),
+                WriterStatus::Open { .. } => self.unexplained_refusal(agent),
             }),
         }
     }
 
-    /// Removes some entries of deleted lives; whether there may be more.
+    /// Removes some entries and chunks of deleted lives. Returns whether there may be more.
     pub(super) async fn purge(&mut self, oplog: i64) -> Result<bool, Error> {
         let done = sqlx::query(PURGE).bind(oplog).execute(&mut *self.link).await;
         let more = done.map_err(|e| classify(self.place, &e))?.rows_affected() == 4096;
@@ -483,12 +527,12 @@ impl Rows<'_> {
         Ok(more || done.map_err(|e| classify(self.place, &e))?.rows_affected() == 64)
     }
 
-    pub(super) async fn standing(&mut self, agent: &AgentId, offered: Writer) -> Result<WriterStatus, Error> {
-        let Some(row) = self.optional(STANDING, arguments!(agent.as_str())).await? else {
+    pub(super) async fn writer_status(&mut self, agent: &AgentId, offered: Writer) -> Result<WriterStatus, Error> {
+        let Some(row) = self.optional(WRITER_STATUS, arguments!(agent.as_str())).await? else {
             return Ok(WriterStatus::Fenced(fence::absent(offered)));
         };
         let place = at_oplog(self.place, agent);
-        let writer = writer(&row, ("epoch", "executor"), &place)?;
+        let writer = writer(&row, "epoch", "executor", &place)?;
         let record = Record { writer, deleted: state(&row, &place)? == DELETED };
         if let Err(fenced) = record.admit(offered) {
             return Ok(WriterStatus::Fenced(fenced));
@@ -496,8 +540,9 @@ impl Rows<'_> {
         Ok(WriterStatus::Open { next: index(integer(&row, "next", &place)?, &place)? })
     }
 
-    /// The store refused what its own rows allow: somebody changed the schema or the rows under us.
-    pub(super) fn senseless(&self, agent: &AgentId) -> Error {
+    /// The error for a write that was refused although the rows allow it, which means that the schema or the rows were
+    /// altered.
+    pub(super) fn unexplained_refusal(&self, agent: &AgentId) -> Error {
         let what = "refused a write that its record, index and keys allow".into();
         Error::Corrupt { place: at_oplog(self.place, agent), what }
     }
@@ -529,12 +574,12 @@ pub(super) fn index(value: i64, place: &str) -> Result<EntryIndex, Error> {
     }
 }
 
-/// The epoch and identity in two columns of a row.
-pub(super) fn writer(row: &SqliteRow, (epoch, executor): (&str, &str), place: &str) -> Result<Writer, Error> {
-    let number = integer(row, epoch, place)?;
+/// Decodes a writer from two columns of a row.
+pub(super) fn writer(row: &SqliteRow, epoch_column: &str, executor_column: &str, place: &str) -> Result<Writer, Error> {
+    let number = integer(row, epoch_column, place)?;
     let epoch = u64::try_from(number).map_err(|_| corrupt(place, format!("epoch {number}: 1 and more make sense")))?;
     let epoch = ShardEpoch::owned(epoch).map_err(|e| corrupt(place, e))?;
-    let bytes: Option<&[u8]> = row.try_get(executor).map_err(|e| corrupt(place, e))?;
+    let bytes: Option<&[u8]> = row.try_get(executor_column).map_err(|e| corrupt(place, e))?;
     let bytes = bytes.ok_or_else(|| corrupt(place, "its writer is not among the writers"))?;
     let executor = ExecutorId::from_slice("executor", bytes).map_err(|e| corrupt(place, e))?;
     Ok(Writer { epoch, executor })
@@ -543,7 +588,7 @@ pub(super) fn writer(row: &SqliteRow, (epoch, executor): (&str, &str), place: &s
 /// Checks the record of a fenced read. The rows have the columns of [`RECORD`].
 pub(super) fn admitted(rows: &[SqliteRow], offered: Writer, place: &str) -> Result<(), Error> {
     let row = rows.first().ok_or(fence::absent(offered))?;
-    let writer = writer(row, ("held_epoch", "held_executor"), place)?;
+    let writer = writer(row, "held_epoch", "held_executor", place)?;
     Record { writer, deleted: state(row, place)? == DELETED }.admit(offered)
 }
 
@@ -558,7 +603,7 @@ pub(super) fn page_with(page: Option<Page>, row: &SqliteRow, place: &str) -> Res
     Ok(page)
 }
 
-/// The entry of a row of [`READ`] or [`FIND`]; `None` when the record stands alone.
+/// The entry in a row of [`READ`] or [`FIND`], or `None` if the row has only the record.
 pub(super) fn entry_if_any(row: &SqliteRow, place: &str) -> Result<Option<Entry>, Error> {
     let at: Option<i64> = row.try_get("idx").map_err(|e| corrupt(place, e))?;
     at.map(|_| entry(row, place)).transpose()
@@ -566,7 +611,8 @@ pub(super) fn entry_if_any(row: &SqliteRow, place: &str) -> Result<Option<Entry>
 
 fn entry(row: &SqliteRow, place: &str) -> Result<Entry, Error> {
     let index = index(integer(row, "idx", place)?, place)?;
-    // The entry's place is spelled out only for an error: recovery reads many entries.
+    // After an error, decode again with the entry's index in the place. Formatting that for every entry would slow
+    // recovery.
     entry_at(index, row, place).or_else(|_| entry_at(index, row, &format!("{place}, entry {}", index.0)))
 }
 
@@ -578,7 +624,7 @@ fn entry_at(index: EntryIndex, row: &SqliteRow, place: &str) -> Result<Entry, Er
     };
     let key = row.try_get("key").map_err(|e| corrupt(place, e))?;
     let body = row.try_get("body").map_err(|e| corrupt(place, e))?;
-    let writer = writer(row, ("epoch", "executor"), place)?;
+    let writer = writer(row, "epoch", "executor", place)?;
     Ok(Entry { index, writer, entry: NewEntry { kind, key, body } })
 }
 

@@ -1,8 +1,13 @@
-//! The one task of a process that writes: it collects calls of all agents and carries them in one transaction.
+//! The one task of a process that writes. It collects the calls of all agents, and commits each batch as one
+//! transaction.
+//!
+//! A commit counts only if its generation is still current afterwards (see the parent module). If not, the batch is
+//! repeated in the next generation. Its appends are then *doubtful*: they may have been copied there, so each is looked
+//! up before it is written again.
 
 mod mark;
 
-use super::generation::{BUSY_TIMEOUT, Directory, Held, LONGEST_LOOK, classify, is_busy};
+use super::generation::{BUSY_TIMEOUT, Directory, Held, MAX_COUNTED_WAIT, classify, is_busy};
 use super::rows::{Addressed, Claim, Rows};
 use super::{Counters, Point};
 use crate::oplog::call::Call;
@@ -18,16 +23,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// One transaction.
+/// The limits of a batch, which is one transaction.
 pub(super) const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 8 };
 
-/// A transaction that takes so long has a slow disk under it.
+/// After a batch that took this long, the writer pauses so that other processes can get the lock.
 const SLOW: Duration = Duration::from_millis(100);
 
-/// Agents whose oplog's number is remembered; then all are forgotten and looked up again.
+/// The most agents whose oplog's number is remembered. Beyond that all are forgotten, and looked up again.
 const MAX_KNOWN: usize = 100_000;
 
-/// A success: claims say all of it, appends the next index, the others nothing.
+/// The answer to a successful call whose caller needs no index.
 const DONE: Claimed = Claimed { next: EntryIndex(0), snapshot: None };
 
 #[derive(Debug)]
@@ -50,11 +55,12 @@ impl Queued for Job {
 struct Pending {
     job: Job,
     outcome: Option<Result<Claimed, Error>>,
-    /// It was committed to a generation that then turned out not to be current: it may have been copied into the next.
+    /// Whether the call was committed to a generation that was being replaced. It may have been copied into the next
+    /// one.
     doubtful: bool,
 }
 
-/// An open generation, and numbers that were committed in it.
+/// A connection to a generation, with a cache of the numbers that its rows use for executors and oplogs.
 struct Link {
     held: Held,
     place: String,
@@ -63,21 +69,24 @@ struct Link {
     oplogs: HashMap<AgentId, i64>,
     /// Where this process last saw oplogs end, by their numbers. Others may have made them longer, but never shorter.
     ends: HashMap<i64, EntryIndex>,
-    /// Seen or made by the running transaction: kept only if it commits.
+    /// The three `fresh_` fields have what the running transaction read or created. It joins the cache only if that
+    /// commits.
     fresh_writers: HashMap<ExecutorId, i64>,
     fresh_oplogs: Vec<(AgentId, i64)>,
     fresh_ends: Vec<(i64, EntryIndex)>,
 }
 
+/// How one attempt to commit a batch ended.
 enum Round {
+    /// The batch is committed. It deleted the oplogs with these numbers.
     Committed(Vec<i64>),
-    /// From the beginning: the generation changed or has to, or an append at a known end was refused.
+    /// The batch must be repeated, because the generation changed or an append at a known end was refused.
     Again,
-    /// The store could not be had: nothing of this round was written.
+    /// No transaction could begin, so this attempt wrote nothing.
     Refused(Error),
-    /// A statement failed: nothing of this round was written.
+    /// A statement failed, so this attempt wrote nothing.
     Failed(Error),
-    /// The commit itself failed.
+    /// The commit or the check after it failed, so the outcome is unknown.
     Ambiguous(String),
 }
 
@@ -85,13 +94,16 @@ enum Round {
 struct Refusal {
     batch: Vec<Pending>,
     error: Error,
-    /// Then it may lie with one of the calls (disk full under a large one).
+    /// Whether a statement failed. Then one call may be the cause, such as a large one that fills the disk.
     by_a_statement: bool,
 }
 
+/// The result of trying to take the write lock.
 enum Begun {
     Yes,
+    /// A newer generation exists or is being made.
     Superseded,
+    /// Another process has held the lock for `step_around_after` without a commit.
     Frozen,
     No(Error),
 }
@@ -118,38 +130,48 @@ impl WriterTask {
         while let Some(jobs) = queue.next_batch().await {
             let batch = jobs.into_iter().map(|job| Pending { job, outcome: None, doubtful: false }).collect();
             let began = Instant::now();
-            self.carry(batch).await;
+            self.run_batch(batch).await;
             if began.elapsed() >= SLOW {
-                // Others look for the lock now and then: taken again at once, it would hardly ever be free for them.
+                // Other processes poll for the lock. If this one took it again at once, they would hardly ever get it.
                 tokio::time::sleep(2 * BUSY_TIMEOUT).await;
             }
         }
+
         if let Some(link) = self.link.take() {
             drop(link.connection.close().await);
         }
     }
 
-    /// One transaction for all; if that fails for a reason that may lie with one of them, one for each.
-    async fn carry(&mut self, batch: Vec<Pending>) {
+    /// Commits `batch` as one transaction. If that fails and one call may be the cause, it commits each call on its
+    /// own.
+    async fn run_batch(&mut self, batch: Vec<Pending>) {
         let Err(Refusal { batch, error, by_a_statement }) = self.commit(batch).await else { return };
         if batch.len() == 1 || !by_a_statement {
-            return batch.into_iter().for_each(|pending| refuse(pending, &error));
+            for pending in batch {
+                refuse(pending, &error);
+            }
+            return;
         }
+
         for pending in batch {
             if let Err(Refusal { batch, error, .. }) = self.commit(vec![pending]).await {
-                batch.into_iter().for_each(|pending| refuse(pending, &error));
+                for pending in batch {
+                    refuse(pending, &error);
+                }
             }
         }
     }
 
-    /// Answers everybody, or returns them with why nothing was written.
+    /// Commits `batch` and answers its calls. If that is refused, it returns the unanswered batch with the reason.
     async fn commit(&mut self, mut batch: Vec<Pending>) -> Result<(), Refusal> {
         let deadline = Instant::now() + self.directory.settings.give_up_after;
         loop {
             match self.round(&mut batch, deadline).await {
                 Round::Committed(deleted) => {
                     self.purge(deleted).await;
-                    batch.into_iter().for_each(answer);
+                    for pending in batch {
+                        answer(pending);
+                    }
                     return Ok(());
                 }
                 Round::Again => {}
@@ -169,6 +191,7 @@ impl WriterTask {
         }
     }
 
+    /// Makes one attempt to commit `batch`.
     async fn round(&mut self, batch: &mut [Pending], deadline: Instant) -> Round {
         if let Err(error) = self.connect(deadline).await {
             return Round::Refused(error);
@@ -190,6 +213,7 @@ impl WriterTask {
                 return Round::Refused(error);
             }
         }
+
         let deleted = match self.apply(batch).await {
             Ok(Some(deleted)) => deleted,
             Ok(None) => {
@@ -201,11 +225,12 @@ impl WriterTask {
                 return Round::Failed(error);
             }
         };
+
         self.directory.settings.at(Point::Written).await;
         self.finish(batch, deleted).await
     }
 
-    /// Commits, and finds out whether that counts.
+    /// Commits the transaction, and then checks that its generation is still current.
     async fn finish(&mut self, batch: &mut [Pending], deleted: Vec<i64>) -> Round {
         let Some(link) = self.link.as_mut() else { return Round::Again };
         let number = link.held.number;
@@ -215,6 +240,7 @@ impl WriterTask {
             return Round::Ambiguous(what);
         }
         link.keep();
+
         self.directory.settings.at(Point::Committed).await;
         match self.directory.superseded(number) {
             Ok(false) => {
@@ -240,7 +266,8 @@ impl WriterTask {
         let number = held.number;
         let mut connection = self.directory.connect(number).await?;
         self.directory.migrate(number, &mut connection).await?;
-        self.directory.settle()?;
+        self.directory.sync()?;
+
         let place = self.directory.database(number).display().to_string();
         self.link = Some(Link {
             held,
@@ -269,7 +296,7 @@ impl WriterTask {
         link.fresh_writers.clear();
         link.fresh_oplogs.clear();
         link.fresh_ends.clear();
-        // SQLite may have rolled back by itself (disk full); then the connection is not worth trusting.
+        // This fails if SQLite has rolled back by itself, as on a full disk. Then use a new connection, to be safe.
         if sqlx::query("ROLLBACK").execute(&mut link.connection).await.is_err() {
             self.leave().await;
             let deadline = Instant::now() + self.directory.settings.give_up_after;
@@ -277,7 +304,7 @@ impl WriterTask {
         }
     }
 
-    /// Takes the write lock. Frozen: it was held, and no commit by anybody was seen, for `step_around_after`.
+    /// Takes the write lock by beginning a transaction.
     async fn begin(&mut self, deadline: Instant) -> Begun {
         let Some(link) = self.link.as_mut() else { return Begun::Superseded };
         let mut seen = None;
@@ -294,43 +321,48 @@ impl WriterTask {
                 Ok(true) => return Begun::Superseded,
                 Err(error) => return Begun::No(error),
             }
+
+            // `data_version` changes whenever another connection commits.
             let version = sqlx::query("PRAGMA data_version").fetch_one(&mut link.connection).await;
             let version = version.ok().and_then(|row| row.try_get::<i64, _>(0).ok());
-            stuck += looked.elapsed().min(LONGEST_LOOK);
+            stuck += looked.elapsed().min(MAX_COUNTED_WAIT);
             looked = Instant::now();
             if seen != version {
                 seen = version;
                 stuck = Duration::ZERO;
             }
+
             if stuck >= self.directory.settings.step_around_after {
                 return Begun::Frozen;
             }
             if Instant::now() >= deadline {
                 return Begun::No(Error::Unavailable(format!("{}: locked by another process", link.place)));
             }
-            // SQLite has waited inside the call already; a shorter pause lets others of this process run.
+            // SQLite has already waited inside the call. This short pause only lets other tasks run.
             tokio::time::sleep(BUSY_TIMEOUT / 20).await;
         }
     }
 
-    /// Every call's outcome under the running transaction; returns the oplogs that were deleted. `None`: it must be
-    /// rolled back and repeated.
+    /// Runs the batch's calls in the open transaction, and notes each one's outcome.
+    ///
+    /// Returns the numbers of the deleted oplogs, or `None` if the transaction must be rolled back and repeated.
     async fn apply(&mut self, batch: &mut [Pending]) -> Result<Option<Vec<i64>>, Error> {
         let fencing = self.directory.settings.fencing;
         let Some(link) = self.link.as_mut() else { return Ok(None) };
         let mut deleted = Vec::new();
-        let (mut claims, mut appends) = (Vec::new(), Vec::new());
+
+        // Claims and appends are only collected here, and are written together afterwards.
+        let mut claims = Vec::new();
+        let mut appends = Vec::new();
         for (at, pending) in batch.iter_mut().enumerate() {
             let outcome = match &pending.job.call {
                 Call::Append(append) => {
                     pending.outcome = if pending.doubtful { link.copied(append).await? } else { None };
                     if pending.outcome.is_none() {
                         pending.doubtful = false;
-                        appends.push((
-                            at,
-                            link.oplog(&append.agent).await?,
-                            link.writer(append.writer.executor).await?,
-                        ));
+                        let oplog = link.oplog(&append.agent).await?;
+                        let writer = link.writer(append.writer.executor).await?;
+                        appends.push((at, oplog, writer));
                     }
                     continue;
                 }
@@ -338,13 +370,13 @@ impl WriterTask {
                     claims.push((at, link.claimant(writer.executor).await?));
                     continue;
                 }
-                Call::Delete { agent, writer, expected } => {
-                    let outcome = link.delete(agent, *writer, *expected).await;
-                    outcome.map(|oplog| {
+                Call::Delete { agent, writer, expected } => match link.delete(agent, *writer, *expected).await {
+                    Ok(oplog) => {
                         deleted.push(oplog);
-                        DONE
-                    })
-                }
+                        Ok(DONE)
+                    }
+                    Err(error) => Err(error),
+                },
                 Call::Suspend { agent, writer } => link.suspend(agent, *writer).await,
                 Call::MoveOut { agent, writer, chunk } => link.move_out(agent, *writer, chunk).await,
                 Call::AppendChunk { stubs, chunk } => {
@@ -358,11 +390,14 @@ impl WriterTask {
             };
             pending.outcome = Some(individual(outcome)?);
         }
+
         link.claim_all(batch, claims).await?;
-        Ok(link.append_all(batch, appends, fencing).await?.then_some(deleted))
+        let is_applied = link.append_all(batch, appends, fencing).await?;
+        Ok(is_applied.then_some(deleted))
     }
 
-    /// Best effort, after the deletion is durable: what stays is invisible, and removed by the next claim or deletion.
+    /// Removes the rows of deleted oplogs, once the deletion is durable. If that fails, the rows stay invisible, and
+    /// the next claim or deletion removes them.
     async fn purge(&mut self, deleted: Vec<i64>) {
         let deadline = Instant::now() + self.directory.settings.give_up_after;
         for oplog in deleted {
@@ -386,6 +421,7 @@ impl WriterTask {
             Begun::Superseded | Begun::Frozen => return Ok(false),
             Begun::No(error) => return Err(error),
         }
+
         let Some(link) = self.link.as_mut() else { return Ok(false) };
         let purged = link.rows().purge(oplog).await;
         let end = if purged.is_ok() { "COMMIT" } else { "ROLLBACK" };
@@ -399,7 +435,8 @@ impl WriterTask {
     }
 }
 
-/// Refusals belong to one call; anything else ends the transaction.
+/// Separates the errors that concern one call, which stay in the inner result, from those that end the whole
+/// transaction.
 fn individual(outcome: Result<Claimed, Error>) -> Result<Result<Claimed, Error>, Error> {
     match outcome {
         Ok(_) | Err(Error::Fenced { .. } | Error::IndexConflict { .. } | Error::Invalid(_) | Error::Corrupt { .. }) => {
@@ -409,12 +446,13 @@ fn individual(outcome: Result<Claimed, Error>) -> Result<Result<Claimed, Error>,
     }
 }
 
-/// A caller that is gone took its interest along; what was written stays written.
+/// Sends the outcome to the caller. If the caller is gone, the outcome is dropped, and the write stays.
 fn answer(pending: Pending) {
     let outcome = pending.outcome.unwrap_or_else(|| Err(Error::Unknown("the call was not carried out".into())));
     drop(pending.job.answer.send(outcome));
 }
 
+/// Fails a call. A doubtful one may be stored, so for it `Unavailable` becomes `Unknown`.
 fn refuse(pending: Pending, error: &Error) {
     let error = match (error, pending.doubtful) {
         (Error::Unavailable(what), true) => {
@@ -430,7 +468,7 @@ impl Link {
         Rows { link: &mut self.connection, place: &self.place }
     }
 
-    /// What the transaction learnt is committed now.
+    /// Adds what the transaction read or created to the cache, now that it is committed.
     fn keep(&mut self) {
         if self.oplogs.len() >= MAX_KNOWN {
             self.oplogs.clear();
@@ -441,7 +479,7 @@ impl Link {
         self.oplogs.extend(self.fresh_oplogs.drain(..));
     }
 
-    /// The number of `executor`; -1, which no row has, if it never claimed anything.
+    /// The number of `executor`. If it has never claimed an oplog, this is -1, which matches no row.
     async fn writer(&mut self, executor: ExecutorId) -> Result<i64, Error> {
         let known = self.writers.get(&executor).or_else(|| self.fresh_writers.get(&executor));
         if let Some(id) = known {
@@ -462,7 +500,7 @@ impl Link {
         Ok(id)
     }
 
-    /// The number of `executor`, which has one from now on.
+    /// The number of `executor`, which is created if it has none.
     async fn claimant(&mut self, executor: ExecutorId) -> Result<i64, Error> {
         let mut id = self.writer(executor).await?;
         if id < 0 {
@@ -472,7 +510,7 @@ impl Link {
         Ok(id)
     }
 
-    /// Carries out the batch's claims together; each is its place in the batch, and its claimant's number.
+    /// Writes the batch's claims together. Each of `claims` is a position in `batch`, and the number of its executor.
     async fn claim_all(&mut self, batch: &mut [Pending], claims: Vec<(usize, i64)>) -> Result<(), Error> {
         let named = claims.iter().filter_map(|(at, writer)| {
             let (agent, shard, offered) = batch.get(*at)?.job.call.as_claim()?;
@@ -487,8 +525,11 @@ impl Link {
         Ok(())
     }
 
-    /// The same for its appends; each is its place in the batch, and the numbers of its oplog and its writer. `false`: the
-    /// transaction must be rolled back. Its repetition looks up the ends, and so tells which append is refused.
+    /// Writes the batch's appends together. Each of `appends` is a position in `batch`, and the numbers of its oplog
+    /// and its executor.
+    ///
+    /// Returns `false` if the cheaper statement for known ends refused one, and then the transaction must be rolled
+    /// back. Those ends are forgotten, so the next attempt makes the full check, which shows the refused append.
     async fn append_all(
         &mut self,
         batch: &mut [Pending],
@@ -500,16 +541,23 @@ impl Link {
             Some(Addressed { append, oplog: *oplog, writer: *writer })
         });
         let addressed: Vec<_> = addressed.collect();
-        let outcomes = if !addressed.iter().all(|it| self.ends.get(&it.oplog) == Some(&it.append.expected)) {
+
+        let are_ends_known = addressed.iter().all(|it| self.ends.get(&it.oplog) == Some(&it.append.expected));
+        let outcomes = if !are_ends_known {
             self.rows().append(&addressed, fencing).await?
         } else if self.rows().append_at_known_ends(&addressed, fencing).await? {
             addressed.iter().map(|it| Ok(it.append.end())).collect()
         } else {
-            addressed.iter().for_each(|it| _ = self.ends.remove(&it.oplog));
+            for Addressed { oplog, .. } in &addressed {
+                self.ends.remove(oplog);
+            }
             return Ok(false);
         };
+
         for ((at, oplog, _), outcome) in appends.into_iter().zip(outcomes) {
-            self.fresh_ends.extend(outcome.as_ref().ok().map(|next| (oplog, *next)));
+            if let Ok(next) = &outcome {
+                self.fresh_ends.push((oplog, *next));
+            }
             if let Some(pending) = batch.get_mut(at) {
                 pending.outcome = Some(outcome.map(|next| Claimed { next, snapshot: None }));
             }
@@ -519,31 +567,35 @@ impl Link {
 
     async fn claim(&mut self, claims: &[Claim<'_>]) -> Result<Vec<Result<Claimed, Error>>, Error> {
         let outcomes = self.rows().claim(claims).await?;
-        let kept = outcomes.into_iter().zip(claims).map(|(outcome, claim)| {
-            outcome.map(|(claimed, oplog)| {
-                self.fresh_oplogs.push((claim.agent.clone(), oplog));
-                self.fresh_ends.push((oplog, claimed.next));
-                claimed
-            })
-        });
-        Ok(kept.collect())
+        let mut results = Vec::with_capacity(outcomes.len());
+        for (outcome, claim) in outcomes.into_iter().zip(claims) {
+            if let Ok((claimed, oplog)) = &outcome {
+                self.fresh_oplogs.push((claim.agent.clone(), *oplog));
+                self.fresh_ends.push((*oplog, claimed.next));
+            }
+            results.push(outcome.map(|(claimed, _)| claimed));
+        }
+        Ok(results)
     }
 
     /// Returns the oplog's number, for the purge.
     async fn delete(&mut self, agent: &AgentId, writer: Writer, expected: EntryIndex) -> Result<i64, Error> {
         let id = self.writer(writer.executor).await?;
-        self.rows().delete(agent, (writer, id), expected).await
+        self.rows().delete(agent, writer, id, expected).await
     }
 
-    /// What became of an append that was committed to a generation that was not current any more; `None`: it is not in this one.
+    /// Looks for a doubtful append in this generation, and returns its outcome. Returns `None` if it was not copied
+    /// here.
     async fn copied(&mut self, append: &Append) -> Result<Option<Result<Claimed, Error>>, Error> {
         if self.rows().archived(append).await? {
             let agent = append.agent.as_str();
             let what = format!("entries of {agent} were archived while the generation changed: read them back");
             return Ok(Some(Err(Error::Unknown(format!("{}: {what}", self.place)))));
         }
-        let held = self.rows().holds(append).await?;
-        Ok(held.then(|| Ok(Claimed { next: append.end(), snapshot: None })))
+        if !self.rows().holds(append).await? {
+            return Ok(None);
+        }
+        Ok(Some(Ok(Claimed { next: append.end(), snapshot: None })))
     }
 
     async fn suspend(&mut self, agent: &AgentId, writer: Writer) -> Result<Claimed, Error> {
@@ -553,14 +605,15 @@ impl Link {
     }
 
     async fn append_chunk(&mut self, stubs: &Append, chunk: &Chunk) -> Result<Claimed, Error> {
-        let ids = (self.oplog(&stubs.agent).await?, self.writer(stubs.writer.executor).await?);
-        let next = self.rows().append_chunk(stubs, ids, chunk).await?;
+        let oplog = self.oplog(&stubs.agent).await?;
+        let writer = self.writer(stubs.writer.executor).await?;
+        let next = self.rows().append_chunk(stubs, oplog, writer, chunk).await?;
         Ok(Claimed { next, snapshot: None })
     }
 
     async fn move_out(&mut self, agent: &AgentId, writer: Writer, chunk: &Chunk) -> Result<Claimed, Error> {
         let id = self.writer(writer.executor).await?;
-        self.rows().move_out(agent, (writer, id), chunk).await?;
+        self.rows().move_out(agent, writer, id, chunk).await?;
         Ok(DONE)
     }
 }

@@ -1,6 +1,6 @@
-//! Where credentials come from. None of them is ever shown.
+//! Reads S3 credentials from a file, and reads it again regularly so that keys can be rotated. No error shows a key.
 
-use super::told::NoCredentials;
+use super::errors::NoCredentials;
 use async_trait::async_trait;
 use leasehold_credentials::File;
 use object_store::CredentialProvider;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// How long keys of a file are used until it is read again.
+/// How long the keys are used before the file is read again.
 const FRESH: Duration = Duration::from_secs(10);
 
 /// Keys in a file.
@@ -22,7 +22,7 @@ pub(super) struct FromFile {
 }
 
 impl FromFile {
-    /// Reads them, so that a file that is of no use is told of at once.
+    /// Reads the file once, so that an unusable one is reported at the start.
     ///
     /// # Errors
     /// What is wrong with it.
@@ -33,7 +33,7 @@ impl FromFile {
 }
 
 /// # Errors
-/// What is wrong with the file, without what stands in it.
+/// What is wrong with the file. The text never quotes its content.
 fn load(path: &Path) -> Result<AwsCredential, String> {
     let file = File::new("oplog.archive.credentials_file", path);
     keys(&file.read()?.text).map_err(|why| file.error(format_args!("cannot be used: {why}")).into())
@@ -42,18 +42,23 @@ fn load(path: &Path) -> Result<AwsCredential, String> {
 /// The keys in `text`, in the section `default` or before any.
 ///
 /// # Errors
-/// Which is missing.
+/// Which key is missing or malformed.
 fn keys(text: &str) -> Result<AwsCredential, String> {
-    let (mut id, mut secret, mut token, mut ours) = (None, None, None, true);
+    let mut id = None;
+    let mut secret = None;
+    let mut token = None;
+    let mut in_default_section = true;
     for line in text.lines().map(str::trim) {
         if let Some(section) = line.strip_prefix('[') {
-            ours = section.trim_end_matches(']').trim() == "default";
+            in_default_section = section.trim_end_matches(']').trim() == "default";
         }
-        let Some((name, value)) = line.split_once('=').filter(|_| ours && !line.starts_with(['#', ';', '['])) else {
+        if !in_default_section || line.starts_with(['#', ';', '[']) {
             continue;
-        };
+        }
+        let Some((name, value)) = line.split_once('=') else { continue };
+
         let value = value.trim();
-        // What would make no header: it is not sent, and an error would show it.
+        // Such a value is invalid in an HTTP header, and the error about that would show it.
         if value.chars().any(|c| c.is_control() || c.is_whitespace()) {
             return Err(format!("the value of {} has spaces in it", name.trim().to_lowercase()));
         }
@@ -65,6 +70,7 @@ fn keys(text: &str) -> Result<AwsCredential, String> {
             _ => {}
         }
     }
+
     let missing = |name: &str| format!("there is no {name} in its section [default]");
     let key_id = id.ok_or_else(|| missing("aws_access_key_id"))?;
     let secret_key = secret.ok_or_else(|| missing("aws_secret_access_key"))?;
@@ -82,6 +88,7 @@ impl CredentialProvider for FromFile {
         {
             return Ok(Arc::clone(keys));
         }
+
         let path = self.path.clone();
         let keys = tokio::task::spawn_blocking(move || load(&path)).await?;
         let keys =

@@ -1,6 +1,8 @@
-//! A folder as blob storage. `object_store` writes a file beside the place (`NAME#1`), syncs it, links it into place, and syncs the folder. Here
-//! the folders above are synced too, which another put may have made and not synced yet; and an object that was there before, of which nobody
-//! may know whether its sync came to its end.
+//! A folder as blob storage.
+//!
+//! `object_store` writes a temporary file (`NAME#1`), syncs it, links it into place and syncs its folder. That is not
+//! enough for durability: another put may have created a parent folder, or the object itself, and not synced it yet. So
+//! this module also syncs the object and all folders above it.
 
 use super::{Begin, Outcome};
 use crate::oplog::Error;
@@ -18,14 +20,14 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-/// A file that tells the archive's folder from the empty place where its file system is mounted, or from one that somebody made anew.
+/// The file that marks a folder as an archive. It tells the archive from an empty mount point or a recreated folder.
 const MARK: &str = "leasehold-archive";
 
 /// The folder that the archive's URL names.
 #[derive(Debug, Clone)]
 pub(super) struct Folder {
     path: PathBuf,
-    /// If it was not there at first, opened by the first call that finds it.
+    /// The client. If the folder was missing at the start, the first call that finds it creates the client.
     store: Arc<OnceCell<Arc<LocalFileSystem>>>,
 }
 
@@ -34,8 +36,10 @@ impl Folder {
         Self { path, store: Arc::new(OnceCell::new_with(store)) }
     }
 
+    /// Checks that the archive's mark is still there, and returns the client.
+    ///
     /// # Errors
-    /// The folder is not there, or not the one that was meant.
+    /// If the folder is missing, or is not marked as an archive.
     pub async fn ready(&self) -> Outcome<Arc<dyn ObjectStore>> {
         self.present().await?;
         let path = self.path.clone();
@@ -47,15 +51,15 @@ impl Folder {
         let mark = self.path.join(MARK);
         let there = tokio::task::spawn_blocking(move || fs::symlink_metadata(mark)).await?;
         there.map(drop).map_err(|error| {
-            let told = format!("its file {MARK} is not there");
-            failed(if error.kind() == io::ErrorKind::NotFound { io::Error::new(error.kind(), told) } else { error })
+            let message = format!("its file {MARK} is not there");
+            failed(if error.kind() == io::ErrorKind::NotFound { io::Error::new(error.kind(), message) } else { error })
         })
     }
 
-    /// Makes an object and all folders between it and this one durable, whoever made them.
+    /// Syncs an object and every folder from this one down to it, whoever created them.
     pub async fn sync(&self, object: &Path) -> Outcome<()> {
-        let (root, parts) =
-            (self.path.clone(), object.parts().map(|part| part.as_ref().to_owned()).collect::<Vec<_>>());
+        let root = self.path.clone();
+        let parts: Vec<_> = object.parts().map(|part| part.as_ref().to_owned()).collect();
         let synced = tokio::task::spawn_blocking(move || {
             let mut path = root;
             sync(&path)?;
@@ -77,26 +81,27 @@ fn sync(path: &std::path::Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Makes the folder, durably, if it is not there, and marks it as an archive.
-fn made(path: &std::path::Path) -> io::Result<PathBuf> {
-    let mut there = path;
-    while !there.exists() {
-        let Some(above) = there.parent() else { break };
-        there = above;
+/// Creates the folder if it is missing, marks it as an archive, and makes both durable. Returns its canonical path.
+fn create_archive(path: &std::path::Path) -> io::Result<PathBuf> {
+    let mut existing = path;
+    while !existing.exists() {
+        let Some(above) = existing.parent() else { break };
+        existing = above;
     }
+
     fs::create_dir_all(path)?;
-    for folder in path.ancestors().skip(1).take_while(|folder| folder.starts_with(there)) {
+    for folder in path.ancestors().skip(1).take_while(|folder| folder.starts_with(existing)) {
         sync(folder)?;
     }
+
     let path = path.canonicalize()?;
     File::options().create(true).append(true).open(path.join(MARK))?.sync_all()?;
     sync(&path)?;
     Ok(path)
 }
 
-/// Runs calls of the file system on a thread for such. On a network mount whose server is away they end when it pleases it: nobody waits longer
-/// than `within`.
-async fn asked<T: Send + 'static>(
+/// Runs `ask` on a blocking thread, and waits at most `within`, because calls to a network mount can hang for ever.
+async fn run_blocking<T: Send + 'static>(
     path: &std::path::Path,
     within: Duration,
     ask: impl FnOnce() -> T + Send + 'static,
@@ -111,11 +116,12 @@ async fn asked<T: Send + 'static>(
 /// Whether the folder at `path` is marked as an archive.
 pub(super) async fn is_begun(path: &std::path::Path, within: Duration) -> Result<bool, Error> {
     let mark = path.join(MARK);
-    asked(path, within, move || mark.symlink_metadata().is_ok()).await
+    run_blocking(path, within, move || mark.symlink_metadata().is_ok()).await
 }
 
-/// Whether the folder at `path` finds its mark by another spelling too. Then `counter/a` and `counter/A` would have one folder, and the sweep for
-/// one of them would delete the other's objects.
+/// Whether the file system at `path` ignores case, which is tested on the mark's name.
+///
+/// If so, `counter/a` and `counter/A` would share a folder, and the sweep for one would delete the other's objects.
 fn folds_case(path: &std::path::Path) -> bool {
     let found = |name: &str| fs::symlink_metadata(path.join(name)).ok().map(|file| (file.dev(), file.ino()));
     found(MARK).is_some_and(|mark| found(&MARK.to_uppercase()) == Some(mark))
@@ -131,16 +137,18 @@ fn opened(path: &std::path::Path) -> io::Result<Arc<LocalFileSystem>> {
     Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
 }
 
-/// The folder at `path`. If there is no archive, one is begun when `begin` says so; otherwise every call fails until it is there.
+/// Opens the folder at `path`. If it has no archive, `begin` says whether to create one. Otherwise every call fails
+/// until there is one.
 pub(super) async fn open(
     path: &std::path::Path,
     cluster: &ClusterName,
-    (begin, within): (Begin, Duration),
+    begin: Begin,
+    within: Duration,
 ) -> Result<Folder, Error> {
     let folder = path.to_owned();
-    let found = asked(path, within, move || {
+    let found = run_blocking(path, within, move || {
         let found = match begin {
-            Begin::IfNone => made(&folder)?,
+            Begin::IfNone => create_archive(&folder)?,
             Begin::Never => match folder.canonicalize() {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Folder::new(folder, None)),
                 found => found?,
@@ -149,15 +157,17 @@ pub(super) async fn open(
         let store = opened(&found)?;
         Ok(Folder::new(found, Some(store)))
     });
+
     let found = match (begin, found.await) {
         (Begin::Never, Err(_)) => return Ok(Folder::new(path.to_owned(), None)),
         (Begin::Never | Begin::IfNone, found) => found?,
     };
+
     found.map_err(|error: io::Error| {
         let shown = format!("archive file://{} of {cluster}", path.display());
         let advice = "it must be one that the executor's user may write to, or one that can be made";
-        let told = format!("{shown}: the folder cannot be used: {error}; {advice}");
-        let waits = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded, io::ErrorKind::ReadOnlyFilesystem];
-        if waits.contains(&error.kind()) { Error::Unavailable(told) } else { Error::Invalid(told) }
+        let message = format!("{shown}: the folder cannot be used: {error}; {advice}");
+        let temporary = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded, io::ErrorKind::ReadOnlyFilesystem];
+        if temporary.contains(&error.kind()) { Error::Unavailable(message) } else { Error::Invalid(message) }
     })
 }

@@ -1,8 +1,10 @@
-//! The HTTP client under S3: hyper over rustls with ring, as everywhere in this workspace. `object_store` signs, repeats and reads; here is one
-//! attempt with its deadline, and what S3 refuses becomes a typed error.
+//! The HTTP client for S3: hyper over rustls with ring, as everywhere in this workspace.
+//!
+//! `object_store` signs requests, retries them and parses the answers. This module makes a single attempt with a
+//! deadline, and turns S3's refusals into typed errors.
 
 use super::MAX_CALLS;
-use super::told::{NoCredentials, Refusal, Slow};
+use super::errors::{NoCredentials, Refusal, Slow};
 use crate::tls;
 use async_trait::async_trait;
 use http_body_util::{BodyExt, Limited};
@@ -20,21 +22,21 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A connection that nobody used for so long is closed: servers close theirs after a minute or so.
+/// How long an unused connection is kept. Servers close theirs after about a minute.
 const IDLE: Duration = Duration::from_secs(20);
 
-/// The most of a refusal that is read.
+/// The most bytes of a refusal's body that are read.
 const MAX_REFUSAL: usize = 64 << 10;
 
-/// The setting that names whom to trust.
+/// The setting that names the file of trusted certificates.
 const CA_KEY: &str = "oplog.archive.ca_file";
 
-/// Makes clients.
+/// Creates HTTP clients for `object_store`.
 #[derive(Debug, Clone)]
 pub(super) struct Connector {
     tls: tls::Connector,
     attempt: Duration,
-    /// S3's own host; others are asked for credentials.
+    /// S3's own host. A request to any other host is one for credentials.
     host: String,
 }
 
@@ -53,8 +55,8 @@ impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         let mut client = Client::builder(TokioExecutor::new());
         client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).pool_max_idle_per_host(MAX_CALLS);
-        let (attempt, host) = (self.attempt, self.host.clone());
-        Ok(HttpClient::new(Service { client: client.build(self.tls.clone()), attempt, host }))
+        let client = client.build(self.tls.clone());
+        Ok(HttpClient::new(Service { client, attempt: self.attempt, host: self.host.clone() }))
     }
 }
 
@@ -73,14 +75,15 @@ impl HttpService for Service {
         let outcome = attempt.unwrap_or_else(|_| Err(HttpError::new(HttpErrorKind::Timeout, Slow(self.attempt))));
         match outcome {
             Err(error) if host != self.host => {
-                let told = format!("{host} was asked for some: {}", deepest(&error));
-                Err(HttpError::new(error.kind(), NoCredentials(told)))
+                let message = format!("{host} was asked for some: {}", deepest(&error));
+                Err(HttpError::new(error.kind(), NoCredentials(message)))
             }
             outcome => outcome,
         }
     }
 }
 
+/// The text of the root cause of `error`.
 fn deepest(error: &HttpError) -> String {
     let first: &(dyn std::error::Error + 'static) = error;
     let last = std::iter::successors(Some(first), |error| (**error).source()).take(16).last();
@@ -88,20 +91,23 @@ fn deepest(error: &HttpError) -> String {
 }
 
 impl Service {
-    /// Up to the answer's head, and all of a refusal.
+    /// Sends `request`, and returns once the answer's head has arrived. The body is read here only if it may be a
+    /// refusal.
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let response = self.client.request(request).await.map_err(|error| {
-            // Whatever was sent may be sent again: objects' paths are used once.
+            // `object_store` may retry either kind, which is safe because a path always has the same bytes.
             let kind = if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request };
             match tls::lasting(&error, CA_KEY) {
                 Some(why) => HttpError::new_boxed(kind, why.into()),
                 None => HttpError::new(kind, error),
             }
         })?;
+
         let (parts, body) = response.into_parts();
         if !may_be_refusal(parts.status) {
             return Ok(HttpResponse::from_parts(parts, HttpResponseBody::new(body.map_err(interrupted))));
         }
+
         let body = Limited::new(body, MAX_REFUSAL).collect().await;
         let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?.to_bytes();
         refusal(&parts, &String::from_utf8_lossy(&body))?;
@@ -113,22 +119,23 @@ fn interrupted(error: hyper::Error) -> HttpError {
     HttpError::new(HttpErrorKind::Interrupted, error)
 }
 
-/// Statuses that `object_store` repeats, or has a meaning for that does not depend on S3's code, are left to it.
+/// Whether an answer's body must be read for S3's error code. That excludes the statuses that `object_store` retries or
+/// interprets by itself.
 fn may_be_refusal(status: StatusCode) -> bool {
-    let left = [
+    let left_to_object_store = [
         StatusCode::NOT_MODIFIED,
         StatusCode::REQUEST_TIMEOUT,
         StatusCode::CONFLICT,
         StatusCode::PRECONDITION_FAILED,
         StatusCode::TOO_MANY_REQUESTS,
     ];
-    let judged = status.is_redirection() || status.is_client_error() || status == StatusCode::NOT_IMPLEMENTED;
-    judged && !left.contains(&status)
+    let is_failure = status.is_redirection() || status.is_client_error() || status == StatusCode::NOT_IMPLEMENTED;
+    is_failure && !left_to_object_store.contains(&status)
 }
 
-/// # Errors
-/// What S3 refuses with. That an object is not there is no refusal, if S3 says so: a wrong bucket has the same status, and so has whatever
-/// else speaks HTTP there.
+/// Turns an error answer into a [`Refusal`], unless it only says that the object does not exist.
+///
+/// That needs the code `NoSuchKey`. The status 404 alone may also mean a wrong bucket, or a server that is not S3.
 fn refusal(parts: &Parts, body: &str) -> Result<(), HttpError> {
     let code = body.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>")).map_or("", |(code, _)| code);
     if parts.status == StatusCode::NOT_FOUND && code == "NoSuchKey" {

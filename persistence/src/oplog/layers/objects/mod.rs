@@ -1,7 +1,7 @@
 //! [`ObjectBlobs`]: blob storage in a folder or in S3-compatible storage, through the crate `object_store`.
 //!
-//! Everything of a cluster is below `URL/CLUSTER/`; nothing outside is read, listed or changed. An object is put under a path that was never
-//! used before and is never written again: so a put that timed out may land later and do no harm, and one that is repeated finds its own bytes.
+//! All objects of a cluster are below `URL/CLUSTER/`, and nothing outside is read, listed or changed. A path always has
+//! the same bytes. So a put that timed out does no harm if it lands later, and a repeated put finds its own bytes.
 //!
 //! | bound | is |
 //! | --- | --- |
@@ -13,13 +13,13 @@
 
 #[cfg(feature = "s3")]
 mod credentials;
+mod errors;
 #[cfg(feature = "files")]
 mod files;
 #[cfg(feature = "s3")]
 mod http;
 #[cfg(feature = "s3")]
 mod s3;
-mod told;
 
 use super::blobs::Blobs;
 use super::chunk;
@@ -39,7 +39,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Calls of one process at once.
+/// The most concurrent calls of one process.
 pub const MAX_CALLS: usize = 16;
 
 /// How often a call to S3 is repeated.
@@ -51,7 +51,7 @@ const CONFLICT_PAUSE: Duration = Duration::from_millis(50);
 /// The largest object that is read, in bytes: no chunk is larger.
 pub const MAX_OBJECT: u64 = chunk::MAX_RAW as u64 + (1 << 20);
 
-/// Objects of a list that are fetched under one deadline.
+/// How many objects of a listing are fetched under one deadline.
 const LISTED: usize = 512;
 
 /// The longest that [`Settings::request_timeout`] may be.
@@ -60,15 +60,16 @@ pub const MAX_TIMEOUT: Duration = Duration::from_secs(300);
 /// How to reach the storage. All but the timeout is for S3.
 #[derive(Clone)]
 pub struct Settings {
-    /// Where it is served, if it is not Amazon's.
+    /// The storage's address, if it is not Amazon's.
     pub endpoint: Option<Endpoint>,
-    /// Its region. `None`: of the environment's `AWS_REGION`, `AWS_DEFAULT_REGION`; with an endpoint `us-east-1` if there is none.
+    /// The region. The default is the environment's `AWS_REGION` or `AWS_DEFAULT_REGION`, or else `us-east-1` if there
+    /// is an endpoint.
     pub region: Option<String>,
-    /// Who calls.
+    /// Where the credentials come from.
     pub credentials: Credentials,
     /// Certificates to trust beside the system's, PEM.
     pub ca_file: Option<PathBuf>,
-    /// Whether an endpoint on another machine may be spoken to without TLS.
+    /// Whether an endpoint on another machine may be used without TLS.
     pub allow_http: bool,
     /// How long a call may take, up to [`MAX_TIMEOUT`].
     pub request_timeout: Duration,
@@ -97,13 +98,14 @@ impl fmt::Debug for Settings {
     }
 }
 
-/// Who calls S3.
+/// Where the credentials for S3 come from.
 #[derive(Clone)]
 pub enum Credentials {
-    /// What AWS's own tools take: `AWS_ACCESS_KEY_ID` with `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`, a web identity, the container's; on
-    /// Amazon's machines the machine's role.
+    /// The sources that AWS's own tools use: the variables `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and
+    /// `AWS_SESSION_TOKEN`, a web identity, the container's credentials, or the role of an Amazon machine.
     Environment,
-    /// A file as AWS's tools write it (`aws_access_key_id = …`), section `default`. It is read anew, so that keys can be changed under it.
+    /// The section `default` of an AWS credentials file (`aws_access_key_id = …`). It is read again regularly, so that
+    /// keys can be rotated.
     File(PathBuf),
     /// These keys.
     Keys {
@@ -116,7 +118,7 @@ pub enum Credentials {
     },
 }
 
-/// Without what is secret.
+/// Hides the secret key and the token.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -134,16 +136,16 @@ pub struct ObjectBlobs(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     store: Store,
-    /// Below which all objects are.
+    /// The folder or prefix that contains all objects.
     root: Path,
-    told: told::Place,
+    place: errors::Place,
     request_timeout: Duration,
     calls: Arc<Semaphore>,
-    /// Whether the storage is asked not to replace what is there; not every one knows how.
+    /// Whether puts ask the storage not to replace an object. This is turned off if the storage does not support it.
     conditional: AtomicBool,
 }
 
-/// What answers the calls.
+/// The backend that stores the objects.
 #[derive(Debug, Clone)]
 enum Store {
     #[cfg(feature = "s3")]
@@ -153,8 +155,10 @@ enum Store {
 }
 
 impl Store {
+    /// The backend's client.
+    ///
     /// # Errors
-    /// The folder is not there, or not the one that was meant.
+    /// If the archive's folder is missing, or is not marked as an archive.
     async fn ready(&self) -> Outcome<Arc<dyn ObjectStore>> {
         match self {
             #[cfg(feature = "s3")]
@@ -164,7 +168,7 @@ impl Store {
         }
     }
 
-    /// Makes an object durable that is there.
+    /// Makes an existing object durable.
     async fn sync(&self, at: &Path) -> Outcome<()> {
         let _ = at;
         match self {
@@ -176,24 +180,35 @@ impl Store {
     }
 }
 
-/// Whether an archive may be begun in a folder that has none. Where the file system of one is not mounted there is none either, and what was
-/// written into that empty place would be out of reach as soon as it is mounted again.
+/// Whether a new archive may be created in a folder that has none.
+///
+/// A folder whose file system is not mounted also looks empty. Objects that were written there would be hidden once it
+/// is mounted again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Begin {
-    /// Only right as long as no list names an object ([`super::ChunkStore::has_objects`]).
+    /// Create the archive if there is none. This is safe only while no list names an object
+    /// ([`super::ChunkStore::has_objects`]).
     IfNone,
-    /// Nothing is made; the archive is away until it is there.
+    /// Create nothing. Calls fail as unavailable until the archive exists.
     Never,
 }
 
-/// A list that is being read.
+/// A listing that is being read, in batches of [`LISTED`] objects.
 type Listed = Chunks<BoxStream<'static, Outcome<ObjectMeta>>>;
 
-/// What a call came to.
+/// How far [`Blobs::list`] has come.
+enum ListProgress {
+    NotStarted,
+    Reading(Listed),
+    /// An error was reported, which ends the listing.
+    Failed,
+}
+
+/// The result of a call to the backend.
 type Outcome<T> = Result<T, object_store::Error>;
 
 impl ObjectBlobs {
-    /// Whether there is an archive at `url`: of S3 that is taken for granted, a folder is looked at, for `within` at most.
+    /// Whether there is an archive at `url`. For S3 this is assumed. A folder is checked, for at most `within`.
     ///
     /// # Errors
     /// [`Error::Unavailable`] when the folder's file system does not answer.
@@ -208,19 +223,22 @@ impl ObjectBlobs {
         }
     }
 
-    /// The archive of `cluster` at `url`, begun there if there is none. S3 is not called yet, see [`ObjectBlobs::check`].
+    /// Opens the archive of `cluster` at `url`, and creates it if there is none. S3 is not called yet: see
+    /// [`ObjectBlobs::check`].
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the settings make no sense (names what to do) or the backend was not built in (names the cargo feature);
-    /// [`Error::Unavailable`] when the folder may be usable later: its file system is full, read-only or slow.
+    /// [`Error::Invalid`] when the settings make no sense (names what to do) or the backend was not built in (names the
+    /// cargo feature); [`Error::Unavailable`] when the folder may be usable later: its file system is full, read-only
+    /// or slow.
     pub async fn open(url: &ArchiveUrl, cluster: &ClusterName, settings: &Settings) -> Result<Self, Error> {
         Self::open_or(Begin::IfNone, url, cluster, settings).await
     }
 
-    /// The same; `begin` says whether a folder may be made and marked as an archive.
+    /// As [`ObjectBlobs::open`], but `begin` says whether a folder may be created and marked as an archive.
     ///
     /// # Errors
-    /// As [`ObjectBlobs::open`]. A folder that is not there and must not be made is away until it is there.
+    /// As [`ObjectBlobs::open`]. With [`Begin::Never`], a missing folder is no error here, but calls fail until it
+    /// exists.
     pub async fn open_or(
         begin: Begin,
         url: &ArchiveUrl,
@@ -233,12 +251,13 @@ impl ObjectBlobs {
             let given = settings.request_timeout;
             return Err(invalid(format!("a request timeout of {given:?}: more than 0 and at most {MAX_TIMEOUT:?}")));
         }
+
         match url {
             #[cfg(feature = "files")]
             ArchiveUrl::Files(path) => {
-                let folder = files::open(path, cluster, (begin, settings.request_timeout)).await?;
-                let told = told::Place { shown: format!("{url}/{cluster}"), kind: told::Kind::Files };
-                Self::new(Store::Folder(folder), (cluster.as_str().to_owned(), told), settings)
+                let folder = files::open(path, cluster, begin, settings.request_timeout).await?;
+                let place = errors::Place { shown: format!("{url}/{cluster}"), kind: errors::Kind::Files };
+                Self::new(Store::Folder(folder), cluster.as_str().to_owned(), place, settings)
             }
             #[cfg(not(feature = "files"))]
             ArchiveUrl::Files(_) => {
@@ -247,8 +266,8 @@ impl ObjectBlobs {
             #[cfg(feature = "s3")]
             ArchiveUrl::S3 { bucket, prefix } => {
                 let (store, kind) = s3::open(bucket, settings).map_err(invalid)?;
-                let told = told::Place { shown: format!("{url}/{cluster}"), kind };
-                Self::new(Store::S3(store), (format!("{prefix}/{cluster}"), told), settings)
+                let place = errors::Place { shown: format!("{url}/{cluster}"), kind };
+                Self::new(Store::S3(store), format!("{prefix}/{cluster}"), place, settings)
             }
             #[cfg(not(feature = "s3"))]
             ArchiveUrl::S3 { .. } => {
@@ -257,33 +276,38 @@ impl ObjectBlobs {
         }
     }
 
-    fn new(store: Store, (root, told): (String, told::Place), settings: &Settings) -> Result<Self, Error> {
-        // A cluster may be called `..`.
+    fn new(store: Store, root: String, place: errors::Place, settings: &Settings) -> Result<Self, Error> {
+        // This fails for a cluster with a name such as `..`.
         let root = Path::parse(root).map_err(|error| {
-            Error::Invalid(format!("archive {}: the cluster's name makes no path: {error}", told.shown))
+            Error::Invalid(format!("archive {}: the cluster's name makes no path: {error}", place.shown))
         })?;
         Ok(Self(Arc::new(Inner {
             store,
             root,
-            told,
+            place,
             request_timeout: settings.request_timeout,
             calls: Arc::new(Semaphore::new(MAX_CALLS)),
             conditional: AtomicBool::new(true),
         })))
     }
 
-    /// Puts, reads, lists and deletes an object: whether all of it is allowed, and the place is the right one. A list may lag.
+    /// Tests the settings and permissions by putting, reading, listing and deleting an object. The listing need not
+    /// show the object, because listings may lag.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the storage refuses for a reason that waiting does not mend; [`Error::Unavailable`] when it is away or slow.
+    /// [`Error::Invalid`] when the storage refuses for a reason that waiting does not mend; [`Error::Unavailable`] when
+    /// it is away or slow.
     pub async fn check(&self) -> Result<(), Error> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let folder = format!("check/{:x}-{:x}/", now.as_nanos(), std::process::id());
-        let (path, bytes) = (format!("{folder}object"), b"leasehold".to_vec());
+        let path = format!("{folder}object");
+        let bytes = b"leasehold".to_vec();
+
         self.try_put(&path, bytes.clone()).await?;
         let found = self.try_get(&path).await?;
         let listed: Vec<_> = self.list(&folder).collect().await;
         self.try_delete(&path).await?;
+
         listed.into_iter().collect::<Result<Vec<_>, _>>()?;
         if found != Some(bytes) {
             let what = "what was stored is not found again at once: this storage cannot be used";
@@ -303,15 +327,18 @@ impl ObjectBlobs {
         Path::parse(format!("{}/{path}", self.0.root)).map_err(|error| refused(&error))
     }
 
-    /// Runs a call within its deadline, at most [`MAX_CALLS`] at once. A call to S3 ends when nobody waits for it any more; one to a file system
-    /// cannot, and counts until it does.
+    /// Runs a call within the request timeout, with at most [`MAX_CALLS`] at once.
+    ///
+    /// A call to S3 is cancelled when it times out. A call to a file system cannot be cancelled, so it keeps its permit
+    /// until it ends.
     async fn call<T: Send + 'static, F: Future<Output = Outcome<T>> + Send>(
         &self,
-        (did, path): (told::Did, &str),
+        operation: errors::Operation,
+        path: &str,
         run: impl FnOnce(Arc<dyn ObjectStore>) -> F + Send + 'static,
     ) -> Result<Outcome<T>, Error> {
         let calls = Arc::clone(&self.0.calls);
-        let ends = self.0.told.kind.ends_when_dropped();
+        let is_cancellable = self.0.place.kind.ends_when_dropped();
         let store = self.0.store.clone();
         let bounded = async move {
             // The semaphore is never closed.
@@ -324,23 +351,24 @@ impl ObjectBlobs {
                 drop(permit);
                 outcome
             };
-            if ends {
+            if is_cancellable {
                 run.await
             } else {
                 tokio::spawn(run).map(|ran| ran.unwrap_or_else(|error| Err(error.into()))).await
             }
         };
+
         let span = self.0.request_timeout;
-        timeout(span, bounded).await.map_err(|_| Error::Unavailable(self.0.told.late(did, path, span)))
+        timeout(span, bounded).await.map_err(|_| Error::Unavailable(self.0.place.late(operation, path, span)))
     }
 
-    fn failed(&self, did: told::Did, path: &str, error: &object_store::Error) -> Error {
-        let told = self.0.told.failure(did, path, error);
+    fn failed(&self, operation: errors::Operation, path: &str, error: &object_store::Error) -> Error {
+        let failure = self.0.place.failure(operation, path, error);
         tracing::debug!(%error, "a call to the archive failed");
-        told
+        failure
     }
 
-    /// As [`Blobs::put`], with [`Error::Invalid`] for what waiting does not mend.
+    /// As [`Blobs::put`], but fails with [`Error::Invalid`] if a retry would not help.
     async fn try_put(&self, path: &str, bytes: Vec<u8>) -> Result<(), Error> {
         let location = self.location(path)?;
         let payload = PutPayload::from(bytes);
@@ -348,13 +376,15 @@ impl ObjectBlobs {
         let mut conflicts = 0;
         while conflicts <= MAX_RETRIES {
             let inner = Arc::clone(&self.0);
-            let (at, sent) = (location.clone(), payload.clone());
+            let at = location.clone();
+            let sent = payload.clone();
             let outcome = self
-                .call((told::Did::Put, path), async move |to| inner.put(&*to, &at, (sent, conditional)).await)
+                .call(errors::Operation::Put, path, async move |to| inner.put(&*to, &at, sent, conditional).await)
                 .await?;
+
             match outcome {
                 Ok(()) => return Ok(()),
-                Err(error) if conditional && told::cannot_be_conditional(&error) => {
+                Err(error) if conditional && errors::cannot_be_conditional(&error) => {
                     if self.0.conditional.swap(false, Ordering::Relaxed) {
                         tracing::info!(
                             archive = self.place(),
@@ -371,9 +401,10 @@ impl ObjectBlobs {
                     conflicts += 1;
                     tokio::time::sleep(CONFLICT_PAUSE).await;
                 }
-                Err(error) => return Err(self.failed(told::Did::Put, path, &error)),
+                Err(error) => return Err(self.failed(errors::Operation::Put, path, &error)),
             }
         }
+
         let what = format!("{conflicts} puts were answered with a conflict, and no object is there; try again later");
         Err(Error::Unavailable(format!("archive {}: object {path:?}: {what}", self.place())))
     }
@@ -390,32 +421,33 @@ impl ObjectBlobs {
 
     async fn try_get(&self, path: &str) -> Result<Option<Vec<u8>>, Error> {
         let location = self.location(path)?;
+        // The inner `Err` is the size of an object that is too large to read.
         let read = async move |store: Arc<dyn ObjectStore>| {
             let found = store.get_opts(&location, GetOptions::default()).await?;
             let size = found.meta.size;
             if size > MAX_OBJECT { Ok(Err(size)) } else { Ok(Ok(found.bytes().await?)) }
         };
-        match self.call((told::Did::Get, path), read).await? {
+        match self.call(errors::Operation::Get, path, read).await? {
             Ok(Ok(bytes)) => Ok(Some(bytes.into())),
             Ok(Err(size)) => {
                 let place = format!("archive {}: object {path:?}", self.place());
                 Err(Error::Corrupt { place, what: format!("{size} bytes: no chunk has more than {MAX_OBJECT}") })
             }
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.failed(told::Did::Get, path, &error)),
+            Err(error) => Err(self.failed(errors::Operation::Get, path, &error)),
         }
     }
 
     async fn try_delete(&self, path: &str) -> Result<(), Error> {
         let location = self.location(path)?;
         let deletion = async move |store: Arc<dyn ObjectStore>| store.delete(&location).await;
-        match self.call((told::Did::Delete, path), deletion).await? {
+        match self.call(errors::Operation::Delete, path, deletion).await? {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed(told::Did::Delete, path, &error)),
+            Err(error) => Err(self.failed(errors::Operation::Delete, path, &error)),
         }
     }
 
-    /// A folder's path is empty, or whole parts and a slash.
+    /// The location of `folder`, which must be empty or end with a slash.
     fn folder(&self, folder: &str) -> Result<Path, Error> {
         match folder.strip_suffix('/') {
             Some(path) => self.location(path),
@@ -429,8 +461,9 @@ impl ObjectBlobs {
 }
 
 impl Inner {
-    /// An object that is there already is told of once it is durable.
-    async fn put(&self, to: &dyn ObjectStore, at: &Path, (payload, conditional): (PutPayload, bool)) -> Outcome<()> {
+    /// Puts an object and makes it durable. If one exists already, that is made durable before the conflict is
+    /// reported.
+    async fn put(&self, to: &dyn ObjectStore, at: &Path, payload: PutPayload, conditional: bool) -> Outcome<()> {
         let mode = if conditional { PutMode::Create } else { PutMode::Overwrite };
         let put = to.put_opts(at, payload, PutOptions { mode, ..PutOptions::default() }).await;
         if matches!(put, Ok(_) | Err(object_store::Error::AlreadyExists { .. })) {
@@ -440,7 +473,7 @@ impl Inner {
     }
 }
 
-/// What waiting may mend, in the eyes of who cannot change the settings.
+/// Reports invalid settings as unavailable, because callers can only retry.
 fn unavailable(error: Error) -> Error {
     match error {
         Error::Invalid(what) => Error::Unavailable(what),
@@ -455,7 +488,7 @@ fn unavailable(error: Error) -> Error {
 #[async_trait]
 impl Blobs for ObjectBlobs {
     fn place(&self) -> String {
-        self.0.told.shown.clone()
+        self.0.place.shown.clone()
     }
 
     async fn put(&self, path: &str, bytes: Vec<u8>) -> Result<(), Error> {
@@ -475,18 +508,28 @@ impl Blobs for ObjectBlobs {
             Ok(at) => at,
             Err(error) => return stream::iter([Err(unavailable(error))]).boxed(),
         };
-        let (blobs, folder) = (self.clone(), folder.to_owned());
-        // Each part has a deadline of its own: who reads the list may take as long as it likes.
-        let parts = stream::unfold(Some(None), move |objects: Option<Option<Listed>>| {
-            let (blobs, folder, at) = (blobs.clone(), folder.clone(), at.clone());
+        let blobs = self.clone();
+        let folder = folder.to_owned();
+
+        // Each batch has its own deadline, so the consumer may take any time between batches.
+        let parts = stream::unfold(ListProgress::NotStarted, move |progress: ListProgress| {
+            let blobs = blobs.clone();
+            let folder = folder.clone();
+            let at = at.clone();
             async move {
-                let begun = objects?;
+                let begun = match progress {
+                    ListProgress::NotStarted => None,
+                    ListProgress::Reading(objects) => Some(objects),
+                    ListProgress::Failed => return None,
+                };
                 let next = async move |store: Arc<dyn ObjectStore>| {
                     let mut objects = begun.unwrap_or_else(|| store.list(Some(&at)).chunks(LISTED));
                     Ok((objects.next().await, objects))
                 };
-                let outcome = blobs.call((told::Did::List, &folder), next).await;
-                let failed = |error: &object_store::Error| unavailable(blobs.failed(told::Did::List, &folder, error));
+                let outcome = blobs.call(errors::Operation::List, &folder, next).await;
+
+                let failed =
+                    |error: &object_store::Error| unavailable(blobs.failed(errors::Operation::List, &folder, error));
                 match outcome {
                     Ok(Ok((None, _))) => None,
                     Ok(Ok((Some(part), objects))) => {
@@ -495,11 +538,12 @@ impl Blobs for ObjectBlobs {
                             Err(error) => Some(Err(failed(&error))),
                         });
                         let paths: Vec<_> = paths.collect();
-                        let broken = paths.iter().any(Result::is_err);
-                        Some((paths, (!broken).then_some(Some(objects))))
+                        let has_failed = paths.iter().any(Result::is_err);
+                        let progress = if has_failed { ListProgress::Failed } else { ListProgress::Reading(objects) };
+                        Some((paths, progress))
                     }
-                    Ok(Err(error)) => Some((vec![Err(failed(&error))], None)),
-                    Err(error) => Some((vec![Err(error)], None)),
+                    Ok(Err(error)) => Some((vec![Err(failed(&error))], ListProgress::Failed)),
+                    Err(error) => Some((vec![Err(error)], ListProgress::Failed)),
                 }
             }
         });
@@ -508,7 +552,7 @@ impl Blobs for ObjectBlobs {
 }
 
 impl ObjectBlobs {
-    /// The path as [`Blobs`] has it.
+    /// The path of `location` below the archive's root, which is the form that [`Blobs`] uses.
     fn relative(&self, location: &Path) -> Option<String> {
         location.as_ref().strip_prefix(self.0.root.as_ref())?.strip_prefix('/').map(str::to_owned)
     }

@@ -1,8 +1,8 @@
-//! S3-compatible storage.
+//! Builds the client for S3-compatible storage from the settings and the environment.
 
 use super::credentials::FromFile;
+use super::errors::Kind;
 use super::http::Connector;
-use super::told::Kind;
 use super::{Credentials, MAX_RETRIES, Settings};
 use leasehold_model::archive::Endpoint;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
@@ -10,8 +10,8 @@ use object_store::{BackoffConfig, ObjectStore, RetryConfig};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the environment may say of who calls.
-const WHO: &[(&str, Key)] = &[
+/// The environment variables that provide credentials.
+const CREDENTIAL_VARIABLES: &[(&str, Key)] = &[
     ("AWS_ACCESS_KEY_ID", Key::AccessKeyId),
     ("AWS_SECRET_ACCESS_KEY", Key::SecretAccessKey),
     ("AWS_SESSION_TOKEN", Key::Token),
@@ -28,14 +28,14 @@ const WHO: &[(&str, Key)] = &[
 const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 
 /// # Errors
-/// What about the settings makes no sense, and what to do.
+/// Which setting is invalid, and how to correct it.
 pub(super) fn open(bucket: &str, settings: &Settings) -> Result<(Arc<dyn ObjectStore>, Kind), String> {
     open_in(bucket, settings, &|name| {
         std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
     })
 }
 
-/// The same, in an environment that is given.
+/// As [`open`], but reads variables from `environment`.
 fn open_in(
     bucket: &str,
     settings: &Settings,
@@ -51,19 +51,21 @@ fn open_in(
             "{endpoint} is on another machine and not encrypted, so that whoever reads along has the entries: use https://, or allow http"
         ));
     }
+
     let attempt = settings.request_timeout / 2;
     let ca_file = settings.ca_file.as_deref();
     let connector = Connector::new(endpoint.host().to_owned(), endpoint.is_encrypted(), ca_file, attempt)?;
     let builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
-        // For a web identity. The environment may name another.
+        // A web identity uses this endpoint, unless the environment names another.
         .with_config(Key::StsEndpoint, amazon_endpoint("sts", &region))
         .with_region(region)
         .with_endpoint(endpoint.as_str())
-        // Bulk deletion is not known everywhere.
+        // Some S3-compatible servers lack bulk deletion.
         .with_disable_bulk_delete(true)
         .with_retry(retry(settings.request_timeout))
         .with_http_connector(connector);
+
     let (builder, from) = with_credentials(builder, settings, environment)?;
     let store = builder.build().map_err(|error| format!("the settings make no sense: {error}"))?;
     let kind = Kind::S3 { bucket: bucket.to_owned(), endpoint: endpoint.to_string(), credentials: from };
@@ -86,7 +88,7 @@ fn region(settings: &Settings, environment: &dyn Fn(&str) -> Option<String>) -> 
     match named {
         Some(region) if region.chars().all(|c| c.is_ascii_alphanumeric() || c == '-') => Ok(region),
         Some(region) => Err(format!("{region:?} is no region: letters, digits and '-' make one")),
-        // Storage that is not Amazon's seldom has more than one.
+        // Storage that is not Amazon's seldom has more than one region.
         None if settings.endpoint.is_some() => Ok("us-east-1".to_owned()),
         None => {
             Err("it has no region: set the archive's region, or AWS_REGION; or an endpoint, if it is not Amazon's"
@@ -95,7 +97,7 @@ fn region(settings: &Settings, environment: &dyn Fn(&str) -> Option<String>) -> 
     }
 }
 
-/// The builder with them, and where they are from.
+/// Adds the credentials to `builder`. Also returns a description of their source, for errors.
 fn with_credentials(
     builder: AmazonS3Builder,
     settings: &Settings,
@@ -115,8 +117,9 @@ fn with_credentials(
             Ok((builder.with_credentials(Arc::new(file)), path.display().to_string()))
         }
         Credentials::Environment => {
-            let found: Vec<_> = WHO.iter().filter_map(|(name, key)| Some((name, key, environment(name)?))).collect();
-            // Elsewhere there is nobody to ask for the machine's role.
+            let found: Vec<_> =
+                CREDENTIAL_VARIABLES.iter().filter_map(|(name, key)| Some((name, key, environment(name)?))).collect();
+            // With another endpoint than Amazon's, there is no machine role to fall back on.
             if found.is_empty() && settings.endpoint.is_some() {
                 return Err("it has no credentials: set oplog.archive.credentials_file to a file with them, or \
                      AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment"
@@ -134,7 +137,7 @@ fn with_credentials(
 
 #[cfg(test)]
 mod tests {
-    use super::super::told::{Did, NoCredentials, Place};
+    use super::super::errors::{NoCredentials, Operation, Place};
     use super::*;
     use crate::oplog::Error;
 
@@ -180,7 +183,9 @@ mod tests {
         let (bucket, endpoint, credentials) = ("b".into(), "https://a".into(), "the machine's role".into());
         let place = Place { shown: "s3://b/c".into(), kind: Kind::S3 { bucket, endpoint, credentials } };
         let error = object_store::Error::Generic { store: "S3", source: NoCredentials("nobody has any".into()).into() };
-        let Error::Invalid(asked) = place.failure(Did::Put, "object", &error) else { panic!("waiting mends nothing") };
+        let Error::Invalid(asked) = place.failure(Operation::Put, "object", &error) else {
+            panic!("waiting mends nothing")
+        };
         for told in [none, absent, asked] {
             assert!(told.contains("oplog.archive.credentials_file"), "{told}");
         }

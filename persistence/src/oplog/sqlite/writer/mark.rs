@@ -1,6 +1,8 @@
-//! The store's mark. It is in the database, so every generation and every backup of one has it.
+//! The store's mark, a random id that tells it from other stores. It is in the database, so every generation and every
+//! backup has it.
 //!
-//! Its table is made outside the migrations: builds that do not know it ignore it, but would refuse a newer schema version.
+//! Its table is made outside the migrations: builds that do not know it ignore it, but would refuse a newer schema
+//! version.
 
 use super::{Begun, WriterTask};
 use crate::oplog::sqlite::generation::{classify, is_busy};
@@ -29,16 +31,21 @@ impl SqliteOplogStore {
 }
 
 impl WriterTask {
-    /// One attempt. `None`: try again. A mark counts only when it is read from a generation that is still current afterwards.
+    /// Reads the mark, or writes `fresh` if there is none. Returns `None` if the caller must try again, which includes
+    /// after a write.
+    ///
+    /// A mark counts only if it was read from a generation that is still current afterwards.
     async fn read_or_write_mark(&mut self, fresh: StoreMark, deadline: Instant) -> Result<Option<String>, Error> {
         self.connect(deadline).await?;
         let link = self.link.as_mut().expect("connected above");
         match read(&mut link.connection).await {
-            Ok(Some(mark)) => return Ok((!self.directory.superseded(link.held.number)?).then_some(mark)),
+            Ok(Some(mark)) if !self.directory.superseded(link.held.number)? => return Ok(Some(mark)),
+            Ok(Some(_)) => return Ok(None),
             Ok(None) => {}
             Err(error) if is_busy(&error) => return Ok(None),
             Err(error) => return Err(classify(&link.place, &error)),
         }
+
         match self.begin(deadline).await {
             Begun::Yes => {
                 let link = self.link.as_mut().expect("a transaction has begun");

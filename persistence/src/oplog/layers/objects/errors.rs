@@ -1,4 +1,5 @@
-//! What an operator is told of a failure: which archive, which object, what is so, what to do.
+//! Turns a failure of blob storage into an error for operators, which names the archive, the object, the cause and the
+//! cure.
 
 use crate::oplog::Error;
 use std::error::Error as StdError;
@@ -6,22 +7,22 @@ use std::fmt::Write as _;
 use std::io;
 use std::time::Duration;
 
-/// How much of a foreign text is shown.
+/// The most characters that are shown of a cause's text.
 const MAX_FOREIGN: usize = 200;
 
-/// What was being done.
+/// The operation that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Did {
+pub(super) enum Operation {
     Put,
     Get,
     Delete,
     List,
 }
 
-/// Which archive.
+/// Describes an archive, for its errors.
 #[derive(Debug)]
 pub(super) struct Place {
-    /// As it is shown.
+    /// The archive's name in errors.
     pub shown: String,
     pub kind: Kind,
 }
@@ -34,7 +35,7 @@ pub(super) enum Kind {
     #[cfg(feature = "s3")]
     S3 {
         bucket: String,
-        /// Where it is served.
+        /// The storage's address.
         endpoint: String,
         /// Where the credentials are from.
         credentials: String,
@@ -42,7 +43,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Whether a call ends when nobody waits for it any more: a system call does not.
+    /// Whether dropping a call's future cancels the call. A system call cannot be cancelled.
     pub fn ends_when_dropped(&self) -> bool {
         match self {
             #[cfg(feature = "files")]
@@ -57,13 +58,13 @@ impl Kind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{code} (status {status})")]
 pub(super) struct Refusal {
-    /// HTTP's.
+    /// The HTTP status.
     pub status: u16,
-    /// S3's: `NoSuchBucket`; empty: the answer had none.
+    /// S3's error code, such as `NoSuchBucket`. It is empty if the answer had none.
     pub code: String,
 }
 
-/// Credentials cannot be had from where they are.
+/// The credentials could not be fetched from their source.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("no credentials: {0}")]
 pub(super) struct NoCredentials(pub String);
@@ -74,62 +75,62 @@ pub(super) struct NoCredentials(pub String);
 #[error("no answer within {0:?}")]
 pub(super) struct Slow(pub Duration);
 
-/// The first of a kind in the chain of causes.
+/// The first error of type `T` in the chain of causes.
 fn cause<'a, T: StdError + 'static>(error: &'a (dyn StdError + 'static)) -> Option<&'a T> {
     chain(error).find_map(|error| error.downcast_ref())
 }
 
-/// Bounded: a chain of causes has an end, but nobody promises it.
+/// `error` and its causes. The length is limited, because nothing guarantees that the chain ends.
 fn chain<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     std::iter::successors(Some(error), |error| (**error).source()).take(16)
 }
 
-/// Whether the storage does not know how to put only what is not there.
+/// Whether `error` says that the storage does not support conditional puts.
 pub(super) fn cannot_be_conditional(error: &object_store::Error) -> bool {
     let refused = cause::<Refusal>(error).is_some_and(|refusal| refusal.status == 501);
-    // Of a folder: no hard links there.
+    // In a folder, a conditional put needs hard links.
     let linked = cause::<io::Error>(error).is_some_and(|error| error.kind() == io::ErrorKind::Unsupported);
     refused || linked
 }
 
 impl Place {
-    fn began(&self, did: Did, path: &str) -> String {
-        let what = match did {
-            Did::Put => format!("object {path:?} could not be stored"),
-            Did::Get => format!("object {path:?} could not be read"),
-            Did::Delete => format!("object {path:?} could not be deleted"),
-            Did::List => format!("the objects below {path:?} could not be listed"),
+    fn headline(&self, operation: Operation, path: &str) -> String {
+        let what = match operation {
+            Operation::Put => format!("object {path:?} could not be stored"),
+            Operation::Get => format!("object {path:?} could not be read"),
+            Operation::Delete => format!("object {path:?} could not be deleted"),
+            Operation::List => format!("the objects below {path:?} could not be listed"),
         };
         format!("archive {}: {what}", self.shown)
     }
 
-    /// The call's deadline has passed.
-    pub fn late(&self, did: Did, path: &str, span: Duration) -> String {
+    /// The text for a call that exceeded the request timeout `span`.
+    pub fn late(&self, operation: Operation, path: &str, span: Duration) -> String {
         let hint = match &self.kind {
             #[cfg(feature = "files")]
             Kind::Files => "is the disk overloaded, or a remote file system away?".to_owned(),
             #[cfg(feature = "s3")]
             Kind::S3 { endpoint, .. } => format!("is {endpoint} away or overloaded?"),
         };
-        format!("{} within the request timeout of {span:?}; {hint}", self.began(did, path))
+        format!("{} within the request timeout of {span:?}; {hint}", self.headline(operation, path))
     }
 
-    /// What a call came to: [`Error::Invalid`] when waiting does not mend it.
-    pub fn failure(&self, did: Did, path: &str, error: &object_store::Error) -> Error {
-        let mut told = self.began(did, path);
+    /// The error for a failed call. It is [`Error::Invalid`] if a retry would not help.
+    pub fn failure(&self, operation: Operation, path: &str, error: &object_store::Error) -> Error {
+        let mut message = self.headline(operation, path);
         let hint = self.hint(error);
         // Writing to a String cannot fail.
-        let _ = write!(told, ": {}", shortened(&why(error)));
+        let _ = write!(message, ": {}", shortened(&why(error)));
         match hint {
-            Hint::Settings(what) => Error::Invalid(format!("{told}; {what}")),
-            Hint::Waiting(what) => Error::Unavailable(format!("{told}; {what}")),
+            Hint::Settings(what) => Error::Invalid(format!("{message}; {what}")),
+            Hint::Waiting(what) => Error::Unavailable(format!("{message}; {what}")),
         }
     }
 
     fn hint(&self, error: &object_store::Error) -> Hint {
         match &self.kind {
             #[cfg(feature = "files")]
-            // The list ends there: what comes behind would not be seen.
+            // A listing stops at such a file, and misses the objects after it.
             Kind::Files if matches!(error, object_store::Error::InvalidPath { .. }) => {
                 Hint::settings("a file there has a name that no object has; move it away")
             }
@@ -158,7 +159,7 @@ impl Place {
     }
 }
 
-/// What mends it.
+/// Advice on a failure, and whether the cure is to change a setting or to wait.
 enum Hint {
     Settings(String),
     Waiting(String),
@@ -174,7 +175,7 @@ impl Hint {
     }
 }
 
-/// What a refusal means here.
+/// The advice for a refusal by S3.
 #[cfg(feature = "s3")]
 fn refused(refusal: &Refusal, bucket: &str, endpoint: &str, credentials: &str) -> Hint {
     match (refusal.code.as_str(), refusal.status) {
@@ -198,7 +199,7 @@ fn refused(refusal: &Refusal, bucket: &str, endpoint: &str, credentials: &str) -
     }
 }
 
-/// The cause nearest to the fault.
+/// The most specific cause of `error`.
 fn why(error: &object_store::Error) -> String {
     if let Some(refusal) = cause::<Refusal>(error) {
         return refusal.to_string();
@@ -209,7 +210,7 @@ fn why(error: &object_store::Error) -> String {
     chain(error).last().map(ToString::to_string).unwrap_or_default()
 }
 
-/// On one line, and not too much of it: some of it was written by a server.
+/// Shortens `text` to one line without control characters, because a server may have written it.
 fn shortened(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut short: String = line.chars().filter(|c| !c.is_control()).take(MAX_FOREIGN).collect();
