@@ -1,8 +1,12 @@
-//! Runs one due alarm, and clears it (K7).
+//! Runs the callback of one due alarm, and clears the alarm afterwards.
+//!
+//! The callback runs outside a turn, so that it can open its own. A short turn before it checks that the alarm is still set,
+//! and another after it clears the alarm, unless it was set again meanwhile.
 
 use crate::Error;
 use crate::cache::{Cache, InUse};
 use crate::methods::panic_text;
+use crate::object::Answers;
 use crate::turn::Changes;
 use futures::FutureExt;
 use leasehold_actors::extension::LeaseExt;
@@ -16,20 +20,25 @@ tokio::task_local! {
     static IN_CALLBACK: ();
 }
 
-/// Whether an alarm's callback is running this. It holds up a hand-over, as a request that has entered does (M3).
+/// Whether the present task is an alarm's callback. A hand-over waits for that, as for a request that has entered the shard.
 pub(crate) fn is_running() -> bool {
     IN_CALLBACK.try_with(|()| ()).is_ok()
 }
 
-/// `callback` is polled only if the alarm is still set.
+/// Runs a due alarm, and stores how it has ended. `callback` is polled only if the alarm is still set.
 pub(crate) async fn run(
     cache: Arc<Cache>,
     due: Due,
     callback: impl Future<Output = Result<(), String>> + Send + 'static,
 ) {
-    let (lease, id, at) = (due.lease.clone(), due.id.clone(), due.at);
-    let ((finished, has_finished), (done, outcome)) = (oneshot::channel(), oneshot::channel());
-    // The end of the assignment drops that task. This one outlives it, to store how the alarm has ended.
+    let lease = due.lease.clone();
+    let id = due.id.clone();
+    let at = due.at;
+    // `finished` tells the crash marks that the callback has come to its own end. `done` carries the result.
+    let (finished, has_finished) = oneshot::channel();
+    let (done, outcome) = oneshot::channel();
+
+    // The spawned task is dropped when the lease ends. This function outlives it, to store how the alarm has ended.
     due.lease.spawn(async move {
         let run = async {
             let (admit, admitted) = oneshot::channel();
@@ -39,27 +48,35 @@ pub(crate) async fn run(
                 () = lease.ending() => return Ok(()),
                 pass = admitted => pass.map_err(|error| error.to_string())?,
             };
-            // While it is in memory, it remembers whether its alarm is set again.
+
+            // The object must stay in memory during the callback, because it remembers whether its alarm is set again.
             let object = cache.object(&lease, &id);
-            if is_still_set(&cache, &object, at).await.map_err(|error| error.to_string())? {
-                let called =
-                    AssertUnwindSafe(IN_CALLBACK.scope((), pass.run(lease.watched(callback)))).catch_unwind().await;
-                let called = called.unwrap_or_else(|why| {
-                    Err(panic_text(&*why).map_or_else(|| "it panicked".to_owned(), |it| format!("it panicked: {it}")))
-                });
-                // A hand-over may be what made it fail.
-                if called.is_ok() || lease.ending().now_or_never().is_none() {
-                    finished.send(()).ok();
-                }
-                called?;
-                clear(&cache, &object, at).await.map_err(|error| error.to_string())?;
+            if !is_still_set(&cache, &object, at).await.map_err(|error| error.to_string())? {
+                return Ok(());
             }
+
+            let called =
+                AssertUnwindSafe(IN_CALLBACK.scope((), pass.run(lease.watched(callback)))).catch_unwind().await;
+            let called = called.unwrap_or_else(|why| {
+                Err(panic_text(&*why).map_or_else(|| "it panicked".to_owned(), |it| format!("it panicked: {it}")))
+            });
+            // A failure during a hand-over does not count as finished, because the hand-over may have caused it.
+            if called.is_ok() || lease.ending().now_or_never().is_none() {
+                finished.send(()).ok();
+            }
+            called?;
+
+            clear(&cache, &object, at).await.map_err(|error| error.to_string())?;
             Ok::<_, String>(())
         };
         done.send(run.await).ok();
     });
-    // The next owner runs the alarm of a shard that is leaving, without a pause.
-    let failure = outcome.await.ok().and_then(Result::err).filter(|_| due.lease.ending().now_or_never().is_none());
+
+    // A failure is not stored if the shard is leaving, so that the next owner runs the alarm without a pause.
+    let failure = match outcome.await {
+        Ok(Err(error)) if due.lease.ending().now_or_never().is_none() => Some(error),
+        Ok(_) | Err(_) => None,
+    };
     if let Some(error) = &failure {
         tracing::warn!(
             kind = &*due.id.kind,
@@ -68,6 +85,7 @@ pub(crate) async fn run(
             "an alarm failed, and runs again after a pause"
         );
     }
+
     let ending = if has_finished.await.is_ok() { Ending::Finished } else { Ending::Unfinished };
     due.end(ending, failure.as_deref().map(ErrorReport::plain)).await;
 }
@@ -75,7 +93,7 @@ pub(crate) async fn run(
 async fn is_still_set(cache: &Arc<Cache>, object: &InUse, at: i64) -> Result<bool, Error> {
     let turn = object.take_turn(&cache.metrics.waiting).await?;
     if object.row().await?.alarm != Some(at) {
-        // Either a turn has just changed it, or somebody has repaired the row.
+        // Either a turn has just changed the alarm, or somebody has edited the row by hand. Loading it again settles that.
         object.unload(&turn);
     }
     object.is_alarm_set_again.store(false, Ordering::Relaxed);
@@ -88,7 +106,8 @@ async fn clear(cache: &Arc<Cache>, object: &InUse, at: i64) -> Result<(), Error>
     if row.alarm != Some(at) || object.is_alarm_set_again.load(Ordering::Relaxed) {
         return Ok(());
     }
-    // Only the end of the assignment drops this future, and no turn begins after that.
+
+    // A commit must not be cancelled. Only the end of the lease drops this future, and no turn begins after that.
     let changes = Changes { change: Change::Save { state: None, alarm: Some(None) }, ..Changes::none() };
-    object.commit(&turn, &row, changes, (None, Vec::new())).await
+    object.commit(&turn, &row, changes, Answers::default()).await
 }

@@ -1,7 +1,10 @@
-//! Lets messages, timers and alarms begin in turns, so that those which block leave half of the runtime to callers (M15).
+//! Paces messages, timers and alarms, so that those which block their thread leave half of the runtime to callers.
 //!
-//! Work takes a part of the *room* before it joins its key's queue. The longer its routine blocks, the larger the part. It keeps
-//! that until it has begun, and for as long again as it blocks.
+//! A *routine* is the messages of one method, or the alarms of one kind. Its *cost* is how long its recent runs have blocked
+//! a thread. The *room* is a semaphore with [`PARTS`] permits for each thread of the runtime.
+//!
+//! Work takes permits before it joins its key's queue, and the higher the cost, the more. Slow work keeps them while it
+//! blocks, and then for as long again. That rest is the callers' half.
 
 use crate::lock;
 use leasehold_objects_storage::{Backlog, Routine};
@@ -13,15 +16,15 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The room of one thread. Work takes one part for each [`PART`] that it blocks.
+/// The permits for each thread. Work takes one for each [`PART`] of its cost, up to those of a whole thread.
 const PARTS: u32 = 32;
 const PART: Duration = Duration::from_micros(250);
-/// Work that blocks for less needs no rest: the runtime gets to callers soon enough.
+/// Work with a lower cost needs no rest, because the runtime gets to callers soon enough.
 const SLOW: Duration = Duration::from_millis(2);
 const MAX_COST: Duration = Duration::from_secs(1);
-/// Later steps of a run are not measured. Among many, a busy machine would always make one look slow.
+/// Only the first polls of a run are measured. On a busy machine, one of many polls would always look slow.
 const MEASURED_STEPS: u32 = 8;
-/// Work whose key is busy gives its part back after this long.
+/// Work that still waits for its key's turn after this long gives its permits back.
 const KEY_PATIENCE: Duration = Duration::from_millis(50);
 
 pub(crate) struct Background {
@@ -30,7 +33,7 @@ pub(crate) struct Background {
     routines: Mutex<HashMap<Routine, Arc<Mutex<Lane>>>>,
 }
 
-/// The work of one routine. One task asks for room on behalf of all, so routines take turns.
+/// The waiting work of one routine. A single task asks for its permits, so the routines take turns.
 #[derive(Default)]
 struct Lane {
     waiting: Backlog<Box<dyn FnOnce(Pass) + Send>>,
@@ -39,7 +42,7 @@ struct Lane {
     cost: Duration,
 }
 
-/// The right to begin.
+/// The permission for one piece of work to begin.
 pub(crate) struct Pass {
     lane: Arc<Mutex<Lane>>,
     /// Dropped once the work has begun.
@@ -56,16 +59,18 @@ impl Background {
         })
     }
 
-    /// Calls `begin` from another task, when it is the turn of work that fell due at `due`.
+    /// Queues work that fell due at `due`. When it may begin, another task calls `begin`.
     pub fn queue(self: &Arc<Self>, routine: Routine, due: i64, begin: impl FnOnce(Pass) + Send + 'static) {
         let shared = Arc::clone(lock(&self.routines).entry(routine).or_default());
         let mut lane = lock(&shared);
         lane.waiting.push(due, Box::new(begin));
-        if !std::mem::replace(&mut lane.has_task, true) {
+        if !lane.has_task {
+            lane.has_task = true;
             tokio::spawn(Arc::clone(self).serve(Arc::clone(&shared)));
         }
     }
 
+    /// The task of one lane. It lets the waiting work begin, and ends when none is left.
     async fn serve(self: Arc<Self>, lane: Arc<Mutex<Lane>>) {
         loop {
             let parts = (lock(&lane).cost.div_duration_f32(PART) as u32).clamp(1, PARTS);
@@ -76,6 +81,7 @@ impl Background {
                 lane.has_task = !lane.waiting.is_empty();
                 (begin, !lane.has_task)
             };
+
             let (unbegun, begun) = oneshot::channel();
             tokio::spawn(give_back(room, Arc::clone(&lane), self.threads, begun));
             begin(Pass { lane: Arc::clone(&lane), unbegun });
@@ -86,25 +92,32 @@ impl Background {
     }
 }
 
+/// Gives the permits of one piece of work back once it has begun and, if it is slow, has rested.
 async fn give_back(room: OwnedSemaphorePermit, lane: Arc<Mutex<Lane>>, threads: u32, begun: oneshot::Receiver<()>) {
     let began = Instant::now();
-    // Long enough that the queue of one key does not grow, if all threads' work is for it.
+    // The wait grows with the cost. Otherwise the queue of a key would keep growing if all threads' work were for it.
     let patience = KEY_PATIENCE + 2 * threads * lock(&lane).cost;
     timeout(patience, begun).await.ok();
+
     let cost = lock(&lane).cost;
     if cost >= SLOW {
-        // Work that blocks after an await has not done so yet.
+        // The rest is one `cost`. Work that blocks only after an await may not have done so yet, so that time is added.
         sleep(cost + cost.saturating_sub(began.elapsed())).await;
     }
     drop(room);
 }
 
 impl Pass {
-    /// Runs `work`, and notes how long it blocks. The cost rises at once, and falls with each run that begins.
+    /// Runs `work`, and measures how long its polls block.
+    ///
+    /// A slow poll raises the routine's cost at once. Each new run lowers it by a quarter.
     pub fn run<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
-        let (mut work, mut unbegun, mut steps) = (Box::pin(work), Some(self.unbegun), 0..MEASURED_STEPS);
+        let mut work = Box::pin(work);
+        let mut unbegun = Some(self.unbegun);
+        let mut steps = 0..MEASURED_STEPS;
         poll_fn(move |context| {
-            let (began, polled) = (Instant::now(), work.as_mut().poll(context));
+            let began = Instant::now();
+            let polled = work.as_mut().poll(context);
             if let Some(step) = steps.next() {
                 let mut lane = lock(&self.lane);
                 let earlier = if step == 0 { lane.cost * 3 / 4 } else { lane.cost };

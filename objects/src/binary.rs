@@ -1,4 +1,4 @@
-//! Bytes inside JSON, in the form that every language reads (J9).
+//! Encodes bytes inside JSON, in a form that the Python and TypeScript packages read too.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

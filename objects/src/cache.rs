@@ -1,4 +1,7 @@
-//! Which objects are in memory (K8). An object belongs to one assignment, and stays for as long as somebody uses it.
+//! Keeps objects in memory, within limits.
+//!
+//! An object stays for as long as somebody uses it. Afterwards it is *idle*, and the least recently used idle objects are
+//! evicted first. Objects are cached by shard and epoch, so a shard that returns to this process finds no stale rows.
 
 use crate::background::Background;
 use crate::lock;
@@ -16,7 +19,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// When objects that nobody uses leave, the least recently used first.
+/// The limits beyond which idle objects are evicted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
     pub objects: usize,
@@ -43,17 +46,20 @@ struct Slot {
 #[derive(Default)]
 struct Slots {
     all: BTreeMap<Place, Slot>,
-    /// Those without users, and since when.
+    /// The objects without users, each with the time of its last use. The oldest comes first.
     idle: LinkedHashMap<Place, Instant>,
-    /// The others, by their addresses. Only these can have a turn.
+    /// The objects with users, by their addresses. Only these can have a turn.
     used: HashMap<usize, Arc<Object>>,
+    /// The total size of all states.
     bytes: usize,
 }
 
 impl Slots {
     fn remove(&mut self, place: &Place) {
         self.idle.remove(place);
-        self.bytes -= self.all.remove(place).map_or(0, |slot| slot.bytes);
+        if let Some(slot) = self.all.remove(place) {
+            self.bytes -= slot.bytes;
+        }
     }
 }
 
@@ -86,10 +92,12 @@ impl Cache {
         }
     }
 
-    /// The object, loaded or not.
+    /// Finds or adds the object, and keeps it in the cache while the result lives. This does not load its row.
     pub fn object(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> InUse {
-        let (slots, place) = (&mut *lock(&self.slots), (lease.shard(), lease.epoch(), id.clone()));
+        let slots = &mut *lock(&self.slots);
+        let place = (lease.shard(), lease.epoch(), id.clone());
         slots.idle.remove(&place);
+
         let new = || Slot { object: Arc::new(Object::new(&self.storage, &self.calls, lease, id)), users: 0, bytes: 0 };
         let slot = slots.all.entry(place).or_insert_with(new);
         slot.users += 1;
@@ -105,15 +113,23 @@ impl Cache {
         let mut slots = lock(&self.slots);
         let unused =
             slots.all.range(first(lease.epoch())..first(lease.epoch() + 1)).filter(|(_, slot)| slot.users == 0);
-        Vec::from_iter(unused.map(|(place, _)| place.clone())).iter().for_each(|place| slots.remove(place));
+        let unused = Vec::from_iter(unused.map(|(place, _)| place.clone()));
+        for place in &unused {
+            slots.remove(place);
+        }
         self.trim(&mut slots);
     }
 
-    /// K12: has every object loaded again.
+    /// Has every object loaded again, because the database has lost commits.
     pub fn drop_rows(&self) {
         let mut slots = lock(&self.slots);
-        std::mem::take(&mut slots.idle).keys().for_each(|place| slots.remove(place));
-        slots.all.values().for_each(|slot| slot.object.drop_row());
+        let idle = std::mem::take(&mut slots.idle);
+        for place in idle.keys() {
+            slots.remove(place);
+        }
+        for slot in slots.all.values() {
+            slot.object.drop_row();
+        }
         self.trim(&mut slots);
     }
 
@@ -122,7 +138,7 @@ impl Cache {
         self.trim(&mut lock(&self.slots));
     }
 
-    /// The longest of the turns that have run for long.
+    /// The turns that have been running for [`LONG_TURN`] or more, the longest first.
     pub fn long_turns(&self) -> Vec<LongTurn> {
         let Some(cutoff) = Instant::now().checked_sub(LONG_TURN) else { return Vec::new() };
         let used = Vec::from_iter(lock(&self.slots).used.values().cloned());
@@ -132,6 +148,7 @@ impl Cache {
         turns
     }
 
+    /// Evicts idle objects until the cache is within its bounds, and updates the metrics.
     fn trim(&self, slots: &mut Slots) {
         let Bounds { objects, bytes, idle } = self.bounds;
         while let Some((place, since)) = slots.idle.front()
@@ -146,7 +163,7 @@ impl Cache {
 }
 
 impl InUse {
-    /// The object, for use while this keeps it in the cache.
+    /// The object itself. Use it only while this `InUse` lives.
     pub fn shared(&self) -> Arc<Object> {
         Arc::clone(&self.object)
     }
@@ -166,18 +183,24 @@ impl Deref for InUse {
 
 impl Drop for InUse {
     fn drop(&mut self) {
-        let (slots, lease) = (&mut *lock(&self.cache.slots), &self.lease);
-        let (place, size) = ((lease.shard(), lease.epoch(), self.id.clone()), self.size());
+        let slots = &mut *lock(&self.cache.slots);
+        let lease = &self.lease;
+        let place = (lease.shard(), lease.epoch(), self.id.clone());
+        let size = self.size();
+
         let slot = slots.all.get_mut(&place).expect("an object in use has its slot");
         slots.bytes = slots.bytes - slot.bytes + size.unwrap_or(0);
-        (slot.users, slot.bytes) = (slot.users - 1, size.unwrap_or(0));
+        slot.bytes = size.unwrap_or(0);
+        slot.users -= 1;
+
         if slot.users == 0 {
             slots.used.remove(&Arc::as_ptr(&self.object).addr());
-        }
-        match slot.users {
-            0 if size.is_none() || lease.valid_for().is_zero() => slots.remove(&place),
-            0 => drop(slots.idle.insert(place, Instant::now())),
-            _ => {}
+            // An object is not worth keeping if its row is not loaded, or its lease is over.
+            if size.is_none() || lease.valid_for().is_zero() {
+                slots.remove(&place);
+            } else {
+                slots.idle.insert(place, Instant::now());
+            }
         }
         self.cache.trim(slots);
     }

@@ -8,16 +8,19 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::{Mutex, Once, OnceLock};
 
-/// How many fields a kind warns of, and how many of them one message names.
+/// The most lost fields that a kind warns of.
 const MAX_WARNINGS: usize = 64;
+/// The most fields that one message names.
 const MAX_NAMED_FIELDS: usize = 8;
 const WHY_LOST: &str =
     "its record was replaced or cannot be recognised; give list items an id, or flatten a map into them";
 
 pub(crate) struct Codec {
     pub options: KindOptions,
+    /// The initial state of the first new object.
     first_initial: OnceLock<Encoded>,
     initial_warning: Once,
+    /// The patterns of the lost fields that were warned of.
     lost_fields: Mutex<BTreeSet<String>>,
 }
 
@@ -43,12 +46,17 @@ impl Codec {
         Format::of_state(&self.options.migrate)
     }
 
-    /// K4: warns if the state of a new object differs from that of the first one.
-    pub fn check_initial(&self, id: &ObjectId, Encoding { encoded, .. }: &Encoding) {
+    /// Warns once if the initial state of a new object differs from that of the first one.
+    ///
+    /// An unchanged new object is not stored, so its state would differ each time that it is opened.
+    pub fn check_initial(&self, id: &ObjectId, initial: &Encoding) {
         if self.stores_initial() || self.initial_warning.is_completed() {
             return;
         }
+
+        let encoded = &initial.encoded;
         let first = self.first_initial.get_or_init(|| encoded.clone());
+        // Two JSON texts may differ only in the order of their fields, which a fingerprint ignores.
         if first != encoded && json(first).zip(json(encoded)).is_none_or(|(a, b)| fingerprint(a) != fingerprint(b)) {
             self.initial_warning.call_once(|| {
                 tracing::warn!(
@@ -59,7 +67,7 @@ impl Codec {
         }
     }
 
-    /// What to store for a state that was `before` when it was decoded from `row`.
+    /// What to store for the state `after`: its encoding, and the unknown fields of `row`. `row` was decoded to `before`.
     pub fn next_row<T: State>(
         &self,
         id: &ObjectId,
@@ -68,24 +76,33 @@ impl Codec {
         after: Encoding,
     ) -> Result<Encoded, CodecError> {
         let (next, lost) = self.format::<T>().next(row.map(|row| (row, before)), after)?;
-        self.report(id, "state", lost).map(|()| next)
+        self.report(id, "state", lost)?;
+        Ok(next)
     }
 
-    /// Warns of the fields that `root` loses, or refuses that.
+    /// Warns once of each unknown field that a value loses, or fails if the kind is strict. `root` names the value.
     pub fn report(&self, id: &ObjectId, root: impl Display, lost: Lost) -> Result<(), CodecError> {
         if lost.is_empty() {
             return Ok(());
         }
+
         let lost =
             Vec::from_iter(lost.iter().map(|(path, pattern)| (format!("{root}{path}"), format!("{root}{pattern}"))));
         let mut warned = lock(&self.lost_fields);
-        let due = lost.iter().filter(|(_, pattern)| !warned.contains(pattern));
-        let due = Vec::from_iter(due.take(MAX_NAMED_FIELDS));
-        let fields = Vec::from_iter(due.iter().map(|(path, _)| path.as_str())).join(", ");
+        let unreported = lost.iter().filter(|(_, pattern)| !warned.contains(pattern));
+        let unreported = Vec::from_iter(unreported.take(MAX_NAMED_FIELDS));
+        let fields = Vec::from_iter(unreported.iter().map(|(path, _)| path.as_str())).join(", ");
         if self.options.strict {
             return Err(format!("it would lose a field that this code does not know ({fields}): {WHY_LOST}").into());
         }
-        if due.iter().filter(|(_, pattern)| warned.len() < MAX_WARNINGS && warned.insert(pattern.clone())).count() > 0 {
+
+        let mut has_new = false;
+        for (_, pattern) in unreported {
+            if warned.len() < MAX_WARNINGS {
+                has_new |= warned.insert(pattern.clone());
+            }
+        }
+        if has_new {
             tracing::warn!(
                 kind = &*id.kind,
                 key = &*id.key,

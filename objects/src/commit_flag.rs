@@ -17,7 +17,7 @@ pub(crate) struct CommitFlag {
 pub(crate) struct Committing<'a>(&'a CommitFlag);
 
 impl CommitFlag {
-    /// Keep the result from before the commit is sent until its outcome is in memory.
+    /// Raises the flag. Call it before the commit is sent, and keep the guard until the outcome is in memory.
     pub fn raise(&self) -> Committing<'_> {
         self.is_raised.store(true, Ordering::SeqCst);
         Committing(self)

@@ -1,4 +1,4 @@
-//! Reaching the database. That comes before joining, so that a process without it takes no shard.
+//! Connects to the database. A process does so before it joins the cluster, so that it takes no shard which it cannot serve.
 
 use crate::cache::Bounds;
 use crate::{Error, Store};
@@ -82,7 +82,9 @@ impl IntoFuture for Options {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            self.refusal.map_or(Ok(()), |why| Err(Error::InvalidField(why)))?;
+            if let Some(why) = self.refusal {
+                return Err(Error::InvalidField(why));
+            }
             Ok(Database { reached: self.settings.connect().await?, cache: self.cache })
         })
     }
@@ -109,7 +111,9 @@ impl Database {
             shards.leave().await.unwrap_or_else(|error| tracing::warn!(%error, "the cluster was not left in order"));
             return Err(why);
         }
-        Ok(Store::start(self.reached.start(&own).await?, own, self.cache))
+
+        let storage = self.reached.start(&own).await?;
+        Ok(Store::start(storage, own, self.cache))
     }
 }
 

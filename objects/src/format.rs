@@ -1,4 +1,7 @@
-//! M14: the one path by which a state, an argument, a result or an entry is written and read.
+//! Encodes and decodes states, arguments, results and entries, all by the same rules.
+//!
+//! Before a value is decoded, the kind's migration is applied to its text. Before a value is stored, it is decoded again as
+//! a check, and it gets back the stored fields that its type does not know. See `records` for those.
 
 use crate::kind_options::Migration;
 use crate::limits::{MAX_VALUE_BYTES, check_size};
@@ -8,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-/// A value at one moment.
+/// An encoded value, with the outline that says which of its parts are records.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Encoding {
     pub encoded: Encoded,
@@ -16,6 +19,7 @@ pub(crate) struct Encoding {
 }
 
 impl Encoding {
+    /// Whether both values are records with an id, and the ids differ.
     pub fn has_other_id(&self, other: &Self) -> bool {
         self.snapshot().zip(other.snapshot()).is_some_and(|(one, other)| one.has_other_id(other))
     }
@@ -56,45 +60,61 @@ impl<T> Format<'_, T> {
     }
 
     pub fn migrated(&self, stored: &Encoded) -> Result<Encoded, CodecError> {
-        let changed = json(stored).map(|text| self.migration.apply(text)).transpose()?.flatten();
-        Ok(changed.map_or_else(|| stored.clone(), |text| Encoded::Json(text.into())))
+        if let Some(text) = json(stored)
+            && let Some(changed) = self.migration.apply(text)?
+        {
+            return Ok(Encoded::Json(changed.into()));
+        }
+        Ok(stored.clone())
     }
 
-    /// K10: refuses a value that its reader would not get back. A NaN, for example, becomes null.
+    /// Refuses a value that its reader would not get back. A NaN, for example, would be stored as null.
     fn check(&self, value: &Encoding) -> Result<(), CodecError> {
         let read = self.decode(&value.encoded).map_err(|why| format!("it could not be decoded again: {why}"))?;
         let loss = value.outline.as_ref().and_then(|written| written.loss((self.outline)(&read).as_ref()));
         loss.map_or(Ok(()), |why| Err(why.into()))
     }
 
-    /// Gives `then` the fields of `stored` that `T` does not know, if there are any. It was decoded to `before`.
+    /// Calls `then` with the fields of `stored` that `T` does not know, if there are any. `stored` was decoded to `before`.
     pub fn with_unknown<R>(
         &self,
-        (stored, before): (&Encoded, &Encoding),
+        stored: &Encoded,
+        before: &Encoding,
         then: impl FnOnce(Unknown) -> Option<R>,
     ) -> Result<Option<R>, CodecError> {
         if before.outline.is_none() || *stored == before.encoded {
             return Ok(None);
         }
+
         let stored = self.migrated(stored)?;
-        let find = |(stored, before)| Unknown::find(stored, before, &|text| self.read_as(text, self.decode));
-        Ok(json(&stored).zip(before.snapshot()).and_then(find).and_then(then))
+        let Some(stored) = json(&stored) else { return Ok(None) };
+        let Some(before) = before.snapshot() else { return Ok(None) };
+        let unknown = Unknown::find(stored, before, &|text| self.read_as(text, self.decode));
+        Ok(unknown.and_then(then))
     }
 
     /// What to store for `after`, and which unknown fields that loses. `origin` is what was stored, and its decoded value.
     pub fn next(&self, origin: Option<(&Encoded, &Encoding)>, after: Encoding) -> Result<(Encoded, Lost), CodecError> {
         self.check(&after)?;
-        let read = |text: &str| self.read_as(text, |stored| self.decode(stored));
-        let carry = |origin| self.with_unknown(origin, |unknown| Some(unknown.carry(after.snapshot()?, &read)));
-        Ok(match origin.map(carry).transpose()?.flatten() {
+
+        let carried = match origin {
+            Some((stored, before)) => {
+                let read = |text: &str| self.read_as(text, |stored| self.decode(stored));
+                self.with_unknown(stored, before, |unknown| Some(unknown.carry(after.snapshot()?, &read)))?
+            }
+            None => None,
+        };
+        Ok(match carried {
             Some(carried) => (Encoded::Json(carried.text.into()), carried.lost),
             None => (after.encoded, Lost::new()),
         })
     }
 
-    /// For trials, in which a refusal is an answer.
+    /// The fingerprint of the value that `text` decodes to, or `None` if `T` refuses the text.
     fn read_as(&self, text: &str, decode: impl Fn(&Encoded) -> Result<T, CodecError>) -> Option<u64> {
-        json(&(self.encode)(&decode(&Encoded::Json(text.into())).ok()?).ok()?).map(fingerprint)
+        let value = decode(&Encoded::Json(text.into())).ok()?;
+        let encoded = (self.encode)(&value).ok()?;
+        json(&encoded).map(fingerprint)
     }
 }
 
@@ -102,10 +122,11 @@ impl<T> Format<'_, T> {
 pub(crate) fn encode<V: Serialize + DeserializeOwned>(value: &V) -> Result<Arc<str>, CodecError> {
     let migration = Migration::default();
     let format = Format::of_json(&migration);
-    value_text(format.next(None, format.encode(value)?)?.0)
+    let (encoded, _) = format.next(None, format.encode(value)?)?;
+    value_text(encoded)
 }
 
-/// The text of any value but a state, unless it is too large.
+/// The JSON text of an argument, a result or an entry. Fails if it is too large.
 pub(crate) fn value_text(encoded: Encoded) -> Result<Arc<str>, CodecError> {
     let Encoded::Json(text) = encoded else { return Err("only a state may be bytes".into()) };
     check_size("its JSON", text.len(), MAX_VALUE_BYTES)?;

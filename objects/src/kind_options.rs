@@ -33,7 +33,7 @@ type Migrate = dyn Fn(&mut Value) + Send + Sync;
 pub(crate) struct Migration(Option<Arc<Migrate>>);
 
 impl Migration {
-    /// `None` if `text` stays as it is.
+    /// The migrated text, or `None` if `text` stays as it is.
     pub fn apply(&self, text: &str) -> serde_json::Result<Option<String>> {
         let Some(migrate) = &self.0 else { return Ok(None) };
         let stored: Value = serde_json::from_str(text)?;
@@ -69,13 +69,14 @@ impl KindOptions {
         self
     }
 
-    /// The same for each entry of the log `name`, in turns and for [`Client::at`](crate::Client::at).
+    /// Like [`migrate`](Self::migrate), for each entry of the log `name`. It applies in turns and for
+    /// [`Client::at`](crate::Client::at).
     pub fn migrate_log(mut self, name: &str, migrate: impl Fn(&mut Value) + Send + Sync + 'static) -> Self {
         self.migrate_entries.insert(Collection { is_log: true, name: name.into() }, Migration(Some(Arc::new(migrate))));
         self
     }
 
-    /// The same for the map `name`.
+    /// Like [`migrate_log`](Self::migrate_log), for the map `name`.
     pub fn migrate_map(mut self, name: &str, migrate: impl Fn(&mut Value) + Send + Sync + 'static) -> Self {
         self.migrate_entries
             .insert(Collection { is_log: false, name: name.into() }, Migration(Some(Arc::new(migrate))));

@@ -1,4 +1,4 @@
-//! The tower layer that answers other processes at the reserved path (M1, M4).
+//! The tower layer that answers the calls of other processes. They arrive at a reserved path of the service's own server.
 
 use bytes::Bytes;
 use futures::future::{self, BoxFuture, MapOk};
@@ -73,13 +73,16 @@ where
             let wrap: fn(_) -> _ = |response: Response<Out>| response.map(Either::Left);
             return future::Either::Left(self.inner.call(request).map_ok(wrap));
         }
-        let (proof, body) = (request.headers().get(PROOF).cloned(), request.into_body());
+
+        let proof = request.headers().get(PROOF).cloned();
+        let body = request.into_body();
         let body = Limited::new(body, MAX_REQUEST_BYTES).boxed_unsync();
         let served = serve(Arc::clone(&self.calls), proof, body);
         future::Either::Right(served.map(|response| Ok(response.map(|text| Either::Right(text.into())))).boxed())
     }
 }
 
+/// Answers one request at the reserved path. `proof` shows that the sender knows the secret of calls.
 async fn serve(
     calls: Arc<Calls>,
     proof: Option<HeaderValue>,
@@ -89,6 +92,7 @@ async fn serve(
     let Some(proof) = proof.as_ref().and_then(|it| it.to_str().ok()) else {
         return refuse(StatusCode::FORBIDDEN, "BAD_SECRET", "this path is only for the processes of the service");
     };
+
     let body = match tokio::time::timeout(BODY_TIMEOUT, body.collect()).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(why)) if why.is::<LengthLimitError>() => {
@@ -101,6 +105,7 @@ async fn serve(
     if str::from_utf8(&body).is_err() {
         return refuse(StatusCode::BAD_REQUEST, "INVALID_FIELD", "body: expected UTF-8");
     }
+
     let (status, text) = calls.serve(proof, &body).await;
     let response = Response::builder().status(status).header(header::CONTENT_TYPE, CONTENT_TYPE);
     response.body(text).expect("the header is ASCII")

@@ -19,21 +19,25 @@ pub(crate) struct CacheMetrics {
 
 impl CacheMetrics {
     pub fn new(registry: &mut Registry) -> Self {
-        let it = Self::default();
-        registry.register("leasehold_objects_turns", "Turns by kind and outcome", it.turns.clone());
-        registry.register("leasehold_objects_waiting_turns", "Turns that wait for their key", it.waiting.clone());
-        registry.register("leasehold_objects_cached", "Objects in memory", it.objects.clone());
-        registry.register("leasehold_objects_cached_bytes", "Their encoded size", it.bytes.clone());
-        registry.register("leasehold_objects_evictions", "Objects that left the cache", it.evictions.clone());
-        it
+        let metrics = Self::default();
+        registry.register("leasehold_objects_turns", "Turns by kind and outcome", metrics.turns.clone());
+        registry.register("leasehold_objects_waiting_turns", "Turns that wait for their key", metrics.waiting.clone());
+        registry.register("leasehold_objects_cached", "Objects in memory", metrics.objects.clone());
+        registry.register("leasehold_objects_cached_bytes", "Their encoded size", metrics.bytes.clone());
+        registry.register("leasehold_objects_evictions", "Objects that left the cache", metrics.evictions.clone());
+        metrics
     }
 
     pub fn turns(&self, kind: &Arc<str>) -> TurnCounters {
         let count =
             |outcome: &str| self.turns.get_or_create(&[("kind", kind.clone()), ("outcome", outcome.into())]).clone();
-        let [committed, unchanged, repeated, failed, refused] =
-            ["committed", "unchanged", "repeated", "failed", "refused"].map(count);
-        TurnCounters { committed, unchanged, repeated, failed, refused }
+        TurnCounters {
+            committed: count("committed"),
+            unchanged: count("unchanged"),
+            repeated: count("repeated"),
+            failed: count("failed"),
+            refused: count("refused"),
+        }
     }
 }
 
@@ -46,7 +50,7 @@ pub(crate) struct TurnCounters {
     pub refused: Counter,
 }
 
-/// The outcome of a turn so far. It is counted when it is dropped.
+/// The counter for a turn's outcome, as far as that is known. Dropping it counts the turn, however the turn ends.
 pub(crate) struct Outcome<'a>(pub &'a Counter);
 
 impl Drop for Outcome<'_> {

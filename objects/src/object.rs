@@ -1,4 +1,7 @@
 //! One object in memory: its committed row, and the queue of its turns.
+//!
+//! A turn waits for a fair mutex, works on a copy of the row, and commits its changes. Memory shows a new row only once the
+//! database has stored it. If the outcome of a commit is unknown, the row is dropped and loaded again.
 
 use crate::codec::Codec;
 use crate::commit_flag::CommitFlag;
@@ -22,7 +25,8 @@ use tokio::time::Instant;
 const MAX_WAITING_TURNS: usize = 1024;
 /// A turn that has run this long is logged when another has to wait for it.
 const LONG_TURN: Duration = Duration::from_secs(10);
-/// A turn that has waited for this part of `store_timeout` fails with a request. Those who came just after it then do too.
+/// When a load or a commit fails because the database is away, the turns that have waited for this part of `store_timeout`
+/// fail too. It is below 1, so that it includes turns which arrived just after that request began.
 const WAITED_ENOUGH: f64 = 0.9;
 
 /// The turn that has an object.
@@ -44,16 +48,22 @@ impl Drop for TurnGuard {
     }
 }
 
-/// What a commit stores for its callers: the result of `once` under its key, and the outcome of each run by its number.
-pub(crate) type Answers = (Option<(Arc<str>, Arc<str>)>, Vec<(u64, Arc<str>)>);
+/// What a commit stores for its callers, so that a retry gets the same answer.
+#[derive(Default)]
+pub(crate) struct Answers {
+    /// The idempotency key and the result of `once`.
+    pub result: Option<(Arc<str>, Arc<str>)>,
+    /// The number and the outcome of each call or message.
+    pub runs: Vec<(u64, Arc<str>)>,
+}
 
 pub(crate) struct Object {
     pub lease: Lease,
     pub id: ObjectId,
-    /// Whether a turn has set the alarm since it last began to run.
+    /// Whether a turn has set the alarm since its callback last began.
     pub is_alarm_set_again: AtomicBool,
     pub storage: Arc<Storage>,
-    /// The batch of runs that is last in the queue, if one is.
+    /// The batch at the end of the queue, which further calls may join. Empty if a block has been queued after it.
     pub last_batch: std::sync::Mutex<Weak<Batch>>,
     calls: Arc<Calls>,
     /// `None` until it is loaded, and after a commit or a restore that leaves it in doubt.
@@ -61,21 +71,27 @@ pub(crate) struct Object {
     /// Held during a load or a commit, so that a load's answer never replaces a later row.
     in_store: Mutex<()>,
     commit_flag: CommitFlag,
-    /// When its last request failed because the database was away. `None` if it succeeded.
+    /// When its last request failed because the database was away. `None` if that request ended otherwise.
     failed_at: std::sync::Mutex<Option<Instant>>,
+    /// The decoded state that its watchers share.
     shared: std::sync::Mutex<Weak<SharedState>>,
+    /// Locked by the turn that runs. Its waiters are the queue.
     turns: Arc<Mutex<()>>,
     running: Arc<std::sync::Mutex<Option<Running>>>,
+    /// How many turns wait.
     waiting: Arc<AtomicUsize>,
 }
 
 /// Counts a turn as waiting until it is dropped.
-pub(crate) struct Waiting(Arc<AtomicUsize>, Gauge);
+pub(crate) struct Waiting {
+    of_object: Arc<AtomicUsize>,
+    of_process: Gauge,
+}
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-        self.1.dec();
+        self.of_object.fetch_sub(1, Ordering::Relaxed);
+        self.of_process.dec();
     }
 }
 
@@ -104,41 +120,45 @@ impl Object {
         Some(self.row.borrow().as_ref()?.state.as_ref().map_or(0, |state| state.as_bytes().len()))
     }
 
-    /// K3: waits for the turn, in order of arrival.
+    /// Waits for the next turn, in order of arrival.
     pub async fn take_turn(&self, all_waiting: &Gauge) -> Result<TurnGuard, Error> {
         let _waiting = self.count_waiting(all_waiting)?;
+        // Later calls must not overtake this turn by joining an earlier batch.
         *lock(&self.last_batch) = Weak::new();
         self.wait_for_turn().await
     }
 
-    /// Admits one more turn or run to the queue.
+    /// Counts one more turn as waiting, or refuses it if the queue is full.
     pub fn count_waiting(&self, all_waiting: &Gauge) -> Result<Waiting, Error> {
         let ahead = self.waiting.fetch_add(1, Ordering::Relaxed);
         all_waiting.inc();
-        let waiting = Waiting(Arc::clone(&self.waiting), all_waiting.clone());
+        let waiting = Waiting { of_object: Arc::clone(&self.waiting), of_process: all_waiting.clone() };
         if ahead >= MAX_WAITING_TURNS {
             return Err(Error::Overloaded(self.about(format!("{MAX_WAITING_TURNS} turns wait already; try again"))));
         }
         Ok(waiting)
     }
 
-    /// The first poll takes a place in the queue.
+    /// Waits for a turn that is counted already. The future takes its place in the queue when it is first polled.
     pub async fn wait_for_turn(&self) -> Result<TurnGuard, Error> {
         if self.turns.try_lock().is_err() {
             self.log_long_turn();
         }
-        let (arrived, turn) = (Instant::now(), Arc::clone(&self.turns).lock_owned().await);
+        let arrived = Instant::now();
+        let turn = Arc::clone(&self.turns).lock_owned().await;
+
         let waited = lock(&self.failed_at).map_or(Duration::ZERO, |failed| failed.saturating_duration_since(arrived));
         if waited >= self.storage.timeout().mul_f64(WAITED_ENOUGH) {
             let why =
                 format!("the database is away, and the turn has waited for {waited:.1?}; it has not run, so try again");
             return Err(Error::StoreUnavailable(self.about(why)));
         }
+
         *lock(&self.running) = Some(Running { began: Instant::now(), method: None, is_logged: false });
         Ok(TurnGuard { running: Arc::clone(&self.running), _turn: turn })
     }
 
-    /// The turn that has the object runs this method now.
+    /// Notes which method the present turn runs, for the report of long turns.
     pub fn note_method(&self, method: &Arc<str>) {
         if let Some(running) = lock(&self.running).as_mut() {
             running.method = Some(Arc::clone(method));
@@ -149,8 +169,8 @@ impl Object {
     pub fn long_turn(&self, cutoff: Instant) -> Option<LongTurn> {
         let running = lock(&self.running);
         let Running { began, method, .. } = running.as_ref().filter(|it| it.began <= cutoff)?;
-        let (ms, ObjectId { kind, key }) =
-            (began.elapsed().as_millis().try_into().unwrap_or(u64::MAX), self.id.clone());
+        let ms = began.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+        let ObjectId { kind, key } = self.id.clone();
         let turn = RunningTurn { ms, waiting: self.waiting.load(Ordering::Relaxed) as u64, method: method.clone() };
         Some(LongTurn { kind, key, epoch: self.lease.epoch(), turn })
     }
@@ -164,7 +184,7 @@ impl Object {
         }
     }
 
-    /// K2: a turn that has outlived its lease counts for nothing, also if it has changed nothing.
+    /// Fails if the lease is over. A turn must then fail even if it has changed nothing, since it may have read stale state.
     pub fn check_lease(&self) -> Result<(), Error> {
         if self.lease.valid_for().is_zero() { Err(self.outlasted("the lease")) } else { Ok(()) }
     }
@@ -177,8 +197,11 @@ impl Object {
         let mut running = lock(&self.running);
         let Some(turn) = running.as_mut().filter(|it| !it.is_logged && it.began.elapsed() >= LONG_TURN) else { return };
         turn.is_logged = true;
-        let (kind, key, seconds) = (&*self.id.kind, &*self.id.key, turn.began.elapsed().as_secs());
+        let seconds = turn.began.elapsed().as_secs();
         drop(running);
+
+        let kind = &*self.id.kind;
+        let key = &*self.id.key;
         tracing::warn!(kind, key, seconds, "a turn holds up others; give its waits a timeout");
     }
 
@@ -199,34 +222,40 @@ impl Object {
         self.noted(self.storage.entries((&self.lease, &self.id), range, changes, self.storage.deadline()).await)
     }
 
-    /// K14: the row with every commit that anybody has seen so far, for a reader without a turn. Check the lease afterwards.
+    /// The row for a reader without a turn. It includes every commit that anybody has seen so far.
+    ///
+    /// The caller must check the lease afterwards.
     pub async fn read(&self) -> Result<Row, Error> {
         self.commit_flag.wait().await;
         self.row().await
     }
 
-    /// The committed row. It may lack a commit that is under way.
+    /// The committed row, which is loaded if need be. It may lack a commit that is under way.
     pub async fn row(&self) -> Result<Row, Error> {
         let cached = || self.row.borrow().clone();
         if let Some(row) = cached() {
             return Ok(row);
         }
-        // Those ahead of this call have earlier deadlines.
-        let (deadline, _in_store) = (self.storage.deadline(), self.in_store.lock().await);
+
+        // The wait for the lock counts towards the deadline. It ends in time, since the requests ahead have earlier ones.
+        let deadline = self.storage.deadline();
+        let _in_store = self.in_store.lock().await;
         if let Some(row) = cached() {
             return Ok(row);
         }
+
         let row = self.noted(self.storage.load(&self.lease, &self.id, deadline).await)?;
         self.row.send_replace(Some(row.clone()));
         Ok(row)
     }
 
-    /// Has the row loaded again.
+    /// Drops the row between turns, so that it is loaded again.
     pub fn unload(&self, _: &TurnGuard) {
         self.drop_row();
     }
 
-    /// The same while a turn may run. It keeps the row that it began with, and its commit checks that.
+    /// Drops the row although a turn may be running. That turn keeps its copy, and its commit checks that the database
+    /// still has it.
     pub fn drop_row(&self) {
         self.row.send_replace(None);
     }
@@ -235,7 +264,7 @@ impl Object {
         self.row.receiver_count()
     }
 
-    /// For a watcher to keep.
+    /// The decoded state that watchers share. It lives for as long as one of them keeps it.
     pub fn shared_state(&self) -> Arc<SharedState> {
         let mut known = lock(&self.shared);
         let shared = known.upgrade().unwrap_or_default();
@@ -247,48 +276,71 @@ impl Object {
         self.row.subscribe()
     }
 
-    /// K4: stores changes of `row`, if there is anything to store, and only then shows them. Run it to its end.
+    /// Stores a turn's `changes` to `row`, if there is anything to store, and only then shows them in memory.
+    ///
+    /// The caller must not cancel the future.
     pub async fn commit(&self, turn: &TurnGuard, row: &Row, changes: Changes, answers: Answers) -> Result<(), Error> {
-        let (is_alarm_set, (result, runs)) = (changes.is_alarm_set, answers);
+        let is_alarm_set = changes.is_alarm_set;
+        let Answers { result, runs } = answers;
         let committed = if changes.is_empty() && result.is_none() && runs.is_empty() {
             Ok(())
         } else {
             let commit =
                 Commit { result, base: row.stamp, ..Commit::new(self.id.clone(), row.version, changes.change) };
-            self.store(turn, row, self.calls.prepare(commit, changes.draft.into_stored(), runs)?).await
+            let commit = self.calls.prepare(commit, changes.draft.into_stored(), runs)?;
+            self.store(turn, row, commit).await
         };
+
         let may_be_stored = matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_)));
-        self.is_alarm_set_again.fetch_or(is_alarm_set && may_be_stored, Ordering::Relaxed);
+        if is_alarm_set && may_be_stored {
+            self.is_alarm_set_again.store(true, Ordering::Relaxed);
+        }
         committed
     }
 
     async fn store(&self, turn: &TurnGuard, row: &Row, commit: Commit) -> Result<(), Error> {
-        let (deadline, _in_store) = (self.storage.deadline(), self.in_store.lock().await);
+        let deadline = self.storage.deadline();
+        let _in_store = self.in_store.lock().await;
         let _committing = self.commit_flag.raise();
         let outcome = self.noted(self.calls.commit(&self.lease, &commit, deadline).await);
+
         match outcome {
-            // Watchers need not hear of a new stamp.
-            Ok(stamp) => drop(self.row.send_if_modified(|known| {
-                let was_dropped = known.replace(Row { stamp, ..commit.applied_to(row) }).is_none();
-                was_dropped || commit.change != Change::Keep
-            })),
+            Ok(stamp) => {
+                self.row.send_if_modified(|known| {
+                    let was_dropped = known.is_none();
+                    *known = Some(Row { stamp, ..commit.applied_to(row) });
+                    // Watchers are not woken if only the stamp is new.
+                    was_dropped || commit.change != Change::Keep
+                });
+            }
             Err(Error::OutcomeUnknown(_) | Error::VersionConflict(_)) => self.unload(turn),
             Err(_) => {}
         }
         outcome.map(drop)
     }
 
-    /// Carries out the operation `number`, and shows the row after it. It decodes nothing. Run it to its end.
+    /// Carries out an operator's command, such as a deletion, and shows the row that it leaves.
+    ///
+    /// It decodes nothing, so it also works on a broken row. The caller must not cancel the future.
     pub async fn operate(&self, turn: &TurnGuard, number: u64) -> Result<(), Error> {
-        let (deadline, _in_store) = (self.storage.deadline(), self.in_store.lock().await);
+        let deadline = self.storage.deadline();
+        let _in_store = self.in_store.lock().await;
         let _committing = self.commit_flag.raise();
         let row = self.noted(self.calls.operate(number, &self.lease, &self.id, deadline).await);
         let row = row.inspect_err(|_| self.unload(turn))?;
-        self.row.send_if_modified(|known| known.replace(row.clone()) != Some(row));
+
+        self.row.send_if_modified(|known| {
+            let has_changed = known.as_ref() != Some(&row);
+            *known = Some(row);
+            has_changed
+        });
         Ok(())
     }
 
-    /// A row that cannot be decoded leaves memory, so that a repair counts at once. A turn must see to that itself.
+    /// Decodes the state in `row`, or gives the initial state if it has none.
+    ///
+    /// A row that cannot be decoded is dropped from memory, so that a repair in the database takes effect at once. While a
+    /// turn runs, that is left to the turn.
     pub fn decode<T: State>(&self, codec: &Codec, row: &Row) -> Result<T, Error> {
         let decoded = row.state.as_ref().map_or_else(|| Ok(T::initial()), |state| codec.decode(state));
         if decoded.is_err()

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 use std::time::SystemTime;
 
-/// A kind, as this process has declared it.
+/// A kind of object that this process has declared, with what all its objects share.
 pub(crate) struct Declared {
     /// The type of its state.
     pub state: TypeId,
@@ -25,6 +25,7 @@ pub(crate) struct Declared {
     pub cache: Arc<Cache>,
     pub codec: Codec,
     pub turns: TurnCounters,
+    /// The method that stores an object in its migrated form.
     pub store_migration: fn(Base) -> Returned,
     has_callback: AtomicBool,
     callback_warning: Once,
@@ -34,12 +35,12 @@ pub(crate) struct Declared {
 
 impl Declared {
     pub fn new<T: State>(cache: &Arc<Cache>, name: &str, options: KindOptions) -> Self {
-        let (name, codec, state) = (Arc::from(name), Codec::new(options), TypeId::of::<T>());
+        let name: Arc<str> = Arc::from(name);
         Self {
-            state,
+            state: TypeId::of::<T>(),
             turns: cache.metrics.turns(&name),
             name,
-            codec,
+            codec: Codec::new(options),
             cache: Arc::clone(cache),
             store_migration: migration::store::<T>,
             has_callback: false.into(),
@@ -49,7 +50,7 @@ impl Declared {
         }
     }
 
-    /// A turn sets an alarm. Warns once if nothing here would run it.
+    /// Warns once if the kind has no callback for alarms. It is called when a turn sets an alarm.
     pub fn expect_callback(&self) {
         if !self.has_callback.load(Ordering::Relaxed) {
             self.callback_warning.call_once(|| {
@@ -74,7 +75,8 @@ impl Declared {
     pub fn find(&self, shards: &AnyShards, key: &str, idempotency_key: Option<&str>) -> Result<InUse, Error> {
         let id = ObjectId { kind: self.name.clone(), key: key.into() };
         limits::check_keys(&id, idempotency_key)?;
-        Ok(self.cache.object(&shards.check(shards.shard_of(key))?, &id))
+        let lease = shards.check(shards.shard_of(key))?;
+        Ok(self.cache.object(&lease, &id))
     }
 }
 
@@ -129,11 +131,12 @@ impl<T: State> Objects<T> {
         let result = match turn.repeated.clone() {
             Some(stored) => stored,
             None => {
-                let encoded = format::encode(&turn.run(block).await?);
-                encoded.map_err(|why| turn.object.invalid("result", why))?
+                let value = turn.run(block).await?;
+                format::encode(&value).map_err(|why| turn.object.invalid("result", why))?
             }
         };
-        // The first caller gets the same value as a later one.
+
+        // The first caller gets the decoded result too, so that a retry returns exactly the same value.
         let value =
             serde_json::from_str(&result).map_err(|why| turn.object.invalid("result: it cannot be decoded", why))?;
         if turn.repeated.is_none() {
@@ -150,7 +153,8 @@ impl<T: State> Objects<T> {
     pub async fn read(&self, key: &str) -> Result<T, Error> {
         let object = self.kind.find(&self.shards, key, None)?;
         object.lease.add_cost(1);
-        object.decode(&self.kind.codec, &while_served(&self.shards, &object.lease, object.read()).await?)
+        let row = while_served(&self.shards, &object.lease, object.read()).await?;
+        object.decode(&self.kind.codec, &row)
     }
 
     /// The committed state, now and after each commit. The stream skips states if it is read slowly, and ends when the shard
@@ -178,7 +182,8 @@ impl<T: State> Objects<T> {
         T: Sync,
     {
         let object = self.loaded(key).await?;
-        let (shared, kind) = (object.shared_state(), Arc::clone(&self.kind));
+        let shared = object.shared_state();
+        let kind = Arc::clone(&self.kind);
         Ok(watch::follow(object, move |object, row| shared.of(row, || object.decode(&kind.codec, row))))
     }
 
@@ -221,12 +226,16 @@ impl<T: State> Objects<T> {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: Display,
     {
-        let (objects, callback) = (self.clone(), Arc::new(callback));
+        let objects = self.clone();
+        let callback = Arc::new(callback);
         let alarms = self.kind.cache.storage.alarms(&self.kind.name, max_alarms, move |due: Due| {
-            let (own, callback, key) = (objects.clone(), Arc::clone(&callback), due.id.key.to_string());
+            let own = objects.clone();
+            let callback = Arc::clone(&callback);
+            let key = due.id.key.to_string();
             let call = async move { callback(own, key).await.map_err(|error| format!("{error:#}")) };
             tokio::spawn(alarm::run(Arc::clone(&objects.kind.cache), due, call.boxed()));
         })?;
+
         if self.kind.has_callback.swap(true, Ordering::Relaxed) {
             return Err(Error::InvalidField(format!("on_alarm: {} has a callback already", self.kind.name)));
         }

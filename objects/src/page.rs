@@ -27,12 +27,12 @@ pub struct Page<P> {
 }
 
 impl<P> Page<P> {
-    /// So many entries from the start, 1 to 1,000. `delete_range` takes up to 10,000.
+    /// Up to `limit` entries from the start. The limit is 1 to 1,000, or up to 10,000 for `delete_range`.
     pub const fn first(limit: u32) -> Self {
         Self { after: None, before: None, limit, reverse: false }
     }
 
-    /// So many from the end. The last comes first.
+    /// Up to `limit` entries from the end. The last comes first.
     pub const fn last(limit: u32) -> Self {
         Self { after: None, before: None, limit, reverse: true }
     }
@@ -42,7 +42,7 @@ impl<P> Page<P> {
         Self { after: bound.into(), ..self }
     }
 
-    /// Only entries below it.
+    /// Only entries below this number or key. `None` is no bound.
     pub fn before(self, bound: impl Into<Option<P>>) -> Self {
         Self { before: bound.into(), ..self }
     }
@@ -55,7 +55,7 @@ impl<P> Page<P> {
 
 impl Page<u64> {
     pub(crate) fn range(self) -> Range {
-        // No entry has a higher number, and a range takes none.
+        // A range refuses a number above `i64::MAX`. No entry has one, so it is lowered.
         self.range_by(|number| Position::Number(number.min(i64::MAX.cast_unsigned())))
     }
 }
@@ -92,7 +92,8 @@ impl Named {
     }
 
     pub fn invalid(&self, position: &Position, why: impl Display) -> Error {
-        let (ObjectId { kind, key }, name) = (&self.object, &self.of.name);
+        let ObjectId { kind, key } = &self.object;
+        let name = &self.of.name;
         Error::InvalidState(match position {
             Position::Number(number) => format!("{kind} {key:?}: log {name}[{number}]: {why}"),
             Position::Key(entry) => format!("{kind} {key:?}: map {name}[{entry:.64?}]: {why}"),

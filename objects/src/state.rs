@@ -1,4 +1,4 @@
-//! How a user's type is stored (K10).
+//! Says how the type of an object's state is encoded and decoded.
 
 use crate::{Encoded, Outline, format};
 use serde::Serialize;
@@ -24,8 +24,9 @@ pub trait State: Sized + Send + 'static {
     /// Reads and turns of this key fail, and its row stays as it is.
     fn decode(stored: &Encoded) -> Result<Self, CodecError>;
 
-    /// A serde type has one, by which the fields that it does not know stay in its row. Leave this method out: your own
-    /// [`encode`](Self::encode) alone decides what a row keeps.
+    /// Describes the records in a serde type, so that fields which the type does not know can stay in its row.
+    ///
+    /// Do not implement it: your own [`encode`](Self::encode) alone decides what a row keeps.
     fn outline(&self) -> Option<Outline> {
         None
     }

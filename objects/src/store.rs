@@ -1,4 +1,4 @@
-//! The objects of one process.
+//! The entry point to the objects of one process: it declares kinds, serves their methods, and keeps the cache in order.
 
 use crate::cache::{Bounds, Cache};
 use crate::methods::Table;
@@ -30,17 +30,22 @@ pub struct Store {
     pub(crate) on_failure: Option<OnFailure>,
     pub(crate) is_serving: AtomicBool,
     pub(crate) kinds: Kinds,
-    /// For the testkit. The runner owns them.
+    /// The running attempts of tasks, for the testkit. The runner owns them.
     pub(crate) attempts: Mutex<Weak<Attempts>>,
     client: Client,
 }
 
 impl Store {
     pub(crate) fn start(storage: Arc<Storage>, shards: AnyShards, bounds: Bounds) -> Self {
-        let (calls, metrics) = (Calls::start(&storage, &shards), CacheMetrics::new(&mut shards.metrics()));
+        let calls = Calls::start(&storage, &shards);
+        let metrics = CacheMetrics::new(&mut shards.metrics());
         let client = Client::new(calls.client().clone(), Some(shards.clone()));
         let cache = Arc::new(Cache::new(storage, calls, metrics, bounds));
-        let (own, loaded, mut restores) = (Arc::clone(&cache), shards.loaded(), cache.storage.restores());
+
+        let own = Arc::clone(&cache);
+        let loaded = shards.loaded();
+        let mut restores = cache.storage.restores();
+        // This task drops objects from the cache: when their lease is over, when they are idle, and after a restore.
         tokio::spawn(async move {
             let cache = &own;
             let forget = loaded.for_each_concurrent(None, |lease| async move {
@@ -65,6 +70,7 @@ impl Store {
                 () = expire => {}
             }
         });
+
         let store = Self {
             shards,
             cache,
@@ -79,9 +85,11 @@ impl Store {
     }
 
     fn set_runner(&self, runner: Turns) {
-        let (calls, left) = (Arc::clone(&self.cache.calls), self.shards.left());
+        let calls = Arc::clone(&self.cache.calls);
+        let left = self.shards.left();
         calls.set_runner(Some(Arc::new(runner)));
-        // The two keep each other alive. The process may have left already.
+
+        // `calls` and the runner refer to each other. That cycle is broken once the process has left the cluster.
         tokio::spawn(async move {
             left.await;
             calls.tasks().stopped().await;
@@ -100,6 +108,7 @@ impl Store {
         if self.is_serving.swap(true, Ordering::Relaxed) {
             return Err(Error::InvalidField("methods: they are served already; merge them into one list".to_owned()));
         }
+
         let attempts = Arc::new(attempts);
         *lock(&self.attempts) = Arc::downgrade(&attempts);
         self.set_runner(Turns::new(self, table, Some(Arc::clone(&attempts))));
@@ -132,9 +141,11 @@ impl Store {
     }
 
     pub(crate) fn declared<T: State>(&self, kind: Kind<T>) -> Result<Arc<Declared>, Error> {
-        let (name, options) = (kind.name(), (kind.options)());
+        let name = kind.name();
+        let options = (kind.options)();
         limits::check_name("kind", name)?;
         self.shards.declare(name);
+
         let new = || Arc::new(Declared::new::<T>(&self.cache, name, options));
         let declared = Arc::clone(lock(&self.kinds).entry(name.to_owned()).or_insert_with(new));
         if declared.state != TypeId::of::<T>() {
@@ -158,6 +169,7 @@ impl Store {
     pub fn objects_with<T: State>(&self, kind: &str, options: KindOptions) -> Result<Objects<T>, Error> {
         limits::check_name("kind", kind)?;
         self.shards.declare(kind);
+
         let mut kinds = lock(&self.kinds);
         if kinds.contains_key(kind) {
             return Err(Error::InvalidField(format!("kind: {kind} is declared already; clone its Objects")));

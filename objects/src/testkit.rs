@@ -42,7 +42,7 @@ use tokio::time::{Instant, sleep};
 
 /// How long [`TestStore::advance`] waits for what is due at one time.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Ageing passes over all results, so steps that are shorter than this share one pass.
+/// Expiring results takes a pass over all of them. So it is done only when the clock has advanced this far, and at the end.
 const AGEING_MS: i64 = 1000;
 
 /// A [`Store`] in memory, whose rows outlast moves, with a clock that the test moves.
@@ -55,7 +55,7 @@ pub struct TestStore {
     pub(crate) rows: Arc<MemoryObjectStore>,
     /// The first message that has failed, until it is reported.
     failure: Arc<Mutex<Option<String>>>,
-    /// The rows that had failed at the last look, each with how often.
+    /// The messages that had failed at the last check, each with its count of failures.
     reported: Mutex<HashSet<(MessageId, u32)>>,
     has_failed_commits: AtomicBool,
     is_exact: bool,
@@ -67,13 +67,15 @@ impl TestStore {
         let rows = Arc::new(MemoryObjectStore::default());
         let reached = leasehold_objects_storage::Database::for_test(rows.clone());
         let store = Database { reached, cache: Bounds::default() }.start(shards).await;
-        let (mut store, failure) = (store.expect("an empty store takes any cluster"), Arc::new(Mutex::new(None)));
+
+        let mut store = store.expect("an empty store takes any cluster");
+        let failure = Arc::new(Mutex::new(None));
         let first = Arc::clone(&failure);
         store.on_failure = Some(Arc::new(move |why| _ = lock(&first).get_or_insert(why)));
         Self { store, rows, failure, reported: Mutex::default(), has_failed_commits: false.into(), is_exact: false }
     }
 
-    /// The same with a clock that moves only in [`advance`](Self::advance), and stops at alarms too.
+    /// Stops the clock, so that only [`advance`](Self::advance) moves it. `advance` then stops at alarms too.
     #[must_use]
     pub fn exact_time(mut self) -> Self {
         self.store.cache.storage.stop_clock();
@@ -115,14 +117,16 @@ impl TestStore {
         self.settle(|| self.attempts(Attempts::has_running)).await;
     }
 
-    /// Gives the running attempts of an object back, as a stop does. Their functions are dropped, use no try, and begin again
-    /// at once. Returns how many there were.
+    /// Interrupts the running attempts of an object's tasks, as the stop of a process does. Their functions are dropped and
+    /// begin again at once, without using up a try. Returns how many there were.
     ///
     /// # Panics
     /// If one still blocks its thread after a minute.
     pub async fn interrupt_tasks<T>(&self, kind: Kind<T>, key: &str) -> usize {
-        let (object, attempts) = (kind.object(key), lock(&self.store.attempts).upgrade().unwrap_or_default());
-        let (running, count) = (attempts.numbers_of(&object), self.store.cache.calls.tasks().interrupt(&object));
+        let object = kind.object(key);
+        let attempts = lock(&self.store.attempts).upgrade().unwrap_or_default();
+        let running = attempts.numbers_of(&object);
+        let count = self.store.cache.calls.tasks().interrupt(&object);
         until(|| attempts.numbers_of(&object).is_disjoint(&running)).await;
         count
     }
@@ -132,18 +136,21 @@ impl TestStore {
     }
 
     async fn step_through(&self, by: Duration, must_wait: fn(&Attempts) -> bool) {
-        let (storage, mut left_ms, mut unaged_ms) =
-            (&self.store.cache.storage, i64::try_from(by.as_millis()).unwrap_or(i64::MAX), 0);
+        let storage = &self.store.cache.storage;
+        let mut left_ms = i64::try_from(by.as_millis()).unwrap_or(i64::MAX);
+        let mut unaged_ms = 0;
         loop {
-            // A clock that runs may pass a timer meanwhile.
+            // The time is read first, because a running clock may pass a timer during the wait.
             let settled = storage.now_ms();
             self.settle(|| storage.has_due_alarms() || self.attempts(must_wait)).await;
             if left_ms == 0 {
                 return;
             }
+
             let next = self.next_stop(settled.saturating_add(1));
             let step_ms = next.map_or(left_ms, |time| (time - storage.now_ms()).clamp(1, left_ms));
-            (left_ms, unaged_ms) = (left_ms - step_ms, unaged_ms + step_ms);
+            left_ms -= step_ms;
+            unaged_ms += step_ms;
             if left_ms == 0 || unaged_ms >= AGEING_MS {
                 self.rows.age_results(std::mem::take(&mut unaged_ms));
             }
@@ -153,8 +160,8 @@ impl TestStore {
 
     fn next_stop(&self, from: i64) -> Option<i64> {
         let timer = self.rows.next_timer(from);
-        let (alarm, timeout) =
-            (self.rows.next_alarm(from).filter(|_| self.is_exact), self.store.cache.calls.tasks().next_timeout_ms());
+        let alarm = if self.is_exact { self.rows.next_alarm(from) } else { None };
+        let timeout = self.store.cache.calls.tasks().next_timeout_ms();
         [timer, alarm, timeout].into_iter().flatten().min()
     }
 
@@ -166,12 +173,14 @@ impl TestStore {
         }
     }
 
+    /// Waits until no message is due and `is_busy` is false. Then it panics if a message has failed.
     async fn settle(&self, is_busy: impl Fn() -> bool) {
         self.look_for_work().await;
         let Store { cache, is_serving, .. } = &self.store;
         let is_due = || self.rows.waiting_messages().iter().any(|message| message.due <= cache.storage.now_ms());
         assert!(is_serving.load(Ordering::Relaxed) || !is_due(), "a message is due; call `Store::serve` first");
-        // Work passes from one to the other, and another thread may do that meanwhile.
+
+        // The check is made twice, because another thread may pass work from one side to the other between its two halves.
         until(|| (0..2).all(|_| !cache.calls.has_due_messages() && !is_busy())).await;
         // After a commit that the test has failed, a message merely waits for its next attempt.
         self.report_failure(!self.has_failed_commits.load(Ordering::Relaxed));
@@ -179,9 +188,11 @@ impl TestStore {
 
     /// Reports each failed attempt once. `with_undelivered` includes the messages whose method has not run.
     fn report_failure(&self, with_undelivered: bool) {
-        let (failure, failed) = (lock(&self.failure).take(), self.rows.failed_messages());
+        let failure = lock(&self.failure).take();
+        let failed = self.rows.failed_messages();
         let reported =
             std::mem::replace(&mut *lock(&self.reported), failed.iter().map(|it| (it.id, it.failures)).collect());
+
         if let Some(why) = failure {
             panic!("a message or timer has failed: {why}");
         }

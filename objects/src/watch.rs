@@ -1,4 +1,4 @@
-//! Follows the committed row of one object (K8).
+//! Turns the commits of one object into a stream of its states, for watchers in the owner's process.
 
 use crate::cache::InUse;
 use crate::{Error, lock};
@@ -15,14 +15,14 @@ const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 /// If an object has more watchers, they get each change one after the other.
 pub(crate) const MAX_UNPACED: usize = 16;
 
-/// Wakes watchers one at a time, so that other tasks do not queue behind thousands of them. It waits for none.
+/// Wakes watchers one at a time, so that other tasks do not queue behind thousands of them. A slow watcher delays no other.
 pub(crate) struct Pacer {
-    /// It needs no bound of its own: each watcher waits once at a time.
+    /// The channel needs no bound, because each watcher is in it once at most.
     waiting: mpsc::UnboundedSender<oneshot::Sender<()>>,
 }
 
 impl Pacer {
-    /// Its task ends when it is dropped.
+    /// Starts the pacer's task, which ends when the pacer is dropped.
     pub fn start() -> Self {
         let (waiting, mut queue) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
         tokio::spawn(async move {
@@ -43,7 +43,7 @@ impl Pacer {
     }
 }
 
-/// The last state that was decoded for the watchers of one object, with its row. It ends with the last of them.
+/// The last state that was decoded for the watchers of one object, with its row. It is dropped with the last watcher.
 #[derive(Default)]
 pub(crate) struct SharedState(Mutex<Option<(Row, Arc<dyn Any + Send + Sync>)>>);
 
@@ -58,6 +58,7 @@ impl SharedState {
         if let Some(state) = known.and_then(|(_, state)| Arc::clone(state).downcast().ok()) {
             return Ok(state);
         }
+
         let state = Arc::new(decode()?);
         *last = Some((row.clone(), state.clone()));
         Ok(state)
@@ -77,7 +78,9 @@ pub(crate) fn follow<V: Send + 'static>(
             () = object.lease.ending() => None,
             row = object.lease.guard(next_row(&object, &mut rows)) => row.ok().transpose()?,
         };
-        Ok(row.map(|row| view(&object, &row)).transpose()?.map(|value| (value, (object, rows, view))))
+        let Some(row) = row else { return Ok::<_, Error>(None) };
+        let value = view(&object, &row)?;
+        Ok(Some((value, (object, rows, view))))
     });
     views.boxed()
 }

@@ -37,8 +37,15 @@ pub struct Call<R> {
 
 impl<R> Call<R> {
     pub(super) fn new(client: &Client, to: ObjectId, method: &str, args: Result<Arc<str>, Error>) -> Self {
-        let (client, method) = (client.clone(), method.into());
-        Self { client, to, method, args, idempotency_key: None, timeout: DEFAULT_TIMEOUT, result: PhantomData }
+        Self {
+            client: client.clone(),
+            to,
+            method: method.into(),
+            args,
+            idempotency_key: None,
+            timeout: DEFAULT_TIMEOUT,
+            result: PhantomData,
+        }
     }
 
     /// For a day, a call of this method and object with the same key gets the same result, error or rejection, and does
@@ -57,14 +64,19 @@ impl<R: DeserializeOwned> Call<R> {
     async fn run(self) -> Result<R, Error> {
         check_not_nested()?;
         let Self { client, to, method, args, idempotency_key, timeout, .. } = self;
-        let (args, kind, name) = (args?, to.kind.clone(), method.clone());
+        let args = args?;
+        let kind = to.kind.clone();
+        let name = method.clone();
+
+        // A caller that holds up a hand-over itself is still admitted by a shard that is being handed over.
         let holds = client.shards.as_ref().is_some_and(|shards| shards.note_call() || alarm::is_running());
         let call = calls::Call { to, method, args, idempotency_key, timeout, holds, trace: trace::current() };
-        result_of(&kind, &name, &client.calls.call(call).await?)
+        let outcome = client.calls.call(call).await?;
+        result_of(&kind, &name, &outcome)
     }
 }
 
-/// What the caller of `kind.name` gets for this outcome.
+/// Decodes the `outcome` of the method `kind.name` into its result or its error.
 pub(crate) fn result_of<R: DeserializeOwned>(kind: &str, name: &str, outcome: &str) -> Result<R, Error> {
     let unfit = |why| Error::InvalidResult(format!("{kind}.{name} has run, and its result cannot be decoded: {why}"));
     let result = serde_json::from_str::<Outcome<&RawValue>>(outcome).map_err(unfit)?.into_result()?;

@@ -1,4 +1,6 @@
-//! Lets the followers of a log, or the watchers of a state, share their requests to its owner (M7).
+//! Lets the followers of a log, or the watchers of a state, share their requests to its owner.
+//!
+//! A process may have thousands of readers of one object. They all use one *feed*, which asks the owner on their behalf.
 
 use crate::watch::{MAX_UNPACED, Pacer};
 use crate::{Error, lock};
@@ -12,7 +14,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-/// The pause before a follower that has begun asks again.
+/// The pause before a feed repeats a query that no owner has answered.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Sends queries to the owner of one object.
@@ -28,14 +30,14 @@ impl Asker {
         self.calls.query(self.object.clone(), query, self.timeout).await
     }
 
-    /// Asks until an owner answers. It ends with the last follower, which ends when the executor leaves.
+    /// Repeats `query` until an owner answers. It has no deadline: the future is dropped with the feed's last reader.
     pub async fn insist(&self, query: &Query) -> Result<Answer, Error> {
         use Error::{OutcomeUnknown, Overloaded, StoreUnavailable, Unreachable};
         loop {
             match self.ask(query.clone()).await {
                 Err(Unreachable(why) | StoreUnavailable(why) | Overloaded(why) | OutcomeUnknown(why)) => {
-                    let (kind, key) = (&*self.object.kind, &*self.object.key);
-                    tracing::debug!(kind, key, why, "a follower waits for the owner");
+                    let ObjectId { kind, key } = &self.object;
+                    tracing::debug!(kind = &**kind, key = &**key, why, "a follower waits for the owner");
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 answer => return answer,
@@ -48,7 +50,7 @@ pub(super) fn unexpected() -> Error {
     Error::InvalidState("the owner has answered another request".to_owned())
 }
 
-/// Runs `work` until the handle is dropped. As a task, it belongs to no request, and no slow reader holds it up.
+/// Runs `work` until the handle is dropped. It is a task of its own, so that no slow or departing reader holds it up.
 pub(super) fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> RemoteHandle<T> {
     let (work, handle) = work.remote_handle();
     tokio::spawn(work);
@@ -64,7 +66,7 @@ pub(super) struct Feeds {
     pacer: Pacer,
 }
 
-/// It ends with its last user.
+/// The feed `F`, shared by its readers. It leaves [`Feeds`] when the last of them drops it.
 pub(super) struct Feed<F> {
     feeds: Arc<Feeds>,
     name: Name,
@@ -79,18 +81,20 @@ impl Feeds {
     /// The feed of that object or log if it `is_usable`, or else a new one.
     pub fn join<F: Send + Sync + 'static>(
         self: &Arc<Self>,
-        (object, log): (&ObjectId, Option<&Arc<str>>),
+        object: &ObjectId,
+        log: Option<&Arc<str>>,
         is_usable: impl FnOnce(&F) -> bool,
         make: impl FnOnce() -> F,
     ) -> Arc<Feed<F>> {
         let name = (object.clone(), log.cloned(), TypeId::of::<F>());
-        // Dropping a feed takes the lock, so this must outlive the guard.
+        // Dropping a feed takes the lock. So `known` is declared before the guard, and is dropped after it.
         let known: Option<Arc<Feed<F>>>;
         let mut by_name = lock(&self.by_name);
         known = by_name.get(&name).and_then(|feed| feed.upgrade()?.downcast().ok());
         if let Some(feed) = known.as_ref().filter(|feed| is_usable(feed)) {
             return Arc::clone(feed);
         }
+
         let feed = Arc::new(Feed { feeds: Arc::clone(self), name: name.clone(), inner: make() });
         by_name.insert(name, Arc::<Feed<F>>::downgrade(&feed));
         feed
@@ -98,7 +102,7 @@ impl Feeds {
 }
 
 impl<F> Feed<F> {
-    /// If it has many users, they go on one after the other.
+    /// If the feed has many readers, makes this one wait its turn, so that they do not all wake at once.
     pub async fn pace(self: &Arc<Self>) {
         if Arc::strong_count(self) > MAX_UNPACED {
             self.feeds.pacer.wait().await;

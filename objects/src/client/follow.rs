@@ -1,4 +1,8 @@
-//! Followers that have come equally far share a request and its decoded entries. One that is behind reads pages of its own (M7).
+//! Follows a log, or the output of a task, from any process.
+//!
+//! A follower asks the owner for the page of entries after its cursor, again and again. Followers that have come equally far
+//! share one request and its decoded entries. The last pages are kept for those that are a little behind. A follower that
+//! is further behind makes requests of its own.
 
 use super::feeds::{Asker, Feeds, spawn, unexpected};
 use crate::page::Named;
@@ -39,7 +43,7 @@ pub(super) trait Source<V>: Clone + Send + Sync + 'static {
     /// Whether a follower may join a first request that is under way.
     const SHARES_FIRST_READ: bool;
 
-    /// Tells it from the others of its sort and object.
+    /// A name that tells it from the object's other logs or outputs.
     fn name(&self) -> Arc<str>;
 
     fn query(&self, cursor: Option<String>, last: Option<u32>, wait: bool) -> Query;
@@ -88,7 +92,7 @@ impl<V> Clone for Appended<V> {
     }
 }
 
-/// A decoded answer.
+/// One page of entries, decoded from the owner's answer.
 struct Answered<V> {
     entries: Vec<Appended<V>>,
     /// The cursor at which to go on, or why the next entry cannot be decoded.
@@ -100,26 +104,40 @@ struct Answered<V> {
 impl<V> Answered<V> {
     fn of<S: Source<V>>(answer: Answer, source: &S) -> Result<Arc<Self>, Error> {
         let Answer::Appended(appended) = answer else { return Err(unexpected()) };
-        let (mut entries, bytes) = (Vec::new(), appended.entries.iter().map(|(.., text)| text.len()).sum());
-        let decoded = appended.entries.into_iter().try_for_each(|(cursor, number, text)| {
-            let value = Arc::new(source.decode(number, &text)?);
-            entries.push(Appended { cursor: cursor.into(), number, value });
-            Ok(())
-        });
+        let bytes = appended.entries.iter().map(|(.., text)| text.len()).sum();
+
+        let mut entries = Vec::new();
+        let mut next: Result<Arc<str>, Error> = Ok(appended.cursor.into());
+        for (cursor, number, text) in appended.entries {
+            match source.decode(number, &text) {
+                Ok(value) => entries.push(Appended { cursor: cursor.into(), number, value: Arc::new(value) }),
+                Err(error) => {
+                    next = Err(error);
+                    break;
+                }
+            }
+        }
+
         let is_last = entries.last().is_some_and(|it| S::is_last(&it.value));
-        Ok(Arc::new(Self { entries, next: decoded.map(|()| appended.cursor.into()), bytes, is_last }))
+        Ok(Arc::new(Self { entries, next, bytes, is_last }))
     }
 }
 
-/// It is abandoned when nobody waits for it.
+/// A request for a page. It is cancelled when no follower waits for it.
 type Request<V> = RemoteHandle<Result<Arc<Answered<V>>, Error>>;
 
-/// Where a request begins, and whether it waits for an entry. A follower's first one does not.
-type Wanted = (Start, bool);
+/// The page that a follower asks for.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Wanted {
+    start: Start,
+    /// Whether the request waits until there is an entry. A follower's first request does not.
+    waits: bool,
+}
 
 struct Pages<V: 'static> {
+    /// The requests that are under way.
     asked: HashMap<Wanted, WeakShared<Request<V>>>,
-    /// The oldest first.
+    /// The last answers, the oldest first.
     kept: VecDeque<(Wanted, Arc<Answered<V>>)>,
 }
 
@@ -141,28 +159,36 @@ struct LogFeed<S, V: 'static> {
 }
 
 impl<S: Source<V>, V: Send + Sync + 'static> LogFeed<S, V> {
+    /// Gets a page: from those that are kept, by joining a request that is under way, or by a new request.
     async fn page(&self, wanted: Wanted) -> Result<Arc<Answered<V>>, Error> {
         let request = {
             let mut pages = lock(&self.pages);
             if let Some((_, page)) = pages.kept.iter().rfind(|(kept, _)| *kept == wanted) {
                 return Ok(Arc::clone(page));
             }
-            let asked =
-                pages.asked.get(&wanted).filter(|_| wanted.1 || S::SHARES_FIRST_READ).and_then(WeakShared::upgrade);
+
+            let may_share = wanted.waits || S::SHARES_FIRST_READ;
+            let asked = if may_share { pages.asked.get(&wanted).and_then(WeakShared::upgrade) } else { None };
             asked.unwrap_or_else(|| self.ask(&mut pages, wanted))
         };
         request.await
     }
 
     fn ask(&self, pages: &mut Pages<V>, wanted: Wanted) -> Shared<Request<V>> {
-        let (asker, source, shared, own) =
-            (self.asker.clone(), self.source.clone(), Arc::clone(&self.pages), wanted.clone());
+        let asker = self.asker.clone();
+        let source = self.source.clone();
+        let shared = Arc::clone(&self.pages);
+        let own = wanted.clone();
         let request = spawn(async move {
             let page = answer(&asker, &source, &own).await.and_then(|answer| Answered::of(answer, &source));
             let mut pages = lock(&shared);
             pages.asked.remove(&own);
-            // Before its first entry, an object has the same cursor in each of its lives. A failed task may be retried.
-            if let (Ok(page), (Start::After(cursor), true)) = (&page, &own)
+
+            // A page is kept only if the same request would always get it again. That is not so before the first entry,
+            // where an object that is deleted and made anew has the same cursor. Nor is it at the end of an output,
+            // because a failed task may be retried.
+            if let Ok(page) = &page
+                && let Wanted { start: Start::After(cursor), waits: true } = &own
                 && !cursor.starts_with("0-")
                 && !page.is_last
             {
@@ -170,23 +196,28 @@ impl<S: Source<V>, V: Send + Sync + 'static> LogFeed<S, V> {
             }
             page
         });
+
         let request = request.shared();
         pages.asked.retain(|_, asked| asked.upgrade().is_some());
-        pages.asked.extend(request.downgrade().map(|request| (wanted, request)));
+        if let Some(weak) = request.downgrade() {
+            pages.asked.insert(wanted, weak);
+        }
         request
     }
 }
 
-async fn answer<V>(asker: &Asker, source: &impl Source<V>, (start, wait): &Wanted) -> Result<Answer, Error> {
-    let (cursor, last) = match start {
+/// Asks the owner for a page. If the request waits, it is repeated until the cursor has moved.
+async fn answer<V>(asker: &Asker, source: &impl Source<V>, wanted: &Wanted) -> Result<Answer, Error> {
+    let (cursor, last) = match &wanted.start {
         Start::Oldest => (None, None),
         Start::Last(count) => (None, Some(*count)),
         Start::After(cursor) => (Some(&**cursor), None),
     };
-    let query = source.query(cursor.map(str::to_owned), last, *wait);
-    if !wait {
+    let query = source.query(cursor.map(str::to_owned), last, wanted.waits);
+    if !wanted.waits {
         return asker.ask(query).await;
     }
+
     loop {
         let answer = asker.insist(&query).await?;
         if !matches!(&answer, Answer::Appended(appended) if Some(&*appended.cursor) == cursor) {
@@ -202,17 +233,22 @@ pub(super) async fn follow<S: Source<V>, V: Send + Sync + 'static>(
     source: S,
     start: Start,
 ) -> Result<impl Stream<Item = Result<Appended<V>, Error>> + use<S, V>, Error> {
-    let (name, pages) =
-        (source.name(), || Arc::new(Mutex::new(Pages { asked: HashMap::new(), kept: VecDeque::new() })));
-    let new = || LogFeed::<S, V> { asker: asker.clone(), source, pages: pages() };
-    let feed = feeds.join((&asker.object, Some(&name)), |_| true, new);
-    let first = feed.page((start, false)).await?;
+    let name = source.name();
+    let new = || {
+        let pages = Pages { asked: HashMap::new(), kept: VecDeque::new() };
+        LogFeed::<S, V> { asker: asker.clone(), source, pages: Arc::new(Mutex::new(pages)) }
+    };
+    let feed = feeds.join(&asker.object, Some(&name), |_| true, new);
+    let first = feed.page(Wanted { start, waits: false }).await?;
+
     Ok(stream::try_unfold((feed, first, 0), |(feed, mut page, mut at)| async move {
         while at == page.entries.len() {
             if page.is_last {
                 return Ok(None);
             }
-            (page, at) = (feed.page((Start::After(page.next.clone()?), true)).await?, 0);
+            let start = Start::After(page.next.clone()?);
+            page = feed.page(Wanted { start, waits: true }).await?;
+            at = 0;
             feed.pace().await;
         }
         Ok(Some((page.entries[at].clone(), (feed, page, at + 1))))

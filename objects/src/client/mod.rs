@@ -1,4 +1,6 @@
-//! Calls and reads any object of the cluster, from an executor or a worker (M1, M7).
+//! Calls and reads any object of the cluster, from an executor or a worker.
+//!
+//! `leasehold-objects-calls` finds the owner and repeats requests. This module adds the types of states, arguments and entries.
 
 mod call;
 mod compat;
@@ -26,6 +28,7 @@ use leasehold_shards::Builder;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,9 +72,10 @@ impl Client {
         Self { calls, shards, feeds: Arc::new(Feeds::start()) }
     }
 
-    /// For a process that holds no shards. It does not join, and waits for no manager: each call does, until its timeout.
+    /// A client for a process that holds no shards. It does not join the cluster, and does not wait for a manager here. Each
+    /// call waits for one, until its timeout.
     ///
-    /// Of `cluster`, only the options count that say how to reach it.
+    /// `cluster` only says how to reach the cluster. Its other options are ignored.
     ///
     /// ```no_run
     /// # use leasehold_objects::{Client, Error, Secret};
@@ -117,10 +121,12 @@ impl Client {
         items: impl Stream<Item = Result<V, Error>> + Send + 'static,
     ) -> BoxStream<'static, Result<V, Error>> {
         let mut items = items.boxed().take_until(self.left());
-        stream::poll_fn(move |cx| {
-            items.poll_next_unpin(cx).map(|item| item.or_else(|| items.take_result().map(|()| Err(stopping()))))
-        })
-        .boxed()
+        let with_error = stream::poll_fn(move |cx| match std::task::ready!(items.poll_next_unpin(cx)) {
+            Some(item) => Poll::Ready(Some(item)),
+            // `take_result` is `Some` once, and only if leaving the cluster has ended the stream.
+            None => Poll::Ready(items.take_result().map(|()| Err(stopping()))),
+        });
+        with_error.boxed()
     }
 
     /// Waits until the executor has left the cluster.

@@ -1,4 +1,4 @@
-//! Reads the output of a task, as a follower reads a log (J13).
+//! Reads the output of a task. The output is followed like a log whose entries are [`OutputEvent`]s.
 
 use super::feeds::{Asker, Feeds};
 use super::follow::{Source, Start, follow};
@@ -70,7 +70,7 @@ struct OutputSource {
 }
 
 impl<V: DeserializeOwned> Source<OutputEvent<V>> for OutputSource {
-    /// The name may lead to a newer task by now.
+    /// A first read is never shared, because the task's name may have passed to a newer task since that read began.
     const SHARES_FIRST_READ: bool = false;
 
     fn name(&self) -> Arc<str> {
@@ -82,6 +82,7 @@ impl<V: DeserializeOwned> Source<OutputEvent<V>> for OutputSource {
     }
 
     fn decode(&self, number: u64, text: &str) -> Result<OutputEvent<V>, Error> {
+        // Items are numbered from 1. Any other event has the number 0, and comes with its `type`.
         let event = match number {
             0 => serde_json::from_str(text),
             _ => serde_json::from_str(text).map(|value| OutputEvent::Item { value }),
@@ -94,7 +95,7 @@ impl<V: DeserializeOwned> Source<OutputEvent<V>> for OutputSource {
     }
 }
 
-/// It fails if the first request does.
+/// The events of a task's output, after the cursor `after`. It fails if the first request does.
 pub(super) async fn read<V: DeserializeOwned + Send + Sync + 'static>(
     feeds: &Arc<Feeds>,
     asker: &Asker,

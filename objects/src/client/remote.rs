@@ -1,4 +1,4 @@
-//! One object, as any process sees it through its owner (M7).
+//! One object, as any process sees it through its owner.
 
 use super::feeds::{Asker, unexpected};
 use super::{Appended, Call, Client, DEFAULT_TIMEOUT, Output, Start, TaskRef, follow, output, watch};
@@ -71,7 +71,7 @@ impl<T> Remote<T> {
         self.read_output(Some(definition.name()), task, after).await
     }
 
-    /// Without a `definition`, it reads the output of any.
+    /// Reads an output. Without a `definition`, the task may be of any definition.
     pub(super) async fn read_output<V: DeserializeOwned + Send + Sync + 'static>(
         &self,
         definition: Option<&str>,
@@ -103,10 +103,11 @@ impl<T: State> Remote<T> {
         self.read_state(false).await
     }
 
-    /// The same from the owner's memory, which spares the database. It has every commit, but not what SQL has changed by hand.
+    /// Like [`read`](Self::read), but from the owner's memory, which spares the database. It sees every commit, but no
+    /// change that was made by hand with SQL.
     pub async fn read_cached(&self) -> Result<T, Error> {
         match self.read_state(true).await {
-            // A row that cannot be decoded may have been repaired.
+            // The cached row cannot be decoded, but the stored one may have been repaired.
             Err(Error::InvalidState(_)) => {}
             read => return read,
         }
@@ -114,7 +115,8 @@ impl<T: State> Remote<T> {
     }
 
     async fn read_state(&self, cached: bool) -> Result<T, Error> {
-        let (_, state) = watch::read(self.asker.ask(Query::State { seen: None, cached }).await?)?;
+        let answer = self.asker.ask(Query::State { seen: None, cached }).await?;
+        let (_, state) = watch::read(answer)?;
         self.decoder()(state.as_ref())
     }
 
@@ -126,7 +128,8 @@ impl<T: State> Remote<T> {
     }
 
     fn decoder(&self) -> impl Fn(Option<&Encoded>) -> Result<T, Error> + Send + Sync + use<T> {
-        let (codec, ObjectId { kind, key }) = (Codec::new((self.kind.options)()), self.asker.object.clone());
+        let codec = Codec::new((self.kind.options)());
+        let ObjectId { kind, key } = self.asker.object.clone();
         move |state| {
             let decoded = state.map_or_else(|| Ok(T::initial()), |state| codec.decode(state));
             decoded.map_err(|why| Error::InvalidState(format!("{kind} {key:?}: state: it cannot be decoded: {why}")))

@@ -1,4 +1,6 @@
-//! The watchers of an object in another process share one loop of reads (M7).
+//! Watches the state of an object from any process. All its watchers in one process share one loop of reads.
+//!
+//! Each state has a *tag*. A read that names the tag which it has seen waits at the owner for another state.
 
 use super::feeds::{Asker, Feeds, spawn, unexpected};
 use crate::{Encoded, Error};
@@ -8,7 +10,7 @@ use leasehold_objects_calls::{Answer, Query};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The owner's last answer, which is `None` before the first. No other follows an error.
+/// The owner's last answer, or `None` before the first. An error is final.
 type Latest = Option<Result<Option<Encoded>, Error>>;
 
 struct StateFeed {
@@ -29,10 +31,12 @@ impl StateFeed {
 }
 
 async fn keep_reading(asker: &Asker, latest: &watch::Sender<Latest>) -> Result<std::convert::Infallible, Error> {
-    let (mut answer, mut seen) = (asker.ask(Query::State { seen: None, cached: false }).await?, None);
+    let mut answer = asker.ask(Query::State { seen: None, cached: false }).await?;
+    let mut seen: Option<String> = None;
     loop {
         let (tag, state) = read(answer)?;
-        if seen.replace(tag) != seen {
+        if seen.as_ref() != Some(&tag) {
+            seen = Some(tag);
             latest.send_replace(Some(Ok(state)));
         }
         answer = asker.insist(&Query::State { seen: seen.clone(), cached: false }).await?;
@@ -52,10 +56,12 @@ pub(super) async fn watch<T, D: Fn(Option<&Encoded>) -> Result<T, Error>>(
     view: D,
 ) -> Result<impl Stream<Item = Result<T, Error>> + use<T, D>, Error> {
     let is_usable = |feed: &StateFeed| !matches!(*feed.latest.borrow(), Some(Err(_)));
-    let feed = feeds.join((&asker.object, None), is_usable, || StateFeed::start(asker.clone()));
+    let feed = feeds.join(&asker.object, None, is_usable, || StateFeed::start(asker.clone()));
+
     let mut latest = feed.latest.subscribe();
     let first = latest.wait_for(Option::is_some).await.expect("the feed is a sender").clone();
     first.transpose()?;
+
     latest.mark_changed();
     Ok(stream::try_unfold((feed, latest, view), |(feed, mut latest, view)| async move {
         latest.changed().await.expect("the feed is a sender");

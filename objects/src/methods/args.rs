@@ -26,10 +26,11 @@ fn array(arguments: &[Result<Arc<str>, CodecError>]) -> Result<String, String> {
 
 fn split(text: &str, most: usize) -> Result<Vec<&RawValue>, String> {
     let given: Vec<_> = serde_json::from_str(text).map_err(|why| format!("args: expected a JSON array: {why}"))?;
-    match given.len() {
-        count if count > most => Err(format!("argument {}: it takes {most}, and got {count}", most + 1)),
-        _ => Ok(given),
+    let count = given.len();
+    if count > most {
+        return Err(format!("argument {}: it takes {most}, and got {count}", most + 1));
     }
+    Ok(given)
 }
 
 fn argument<V: DeserializeOwned>(given: &[&RawValue], index: usize) -> Result<V, String> {

@@ -1,4 +1,6 @@
-//! Names with types. They have no handler and no connection, so a worker can import them.
+//! The definitions of kinds and methods: a name, and the types that go with it.
+//!
+//! A definition has no handler and no connection, so a worker can import it without the service's code.
 
 use super::Args;
 use crate::{Error, KindOptions, TaskDefinition, format};
@@ -23,7 +25,7 @@ impl<T> Kind<T> {
         Self { name, options: KindOptions::default, state: PhantomData }
     }
 
-    /// The same with options, such as `|| KindOptions::default().strict(true)`.
+    /// Sets the kind's options, such as `|| KindOptions::default().strict(true)`.
     #[must_use]
     pub const fn options(self, options: fn() -> KindOptions) -> Self {
         Self { options, ..self }
@@ -35,7 +37,7 @@ impl<T> Kind<T> {
         Method { kind: self, name, must_exist: false, signature: PhantomData }
     }
 
-    /// Defines a task. Its name has that form too, and may also be a method's.
+    /// Defines a task. Its name has the same form as a kind's, and may equal the name of a method.
     pub const fn task<A, R>(self, name: &'static str) -> TaskDefinition<T, A, R> {
         TaskDefinition::new(self.method(name))
     }
@@ -68,8 +70,8 @@ pub struct Method<T, A = (), R = ()> {
 }
 
 impl<T, A, R> Method<T, A, R> {
-    /// It runs only on an object that is stored. A call to another fails with [`Error::NotFound`], and a message is
-    /// consumed and logged. The definition that the owner serves decides.
+    /// Makes the method run only on an object that is stored. A call to any other fails with [`Error::NotFound`], and a
+    /// message is consumed and logged. Only the definition in the owner's process counts.
     #[must_use]
     pub const fn must_exist(self) -> Self {
         Self { must_exist: true, ..self }
@@ -87,7 +89,7 @@ impl<T, A, R> Method<T, A, R> {
         self.name
     }
 
-    /// Two kinds may have one type of state, so the compiler cannot check this.
+    /// Checks that the method is of the kind of `object`. The compiler cannot, because two kinds may have one type of state.
     pub(crate) fn check_kind(&self, field: &str, object: &ObjectId) -> Result<(), Error> {
         if self.kind.name == &*object.kind {
             return Ok(());

@@ -1,4 +1,7 @@
-//! How a method fails.
+//! The error of a method, and what its caller gets for it.
+//!
+//! A method's own error is its outcome, which a retry under the same idempotency key gets again. A transient error of
+//! Leasehold is passed on as a refusal instead, so that a retry runs the method.
 
 use crate::Error;
 use leasehold_shards::{NotMine, QuotaError};
@@ -15,8 +18,8 @@ pub type MethodResult<R = ()> = Result<R, MethodError>;
 /// Why a method has no result. Nothing that it has changed or sent is stored.
 ///
 /// `?` makes one of any error. The caller then gets [`Error::MethodError`], with the name of its type and its text. An
-/// [`Error`] of the turn itself, such as an entry that is too large, reaches the caller as it is. An error of ours
-/// that may pass, such as an exhausted quota, is not kept under an idempotency key: a retry runs the method.
+/// [`Error`] of the turn itself, such as an entry that is too large, reaches the caller as it is. A transient error of
+/// Leasehold, such as an exhausted quota, is not kept under an idempotency key: a retry runs the method.
 ///
 /// For `anyhow::Error` and boxed errors, use [`OrFail`].
 #[derive(Debug)]
@@ -24,9 +27,9 @@ pub struct MethodError(pub(super) Box<Raised>);
 
 #[derive(Debug)]
 pub(super) struct Raised {
-    /// Its message lacks the causes.
+    /// The error itself. Its message does not include the causes.
     pub error: Error,
-    /// From the outermost to the root cause.
+    /// The texts of its causes. The root cause comes last.
     pub causes: Vec<String>,
     /// Where the user's code has made it.
     pub location: Option<&'static Location<'static>>,
@@ -67,7 +70,7 @@ impl MethodError {
         error
     }
 
-    /// M2: an error of ours that may pass is a refusal, and so is not stored as the call's outcome.
+    /// Converts an [`Error`] that a method has returned. A transient one stays a refusal, which is not stored as the outcome.
     fn of_library(error: &Error) -> Self {
         use Error::{BacklogFull, BadSecret, InvalidField, InvalidState, OutcomeUnknown, Overloaded};
         use Error::{StoreUnavailable, TurnCancelled, UnknownMethod, Unreachable, VersionConflict};
@@ -87,7 +90,7 @@ impl MethodError {
         }
     }
 
-    /// `None` unless `error` is one of ours with a meaning for the caller.
+    /// Converts an error of Leasehold that has a meaning for the caller. `None` for any other error.
     fn of_known(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
         if error.is::<NotMine>() || matches!(error.downcast_ref(), Some(QuotaError::NoLease { .. })) {
             return Some(Self::of(Error::Unreachable(cut(error))));
@@ -108,16 +111,16 @@ impl MethodError {
 impl<E: std::error::Error + 'static> From<E> for MethodError {
     #[track_caller]
     fn from(error: E) -> Self {
+        // The error is named by its type, without the path and the generic arguments.
         let name = type_name::<E>().split('<').next().and_then(|path| path.rsplit("::").next());
-        Self::of_known(&error)
-            .unwrap_or_else(|| Self::with_causes(name.unwrap_or_default(), &error))
-            .at(Location::caller())
+        let failure = Self::of_known(&error).unwrap_or_else(|| Self::with_causes(name.unwrap_or_default(), &error));
+        failure.at(Location::caller())
     }
 }
 
 /// Turns an `anyhow::Error` or a `Box<dyn Error + Send + Sync>` into a [`MethodError`], which `?` alone cannot.
 pub trait OrFail<T> {
-    /// The error gets the name `Error`, and its message has the chain of causes. If one of those is an error of ours,
+    /// The error gets the name `Error`, and its message has the chain of causes. If one of those is an error of Leasehold,
     /// such as a rejection or an exhausted quota, the result is that of `?` on that error.
     ///
     /// # Errors
@@ -146,6 +149,7 @@ pub(crate) fn panic_text(payload: &(dyn Any + Send)) -> Option<&str> {
     payload.downcast_ref::<&str>().copied().or_else(|| Some(payload.downcast_ref::<String>()?))
 }
 
+/// `text`, cut off at [`MAX_TEXT_CHARS`].
 fn cut(text: impl Display) -> String {
     text.to_string().chars().take(MAX_TEXT_CHARS).collect()
 }

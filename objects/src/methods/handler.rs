@@ -15,11 +15,13 @@ pub trait Handler<T, A, R>: Send + Sync + 'static {
     /// Runs it.
     ///
     /// # Errors
-    /// Its own.
+    /// The handler's own error.
     fn call(&self, turn: &mut Turn<T>, args: A) -> MethodResult<R>;
 }
 
-/// The same as an `async fn` whose future is `Send`. `C` is `()`, or `(Context,)` if it takes one before its arguments.
+/// Like [`Handler`], for an `async fn` whose future is `Send`.
+///
+/// `C` is `()`, or `(Context,)` if the function takes a context before its arguments.
 #[diagnostic::on_unimplemented(
     message = "this handler does not fit the method's definition",
     note = "expected `async fn(&mut Turn<{T}>, ...) -> MethodResult<{R}>` with the arguments `{A}`"

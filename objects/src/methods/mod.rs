@@ -1,4 +1,7 @@
-//! Methods: their definitions, their handlers, and the list of both that a service serves (M1).
+//! Methods: their definitions, their handlers, and the list of both that a service serves.
+//!
+//! Handlers have different types, and one table must hold them all. So each is wrapped in a function that takes the
+//! arguments as JSON text, and returns the handler *bound* to its decoded arguments.
 
 mod args;
 mod definition;
@@ -37,7 +40,7 @@ pub(crate) enum Bound {
 }
 
 impl Bound {
-    /// A panic becomes its error.
+    /// Wraps a plain method, so that a panic becomes its error.
     fn plain(method: impl FnOnce(Base) -> Returned + Send + 'static) -> Self {
         Self::Plain(Box::new(|base| {
             catch_unwind(AssertUnwindSafe(|| method(base))).unwrap_or_else(|why| Err(MethodError::panic(&*why)))
@@ -47,7 +50,7 @@ impl Bound {
 
 /// Decodes the arguments of one run.
 type Bind = Box<dyn Fn(&str) -> Result<Bound, Error> + Send + Sync>;
-/// Each declares its kind in the store.
+/// Makes a method ready to serve, which declares its kind in the store. [`ServeTask`] does that for a task.
 type ServeMethod = Box<dyn FnOnce(&Store) -> Result<Served, Error> + Send>;
 type ServeTask = Box<dyn FnOnce(&Store, &Table) -> Result<ServedTask, Error> + Send>;
 
@@ -58,7 +61,7 @@ pub(crate) struct Served {
     pub bind: Bind,
 }
 
-/// By kind, and then by name.
+/// The served methods, by kind and then by name.
 pub(crate) type Table = BTreeMap<&'static str, BTreeMap<&'static str, Arc<Served>>>;
 
 /// The handlers of a service's methods and tasks, for [`Store::serve`]. Every executor must serve the same ones.
@@ -88,7 +91,7 @@ pub struct Methods {
 }
 
 impl Methods {
-    /// None yet.
+    /// An empty list.
     pub fn new() -> Self {
         Self::default()
     }
@@ -170,8 +173,9 @@ impl Methods {
             let shared = Arc::clone(&shared);
             Bound::Async(Box::new(move |base| {
                 let attempt = async move {
+                    let (handler, context) = &*shared;
                     let (mut turn, before) = Turn::begin(base)?;
-                    let result = shared.0.call(&mut turn, shared.1.clone(), args).await?;
+                    let result = handler.call(&mut turn, context.clone(), args).await?;
                     returned(method, &result, turn, &before)
                 };
                 let caught = AssertUnwindSafe(IN_TURN.scope((), attempt)).catch_unwind();
@@ -193,9 +197,9 @@ impl Methods {
         self
     }
 
-    /// Declares their kinds in `store`.
+    /// Checks the methods and tasks, and declares their kinds in `store`.
     pub(crate) fn into_served(self, store: &Store) -> Result<(Table, Attempts), Error> {
-        let (mut table, mut attempts) = (Table::new(), Attempts::default());
+        let mut table = Table::new();
         for ((kind, name), serve) in self.methods {
             limits::check_name("method", name)?;
             let served = Arc::new(serve(store)?);
@@ -203,12 +207,16 @@ impl Methods {
                 return Err(Error::InvalidField(format!("method: {kind}.{name} has two handlers")));
             }
         }
-        self.tasks.into_iter().try_for_each(|serve| attempts.add(serve(store, &table)?))?;
+
+        let mut attempts = Attempts::default();
+        for serve in self.tasks {
+            attempts.add(serve(store, &table)?)?;
+        }
         Ok((table, attempts))
     }
 }
 
-/// Nobody reads the result of a message or a timer, so that is not encoded.
+/// Ends the turn of a method that has returned `result`. A message's result is not encoded, because nobody reads it.
 fn returned<T: State, A, R>(method: Method<T, A, R>, result: &R, turn: Turn<T>, before: &Encoding) -> Returned
 where
     R: Serialize + DeserializeOwned,

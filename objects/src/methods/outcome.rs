@@ -4,18 +4,21 @@ use crate::{Error, MethodError};
 use leasehold_objects_calls::Outcome;
 use std::sync::Arc;
 
-/// A result is JSON text itself.
+/// The outcome for a caller. The result in `ended` is JSON text already.
 pub(crate) fn text(ended: Result<&str, &Error>) -> Arc<str> {
-    ended.map_or_else(|error| failed(error, Vec::new(), None), |result| format!(r#"{{"result":{result}}}"#).into())
+    match ended {
+        Ok(result) => format!(r#"{{"result":{result}}}"#).into(),
+        Err(error) => failed(error, Vec::new(), None),
+    }
 }
 
-/// For a task or a message, whose outcome no caller reads.
+/// The outcome of a failed task or message. No caller reads it, so it has the causes and the location, for the operator.
 pub(crate) fn with_evidence(error: &MethodError) -> Arc<str> {
     let raised = &error.0;
     failed(&raised.error, raised.causes.clone(), raised.location.map(|it| format!("at {it}")))
 }
 
-/// An error of ours is named by its code.
+/// The outcome for an error. One of Leasehold's own errors gets its code as its name.
 fn failed(error: &Error, causes: Vec<String>, traceback: Option<String>) -> Arc<str> {
     let outcome: Outcome<()> = if let Error::Rejected { code, message } = error.clone() {
         Outcome::Rejected { code, message }

@@ -1,4 +1,6 @@
-//! JSON as slices of its text, so that a carried value keeps every digit.
+//! Parses JSON into a tree whose nodes are slices of the text, so that a carried value keeps every digit.
+//!
+//! A *record* is a JSON object: a struct or a map.
 
 use super::Outline;
 use serde::de::{Deserializer, MapAccess, Visitor};
@@ -7,7 +9,7 @@ use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Index;
 
-/// Serde decodes nothing deeper, so no known record lies below.
+/// Serde decodes no deeper nesting than this, so no known record can lie below it.
 const MAX_DEPTH: usize = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,8 +26,9 @@ pub(super) struct Node<'a> {
     /// Its key, if it is in a record.
     pub key: String,
     pub parent: Option<usize>,
+    /// The items of a list in their order, or the values of a record sorted by key.
     pub parts: Vec<usize>,
-    /// Tells types and variants apart.
+    /// The label from its [`Outline`], which tells types and variants apart.
     pub label: u64,
 }
 
@@ -39,15 +42,21 @@ impl<'a> Tree<'a> {
         tree
     }
 
+    /// Adds the value `text` and all its parts, and returns its index.
     fn add(&mut self, text: &'a str, outline: Option<&Outline>, depth: usize) -> usize {
-        let (form, parts) = split(text).filter(|_| depth < MAX_DEPTH).unwrap_or((Form::Plain, Vec::new()));
-        let (node, label) = (self.0.len(), outline.map_or(0, Outline::label));
+        let container = if depth < MAX_DEPTH { split(text) } else { None };
+        let (form, parts) = container.unwrap_or((Form::Plain, Vec::new()));
+        let node = self.0.len();
+        let label = outline.map_or(0, Outline::label);
         self.0.push(Node { text, form, key: String::new(), parent: None, parts: Vec::new(), label });
+
         for (at, (key, text)) in parts.into_iter().enumerate() {
             let part = self.add(text, outline.and_then(|it| it.part(at)), depth + 1);
-            (self.0[part].key, self.0[part].parent) = (key, Some(node));
+            self.0[part].key = key;
+            self.0[part].parent = Some(node);
             self.0[node].parts.push(part);
         }
+
         if form == Form::Record {
             let mut parts = std::mem::take(&mut self.0[node].parts);
             parts.sort_by_key(|part| &self.0[*part].key);
@@ -67,26 +76,31 @@ impl<'a> Tree<'a> {
     /// The value of `key` in `record`.
     pub fn part(&self, record: usize, key: &str) -> Option<usize> {
         let parts = &self[record].parts;
-        Some(parts[parts.binary_search_by_key(&key, |part| &self[*part].key).ok()?])
+        let at = parts.binary_search_by_key(&key, |part| &self[*part].key).ok()?;
+        Some(parts[at])
     }
 
-    /// The `id` of `record`, unless that is null. A record under that key of a map is only one of its entries.
+    /// The text of the `id` of `record`, unless it has none or that is null.
     pub fn id(&self, record: usize) -> Option<&'a str> {
         let Node { text, form, .. } = self[self.part(record, "id")?];
-        (text != "null" && (form == Form::Plain || !self.is_map(record))).then_some(text)
+        // In a map of records, "id" is just the key of one entry.
+        let is_map_entry = form != Form::Plain && self.is_map(record);
+        if text == "null" || is_map_entry { None } else { Some(text) }
     }
 
-    /// A map has no name in its outline.
+    /// Whether a record is a map and not a struct. A map has no name in its outline.
     fn is_map(&self, node: usize) -> bool {
         self[node].label == hash("")
     }
 
     /// Where the closing brace of `record` is in the text.
     pub fn end_of(&self, record: usize) -> usize {
-        self[record].text.as_ptr().addr() - self.text().as_ptr().addr() + self[record].text.len() - 1
+        let text = self[record].text;
+        let start = text.as_ptr().addr() - self.text().as_ptr().addr();
+        start + text.len() - 1
     }
 
-    /// Such as `.lines[2]`.
+    /// The path from the root to `node`, such as `.lines[2]`.
     pub fn path(&self, node: usize) -> String {
         let Some(parent) = self[node].parent else { return String::new() };
         if self[parent].form == Form::List {
@@ -96,7 +110,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// The path without list indexes and map keys.
+    /// The path with `*` for each list index and map key, such as `.lines.*`.
     pub fn pattern(&self, node: usize) -> String {
         let Some(parent) = self[node].parent else { return String::new() };
         let is_item = self[parent].form == Form::List || self.is_map(parent);
@@ -112,7 +126,9 @@ impl<'a> Index<usize> for Tree<'a> {
     }
 }
 
-/// `None` also for an object with a key that no `String` can hold. Only an unknown field can have one, and it stays whole.
+/// Splits a record, or a list that may contain records, into its keys and values. `None` for any other value.
+///
+/// An object with a key that no `String` can hold also gives `None`. Only an unknown field can have one, and it stays whole.
 fn split(text: &str) -> Option<(Form, Vec<(String, &str)>)> {
     if text.starts_with('{') {
         Some((Form::Record, serde_json::Deserializer::from_str(text).deserialize_map(Entries).ok()?))
@@ -149,15 +165,24 @@ pub(super) fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// A hash of JSON that ignores all order, because a `HashMap` or a `HashSet` has another in each copy.
+/// A hash of JSON that ignores the order within objects and arrays, because each copy of a `HashMap` or `HashSet` has its own.
+///
+/// A container's hash is the sum of the hashes of its members, which does not depend on their order.
 pub(crate) fn fingerprint(text: &str) -> u64 {
-    // For each container around this one: the sum of its finished members, and the member that is being read.
+    // `sum` covers the finished members of the innermost container, and `member` the one that is being read. `outer` has
+    // both for each container around it. The text from `start` on is not hashed yet.
     let mut outer = Vec::new();
-    let (mut sum, mut member, mut start) = (0_u64, DefaultHasher::new(), 0);
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut sum = 0_u64;
+    let mut member = DefaultHasher::new();
+    let mut start = 0;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
+
     for (at, byte) in text.bytes().enumerate() {
         if is_in_string || byte == b'"' {
-            is_in_string ^= byte == b'"' && !is_escaped;
+            if byte == b'"' && !is_escaped {
+                is_in_string = !is_in_string;
+            }
             is_escaped = byte == b'\\' && !is_escaped;
         } else if matches!(byte, b'{' | b'[' | b',' | b']' | b'}') {
             member.write(&text.as_bytes()[start..at]);
@@ -166,14 +191,17 @@ pub(crate) fn fingerprint(text: &str) -> u64 {
                 outer.push((std::mem::take(&mut sum), std::mem::take(&mut member)));
                 continue;
             }
+
             sum = sum.wrapping_add(std::mem::take(&mut member).finish());
             if byte != b',' {
+                // The container ends, and becomes a part of the member around it.
                 let container = (byte, sum);
                 (sum, member) = outer.pop().unwrap_or_default();
                 container.hash(&mut member);
             }
         }
     }
+
     member.write(&text.as_bytes()[start..]);
     member.finish()
 }

@@ -1,4 +1,12 @@
-//! K11: finds the fields of a row that a serde type does not know, and carries them into the next row.
+//! Keeps the fields of a stored row that its serde type does not know.
+//!
+//! After a rollback, a row may have fields that only the newer release declares. Decoding drops them, so the next commit
+//! would lose them. This module *carries* them from the old row into the new one:
+//!
+//! 1. [`unknown`] compares the row with the state that was decoded from it, and finds the fields that only the row has.
+//! 2. [`pairing`] finds out what the turn has made of each *record*: each JSON object in the state.
+//! 3. Each field is written into the record that came from its own. If that cannot be recognised, the field is *lost*, and
+//!    the caller warns or refuses.
 
 mod json;
 mod outline;
@@ -16,7 +24,7 @@ use pairing::{Pairing, ids_differ};
 use std::collections::BTreeMap;
 use unknown::Field;
 
-/// How many different fields are tried one by one, when together they change how a row is read.
+/// The most field names that a [`Trial`] tries one by one. Further ones stay untried.
 const MAX_TRIALS: usize = 32;
 
 /// A state as JSON, with the types of its records.
@@ -29,21 +37,23 @@ pub(crate) struct Snapshot<'a> {
 impl Snapshot<'_> {
     /// Whether both have an id, and not the same.
     pub fn has_other_id(self, other: Self) -> bool {
-        let [one, other] = [self, other].map(|it| Tree::parse(it.text, it.outline).id(0));
-        ids_differ(one, other)
+        let own_id = Tree::parse(self.text, self.outline).id(0);
+        let other_id = Tree::parse(other.text, other.outline).id(0);
+        ids_differ(own_id, other_id)
     }
 }
 
 /// Decodes a row and encodes it again. It returns the [`fingerprint`] of that, or `None` if the row is refused.
 pub(crate) type Read<'a> = &'a dyn Fn(&str) -> Option<u64>;
 
-/// The fields that a row has beyond its state.
+/// The fields of a row that its decoded state does not have.
 pub(crate) struct Unknown<'a> {
+    /// The state as it was decoded.
     before: Tree<'a>,
     fields: Vec<Field<'a>>,
 }
 
-/// The path below the value, with and without indexes and keys, of each field that is lost.
+/// For each field that is lost: its [path](Tree::path) and its [pattern](Tree::pattern).
 pub(crate) type Lost = Vec<(String, String)>;
 
 /// The next row.
@@ -54,42 +64,60 @@ pub(crate) struct Carried {
 }
 
 impl<'a> Unknown<'a> {
-    /// `before` was decoded from `row`. `read` must hand its text to serde as it is.
+    /// The unknown fields of `row`, which was decoded to `before`. `read` must not apply a migration.
     pub fn find(row: &'a str, before: Snapshot<'a>, read: Read) -> Option<Self> {
         if fingerprint(row) == fingerprint(before.text) {
             return None;
         }
         let before = Tree::parse(before.text, before.outline);
         let found = unknown::find(&before, &Tree::parse(row, None));
+
+        // A known field can be missing from `before` too, if it is an alias or is skipped when encoding. So each field
+        // is put into the text twice: serde refuses a known field that comes twice, and ignores an unknown one.
         let placed = found.iter().filter(|it| it.value.is_some()).map(|it| (it.record, it));
-        // An alias or a skipped field is missing from `before` too. Serde refuses a known field that comes twice.
         let trial = Trial::run(&before, placed.flat_map(|it| [it, it]).collect(), read);
         let mut fields: Vec<_> = trial.harmless.iter().chain(&trial.untried).map(|(_, it)| (*it).clone()).collect();
         fields.dedup();
+
         fields.extend(found.iter().filter(|it| it.value.is_none()).cloned());
         (!fields.is_empty()).then_some(Self { before, fields })
     }
 
-    /// Puts each field into the record that it came from, and into no other.
+    /// Puts each field into the record of `after` that came from the field's own record, and into no other.
     pub fn carry(&self, after: Snapshot, read: Read) -> Carried {
         let after = Tree::parse(after.text, after.outline);
         let pairing = Pairing::new(&self.before, &after);
-        let placed = self.fields.iter().filter(|it| it.value.is_some());
-        let placed = placed.filter_map(|it| Some((pairing.successor(it.record)?, it)));
-        let placed = placed.filter(|(record, it)| after.part(*record, &it.name).is_none());
-        let trial = Trial::run(&after, placed.collect(), read);
-        let is_unplaced = |it: &Field| it.value.is_none() && pairing.successor(it.record).is_some();
-        let lost = self.fields.iter().filter(|it| is_unplaced(it) || pairing.is_lost(it.record));
-        let lost = lost.chain(trial.untried.iter().map(|(_, it)| *it));
-        Carried { text: with_fields(&after, &trial.harmless), lost: lost.map(|it| self.paths(it)).collect() }
+
+        let mut placed = Vec::new();
+        for field in &self.fields {
+            if field.value.is_some()
+                && let Some(record) = pairing.successor(field.record)
+                && after.part(record, &field.name).is_none()
+            {
+                placed.push((record, field));
+            }
+        }
+        let trial = Trial::run(&after, placed, read);
+
+        let mut lost = Lost::new();
+        for field in &self.fields {
+            let is_unplaced = field.value.is_none() && pairing.successor(field.record).is_some();
+            if is_unplaced || pairing.is_lost(field.record) {
+                lost.push(self.paths(field));
+            }
+        }
+        lost.extend(trial.untried.iter().map(|(_, field)| self.paths(field)));
+
+        Carried { text: with_fields(&after, &trial.harmless), lost }
     }
 
-    /// What a copy of the value lacks.
+    /// All the unknown fields. A copy of the value in another place loses these.
     pub fn all(&self) -> Lost {
         self.fields.iter().map(|it| self.paths(it)).collect()
     }
 
-    fn paths(&self, Field { record, name, .. }: &Field) -> (String, String) {
+    fn paths(&self, field: &Field) -> (String, String) {
+        let Field { record, name, .. } = field;
         (format!("{}.{name:.64}", self.before.path(*record)), format!("{}.{name}", self.before.pattern(*record)))
     }
 }
@@ -97,9 +125,13 @@ impl<'a> Unknown<'a> {
 /// A field, and the record to put it in.
 type Placed<'a, 'row> = (usize, &'a Field<'row>);
 
-/// Sorts out the fields that change how a row is read, since the code knows those.
+/// Finds out which fields the type ignores, by putting them into the text and decoding it.
+///
+/// A field that changes the decoded value is known to the type after all, and is dropped.
 struct Trial<'a, 'row> {
+    /// The fields that do not change the decoded value.
     harmless: Vec<Placed<'a, 'row>>,
+    /// The fields beyond [`MAX_TRIALS`].
     untried: Vec<Placed<'a, 'row>>,
 }
 
@@ -109,10 +141,13 @@ impl<'a, 'row> Trial<'a, 'row> {
         if fields.is_empty() {
             return trial;
         }
-        let meant = read(tree.text());
-        if read(&with_fields(tree, &fields)) == meant {
+
+        let expected = read(tree.text());
+        if read(&with_fields(tree, &fields)) == expected {
             return Self { harmless: fields, ..trial };
         }
+
+        // Some field changes the value. Fields with the same name in records of the same type are tried together.
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (record, field) in fields {
             groups.entry((tree[record].label, &field.name)).or_default().push((record, field));
@@ -120,7 +155,7 @@ impl<'a, 'row> Trial<'a, 'row> {
         for (number, group) in groups.into_values().enumerate() {
             if number >= MAX_TRIALS {
                 trial.untried.extend(group);
-            } else if read(&with_fields(tree, &[&trial.harmless[..], &group].concat())) == meant {
+            } else if read(&with_fields(tree, &[&trial.harmless[..], &group].concat())) == expected {
                 trial.harmless.extend(group);
             }
         }
@@ -128,10 +163,13 @@ impl<'a, 'row> Trial<'a, 'row> {
     }
 }
 
+/// The text of `tree`, with each of `fields` added at the end of its record.
 fn with_fields(tree: &Tree, fields: &[Placed]) -> String {
     let mut fields: Vec<_> = fields.iter().map(|(record, field)| (tree.end_of(*record), field)).collect();
     fields.sort_by_key(|(end, _)| *end);
-    let (mut text, mut copied) = (String::new(), 0);
+
+    let mut text = String::new();
+    let mut copied = 0;
     for (end, field) in fields {
         text.push_str(&tree.text()[copied..end]);
         copied = end;

@@ -1,20 +1,26 @@
-//! The types of a state's records, which JSON does not show: two variants may have the same fields.
+//! Finds the Rust type of each record in a state. JSON does not show it: two variants may have the same fields.
+//!
+//! [`Outliner`] is a serde serializer that ignores scalars, and only notes the names of types, variants and fields. The
+//! resulting [`Outline`] keeps unknown fields out of a record of another type. It also shows if a value would be read back
+//! as something else.
 
 use super::json::hash;
 use serde::ser::{self, Serialize, Serializer};
 use serde_json::Error;
 use std::collections::BTreeMap;
 
-/// The name of an `Option` that holds a number which JSON lacks.
+/// The name that an outline gives to `Some(NaN)` or `Some` of an infinity. JSON stores those as null, like `None`.
 const NOT_FINITE: &str = "NaN or an infinity";
 
-/// How many more records of each type were written than read, by the tags around them and the type.
+/// For each type of record: its name, and how many more were written than read back.
+///
+/// The key is a hash of the enum tags around the record, and the label of its type.
 type Counts = BTreeMap<(u64, u64), (&'static str, i64)>;
 
 /// Which type each record in a serde state has. See [`State::outline`](crate::State::outline).
 #[derive(Debug, PartialEq, Eq)]
 pub struct Outline {
-    /// Empty for a list or a map.
+    /// The name of the type or variant. Empty for a list or a map.
     name: &'static str,
     /// A hash of its name, its fields' names and its tag.
     label: u64,
@@ -25,12 +31,14 @@ pub struct Outline {
 }
 
 impl Outline {
-    /// `None` for a scalar, and for a value that cannot be encoded either.
+    /// The outline of `value`. `None` for a scalar, and for a value that cannot be encoded.
     pub(crate) fn of<T: Serialize>(value: &T) -> Option<Self> {
         let mut outline = value.serialize(Outliner).ok().flatten()?;
-        // Serde gives each struct variant of an untagged enum the enum's name. Only here can they be told apart.
-        if std::any::type_name::<T>().split('<').next().and_then(|path| path.rsplit("::").next()) == Some(outline.name)
-        {
+
+        // Serde gives each struct variant of an untagged enum the enum's name. At the root, the value's own type is known,
+        // so its discriminant can tell the variants apart.
+        let type_name = std::any::type_name::<T>().split('<').next().and_then(|path| path.rsplit("::").next());
+        if type_name == Some(outline.name) {
             outline.label = hash((outline.label, std::mem::discriminant(value)));
         }
         Some(outline)
@@ -45,41 +53,63 @@ impl Outline {
     }
 
     pub(super) fn part(&self, position: usize) -> Option<&Self> {
-        Some(&self.parts[self.parts.binary_search_by_key(&position, |(at, _)| *at).ok()?].1)
+        let index = self.parts.binary_search_by_key(&position, |(at, _)| *at).ok()?;
+        let (_, part) = &self.parts[index];
+        Some(part)
     }
 
-    /// What is lost if this is written, and comes back as `read`.
+    /// Describes what is lost if a value with this outline is stored, and comes back with the outline `read`.
     pub(crate) fn loss(&self, read: Option<&Self>) -> Option<String> {
         if Some(self) == read {
             return None;
         }
+
         let mut counts = Counts::new();
         self.count(0, 1, &mut counts);
-        read.inspect(|read| read.count(0, -1, &mut counts));
-        counts.iter().filter(|(_, (_, count))| *count > 0).find_map(|(&(tags, _), &(meant, _))| {
-            if meant == NOT_FINITE {
+        if let Some(read) = read {
+            read.count(0, -1, &mut counts);
+        }
+
+        for (&(tags, _), &(written, surplus)) in &counts {
+            if surplus <= 0 {
+                continue;
+            }
+            if written == NOT_FINITE {
                 return Some(format!("{NOT_FINITE} would be read back as None"));
             }
-            let (_, (read, _)) = counts.range((tags, 0)..=(tags, u64::MAX)).find(|(_, (_, count))| *count < 0)?;
-            Some(format!("a {meant} would be read back as another variant, {read}; give its enum a tag"))
-        })
+            // A record of this type has vanished. It was misread if one of another type has appeared under the same tags.
+            let appeared = counts.range((tags, 0)..=(tags, u64::MAX)).find(|(_, (_, surplus))| *surplus < 0);
+            if let Some((_, (read, _))) = appeared {
+                return Some(format!("a {written} would be read back as another variant, {read}; give its enum a tag"));
+            }
+        }
+        None
     }
 
-    /// A tag is never misread. If it has changed, the type has normalised itself, and so may have changed all below it.
+    /// Adds `step` to the count of each record in this outline.
+    ///
+    /// Serde never misreads a tagged variant. If a tag differs after reading, the type has changed it on purpose, and may
+    /// have changed everything below it. So the variants of a tagged enum count as one type, and their parts are counted
+    /// separately for each tag.
     fn count(&self, tags: u64, step: i64, counts: &mut Counts) {
         if !self.name.is_empty() {
-            counts.entry((tags, self.family.unwrap_or(self.label))).or_insert((self.name, 0)).1 += step;
+            let (_, surplus) = counts.entry((tags, self.family.unwrap_or(self.label))).or_insert((self.name, 0));
+            *surplus += step;
         }
+
         let tags = if self.family.is_some() { hash((tags, self.label)) } else { tags };
-        self.parts.iter().for_each(|(_, part)| part.count(tags, step, counts));
+        for (_, part) in &self.parts {
+            part.count(tags, step, counts);
+        }
     }
 
-    /// The object that has a variant's name as its one key.
+    /// The outline of `{"Variant": content}`, which is how serde writes an enum by default.
     fn variant(name: &'static str, content: Option<Self>) -> Self {
         Self { family: Some(0), parts: Vec::from_iter(content.map(|it| (0, it))), ..Self::empty(name) }
     }
 }
 
+/// A serializer whose output is the outline of a value.
 struct Outliner;
 
 type Outlined = Result<Option<Outline>, Error>;
@@ -97,17 +127,21 @@ impl Open {
     }
 
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        // Serde's derive hands over the tag of an enum as one of these two types, and never a user's field.
+        // Serde's derive passes the tag of an enum as one of these two types. It never passes a user's field as one.
         let type_name = std::any::type_name::<T>();
         if type_name == "str" || type_name.ends_with("::AdjacentlyTaggedEnumVariant") {
             self.mark(&serde_json::to_string(value)?);
             self.outline.family = Some(hash(self.outline.name));
         }
-        self.outline.parts.extend(value.serialize(Outliner)?.map(|part| (self.length, part)));
+
+        if let Some(part) = value.serialize(Outliner)? {
+            self.outline.parts.push((self.length, part));
+        }
         self.length += 1;
         Ok(())
     }
 
+    /// Mixes the name of a field, or a tag, into the label.
     fn mark(&mut self, text: &str) {
         self.outline.label = hash((self.outline.label, text));
     }
@@ -150,6 +184,7 @@ impl Serializer for Outliner {
     }
 
     fn serialize_f64(self, value: f64) -> Outlined {
+        // Only `serialize_some` gives this outline its name. Outside an `Option`, decoding refuses the null anyway.
         Ok((!value.is_finite()).then(|| Outline { name: "", ..Outline::empty(NOT_FINITE) }))
     }
 

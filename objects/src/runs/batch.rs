@@ -1,10 +1,18 @@
-//! Runs that have one place in the queue of their key. Plain methods share it, and share commits (M5).
+//! Lets several calls and messages of one object share a commit, so that a busy key is not limited to one call per write.
+//!
+//! A *run* is one call or message. A *plain* method is one that is not async. Runs of plain methods that arrive one after
+//! another join a *batch*, which has one place in the object's queue. When its turn comes, each method runs on the state
+//! that the one before it has left. Their changes are stored in one commit, and only then are they answered. If the
+//! database refuses a shared commit, its runs are repeated one by one, so that only the faulty one fails.
+//!
+//! A message brings its *successors*: the next messages from the same sender. They join its commit if they can. If not,
+//! they are dropped here, and get a delivery of their own later.
 
 use super::pending::{Ended, Pending};
 use super::{Shared, not_here};
 use crate::cache::InUse;
 use crate::methods::Table;
-use crate::object::TurnGuard;
+use crate::object::{Answers, TurnGuard};
 use crate::turn::Changes;
 use crate::{Error, lock};
 use futures::FutureExt;
@@ -17,14 +25,16 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// What ends a shared commit: so many runs, so many bytes of their outcomes, or so long on the thread.
+/// The most runs in a batch, and in a commit.
 const MAX_RUNS: usize = 256;
+/// A commit takes no further run once its outcomes have this size.
 const MAX_OUTCOME_BYTES: usize = 4 << 20;
+/// A commit takes no further run once its methods have run for this long.
 const LONGEST_SLICE: Duration = Duration::from_millis(10);
-/// Successors wait for no share of the background time, so they get little.
+/// How long a message and its successors may run. It is short, because successors bypass the limit on background work.
 const SUCCESSORS_SLICE: Duration = Duration::from_millis(2);
 
-/// The runs that have not begun. It takes further ones until its turn begins.
+/// Runs that wait together for one turn. Further runs can join until that turn begins.
 pub(crate) struct Batch {
     queue: Mutex<Queue>,
     emptied: Notify,
@@ -42,29 +52,44 @@ impl Batch {
         let mut last = lock(&own.last_batch);
         if let Some(batch) = last.upgrade() {
             let mut queue = lock(&batch.queue);
-            // M10: a timer is the first of its batch, so that each commit before it can still withdraw it.
-            if queue.takes_more && !pending.is_async && pending.run.due.is_none() && queue.waiting.len() < MAX_RUNS {
+            // A timer must be the first of its batch, so that every commit before it can still cancel it.
+            let is_timer = pending.run.due.is_some();
+            if queue.takes_more && !pending.is_async && !is_timer && queue.waiting.len() < MAX_RUNS {
                 queue.waiting.push_back(pending);
                 return Arc::clone(&batch);
             }
         }
+
         let queue = Queue { takes_more: !pending.is_async, waiting: [pending].into() };
-        let (batch, waiter) = (Arc::new(Self { queue: queue.into(), emptied: Notify::new() }), Arc::clone(&own));
+        let batch = Arc::new(Self { queue: queue.into(), emptied: Notify::new() });
         *last = Arc::downgrade(&batch);
-        // The first poll takes the place in the queue. A new task might be polled after a later one.
+
+        // The wait is polled once here, which takes its place in the queue. If the new task did that, a later batch could
+        // overtake it.
+        let waiter = Arc::clone(&own);
         let mut queued = async move { waiter.wait_for_turn().await }.boxed();
         let turn = tokio::task::unconstrained(&mut queued).now_or_never();
-        let queued = turn.map_or(queued, |turn| std::future::ready(turn).boxed());
-        tokio::spawn(Serving { batch: Arc::clone(&batch), shared: Arc::clone(shared), object }.serve(queued));
+        if let Some(turn) = turn {
+            queued = std::future::ready(turn).boxed();
+        }
+
+        let serving = Serving { batch: Arc::clone(&batch), shared: Arc::clone(shared), object };
+        tokio::spawn(serving.serve(queued));
         batch
     }
 
-    /// Takes out those that `is_meant`.
-    pub(super) fn remove(&self, is_meant: impl Fn(&Run) -> bool) -> VecDeque<Pending> {
-        let (mut queue, mut removed) = (lock(&self.queue), VecDeque::new());
+    /// Takes out the waiting runs that `matches` selects.
+    pub(super) fn remove(&self, matches: impl Fn(&Run) -> bool) -> VecDeque<Pending> {
+        let mut queue = lock(&self.queue);
+        let mut removed = VecDeque::new();
         for pending in std::mem::take(&mut queue.waiting) {
-            if is_meant(&pending.run) { removed.push_back(pending) } else { queue.waiting.push_back(pending) }
+            if matches(&pending.run) {
+                removed.push_back(pending);
+            } else {
+                queue.waiting.push_back(pending);
+            }
         }
+
         if queue.waiting.is_empty() {
             queue.takes_more = false;
             self.emptied.notify_one();
@@ -78,11 +103,15 @@ impl Batch {
         queue.waiting.pop_front()
     }
 
-    /// They are the next to run, except for successors. Returns how many that are.
+    /// Puts `runs` back at the front of the batch, in their order, and drops successors. Returns how many were put back.
     fn put_back(&self, runs: impl IntoIterator<Item = Pending, IntoIter: DoubleEndedIterator>) -> usize {
         let waiting = &mut lock(&self.queue).waiting;
         let before = waiting.len();
-        runs.into_iter().rev().filter(|it| !it.is_successor).for_each(|pending| waiting.push_front(pending));
+        for pending in runs.into_iter().rev() {
+            if !pending.is_successor {
+                waiting.push_front(pending);
+            }
+        }
         waiting.len() - before
     }
 
@@ -100,15 +129,27 @@ struct Successors {
 
 impl Successors {
     fn next(&mut self, methods: &Table) -> Option<Pending> {
-        Pending::successor(&self.first, self.next.next().filter(|_| Instant::now() < self.until)?, methods)
+        let successor = self.next.next()?;
+        if Instant::now() >= self.until {
+            return None;
+        }
+        Pending::successor(&self.first, successor, methods)
     }
+}
+
+/// A run whose method has ended, and that waits for its commit.
+struct Uncommitted {
+    pending: Pending,
+    ended: Ended,
+    /// Whether the method has changed something. `None` if it has returned no result.
+    has_changed: Option<bool>,
 }
 
 /// The runs of one commit, and what they have done.
 struct Group {
-    /// Each with whether it has changed something, if it has returned a result.
-    begun: Vec<(Pending, Ended, Option<bool>)>,
+    runs: Vec<Uncommitted>,
     changes: Changes,
+    /// The outcomes that the commit must store, each with the number of its run.
     outcomes: Vec<(u64, Arc<str>)>,
 }
 
@@ -120,30 +161,39 @@ struct Serving {
 }
 
 impl Serving {
+    /// Runs the batch, and refuses whatever is left of it.
     async fn serve(self, queued: impl Future<Output = Result<TurnGuard, Error>>) {
         let refusal = self.run_all(queued).await.err().unwrap_or_else(not_here);
         self.refuse(|_| true, &refusal);
     }
 
-    fn refuse(&self, is_meant: impl Fn(&Run) -> bool, why: &Error) {
-        self.batch.remove(is_meant).into_iter().for_each(|pending| self.shared.refuse(pending, why.clone()));
+    fn refuse(&self, matches: impl Fn(&Run) -> bool, why: &Error) {
+        for pending in self.batch.remove(matches) {
+            self.shared.refuse(pending, why.clone());
+        }
     }
 
     async fn run_all(&self, queued: impl Future<Output = Result<TurnGuard, Error>>) -> Result<(), Error> {
-        let (turn, lease) = (self.while_wanted(queued).await?, &self.object.lease);
-        // How many of the next runs get a commit of their own.
+        let turn = self.while_wanted(queued).await?;
+        let lease = &self.object.lease;
+
+        // How many of the next runs get a commit of their own, because their shared commit was refused.
         let mut alone = 0_usize;
         while !self.batch.is_empty() {
             let row = self.while_wanted(self.load()).await?;
             let _entry = self.shared.shards.enter_leaving(lease.shard())?;
-            let group = self.run_methods(&row, if alone > 0 { 1 } else { MAX_RUNS }).await;
-            alone = alone.saturating_sub(1) + self.commit(&turn, &row, group).await;
+            let most = if alone > 0 { 1 } else { MAX_RUNS };
+            let group = self.run_methods(&row, most).await;
+            let to_repeat = self.commit(&turn, &row, group).await;
+            alone = alone.saturating_sub(1) + to_repeat;
             tokio::task::coop::consume_budget().await;
         }
         Ok(())
     }
 
-    /// Awaits `work` while a run waits for it. M3: a hand-over refuses the runs, except those whose callers hold a shard.
+    /// Awaits `work` for as long as the batch has runs and the shard is served.
+    ///
+    /// A hand-over refuses the waiting runs at once. Those whose callers hold up a shard themselves get half the grace.
     async fn while_wanted<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let lease = &self.object.lease;
         let hand_over = async {
@@ -160,40 +210,53 @@ impl Serving {
             biased;
             () = hand_over => Err(not_here()),
             () = emptied => Err(not_here()),
-            done = lease.guard(work) => done.ok().filter(|_| !lease.valid_for().is_zero()).ok_or_else(not_here)?,
+            done = lease.guard(work) => match done {
+                Ok(done) if !lease.valid_for().is_zero() => done,
+                Ok(_) | Err(_) => Err(not_here()),
+            },
         }
     }
 
+    /// The committed row. If it must be loaded, that shows as a span in the trace of each waiting run.
     async fn load(&self) -> Result<Row, Error> {
         let spans = || Vec::from_iter(lock(&self.batch.queue).waiting.iter().map(|it| it.trace.load()));
         let _spans = self.object.size().is_none().then(spans);
         self.object.row().await
     }
 
-    /// Runs up to `most` methods, each on what the ones before it have left.
+    /// Runs up to `most` methods, each on the state that the ones before it have left.
     async fn run_methods(&self, committed: &Row, most: usize) -> Group {
-        let mut group = Group { begun: Vec::new(), changes: Changes::none(), outcomes: Vec::new() };
-        let (object, until, mut outcome_bytes) = (self.object.shared(), Instant::now() + LONGEST_SLICE, 0);
+        let mut group = Group { runs: Vec::new(), changes: Changes::none(), outcomes: Vec::new() };
+        let object = self.object.shared();
+        let until = Instant::now() + LONGEST_SLICE;
+        let mut outcome_bytes = 0;
         let mut successors = None::<Successors>;
+
         while let Some(mut pending) =
             successors.as_mut().and_then(|it| it.next(&self.shared.methods)).or_else(|| self.batch.next())
         {
-            let began = *pending.began.insert(Instant::now());
+            let began = Instant::now();
+            pending.began = Some(began);
             let is_async = pending.is_async;
             let attempt = object.lease.watched(pending.attempt(&object, group.changes.applied_to(committed)));
             let attempt = if is_async { object.until_cancelled(attempt).await } else { Ok(attempt.await) };
             let (ended, changes) = attempt.unwrap_or_else(|cancelled| (Ended::refused(cancelled), None));
             if ended.failure.is_some() && pending.is_successor {
+                // Its own delivery will report the failure. The successors after it must not overtake it.
                 successors = None;
                 continue;
             }
+
             let has_changed = changes.as_ref().map(|it| !it.is_empty());
             let deletes = changes.as_ref().is_some_and(|it| it.change == Change::Delete);
-            // One turn alone always fits, so this one begins the next commit afresh.
-            if changes.is_some_and(|changes| group.changes.add(changes, committed).is_err()) {
+            if let Some(changes) = changes
+                && group.changes.add(changes, committed).is_err()
+            {
+                // The commit is full. The method runs again as the first of the next one, where it always fits.
                 self.batch.put_back([pending]);
                 break;
             }
+
             if !pending.is_successor {
                 let next = std::mem::take(&mut pending.run.successors).into_iter();
                 let may_follow = !is_async && ended.failure.is_none() && next.len() > 0;
@@ -203,38 +266,51 @@ impl Serving {
                     until: began + SUCCESSORS_SLICE,
                 });
             }
+
             outcome_bytes += ended.outcome.as_ref().map_or(0, |it| it.len());
             group.outcomes.extend(pending.to_store(&ended, has_changed == Some(true)));
-            group.begun.push((pending, ended, has_changed));
-            if deletes || group.begun.len() >= most || outcome_bytes > MAX_OUTCOME_BYTES || Instant::now() > until {
+            group.runs.push(Uncommitted { pending, ended, has_changed });
+            if deletes || group.runs.len() >= most || outcome_bytes > MAX_OUTCOME_BYTES || Instant::now() > until {
                 break;
             }
         }
         group
     }
 
-    /// M5: nothing is answered before the commit is durable. Returns how many runs are to run again, one by one.
-    async fn commit(&self, turn: &TurnGuard, row: &Row, Group { begun, changes, outcomes }: Group) -> usize {
-        let spans = Vec::from_iter(begun.iter().filter(|_| !outcomes.is_empty()).map(|(it, ..)| it.trace.commit()));
+    /// Commits `group`, and answers its runs only once that is durable. Returns how many runs must be repeated one by one.
+    async fn commit(&self, turn: &TurnGuard, row: &Row, group: Group) -> usize {
+        let Group { runs, changes, outcomes } = group;
+        let spans = if outcomes.is_empty() {
+            Vec::new()
+        } else {
+            Vec::from_iter(runs.iter().map(|it| it.pending.trace.commit()))
+        };
         let committed = match self.object.check_lease() {
-            Ok(()) => self.object.commit(turn, row, changes, (None, outcomes)).await,
+            Ok(()) => self.object.commit(turn, row, changes, Answers { result: None, runs: outcomes }).await,
             Err(cancelled) => Err(cancelled),
         };
         drop(spans);
-        let (count, is_final) =
-            (begun.len(), matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_) | Error::TurnCancelled(_))));
+
+        // A shared commit that was refused has stored nothing, and a single run may be the cause.
+        let count = runs.len();
+        let is_final = matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_) | Error::TurnCancelled(_)));
         if count > 1 && !is_final {
-            return self.batch.put_back(begun.into_iter().map(|(pending, ..)| pending));
+            return self.batch.put_back(runs.into_iter().map(|it| it.pending));
         }
+
         self.object.lease.add_cost(count.try_into().unwrap_or(u32::MAX));
-        for (pending, ended, has_changed) in begun {
+        for Uncommitted { pending, ended, has_changed } in runs {
             let turns = &pending.served.kind.turns;
-            match has_changed.filter(|_| committed.is_ok()) {
-                Some(true) => turns.committed.inc(),
-                Some(false) => turns.unchanged.inc(),
-                None => turns.failed.inc(),
+            match has_changed {
+                Some(true) if committed.is_ok() => turns.committed.inc(),
+                Some(false) if committed.is_ok() => turns.unchanged.inc(),
+                Some(_) | None => turns.failed.inc(),
             };
-            self.shared.answer(pending, committed.clone().map_or_else(Ended::refused, |()| ended));
+            let ended = match &committed {
+                Ok(()) => ended,
+                Err(error) => Ended::refused(error.clone()),
+            };
+            self.shared.answer(pending, ended);
         }
         0
     }

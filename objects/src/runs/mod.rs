@@ -1,4 +1,7 @@
 //! Takes calls and messages into the queues of their keys, and answers each of them once.
+//!
+//! A *run* is one call or message, and has a number. A call joins a [`Batch`] at once. A message first waits for a [`Pass`],
+//! so that background work leaves time for callers.
 
 mod batch;
 mod pending;
@@ -19,7 +22,7 @@ use pending::{Ended, Pending};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-/// Hears of each message or timer that has failed. Only the testkit has one.
+/// Is called for each message or timer that has failed. Only the testkit has one.
 pub(crate) type OnFailure = Arc<dyn Fn(String) + Send + Sync>;
 
 /// Runs the methods of one store.
@@ -52,48 +55,64 @@ impl Queues {
     }
 
     fn enqueue(&self, run: &Run, pass: Option<Pass>) -> Result<(), Error> {
-        let (Run { object: id, method, lease, .. }, shared) = (run, &self.0);
-        let served = &shared.served(&id.kind, method)?;
-        let enqueue = || {
-            let bound = (served.bind)(&run.args)?;
-            let is_leaving = tokio::task::unconstrained(lease.ending()).now_or_never().is_some();
-            if (is_leaving && !run.holds) || shared.shards.enter_leaving(lease.shard()).is_err() {
-                return Err(not_here());
-            }
-            let cache = &served.kind.cache;
-            let object = cache.object(lease, id);
-            let pending = Pending::new(run, served, bound, object.count_waiting(&cache.metrics.waiting)?, pass);
-            // Under the lock, so that its answer comes later.
-            let mut open = lock(&shared.open);
-            open.insert(run.number, Batch::join(shared, object, pending));
-            Ok(())
-        };
-        enqueue().inspect_err(|_| _ = served.kind.turns.refused.inc())
+        let shared = &self.0;
+        let served = shared.served(&run.object.kind, &run.method)?;
+        let enqueued = self.join_batch(run, &served, pass);
+        if enqueued.is_err() {
+            served.kind.turns.refused.inc();
+        }
+        enqueued
+    }
+
+    fn join_batch(&self, run: &Run, served: &Arc<Served>, pass: Option<Pass>) -> Result<(), Error> {
+        let shared = &self.0;
+        let lease = &run.lease;
+        let bound = (served.bind)(&run.args)?;
+
+        let is_leaving = tokio::task::unconstrained(lease.ending()).now_or_never().is_some();
+        if (is_leaving && !run.holds) || shared.shards.enter_leaving(lease.shard()).is_err() {
+            return Err(not_here());
+        }
+
+        let cache = &served.kind.cache;
+        let object = cache.object(lease, &run.object);
+        let waiting = object.count_waiting(&cache.metrics.waiting)?;
+        let pending = Pending::new(run, served, bound, waiting, pass);
+
+        // The lock is taken before the run is queued, so that its answer cannot remove it from `open` before it is there.
+        let mut open = lock(&shared.open);
+        open.insert(run.number, Batch::join(shared, object, pending));
+        Ok(())
     }
 
     fn run(&self, cache: &Cache, run: Run) -> Result<(), Error> {
         if !run.is_message {
             return self.enqueue(&run, None);
         }
+
         let routine = Routine { kind: run.object.kind.clone(), method: Some(run.method.clone()) };
-        let (own, number, due) = (self.clone(), run.number, run.due.unwrap_or_else(|| cache.storage.now_ms()));
+        let own = self.clone();
+        let number = run.number;
+        let due = run.due.unwrap_or_else(|| cache.storage.now_ms());
         lock(&self.0.unadmitted).insert(number, run);
         cache.background.queue(routine, due, move |pass| own.admit(number, pass));
         Ok(())
     }
 
     fn admit(&self, number: u64, pass: Pass) {
-        // Under the lock, so that a withdrawal finds it in one place or the other.
+        // The lock is kept until the run is queued, so that `withdraw` finds it in either `unadmitted` or `open`.
         let mut unadmitted = lock(&self.0.unadmitted);
         let Some(run) = unadmitted.remove(&number) else { return };
         let queued = self.enqueue(&run, Some(pass));
         drop(unadmitted);
+
         if let Err(error) = queued {
             self.0.note_failure(&run, &error);
             self.0.calls.ran(number, Err(error));
         }
     }
 
+    /// Refuses the run `number`, unless it has begun.
     fn withdraw(&self, number: u64) {
         let why =
             || Error::Unreachable("it waited for its turn until its deadline, or its timer was cancelled".to_owned());
@@ -101,6 +120,7 @@ impl Queues {
             let calls = Arc::clone(&self.0.calls);
             tokio::spawn(async move { calls.ran(number, Err(why())) });
         }
+
         let batch = lock(&self.0.open).get(&number).cloned();
         let withdrawn = batch.map(|batch| batch.remove(|run| run.number == number));
         for pending in withdrawn.into_iter().flatten() {
@@ -130,27 +150,33 @@ impl Shared {
         self.answer(pending, Ended::refused(error));
     }
 
-    fn answer(&self, pending: Pending, Ended { outcome, failure }: Ended) {
+    fn answer(&self, pending: Pending, ended: Ended) {
+        let Ended { outcome, failure } = ended;
         if let Some(failure) = &failure {
             self.note_failure(&pending.run, failure);
             pending.trace.fail(failure);
         }
-        let (number, began) = (pending.run.number, pending.began);
+
+        let number = pending.run.number;
+        let began = pending.began;
         drop(pending);
         let batch = lock(&self.open).remove(&number);
         self.calls.ran_since(began, number, outcome);
         drop(batch);
     }
 
-    /// A move, a full queue or a lost commit is not the message's failure.
-    fn note_failure(&self, Run { object, method, lease, is_message, .. }: &Run, error: &Error) {
+    /// Tells the testkit that a message has failed. A move, a full queue or a lost commit is not the message's fault.
+    fn note_failure(&self, run: &Run, error: &Error) {
         use Error::{NotMine, OutcomeUnknown, Overloaded, TurnCancelled, Unreachable, VersionConflict};
-        let passes = matches!(
+        let is_transient = matches!(
             error,
             NotMine(_) | Unreachable(_) | TurnCancelled(_) | Overloaded(_) | OutcomeUnknown(_) | VersionConflict(_)
         );
-        if let Some(on_failure) = self.on_failure.as_ref().filter(|_| *is_message && !passes) {
-            on_failure(error::about(object, lease, format!("{method}: {error}")));
+        if run.is_message
+            && !is_transient
+            && let Some(on_failure) = &self.on_failure
+        {
+            on_failure(error::about(&run.object, &run.lease, format!("{}: {error}", run.method)));
         }
     }
 }

@@ -12,19 +12,21 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+/// A run that has no answer yet. Its method may be attempted more than once, if a shared commit is full or refused.
 pub(super) struct Pending {
     pub run: Run,
     pub served: Arc<Served>,
     pub is_async: bool,
-    /// Whether it only follows a message in its commit, and so has no place in a queue.
+    /// Whether it is a message that only follows an earlier one into its commit. It then has no place in a queue.
     pub is_successor: bool,
     pub trace: RunTrace,
     /// When its last attempt began.
     pub began: Option<Instant>,
-    /// For its first attempt. The method takes its arguments, so another attempt decodes them again.
+    /// The method with its decoded arguments, for the first attempt. That consumes them, so a later one decodes them again.
     bound: Option<Bound>,
+    /// Counts the run as waiting, until its first attempt.
     waiting: Option<Waiting>,
-    /// A message has one for its first attempt.
+    /// A message's permission to begin its first attempt.
     pass: Option<Pass>,
 }
 
@@ -32,7 +34,7 @@ pub(super) struct Pending {
 pub(super) struct Ended {
     /// The text of its outcome, or why it has none.
     pub outcome: Result<Arc<str>, Error>,
-    /// The method's error, or that refusal.
+    /// The method's error, or the reason why there is no outcome. A method that rejects on purpose has not failed.
     pub failure: Option<Error>,
 }
 
@@ -44,13 +46,12 @@ impl Ended {
 
 impl Pending {
     pub fn new(run: &Run, served: &Arc<Served>, bound: Bound, waiting: Waiting, pass: Option<Pass>) -> Self {
-        let (is_async, trace, served) = (matches!(bound, Bound::Async(_)), RunTrace::begin(run), Arc::clone(served));
         Self {
             run: run.clone(),
-            served,
-            is_async,
+            served: Arc::clone(served),
+            is_async: matches!(bound, Bound::Async(_)),
             is_successor: false,
-            trace,
+            trace: RunTrace::begin(run),
             began: None,
             bound: Some(bound),
             waiting: Some(waiting),
@@ -58,10 +59,17 @@ impl Pending {
         }
     }
 
-    /// `None` if it cannot share a commit. If it is invalid, its own delivery says so.
-    pub fn successor(first: &Run, Successor { method, args, trace }: Successor, methods: &Table) -> Option<Self> {
+    /// The run of a message that follows `first`, or `None` if its method is async, unknown or has invalid arguments.
+    ///
+    /// Such a message gets a delivery of its own later, which reports any error.
+    pub fn successor(first: &Run, successor: Successor, methods: &Table) -> Option<Self> {
+        let Successor { method, args, trace } = successor;
         let served = Arc::clone(methods.get(&*first.object.kind)?.get(&*method)?);
-        let bound = Some((served.bind)(&args).ok().filter(|it| matches!(it, Bound::Plain(_)))?);
+        let bound = (served.bind)(&args).ok()?;
+        if !matches!(bound, Bound::Plain(_)) {
+            return None;
+        }
+
         let run = Run { method, args, trace, ..first.clone() };
         Some(Self {
             trace: RunTrace::begin(&run),
@@ -70,13 +78,13 @@ impl Pending {
             is_async: false,
             is_successor: true,
             began: None,
-            bound,
+            bound: Some(bound),
             waiting: None,
             pass: None,
         })
     }
 
-    /// Runs the method on `row`. A plain one does not wait. It has changes only if it has returned a result.
+    /// Runs the method on `row`. For a plain method, the future is ready at once. There are changes only with a result.
     pub async fn attempt(&mut self, object: &Arc<Object>, row: Row) -> (Ended, Option<Changes>) {
         match (self.pass.take(), self.run.stopwatch.clone()) {
             (Some(pass), _) => pass.run(self.run_method(object, row)).await,
@@ -86,12 +94,22 @@ impl Pending {
     }
 
     async fn run_method(&mut self, object: &Arc<Object>, row: Row) -> (Ended, Option<Changes>) {
-        let (kind, Run { due, is_message, .. }) = (Arc::clone(&self.served.kind), &self.run);
-        let (base, span) =
-            (Base { object: Arc::clone(object), kind, row, due: *due, is_message: *is_message }, self.trace.method());
+        let base = Base {
+            object: Arc::clone(object),
+            kind: Arc::clone(&self.served.kind),
+            row,
+            due: self.run.due,
+            is_message: self.run.is_message,
+        };
+        let span = self.trace.method();
         self.waiting = None;
         object.note_method(&self.run.method);
-        let attempt = match self.bound.take().map_or_else(|| (self.served.bind)(&self.run.args), Ok) {
+
+        let bound = match self.bound.take() {
+            Some(bound) => Ok(bound),
+            None => (self.served.bind)(&self.run.args),
+        };
+        let attempt = match bound {
             Ok(_) if self.served.must_exist && base.row.version == 0 => Err(MethodError::rejected(
                 NOT_FOUND_CODE,
                 format!("{} {:?} does not exist", object.id.kind, object.id.key),
@@ -104,16 +122,20 @@ impl Pending {
     }
 
     fn ended(&self, attempt: Returned) -> (Ended, Option<Changes>) {
-        let (error, raised) = match attempt {
+        let raised = match attempt {
             Ok((result, changes)) => {
                 return (Ended { outcome: Ok(outcome::text(Ok(&result))), failure: None }, Some(changes));
             }
-            Err(raised) => (raised.to_error(), raised),
+            Err(raised) => raised,
         };
+
+        let error = raised.to_error();
         let ended = if let Error::Rejected { .. } = error {
             Ended { outcome: Ok(outcome::text(Err(&error))), failure: None }
         } else if let Error::MethodError { name, message } = &error {
-            let (kind, key, method) = (&*self.run.object.kind, &*self.run.object.key, &*self.run.method);
+            let kind = &*self.run.object.kind;
+            let key = &*self.run.object.key;
+            let method = &*self.run.method;
             tracing::error!(kind, key, method, error = name, why = message, "a method failed");
             let has_caller = !self.run.is_message || [MIGRATE_METHOD, WOULD_MIGRATE_METHOD].contains(&method);
             let outcome = if has_caller { outcome::text(Err(&error)) } else { outcome::with_evidence(&raised) };
@@ -124,9 +146,15 @@ impl Pending {
         (ended, None)
     }
 
-    /// M2, M8: the outcome that its commit must store, if any.
+    /// The run's number and outcome, if its commit must store them.
+    ///
+    /// A call that changed nothing can simply run again, so its outcome is stored only if the run asks for that. A message
+    /// that succeeds always needs its commit, which consumes it.
     pub fn to_store(&self, ended: &Ended, has_changed: bool) -> Option<(u64, Arc<str>)> {
         let must = has_changed || self.run.keep || (self.run.is_message && ended.failure.is_none());
-        Some((self.run.number, ended.outcome.as_ref().ok().filter(|_| must)?.clone()))
+        match &ended.outcome {
+            Ok(outcome) if must => Some((self.run.number, outcome.clone())),
+            Ok(_) | Err(_) => None,
+        }
     }
 }

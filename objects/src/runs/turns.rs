@@ -1,4 +1,7 @@
-//! Finds the turns for an operator's commands (U9), and passes runs and attempts on to their functions.
+//! The [`Runner`] of a Rust process: carries out the work that `leasehold-objects-calls` has received for its objects.
+//!
+//! Calls and messages go to [`Queues`], and attempts of tasks to [`Attempts`]. Reads and an operator's commands, called
+//! *operations*, are carried out here.
 
 use super::{Queues, not_here};
 use crate::cache::{Cache, InUse};
@@ -12,7 +15,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
-/// What ends each operation that waits for its turn, by its number.
+/// A sender for each operation, by its number. Dropping it withdraws the operation, if that still waits for its turn.
 type Withdrawals = Arc<Mutex<HashMap<u64, oneshot::Sender<()>>>>;
 
 pub(crate) struct Turns {
@@ -46,10 +49,13 @@ impl Runner for Turns {
     }
 
     fn operate(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
-        let (shards, cache, withdrawals) =
-            (self.shards.clone(), Arc::clone(&self.cache), Arc::clone(&self.withdrawals));
-        let (object, (withdraw, withdrawn)) = (cache.object(lease, id), oneshot::channel());
+        let shards = self.shards.clone();
+        let cache = Arc::clone(&self.cache);
+        let object = cache.object(lease, id);
+        let withdrawals = Arc::clone(&self.withdrawals);
+        let (withdraw, withdrawn) = oneshot::channel();
         lock(&withdrawals).insert(number, withdraw);
+
         tokio::spawn(async move {
             let ended = operate(&shards, &cache, object, number, withdrawn).await;
             lock(&withdrawals).remove(&number);
@@ -63,7 +69,8 @@ impl Runner for Turns {
     }
 
     fn peek(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
-        let (calls, object) = (Arc::clone(&self.cache.calls), self.cache.object(lease, id));
+        let calls = Arc::clone(&self.cache.calls);
+        let object = self.cache.object(lease, id);
         tokio::spawn(async move {
             object.lease.add_cost(1);
             match object.read().await.and_then(|row| object.check_lease().map(|()| row)) {
@@ -84,10 +91,13 @@ impl Runner for Turns {
     }
 
     fn stop_attempt(&self, number: u64, _: StopReason) {
-        self.attempts.iter().for_each(|attempts| attempts.stop(number));
+        if let Some(attempts) = &self.attempts {
+            attempts.stop(number);
+        }
     }
 }
 
+/// Waits for a turn of `object`, and carries out the operation `number` in it.
 async fn operate(
     shards: &AnyShards,
     cache: &Cache,

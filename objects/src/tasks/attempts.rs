@@ -1,4 +1,4 @@
-//! Runs the function of each attempt, drops it when the attempt must stop, and says once how it has ended.
+//! Runs the attempts of tasks: calls the task's function, drops it if the attempt must stop, and reports how it has ended.
 
 use super::{Task, TaskDefinition};
 use crate::cache::Cache;
@@ -34,9 +34,11 @@ impl ServedTask {
         handler: impl TaskHandler<T, A, R>,
         methods: &Table,
     ) -> Result<Self, Error> {
-        let (handler, signature) = (Arc::new(handler), task.signature);
+        let handler = Arc::new(handler);
+        let signature = task.signature;
         let bind: Bind = Arc::new(move |calls, attempt| {
-            let (handler, args) = (Arc::clone(&handler), signature.decode_args(&attempt.args)?);
+            let handler = Arc::clone(&handler);
+            let args = signature.decode_args(&attempt.args)?;
             Ok(Box::pin(async move {
                 let result = handler.call(Task::new(calls, attempt), args).await?;
                 Ok(signature.encode_result(&result)?)
@@ -58,13 +60,14 @@ struct Running {
     object: ObjectId,
     /// The function runs until this is dropped.
     stop: Option<oneshot::Sender<()>>,
-    /// It is closed once the function has begun.
+    /// Its receiver is dropped once the function has begun. The testkit checks that.
     unbegun: oneshot::Sender<()>,
 }
 
 impl Attempts {
     pub fn add(&mut self, served: ServedTask) -> Result<(), Error> {
-        let (kind, task) = (served.definition.kind.clone(), served.definition.task.clone());
+        let kind = served.definition.kind.clone();
+        let task = served.definition.task.clone();
         match self.tasks.insert((kind.clone(), task.clone()), served) {
             Some(_) => Err(Error::InvalidField(format!("task: {kind}.{task} has two handlers"))),
             None => Ok(()),
@@ -76,12 +79,18 @@ impl Attempts {
     }
 
     pub fn begin(self: &Arc<Self>, cache: &Arc<Cache>, attempt: Attempt) -> Result<(), Error> {
-        let (number, kind, task) = (attempt.number, &attempt.object.kind, &attempt.task);
+        let number = attempt.number;
+        let kind = &attempt.object.kind;
+        let task = &attempt.task;
         let unknown = || Error::UnknownMethod(format!("the owner's release lacks the task {kind}.{task}"));
         let bind = Arc::clone(&self.tasks.get(&(kind.clone(), task.clone())).ok_or_else(unknown)?.bind);
-        let (own, cache, (stop, stopped)) = (Arc::downgrade(self), Arc::clone(cache), oneshot::channel());
+
+        let (stop, stopped) = oneshot::channel();
         let (unbegun, begin) = oneshot::channel();
         lock(&self.running).insert(number, Running { object: attempt.object.clone(), stop: Some(stop), unbegun });
+
+        let own = Arc::downgrade(self);
+        let cache = Arc::clone(cache);
         tokio::spawn(async move {
             let ended = run(&cache, bind, Arc::new(attempt), begin, stopped).await;
             if let Some(own) = own.upgrade() {
@@ -93,7 +102,9 @@ impl Attempts {
     }
 
     pub fn stop(&self, number: u64) {
-        lock(&self.running).entry(number).and_modify(|it| it.stop = None);
+        if let Some(running) = lock(&self.running).get_mut(&number) {
+            running.stop = None;
+        }
     }
 
     pub fn has_running(&self) -> bool {
@@ -109,7 +120,9 @@ impl Attempts {
     }
 }
 
-/// Returns the outcome, or why the function has not begun.
+/// Runs the function of one attempt until it ends or is `stopped`. Returns its outcome, or why it has not begun.
+///
+/// `begin` is dropped once the function has been polled for the first time.
 async fn run(
     cache: &Cache,
     bind: Bind,
@@ -117,13 +130,17 @@ async fn run(
     begin: oneshot::Receiver<()>,
     stopped: oneshot::Receiver<()>,
 ) -> Result<Arc<str>, Error> {
-    let (span, method) = (trace::attempt(&attempt), Some(format!("{METHOD_PREFIX}{}", attempt.task).into()));
+    let span = trace::attempt(&attempt);
+    let method = Some(format!("{METHOD_PREFIX}{}", attempt.task).into());
     let work = async {
-        let (routine, (admit, admitted)) = (Routine { kind: attempt.object.kind.clone(), method }, oneshot::channel());
+        let routine = Routine { kind: attempt.object.kind.clone(), method };
+        let (admit, admitted) = oneshot::channel();
         cache.background.queue(routine, cache.storage.now_ms(), |pass| drop(admit.send(pass)));
         let pass = admitted.await.map_err(|_| Error::Unreachable("the process is ending".to_owned()))?;
+
         let function = attempt.stopwatch.time(bind(Arc::clone(&cache.calls), Arc::clone(&attempt))?);
-        Ok::<_, Error>(futures::future::join(pass.run(function), async { drop(begin) }).await.0)
+        let (returned, ()) = futures::future::join(pass.run(function), async { drop(begin) }).await;
+        Ok::<_, Error>(returned)
     };
     let until_stopped = async {
         tokio::select! {
@@ -132,6 +149,7 @@ async fn run(
             ended = work => ended,
         }
     };
+
     let caught = AssertUnwindSafe(until_stopped.instrument(span.clone())).catch_unwind().await;
     let ended = caught.unwrap_or_else(|why| Ok(Err(MethodError::panic(&*why))));
     let returned = ended.inspect_err(|error| trace::fail(&span, error))?;

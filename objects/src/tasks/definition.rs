@@ -46,7 +46,7 @@ type MethodName = (&'static str, &'static str);
 /// ```
 #[must_use]
 pub struct TaskDefinition<T, A = (), R = ()> {
-    /// It is named and typed as a method is.
+    /// Its name and its types, which have the same form as a method's.
     pub(crate) signature: Method<T, A, R>,
     tries: u32,
     timeout: Duration,
@@ -85,9 +85,9 @@ impl<T, A, R> TaskDefinition<T, A, R> {
         }
     }
 
-    /// After so many errors or timeouts it has failed for good, 1 to 1,000,000. Default: 5.
+    /// After this many errors or timeouts, the task has failed for good: 1 to 1,000,000. Default: 5.
     ///
-    /// A rejection uses all tries. A stop or a crash uses none, so one try does not mean at most once.
+    /// A rejection uses up all tries. A stop or a crash uses none, so even a task with one try may run more than once.
     pub const fn tries(self, tries: u32) -> Self {
         Self { tries, ..self }
     }
@@ -112,12 +112,12 @@ impl<T, A, R> TaskDefinition<T, A, R> {
         Self { on_failure: Some((method.kind().name(), method.name())), ..self }
     }
 
-    /// It has an output, which is kept for an hour after its end. See [`Task::emit`](crate::Task::emit).
+    /// Gives the task an output, which is kept for an hour after its end. See [`Task::emit`](crate::Task::emit).
     pub const fn output(self) -> Self {
         self.keep_output(DEFAULT_KEEP_OUTPUT)
     }
 
-    /// It has an output, which is kept for this long after its end, 1 s to 365 days.
+    /// Gives the task an output, which is kept for this long after its end: 1 s to 365 days.
     pub const fn keep_output(self, keep: Duration) -> Self {
         Self { keep_output: Some(keep), ..self }
     }
@@ -138,7 +138,8 @@ impl<T, A, R> TaskDefinition<T, A, R> {
         self.signature.name()
     }
 
-    /// Its options, if they are in range and name only `methods` of its kind.
+    /// The definition for `leasehold-objects-calls`. Fails if an option is out of range, or if `then` or `on_failure` is
+    /// not among the served `methods` of the task's kind.
     pub(crate) fn checked(&self, methods: &Table) -> Result<calls::TaskDefinition, Error> {
         let own = self.kind().name();
         let served = |field: &str, (kind, name): MethodName| {
@@ -151,6 +152,7 @@ impl<T, A, R> TaskDefinition<T, A, R> {
             };
             Err(Error::InvalidField(format!("task {self}: {field}: {kind}.{name} {why}")))
         };
+
         let definition = calls::TaskDefinition {
             kind: own.into(),
             task: self.name().into(),

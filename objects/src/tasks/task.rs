@@ -24,7 +24,7 @@ impl<T> Task<T> {
         Self { calls, id: attempt.id.to_string().into(), attempt, state: PhantomData }
     }
 
-    /// The same in every attempt, so it can be the idempotency key of a request to another service.
+    /// The task's id. It is the same in every attempt, so it can be the idempotency key of a request to another service.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
@@ -61,10 +61,14 @@ impl<T> Task<T> {
     /// [`Error::AttemptEnded`] once the attempt is over, cancelled or replaced. A call that was under way may have
     /// taken effect before that. Otherwise as a [`Call`](crate::Call).
     pub async fn call<A: Args, R: DeserializeOwned>(&self, method: Method<T, A, R>, args: A) -> Result<R, Error> {
-        let (number, object, name) = (self.attempt.number, &self.attempt.object, method.name());
+        let number = self.attempt.number;
+        let object = &self.attempt.object;
+        let name = method.name();
         check_not_nested()?;
         method.check_kind("method", object)?;
-        let (args, span) = (method.encode_args(&args)?, trace::call(object, name));
+        let args = method.encode_args(&args)?;
+
+        let span = trace::call(object, name);
         let call = async {
             let outcome = self.calls.tasks().call(number, name.into(), args, trace::current()).await?;
             result_of(&object.kind, name, &outcome)

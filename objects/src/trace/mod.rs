@@ -1,4 +1,6 @@
-//! The spans of calls, runs and attempts (M12). `otel.name`, `otel.kind` and the status are fields of `tracing-opentelemetry`.
+//! Makes the tracing spans of calls, runs and attempts of tasks.
+//!
+//! `tracing-opentelemetry` interprets the fields whose names begin with `otel.`.
 
 #[cfg(feature = "opentelemetry")]
 mod w3c;
@@ -23,7 +25,8 @@ pub(crate) fn current() -> Option<Arc<str>> {
     w3c::traceparent(&Span::current()).map(Arc::from)
 }
 
-pub(crate) fn call(ObjectId { kind, key }: &ObjectId, method: &str) -> Span {
+pub(crate) fn call(object: &ObjectId, method: &str) -> Span {
+    let ObjectId { kind, key } = object;
     info_span!(
         "call",
         otel.name = format!("call {kind}.{method}"),
@@ -35,8 +38,9 @@ pub(crate) fn call(ObjectId { kind, key }: &ObjectId, method: &str) -> Span {
     )
 }
 
-/// It continues the trace of the turn that has started the task.
-pub(crate) fn attempt(Attempt { object: ObjectId { kind, key }, task, count, trace, .. }: &Attempt) -> Span {
+/// The span of a task's attempt. It continues the trace of the turn that has started the task.
+pub(crate) fn attempt(attempt: &Attempt) -> Span {
+    let Attempt { object: ObjectId { kind, key }, task, count, trace, .. } = attempt;
     let span = info_span!(
         parent: None,
         "task",
@@ -65,7 +69,8 @@ pub(crate) struct RunTrace {
 }
 
 impl RunTrace {
-    pub fn begin(Run { object: ObjectId { kind, key }, method, is_message, trace, .. }: &Run) -> Self {
+    pub fn begin(run: &Run) -> Self {
+        let Run { object: ObjectId { kind, key }, method, is_message, trace, .. } = run;
         let run = info_span!(
             parent: None,
             "run",
@@ -86,7 +91,7 @@ impl RunTrace {
         info_span!(parent: &self.run, "load")
     }
 
-    /// Ends the wait.
+    /// Ends the span of the wait, and begins that of the method.
     pub fn method(&mut self) -> Span {
         self.wait = Span::none();
         info_span!(parent: &self.run, "method")

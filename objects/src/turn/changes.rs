@@ -1,11 +1,11 @@
-//! What one commit writes: the changes of a turn, or of the plain methods that share it (M5).
+//! What one commit writes: the changes of one turn, or of several plain methods that share the commit.
 
 use super::draft::{Draft, TooMuch};
 use leasehold_objects_storage::{Change, Row};
 
 pub(crate) struct Changes {
     pub change: Change,
-    /// Also if it was set to the time that it had.
+    /// Whether a turn has set the alarm, even if to the time that it already had.
     pub is_alarm_set: bool,
     pub draft: Draft,
 }
@@ -19,20 +19,21 @@ impl Changes {
         self.change == Change::Keep && self.draft.is_empty()
     }
 
-    /// What the next method would see, if these were made to `committed`.
+    /// The row as the next method must see it: `committed` with these changes.
     pub fn applied_to(&self, committed: &Row) -> Row {
         let mut row = self.change.applied_to(committed);
         row.logs.extend(self.draft.logs());
         row
     }
 
-    /// Takes in the changes of the next turn, or nothing. No turn may follow one that deletes.
+    /// Adds the changes of the next turn, or fails and adds nothing. No turn may follow one that deletes the object.
     pub fn add(&mut self, later: Self, committed: &Row) -> Result<(), TooMuch> {
         self.draft.add(later.draft)?;
         self.is_alarm_set |= later.is_alarm_set;
         match later.change {
             Change::Save { state, alarm } => {
-                let (state, alarm) = (state.or_else(|| self.change.state().cloned()), alarm.or(self.change.alarm()));
+                let state = state.or_else(|| self.change.state().cloned());
+                let alarm = alarm.or(self.change.alarm());
                 self.change = Change::Save { state, alarm };
             }
             Change::Delete => {

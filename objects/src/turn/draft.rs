@@ -1,4 +1,6 @@
-//! What turns have done beside changing their state, until it is committed.
+//! Collects the entries, messages, timers and tasks of turns until they are committed.
+//!
+//! Each addition is checked against the limits of one commit, so the call that exceeds a limit is the one that fails.
 
 use crate::limits::{MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS};
 use leasehold_objects_storage::entries::{Collection, EntryChanges, Place};
@@ -6,7 +8,7 @@ use leasehold_objects_storage::{self as storage, NewOutput, Outgoing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The limit that a change would pass. The draft is as it was.
+/// The limit that an addition would exceed. The draft stays unchanged.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TooMuch {
     #[error("a turn may put or delete {MAX_ENTRY_CHANGES} entries at most")]
@@ -22,12 +24,14 @@ pub(crate) struct Draft {
     entries: BTreeMap<Collection, EntryChanges>,
     /// Messages, and timers without a name.
     sends: Vec<Outgoing>,
-    /// The other timers, and `None` for each that is cancelled.
+    /// The timers and tasks that have a name. `None` stands for a cancel.
     timers: BTreeMap<Arc<str>, Option<Outgoing>>,
-    /// Also those that were set again, since only a cancel stops the `then` of an earlier task.
+    /// Every name that was cancelled, even if it was set again later. Only a cancel stops the `then` of an earlier task.
     cancelled: BTreeSet<Arc<str>>,
     outputs: Vec<NewOutput>,
+    /// How many changes count towards [`MAX_ENTRY_CHANGES`].
     changes: usize,
+    /// How many bytes count towards [`MAX_DRAFT_BYTES`].
     bytes: usize,
 }
 
@@ -36,7 +40,7 @@ impl Draft {
         self.entries.is_empty() && self.sends.is_empty() && self.timers.is_empty() && self.outputs.is_empty()
     }
 
-    /// Whether it has something that ends with the object's row.
+    /// Whether it has entries, timers or tasks. Those can exist only while the object has a row.
     pub fn needs_row(&self) -> bool {
         !self.entries.is_empty()
             || !self.outputs.is_empty()
@@ -56,7 +60,9 @@ impl Draft {
     pub fn change(&mut self, of: &Collection, last: u64, place: Place, text: Option<Arc<str>>) -> Result<(), TooMuch> {
         let size = |text: &Option<Arc<str>>| place.as_key().map_or(0, str::len) + text.as_deref().map_or(0, str::len);
         let earlier = self.entries.get(of).and_then(|it| it.changes.get(&place)).map(size);
-        self.make_room(earlier.is_none().into(), 0, self.bytes - earlier.unwrap_or(0) + size(&text))?;
+        let bytes_after = self.bytes - earlier.unwrap_or(0) + size(&text);
+        self.make_room(earlier.is_none().into(), 0, bytes_after)?;
+
         let entries = self.entries_mut(of);
         entries.last = last;
         entries.changes.insert(place, text);
@@ -72,24 +78,34 @@ impl Draft {
         Ok(())
     }
 
-    /// The output stays if the task is cancelled in this commit, so that its readers are told.
+    /// Adds a task and its output. The output stays even if the task is cancelled in this commit, so that its readers learn
+    /// of the cancel.
     pub fn start_with_output(&mut self, task: Outgoing, output: NewOutput) -> Result<(), TooMuch> {
+        // An output counts as two changes of entries.
         self.make_room(2, 0, self.bytes)?;
-        self.send(task).inspect_err(|_| self.changes -= 2)?;
+        if let Err(too_much) = self.send(task) {
+            self.changes -= 2;
+            return Err(too_much);
+        }
         self.outputs.push(output);
         Ok(())
     }
 
+    /// Sets the timer `name`, or cancels it with `None`.
     pub fn set_timer(&mut self, name: Arc<str>, timer: Option<Outgoing>) -> Result<(), TooMuch> {
         let size = |timer: &Option<Outgoing>| timer.as_ref().map_or(0, |it| it.args.len());
         let earlier = self.timers.get(&name).map(size);
-        self.make_room(0, earlier.is_none().into(), self.bytes - earlier.unwrap_or(0) + size(&timer))?;
-        self.cancelled.extend(timer.is_none().then(|| name.clone()));
+        let bytes_after = self.bytes - earlier.unwrap_or(0) + size(&timer);
+        self.make_room(0, earlier.is_none().into(), bytes_after)?;
+
+        if timer.is_none() {
+            self.cancelled.insert(name.clone());
+        }
         self.timers.insert(name, timer);
         Ok(())
     }
 
-    /// Takes in the draft of the next turn.
+    /// Adds the draft of the next turn, or fails and adds nothing.
     pub fn add(&mut self, later: Self) -> Result<(), TooMuch> {
         self.make_room(later.changes, later.sends.len() + later.timers.len(), self.bytes + later.bytes)?;
         for EntryChanges { of, last, changes } in later.entries.into_values() {
@@ -104,14 +120,15 @@ impl Draft {
         Ok(())
     }
 
-    /// The object is deleted, and only its messages outlive it.
+    /// Drops everything but the messages, which alone outlive a deleted object.
     pub fn keep_messages(&mut self) {
         let sends = Vec::from_iter(self.sends.drain(..).filter(|it| it.at.is_none()));
         *self = Self { bytes: sends.iter().map(|it| it.args.len()).sum(), sends, ..Self::default() };
     }
 
     pub fn into_stored(self) -> storage::Draft {
-        let (mut sends, cancels) = (self.sends, self.cancelled.into_iter().collect());
+        let cancels = self.cancelled.into_iter().collect();
+        let mut sends = self.sends;
         sends.extend(self.timers.into_values().flatten());
         storage::Draft { entries: self.entries.into_values().collect(), sends, cancels, outputs: self.outputs }
     }
@@ -121,6 +138,7 @@ impl Draft {
         self.entries.entry(of.clone()).or_insert_with(empty)
     }
 
+    /// Checks that an addition stays within the limits, and counts it.
     fn make_room(&mut self, more_changes: usize, more_sends: usize, bytes_after: usize) -> Result<(), TooMuch> {
         if self.changes + more_changes > MAX_ENTRY_CHANGES {
             return Err(TooMuch::Changes);
@@ -131,7 +149,9 @@ impl Draft {
         if bytes_after > MAX_DRAFT_BYTES {
             return Err(TooMuch::Bytes);
         }
-        (self.changes, self.bytes) = (self.changes + more_changes, bytes_after);
+
+        self.changes += more_changes;
+        self.bytes = bytes_after;
         Ok(())
     }
 }

@@ -1,4 +1,6 @@
-//! The logs and maps of an object, within a turn (M6).
+//! The logs and maps of an object, as a turn sees them.
+//!
+//! A write goes into the turn's draft. A read asks the database, and lays the draft's changes over the answer.
 
 use super::draft::Draft;
 use super::origins::Origins;
@@ -29,11 +31,14 @@ impl<'a> Entries<'a> {
         Self { base, draft, origins, is_deleted: *is_deleted, named }
     }
 
-    /// Of a log.
+    /// The last number that a log has used, including this turn's entries. 0 for a map.
     fn last(&self) -> u64 {
         let of = &self.named.of;
-        let committed = || self.base.row.logs.get(&of.name).copied().filter(|_| of.is_log);
-        self.draft.entries(of).map(|it| it.last).or_else(committed).unwrap_or(0)
+        match self.draft.entries(of) {
+            Some(changed) => changed.last,
+            None if of.is_log => self.base.row.logs.get(&of.name).copied().unwrap_or(0),
+            None => 0,
+        }
     }
 
     fn place(&self, position: &Position) -> Result<Place, Error> {
@@ -43,23 +48,28 @@ impl<'a> Entries<'a> {
         position.place(field, of)
     }
 
+    /// What this turn has put at `place`. `Some(None)` if it has deleted the entry.
     fn own_change(&self, place: &Place) -> Option<&Option<Arc<str>>> {
         self.draft.entries(&self.named.of)?.changes.get(place)
     }
 
     fn put<V: Serialize + DeserializeOwned>(&mut self, position: &Position, value: &V) -> Result<(), Error> {
-        let (named, place) = (&self.named, self.place(position)?);
+        let named = &self.named;
+        let place = self.place(position)?;
         if self.is_deleted {
             return Err(named.invalid(position, DELETED));
         }
-        let text = lock(self.origins).next(named, place, value).and_then(|(encoded, lost)| {
+
+        let next = lock(self.origins).next(named, place, value);
+        let text = next.and_then(|(encoded, lost)| {
             self.base.kind.codec.report(&named.object, format_args!("{}[*]", named.of.name), lost)?;
             format::value_text(encoded)
         });
-        self.change(position, Some(text.map_err(|why| named.invalid(position, why))?))
+        let text = text.map_err(|why| named.invalid(position, why))?;
+        self.change(position, Some(text))
     }
 
-    /// Deleting what cannot be there changes nothing, and so stores no new object.
+    /// Deletes an entry. If it cannot exist, no change is recorded, so that the turn does not create the object's row.
     fn delete(&mut self, position: &Position) -> Result<(), Error> {
         let place = self.place(position)?;
         let may_be_there = match position {
@@ -85,7 +95,8 @@ impl<'a> Entries<'a> {
             None => self.read(only(position)).await?,
         };
         let value = self.named.first(&listing)?;
-        self.note(&listing, value.iter()).map(|()| value)
+        self.note(&listing, value.iter())?;
+        Ok(value)
     }
 
     /// Remembers the unknown fields of `listing`, which was decoded to `values`.
@@ -93,22 +104,26 @@ impl<'a> Entries<'a> {
     where
         V: Serialize + DeserializeOwned + 'v,
     {
-        listing.iter().zip(values).try_for_each(|((position, text), value)| {
-            let Some(text) = text else { return Ok(()) };
+        for ((position, text), value) in listing.iter().zip(values) {
+            let Some(text) = text else { continue };
             let noted = lock(self.origins).note(&self.named, self.place(position)?, text, value);
-            noted.map_err(|why| self.named.invalid(position, why))
-        })
+            noted.map_err(|why| self.named.invalid(position, why))?;
+        }
+        Ok(())
     }
 
     async fn read(&self, range: Range) -> Result<Listing, Error> {
-        let (object, unchanged) = (&self.base.object, Changes::new());
+        let object = &self.base.object;
+        let unchanged = Changes::new();
         let changes = self.draft.entries(&self.named.of).map_or(&unchanged, |it| &it.changes);
         object.entries(&self.named.within(range), changes).await
     }
 
     async fn delete_range(&mut self, range: Range) -> Result<usize, Error> {
         let found = self.read(Range { keys_only: true, ..range }).await?;
-        found.iter().try_for_each(|(position, _)| self.change(position, None))?;
+        for (position, _) in &found {
+            self.change(position, None)?;
+        }
         Ok(found.len())
     }
 }
@@ -148,12 +163,18 @@ impl<'a, V> Log<'a, V> {
 impl<V: Serialize + DeserializeOwned> Log<'_, V> {
     /// Adds `value`, and returns its number. An object may have 100 logs.
     pub fn append(&mut self, value: &V) -> Result<u64, Error> {
-        let (number, Entries { base, draft, named, .. }) = (self.last() + 1, &self.0);
-        let logs = &base.row.logs;
-        if number == 1 && logs.len() + draft.logs().filter(|(name, _)| !logs.contains_key(name)).count() >= MAX_LOGS {
-            return Err(named.invalid(&Position::Number(1), format!("an object may have {MAX_LOGS} logs at most")));
+        let number = self.last() + 1;
+        if number == 1 {
+            let Entries { base, draft, named, .. } = &self.0;
+            let stored_logs = &base.row.logs;
+            let new_logs = draft.logs().filter(|(name, _)| !stored_logs.contains_key(name)).count();
+            if stored_logs.len() + new_logs >= MAX_LOGS {
+                return Err(named.invalid(&Position::Number(1), format!("an object may have {MAX_LOGS} logs at most")));
+            }
         }
-        self.0.put(&Position::Number(number), value).map(|()| number)
+
+        self.0.put(&Position::Number(number), value)?;
+        Ok(number)
     }
 
     /// Replaces the entry with this number, which [`append`](Self::append) has given. Followers do not hear of it.
@@ -173,7 +194,8 @@ impl<V: Serialize + DeserializeOwned> Log<'_, V> {
     pub async fn page(&self, page: Page<u64>) -> Result<Vec<(u64, V)>, Error> {
         let listing = self.0.read(page.range()).await?;
         let entries = self.0.named.numbered(&listing)?;
-        self.0.note(&listing, entries.iter().map(|(_, value)| value)).map(|()| entries)
+        self.0.note(&listing, entries.iter().map(|(_, value)| value))?;
+        Ok(entries)
     }
 }
 
@@ -211,7 +233,8 @@ impl<V: Serialize + DeserializeOwned> Map<'_, V> {
     pub async fn page(&self, page: Page<&str>) -> Result<Vec<(String, V)>, Error> {
         let listing = self.0.read(page.range()).await?;
         let entries = self.0.named.keyed(&listing)?;
-        self.0.note(&listing, entries.iter().map(|(_, value)| value)).map(|()| entries)
+        self.0.note(&listing, entries.iter().map(|(_, value)| value))?;
+        Ok(entries)
     }
 }
 

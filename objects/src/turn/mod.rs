@@ -1,4 +1,7 @@
-//! An object while a block or a method has it.
+//! A turn: one block or method that has an object to itself.
+//!
+//! The turn works on a decoded copy of the state, and collects its other effects in a draft. At its end, the state is
+//! encoded and compared with how it began. So a turn that fails leaves no trace, and one that changes nothing writes nothing.
 
 mod changes;
 mod draft;
@@ -27,23 +30,25 @@ use std::time::SystemTime;
 const DELETED: &str = "this turn has called delete(), so it would not be stored; send the object a message instead";
 
 tokio::task_local! {
+    /// Set while a block or a method runs.
     pub(crate) static IN_TURN: ();
 }
 
-/// K9, M3: a turn waits for no other.
+/// Fails inside a turn. A turn must not wait for another, because two could then wait for each other.
 pub(crate) fn check_not_nested() -> Result<(), Error> {
-    IN_TURN.try_with(|()| Err(Error::NestedTurn)).unwrap_or(Ok(()))
+    let is_in_turn = IN_TURN.try_with(|()| ()).is_ok();
+    if is_in_turn { Err(Error::NestedTurn) } else { Ok(()) }
 }
 
 /// What a turn begins with.
 pub(crate) struct Base {
     pub object: Arc<Object>,
     pub kind: Arc<Declared>,
-    /// For a plain method, the row after the methods that share its commit.
+    /// The committed row. If earlier methods share this turn's commit, it includes their changes.
     pub row: Row,
-    /// The time of its timer.
+    /// The time of the timer that has begun the turn, if one has.
     pub due: Option<i64>,
-    /// Whether a message or a timer has begun it.
+    /// Whether a message or a timer has begun the turn.
     pub is_message: bool,
 }
 
@@ -62,7 +67,7 @@ pub struct Turn<T> {
     is_deleted: bool,
     draft: Draft,
     origins: Mutex<Origins>,
-    /// A turn changes nothing through it, so a panic leaves it whole.
+    /// The turn changes nothing through this field, so a panic cannot leave it half changed.
     base: AssertUnwindSafe<Base>,
 }
 
@@ -89,7 +94,8 @@ impl<T> Turn<T> {
 
     /// Sets the alarm, to the millisecond, or clears it with `None`. See [`on_alarm`](crate::Objects::on_alarm).
     pub fn set_alarm(&mut self, at: impl Into<Option<SystemTime>>) {
-        (self.alarm, self.is_alarm_set) = (at.into().map(unix_ms), true);
+        self.alarm = at.into().map(unix_ms);
+        self.is_alarm_set = true;
         if self.is_deleted && self.alarm.is_some() {
             self.base.kind.warn_of_dropped_alarm();
         }
@@ -107,7 +113,7 @@ impl<T> Turn<T> {
         Log::new(self, name)
     }
 
-    /// The same for a map.
+    /// The map with this name, whose entries are `V`. Its name has the same form as a log's.
     pub fn map<V>(&mut self, name: &str) -> Map<'_, V> {
         Map::new(self, name)
     }
@@ -174,10 +180,12 @@ impl<T> Turn<T> {
         if self.is_deleted {
             return Err(self.base.object.invalid("task", DELETED));
         }
+
         let id = TaskId(random_id());
-        let send = self
-            .timed(timer, Outgoing { task: true, id: Some(id), ..self.outgoing(task.signature, &self.key(), &args)? });
+        let send = self.outgoing(task.signature, &self.key(), &args)?;
+        let send = self.timed(timer, Outgoing { task: true, id: Some(id), ..send });
         send.check()?;
+
         let added = match task.keep_output_ms() {
             Some(keep_ms) => {
                 let output = NewOutput { id, task: Some(send.method.clone()), name: send.name.clone(), keep_ms };
@@ -185,7 +193,8 @@ impl<T> Turn<T> {
             }
             None => self.draft.send(send),
         };
-        added.map(|()| id.into()).map_err(|why| self.base.object.invalid("send", why))
+        added.map_err(|why| self.base.object.invalid("send", why))?;
+        Ok(id.into())
     }
 
     /// Cancels the timer or task of this object that has this name, if there is one. That also stops a task's `then`.
@@ -228,21 +237,31 @@ impl<T> Turn<T> {
 }
 
 impl<T: State> Turn<T> {
-    /// A turn on a copy of the state, and that state as it is now.
+    /// Begins a turn on a copy of the state. Also returns the state's encoding, with which [`end`](Self::end) compares.
     pub(crate) fn begin(base: Base) -> Result<(Self, Encoding), Error> {
         let Base { object, kind, row, .. } = &base;
         let state = object.decode::<T>(&kind.codec, row).inspect_err(|_| object.drop_row())?;
-        // The row's own text will not do: another program may have written it, and a map's order differs from copy to copy.
+
+        // The state is encoded again, because the row's text cannot be compared: another program may have written it, and
+        // the order of a map differs from copy to copy.
         let before = base.encode(&state)?;
         if row.state.is_none() {
             kind.codec.check_initial(&object.id, &before);
         }
-        let (alarm, draft, base) = (row.alarm, Draft::default(), AssertUnwindSafe(base));
-        let (is_alarm_set, is_deleted, origins) = Default::default();
-        Ok((Self { state, alarm, is_alarm_set, is_deleted, draft, origins, base }, before))
+
+        let turn = Self {
+            state,
+            alarm: row.alarm,
+            is_alarm_set: false,
+            is_deleted: false,
+            draft: Draft::default(),
+            origins: Mutex::default(),
+            base: AssertUnwindSafe(base),
+        };
+        Ok((turn, before))
     }
 
-    /// What it has changed.
+    /// Ends the turn, and returns what it has changed since the state was `before`.
     pub(crate) fn end(mut self, before: &Encoding) -> Result<Changes, Error> {
         if self.is_deleted {
             self.draft.keep_messages();
@@ -258,12 +277,19 @@ impl<T: State> Turn<T> {
         if self.is_deleted {
             return Ok(if is_new { Change::Keep } else { Change::Delete });
         }
-        let (alarm, after) = ((self.alarm != row.alarm).then_some(self.alarm), self.base.encode(&self.state)?);
+
+        // `None` keeps the alarm, and `Some(None)` clears it.
+        let alarm = if self.alarm == row.alarm { None } else { Some(self.alarm) };
+
+        let after = self.base.encode(&self.state)?;
         let needs_row = alarm.is_some() || kind.codec.stores_initial() || self.draft.needs_row();
-        let state = (after != *before || (is_new && needs_row))
-            .then(|| kind.codec.next_row::<T>(&object.id, row.state.as_ref(), before, after))
-            .transpose()
-            .map_err(|why| object.invalid("state", why))?;
+        let state = if after != *before || (is_new && needs_row) {
+            let next = kind.codec.next_row::<T>(&object.id, row.state.as_ref(), before, after);
+            Some(next.map_err(|why| object.invalid("state", why))?)
+        } else {
+            None
+        };
+
         Ok(if state.is_none() && alarm.is_none() { Change::Keep } else { Change::Save { state, alarm } })
     }
 }

@@ -1,9 +1,9 @@
-//! One turn of `open` or `once`, from its place in the queue to its commit (K3, K4).
+//! One turn of `open` or `once`, in three steps: wait for the turn, run the block, and commit.
 
 use super::{Base, Changes, IN_TURN, Turn, check_not_nested};
 use crate::cache::InUse;
 use crate::metrics::Outcome;
-use crate::object::TurnGuard;
+use crate::object::{Answers, TurnGuard};
 use crate::objects::Declared;
 use crate::{Error, State};
 use leasehold_actors::extension::{AnyEntry, LeaseExt};
@@ -11,14 +11,15 @@ use leasehold_objects_storage::{AnyShards, Row};
 use leasehold_shards::Lease;
 use std::sync::Arc;
 
-/// A turn whose time has come.
+/// A turn that has reached the front of its queue.
 pub(crate) struct Current<'a> {
-    // The turn is given up before the object, and the object before the shard.
+    // The order of these three fields is their order of dropping: the turn, then the object, then the shard.
     guard: TurnGuard,
     pub object: InUse,
+    /// Keeps the shard here, from the start of the block.
     entry: Option<AnyEntry>,
     row: Row,
-    /// The result that is stored under its idempotency key.
+    /// The result of an earlier turn with the same idempotency key, if there was one.
     pub repeated: Option<Arc<str>>,
     changes: Changes,
     shards: &'a AnyShards,
@@ -27,7 +28,9 @@ pub(crate) struct Current<'a> {
 }
 
 impl<'a> Current<'a> {
-    /// Waits for the turn and loads the object. The request does not count as entered yet, so a refusal lets it be repeated.
+    /// Waits for the turn, and loads the object. `once` is the turn's idempotency key, if it has one.
+    ///
+    /// The request does not enter the shard yet. So if a hand-over refuses it, it counts as not run and can be repeated.
     pub async fn wait(
         shards: &'a AnyShards,
         kind: &'a Arc<Declared>,
@@ -37,6 +40,7 @@ impl<'a> Current<'a> {
         let mut outcome = Outcome(&kind.turns.refused);
         check_not_nested()?;
         let object = kind.find(shards, key, once)?;
+
         let wait = async {
             let guard = object.take_turn(&kind.cache.metrics.waiting).await?;
             let repeated = async {
@@ -46,6 +50,7 @@ impl<'a> Current<'a> {
             Ok((guard, futures::try_join!(object.row(), repeated)?))
         };
         let (guard, (row, repeated)) = while_served(shards, &object.lease, wait).await?;
+
         if repeated.is_some() {
             outcome.0 = &kind.turns.repeated;
         }
@@ -57,25 +62,35 @@ impl<'a> Current<'a> {
         &mut self,
         block: impl AsyncFnOnce(&mut Turn<T>) -> Result<R, E>,
     ) -> Result<R, E> {
-        let (object, kind) = (self.object.shared(), Arc::clone(self.kind));
-        let (mut turn, before) =
-            Turn::begin(Base { object, kind, row: self.row.clone(), due: None, is_message: false })?;
+        let base = Base {
+            object: self.object.shared(),
+            kind: Arc::clone(self.kind),
+            row: self.row.clone(),
+            due: None,
+            is_message: false,
+        };
+        let (mut turn, before) = Turn::begin(base)?;
+
         self.entry = Some(self.shards.enter(self.object.lease.shard()).map_err(Error::from)?);
+        // The turn counts as failed until `commit` has succeeded.
         self.outcome.0 = &self.kind.turns.failed;
         let value = self.object.until_cancelled(IN_TURN.scope((), async { block(&mut turn).await })).await??;
         self.changes = turn.end(&before)?;
         Ok(value)
     }
 
-    /// Stores the change together with `result`. That goes on, and keeps the turn and the shard, if the caller leaves.
+    /// Stores the changes together with `result`, which is an idempotency key and its value.
     pub async fn commit(self, result: Option<(Arc<str>, Arc<str>)>) -> Result<(), Error> {
         let Self { guard, object, entry, row, changes, kind, mut outcome, .. } = self;
         if changes.is_empty() && result.is_none() {
             outcome.0 = &kind.turns.unchanged;
-            return object.commit(&guard, &row, changes, (None, Vec::new())).await;
+            return object.commit(&guard, &row, changes, Answers::default()).await;
         }
+
+        // The commit runs in a task of its own, so that it finishes even if the caller leaves. The task keeps the turn
+        // and the shard until then.
         let commit = tokio::spawn(async move {
-            let committed = object.commit(&guard, &row, changes, (result, Vec::new())).await;
+            let committed = object.commit(&guard, &row, changes, Answers { result, runs: Vec::new() }).await;
             drop((guard, object, entry));
             committed
         });
@@ -85,23 +100,33 @@ impl<'a> Current<'a> {
     }
 }
 
-/// Awaits `work`, which changes nothing, and then checks the lease. A hand-over refuses it at once, unless its request holds
-/// the shard already: nobody may repeat such a request, so it has half the grace.
+/// Awaits `work`, which must change nothing, for as long as the shard is served here.
+///
+/// When a hand-over begins, the request is refused at once, so that it can be repeated at the next owner. A request that has
+/// already entered the shard must not be repeated, so it may wait for half the grace.
 pub(crate) async fn while_served<T>(
     shards: &AnyShards,
     lease: &Lease,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let refused = async {
+    let refusal = || Error::from(shards.refusal(lease.shard()));
+    let hand_over = async {
         lease.ending().await;
-        shards.check(lease.shard()).ok()?;
+        let has_entered = shards.check(lease.shard()).is_ok();
+        if !has_entered {
+            return None;
+        }
         lease.half_the_grace().await;
-        Some(Err(Error::TurnCancelled(format!("{lease} began to move, and the call still waited at half the grace"))))
+        Some(Error::TurnCancelled(format!("{lease} began to move, and the call still waited at half the grace")))
     };
-    let done = tokio::select! {
+
+    tokio::select! {
         biased;
-        refused = refused => refused,
-        done = lease.guard(work) => {done.ok().filter(|done| !lease.valid_for().is_zero() && !matches!(done, Err(Error::TurnCancelled(_))))}
-    };
-    done.unwrap_or_else(|| Err(shards.refusal(lease.shard()).into()))
+        cancelled = hand_over => Err(cancelled.unwrap_or_else(refusal)),
+        done = lease.guard(work) => match done {
+            Err(_) | Ok(Err(Error::TurnCancelled(_))) => Err(refusal()),
+            Ok(_) if lease.valid_for().is_zero() => Err(refusal()),
+            Ok(done) => done,
+        },
+    }
 }

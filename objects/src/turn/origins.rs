@@ -1,4 +1,7 @@
-//! The entries with unknown fields that a turn has read, so that putting one back keeps those fields (K11).
+//! Keeps the unknown fields of an entry that a turn reads and puts back.
+//!
+//! A stored entry may have fields that the turn's type does not declare, as after a rollback. Decoding drops them. So the
+//! turn remembers the *origin* of such an entry, its stored text, and adds the fields again when it is put in the same place.
 
 use crate::format::{Encoding, Format, json};
 use crate::page::Named;
@@ -17,11 +20,12 @@ type TypeName = &'static str;
 
 #[derive(Default)]
 pub(super) struct Origins {
-    /// What was stored, and what that was decoded to.
+    /// For each entry with unknown fields: its stored text, and the encoding of the value that this was decoded to.
     read: BTreeMap<Location, BTreeMap<TypeName, (Encoded, Encoding)>>,
-    /// By the fingerprint of the known fields: where such a value was read, and what a copy of it lacks.
+    /// The same entries by the fingerprint of their known fields: where each was read, and which fields are unknown. This
+    /// recognises a copy that is put elsewhere, so that its loss of those fields can be reported.
     contents: BTreeMap<(TypeName, u64), (Location, Lost)>,
-    /// What is put here is a new entry, even if it looks like another.
+    /// The places that the turn has deleted. What is put there afterwards is a new entry, even if it looks like a copy.
     deleted: BTreeSet<Location>,
 }
 
@@ -38,11 +42,13 @@ impl Origins {
         text: &Arc<str>,
         value: &V,
     ) -> Result<(), CodecError> {
-        let (format, stored) = (Format::of_json(&named.migration), Encoded::Json(Arc::clone(text)));
+        let format = Format::of_json(&named.migration);
+        let stored = Encoded::Json(Arc::clone(text));
         // A value that cannot be encoded may still be read. Putting it back fails.
         let Ok(before) = format.encode(value) else { return Ok(()) };
+
         let location = (named.of.clone(), place);
-        if let Some(unknown) = format.with_unknown((&stored, &before), |unknown| Some(unknown.all()))? {
+        if let Some(unknown) = format.with_unknown(&stored, &before, |unknown| Some(unknown.all()))? {
             self.contents.insert(content::<V>(&before), (location.clone(), unknown));
             self.read.entry(location).or_default().insert(type_name::<V>(), (stored, before));
         } else if let Some(types) = self.read.get_mut(&location) {
@@ -51,7 +57,7 @@ impl Origins {
         Ok(())
     }
 
-    /// The entry is deleted, and its unknown fields with it.
+    /// Notes that an entry is deleted, so that its unknown fields are not kept.
     pub fn forget(&mut self, of: &Collection, place: &Place) {
         let location = (of.clone(), place.clone());
         self.read.remove(&location);
@@ -65,15 +71,26 @@ impl Origins {
         place: Place,
         value: &V,
     ) -> Result<(Encoded, Lost), CodecError> {
-        let (format, location) = (Format::of_json(&named.migration), (named.of.clone(), place));
+        let format = Format::of_json(&named.migration);
+        let location = (named.of.clone(), place);
         let after = format.encode(value)?;
-        let origin = self.read.get(&location).and_then(|types| types.get(type_name::<V>()));
-        let is_other = origin.is_some_and(|(_, before)| before.has_other_id(&after));
-        let origin = origin.filter(|_| !is_other);
-        // It may be a new value that only looks the same, so the fields cannot go with it.
+
+        // A value with another id replaces the entry that was read here, and does not get its fields.
+        let read_here = self.read.get(&location).and_then(|types| types.get(type_name::<V>()));
+        let is_other = read_here.is_some_and(|(_, before)| before.has_other_id(&after));
+        let origin = if is_other { None } else { read_here };
+
+        // A value that equals an entry from elsewhere may be a copy, or may only look the same. So it does not get that
+        // entry's unknown fields either, and they are reported as lost.
         let may_be_copy = origin.is_none() && !self.contents.is_empty() && !self.deleted.contains(&location);
-        let original = may_be_copy.then(|| self.contents.get(&content::<V>(&after)));
-        let left_behind = original.flatten().filter(|(from, _)| *from != location).map(|(_, lost)| lost.clone());
+        let mut left_behind = None;
+        if may_be_copy
+            && let Some((from, unknown)) = self.contents.get(&content::<V>(&after))
+            && *from != location
+        {
+            left_behind = Some(unknown.clone());
+        }
+
         let (encoded, lost) = format.next(origin.map(|(stored, before)| (stored, before)), after)?;
         if is_other {
             self.read.remove(&location);

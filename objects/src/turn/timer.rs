@@ -1,4 +1,4 @@
-//! When a message or a task is to run (M10).
+//! Says when a message or a task is to run, and under which name.
 
 use leasehold_objects_storage::unix_ms;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ impl Timer {
         Self { time: Time::After(delay), name: None }
     }
 
-    /// It replaces the object's timer or task of that name, and [`Turn::cancel`](crate::Turn::cancel) can remove it. A name
-    /// has 1 to 256 bytes and no NUL character.
+    /// Names the timer. It then replaces the object's timer or task of that name, and [`Turn::cancel`](crate::Turn::cancel)
+    /// can remove it. A name has 1 to 256 bytes and no NUL character.
     pub fn name(self, name: impl AsRef<str>) -> Self {
         Self { name: Some(name.as_ref().into()), ..self }
     }
