@@ -113,7 +113,7 @@ impl Worker {
         self.ownership.title().check()
     }
 
-    /// The connection, opened anew if it was given up.
+    /// The connection. If it was closed after an error, this opens a new one.
     async fn connection(&mut self) -> Result<&mut SqliteConnection, Error> {
         if self.connection.is_none() {
             let opened = self.options.connect().await;

@@ -394,7 +394,7 @@ pub(super) async fn write(
     Ok(done)
 }
 
-/// As [`write`], for appends that continue where their oplogs are known to end.
+/// As [`write()`], for appends that continue where their oplogs are known to end.
 pub(super) async fn append_at_known_end(
     connection: &mut PgConnection,
     fencing: Fencing,

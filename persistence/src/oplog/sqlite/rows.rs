@@ -606,7 +606,10 @@ pub(super) fn page_with(page: Option<Page>, row: &SqliteRow, place: &str) -> Res
 /// The entry in a row of [`READ`] or [`FIND`], or `None` if the row has only the record.
 pub(super) fn entry_if_any(row: &SqliteRow, place: &str) -> Result<Option<Entry>, Error> {
     let at: Option<i64> = row.try_get("idx").map_err(|e| corrupt(place, e))?;
-    at.map(|_| entry(row, place)).transpose()
+    if at.is_none() {
+        return Ok(None);
+    }
+    entry(row, place).map(Some)
 }
 
 fn entry(row: &SqliteRow, place: &str) -> Result<Entry, Error> {
