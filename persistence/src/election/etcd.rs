@@ -1,8 +1,11 @@
-//! The election on etcd: a place in the queue is a key under the lease of its candidacy, and the queue's order is that of the
-//! keys' creation revisions, as in etcd's own election service. They are kept by plain calls, each bounded and each repeatable: a campaign
-//! of that service that timed out at its client would stay queued unseen.
+//! The election on etcd. A place in the queue is a key under the lease of its candidacy. The queue is ordered by the
+//! keys' creation revisions, as in etcd's own election service.
 //!
-//! A place is `/leasehold/CLUSTER/election/LEASE` (the lease's id, 16 hexadecimal digits) with `{"address":"HOST:PORT","format":3}`.
+//! That service is not used, because a campaign that times out at its client would stay in the queue unnoticed. This
+//! module uses plain calls, each of which is bounded and may be repeated.
+//!
+//! A place is `/leasehold/CLUSTER/election/LEASE` (the lease's id, 16 hexadecimal digits) with
+//! `{"address":"HOST:PORT","format":3}`.
 
 mod join_tokens;
 mod roster;
@@ -26,24 +29,25 @@ use tokio::time::{sleep, timeout};
 
 /// The store format that has reservations of callers.
 const FORMAT: u32 = 3;
-/// What etcd says of a lease that is gone, to a put and to a revocation. Its own clients tell errors of one code apart by this text.
+/// etcd's answer to a put or a revocation under a lease that is gone. Its own clients also tell this error by its text.
 const LEASE_GONE: &str = "requested lease not found";
-/// What etcd says to a user who may read the queue and not stand in it.
-const MAY_NOT: &str = "permission denied";
-/// What etcd's client makes of a keepalive that was answered with a ttl of 0.
-const NEVER_KEPT: &str = "lease not found";
-/// How long a watch is listened to before the queue is read again: a watch whose packets vanish tells nothing for as long.
-const LISTEN: Duration = Duration::from_secs(1);
+/// etcd's answer to a user who may read the queue, but may not write a place into it.
+const PERMISSION_DENIED: &str = "permission denied";
+/// The error of etcd's client for a keepalive that was answered with a ttl of 0.
+const KEEPALIVE_LEASE_GONE: &str = "lease not found";
+/// How long a watch runs before the queue is read again. A watch whose packets are lost delays an answer by no more.
+const WATCH_FOR: Duration = Duration::from_secs(1);
 
-/// One process's way to the election of a cluster.
+/// One process's client for the election of a cluster.
 #[derive(Debug, Clone)]
 pub struct EtcdElections {
     connection: EtcdConnection,
-    /// What leaderships write by.
+    /// The connection on which a leader writes the cluster's state.
     storing: EtcdConnection,
     cluster: ClusterName,
 }
 
+/// The value of a key in the queue.
 #[derive(Serialize, Deserialize)]
 struct Place {
     address: Address,
@@ -59,7 +63,7 @@ impl Place {
     }
 }
 
-/// A failed call, for somebody who will repeat it.
+/// The error for a failed call that may be repeated.
 fn repeatable(failed: Failure) -> Error {
     match failed {
         Failure::Unknown(why) => Error::Unknown(why),
@@ -87,7 +91,7 @@ impl EtcdElections {
         Self { storing: connection.clone(), connection, cluster }
     }
 
-    /// Lets leaderships write by `storing`, so that no keepalive waits behind what they write.
+    /// Makes a leader write on the connection `storing`, so that no keepalive waits behind its writes.
     #[must_use]
     pub fn storing_by(self, storing: EtcdConnection) -> Self {
         Self { storing, ..self }
@@ -101,39 +105,42 @@ impl EtcdElections {
         format!("{}{:016x}", self.queue(), id.0)
     }
 
-    /// Who is first, by a linearizable read, and the revision of etcd that it was read at.
+    /// The first candidacy in the queue, by a linearizable read, and etcd's revision at that read.
     async fn first(&self) -> Result<(Option<Leading>, i64), Error> {
         let options = GetOptions::new().with_prefix().with_limit(1).with_sort(SortTarget::Create, SortOrder::Ascend);
         let read = self.connection.read(|mut client| {
-            let (queue, options) = (self.queue(), options.clone());
+            let queue = self.queue();
+            let options = options.clone();
             async move { client.get(queue, Some(options)).await }
         });
         let read = read.await?;
+
         let revision = read.header().map_or(0, etcd_client::ResponseHeader::revision);
         Ok((read.kvs().first().map(leading).transpose()?, revision))
     }
 
-    /// Listens to the queue from `revision` on, until something happens in it or it has been listened to for long enough.
+    /// Waits until the queue changes after `revision`, but no longer than [`WATCH_FOR`].
     async fn changed(&self, revision: i64) {
-        let Ok(picked) = self.connection.client().await else { return sleep(LISTEN).await };
+        let Ok(picked) = self.connection.client().await else { return sleep(WATCH_FOR).await };
         let mut client = picked.client.clone();
         let options = WatchOptions::new().with_prefix().with_start_revision(revision + 1);
-        let heard = timeout(LISTEN, async {
+        let heard = timeout(WATCH_FOR, async {
             let mut watch = client.watch(self.queue(), Some(options)).await?;
             loop {
-                // Told of a compacted revision, or of the stream's end: reading again will tell.
                 match watch.message().await? {
                     Some(message) if message.events().is_empty() && !message.canceled() => {}
+                    // After a change, a compaction or the end of the stream, the caller reads the queue again.
                     Some(_) | None => return Ok::<_, etcd_client::Error>(()),
                 }
             }
         });
+
         if let Ok(Err(error)) = heard.await {
             if failure(&error).is_of_the_endpoint() {
                 self.connection.failed(&picked);
             }
-            // The read after this tells what is wrong; it must not be asked in a loop.
-            sleep(LISTEN / 10).await;
+            // The caller's next read reports what is wrong. The pause keeps it from reading in a tight loop.
+            sleep(WATCH_FOR / 10).await;
         }
     }
 }
@@ -154,7 +161,7 @@ impl Elections for EtcdElections {
     }
 
     async fn join(&self, ttl: Ttl) -> Result<(CandidacyId, Ttl), Error> {
-        // Rounded up: etcd counts in seconds, and grants no less than its own least.
+        // etcd counts in seconds, so the ttl is rounded up. etcd raises it further if it is below its own minimum.
         let seconds = i64::try_from(ttl.as_duration().as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let grant = self.connection.call(|mut client| async move { client.lease_grant(seconds, None).await });
         let granted = grant.await.map_err(repeatable)?;
@@ -170,23 +177,25 @@ impl Elections for EtcdElections {
             let put = TxnOp::put(key.clone(), value.clone(), Some(PutOptions::new().with_lease(id.0)));
             async move { client.txn(Txn::new().when([absent]).and_then([put])).await }
         });
+
         match put.await {
-            Err(Failure::Refused(why)) if why.contains(MAY_NOT) => Err(self.connection.refused(&why)),
+            Err(Failure::Refused(why)) if why.contains(PERMISSION_DENIED) => Err(self.connection.refused(&why)),
             answer => gone(answer.map(drop)),
         }
     }
 
     async fn keep_alive(&self, id: CandidacyId) -> Result<Kept<Ttl>, Error> {
-        // A stream of its own for each question: one that died cannot make the next one deaf. The client takes the first answer
-        // for itself and keeps its ttl, so it is asked twice.
+        // Each keepalive opens its own stream, so that a dead stream cannot block the next one. Opening a stream sends
+        // a keepalive, but the client does not pass that answer's ttl on. So a second keepalive is sent.
         let kept = self.connection.call(|mut client| async move {
             let (mut keeper, mut answers) = match client.lease_keep_alive(id.0).await {
-                Err(etcd_client::Error::LeaseKeepAliveError(why)) if why == NEVER_KEPT => return Ok(Some(0)),
+                Err(etcd_client::Error::LeaseKeepAliveError(why)) if why == KEEPALIVE_LEASE_GONE => return Ok(Some(0)),
                 opened => opened?,
             };
             keeper.keep_alive().await?;
             Ok(answers.message().await?.map(|answer| answer.ttl()))
         });
+
         match kept.await.map_err(repeatable)? {
             Some(seconds) if seconds > 0 => Ok(Kept::Held(seconds_granted(seconds)?)),
             Some(_) => Ok(Kept::Gone),

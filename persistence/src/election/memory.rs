@@ -1,6 +1,7 @@
-//! An election in memory, on tokio's clock, with faults: what tests put under a manager.
+//! An election in memory, for tests. It runs on tokio's clock, and a test can inject faults into it.
 //!
-//! Each [`MemoryElections`] is one process's way to the same queue; [`MemoryElections::another`] is another process's.
+//! Each [`MemoryElections`] is one process's client of a shared queue. [`MemoryElections::another`] makes the client of
+//! a further process.
 
 use super::Elections;
 use crate::cluster::{Error, MemoryClusterStore, StateStore, Transaction};
@@ -27,27 +28,28 @@ pub enum Fault {
     LoseAnswer,
 }
 
-/// How a process's packets fare.
+/// The state of the network between one process and the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Network {
-    /// They arrive.
+    /// Requests and answers arrive.
     #[default]
     Fine,
     /// Connections are refused.
     Refused,
-    /// They vanish: nothing arrives and nothing is answered.
+    /// Requests are lost, so nothing is applied or answered.
     BlackHole,
-    /// Questions arrive, answers vanish.
+    /// Requests arrive, but their answers are lost.
     Deaf,
 }
 
-/// One process's way to an election in memory.
+/// One process's client for an election in memory.
 #[derive(Debug)]
 pub struct MemoryElections {
     shared: Arc<Shared>,
     link: Arc<Mutex<Link>>,
 }
 
+/// The faults between one process and the store.
 #[derive(Debug, Default)]
 struct Link {
     network: Network,
@@ -113,11 +115,12 @@ impl MemoryElections {
     #[must_use]
     pub fn new() -> Self {
         let queue = Queue { leases: BTreeMap::new(), places: Vec::new(), next: 0, least_ttl: Duration::ZERO };
-        let (changed, data) = (watch::Sender::new(()), MemoryClusterStore::new());
+        let changed = watch::Sender::new(());
+        let data = MemoryClusterStore::new();
         Self { shared: Arc::new(Shared { queue: Mutex::new(queue), changed, data }), link: Arc::default() }
     }
 
-    /// Another process's way to the same queue and the same store.
+    /// The client of another process, with the same queue and the same store.
     #[must_use]
     pub fn another(&self) -> Self {
         Self { shared: Arc::clone(&self.shared), link: Arc::default() }
@@ -127,29 +130,29 @@ impl MemoryElections {
         self.link.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// From now on this process's packets fare so. Calls that were sent before are not affected.
+    /// Sets the state of this process's network. Calls that were sent before are not affected.
     pub fn network(&self, network: Network) {
         self.link().network = network;
         self.shared.changed.send_replace(());
     }
 
-    /// Lets `fault` happen to the next `call` of this process that has none yet.
+    /// Injects `fault` into the next `call` of this process that has no fault yet.
     pub fn inject(&self, call: Call, fault: Fault) {
         self.link().faults.entry(call).or_default().push_back(fault);
     }
 
-    /// Grants no lease of less than `ttl`, as etcd does (case 41).
+    /// Raises every shorter lease to `ttl`, as etcd does with its minimum.
     pub fn least_ttl(&self, ttl: Duration) {
         self.shared.queue().least_ttl = ttl;
     }
 
-    /// Takes a lease away under its holder (case 22).
+    /// Revokes a candidacy's lease without telling its manager.
     pub fn revoke(&self, id: CandidacyId) {
         self.shared.queue().leases.remove(&id);
         self.shared.changed.send_replace(());
     }
 
-    /// Deletes a place under its holder; the lease stays (case 22).
+    /// Deletes a candidacy's place without telling its manager. The lease stays.
     pub fn delete_place(&self, id: CandidacyId) {
         self.shared.queue().places.retain(|place| place.candidacy != id);
         self.shared.changed.send_replace(());
@@ -161,23 +164,26 @@ impl MemoryElections {
         self.shared.queue().places.clone()
     }
 
-    /// The store underneath: to look at, and to inject faults into.
+    /// The underlying state store, which a test can inspect and inject faults into.
     #[must_use]
     pub fn data(&self) -> &MemoryClusterStore {
         &self.shared.data
     }
 
-    /// Applies `apply` as a call that travels there and back.
+    /// The state of the network, and the fault that was injected for the next `call`.
+    fn next_conditions(&self, call: Call) -> (Network, Option<Fault>) {
+        let mut link = self.link();
+        let fault = link.faults.get_mut(&call).and_then(VecDeque::pop_front);
+        (link.network, fault)
+    }
+
+    /// Runs `apply` as a remote call, whose request and answer are subject to the network and to injected faults.
     async fn call<T: Clone + Send>(
         &self,
         call: Call,
         apply: impl FnOnce(&mut Queue) -> Result<T, Error> + Send,
     ) -> Result<T, Error> {
-        let (network, fault) = {
-            let mut link = self.link();
-            let fault = link.faults.get_mut(&call).and_then(VecDeque::pop_front);
-            (link.network, fault)
-        };
+        let (network, fault) = self.next_conditions(call);
         match network {
             Network::Fine | Network::Deaf => {}
             Network::Refused => return Err(Error::Unavailable("connection refused".to_owned())),
@@ -186,8 +192,10 @@ impl MemoryElections {
         if let Some(Fault::Refuse(why)) = fault {
             return Err(Error::Unavailable(why));
         }
+
         let answer = apply(&mut self.shared.queue());
         self.shared.changed.send_replace(());
+
         match fault {
             Some(Fault::DelayAnswer(span)) => sleep(span).await,
             Some(Fault::LoseAnswer) => std::future::pending().await,
@@ -255,6 +263,7 @@ impl Elections for MemoryElections {
             if first.as_ref() != known {
                 return Ok(first);
             }
+
             let next_end = self.shared.queue().leases.values().map(|lease| lease.ends).min();
             let expiry = async {
                 match next_end {
@@ -271,7 +280,7 @@ impl Elections for MemoryElections {
     }
 
     fn store(&self, leading: &Leading) -> Arc<dyn StateStore> {
-        Arc::new(Led {
+        Arc::new(LeaderStore {
             data: self.shared.data.another(),
             shared: Arc::clone(&self.shared),
             link: Arc::clone(&self.link),
@@ -290,17 +299,13 @@ impl Elections for MemoryElections {
 }
 
 impl MemoryElections {
-    /// A read: it changes nothing, so it wakes nobody.
+    /// One read of the first place. Unlike [`Self::call`], it wakes no observer, because it changes nothing.
     async fn call_observe(&self) -> Result<Option<Leading>, Error> {
-        let (network, fault) = {
-            let mut link = self.link();
-            let fault = link.faults.get_mut(&Call::Observe).and_then(VecDeque::pop_front);
-            (link.network, fault)
-        };
+        let (network, fault) = self.next_conditions(Call::Observe);
         match (network, fault) {
             (Network::Refused, _) => Err(Error::Unavailable("connection refused".to_owned())),
             (_, Some(Fault::Refuse(why))) => Err(Error::Unavailable(why)),
-            // A real one would fail when its ping goes unanswered; until the network heals it is deaf.
+            // A real connection fails only when its ping goes unanswered.
             (Network::BlackHole | Network::Deaf, _) | (_, Some(Fault::LoseAnswer)) => {
                 sleep(Duration::from_secs(2)).await;
                 Err(Error::Unavailable("the connection is dead".to_owned()))
@@ -314,15 +319,16 @@ impl MemoryElections {
     }
 }
 
-/// The store in the hands of one leadership, over its process's network.
-struct Led {
+/// The state store of one leader, which it reaches over its process's network.
+struct LeaderStore {
     data: MemoryClusterStore,
     shared: Arc<Shared>,
     link: Arc<Mutex<Link>>,
     leading: Leading,
 }
 
-impl Led {
+impl LeaderStore {
+    /// Fails unless the store can be reached, and this leader still has the first place.
     async fn reach(&self) -> Result<(), Error> {
         let network = self.link.lock().unwrap_or_else(abort_or_recover).network;
         match network {
@@ -339,7 +345,7 @@ impl Led {
 }
 
 #[async_trait]
-impl StateStore for Led {
+impl StateStore for LeaderStore {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         self.reach().await?;
         self.data.load(cluster, shard_count).await

@@ -1,11 +1,11 @@
 //! Elects the leader among several managers, through the store that they share.
 //!
-//! Each manager has a *candidacy*: a lease in the store, with a place in a queue. The first candidacy in the queue leads.
-//! A store need not keep the standbys in order: on PostgreSQL any of them may be next.
+//! Each manager has a *candidacy*: a lease in the store, with a place in a queue. The first candidacy in the queue
+//! leads. A store need not keep the standbys in order: on PostgreSQL any of them may be next.
 //!
 //! An implementation only answers. `leasehold_model::election` decides when to call, and what an answer means. Only
-//! [`Elections::observe`] waits for another manager. Dropping a returned future must be safe: the call then has an unknown
-//! outcome, and repeating it does no harm.
+//! [`Elections::observe`] waits for another manager. Dropping a returned future must be safe: the call then has an
+//! unknown outcome, and repeating it does no harm.
 
 #[cfg(feature = "etcd")]
 mod etcd;
@@ -34,8 +34,8 @@ pub trait Elections: Send + Sync + 'static {
     /// Checks that the store fits this cluster and shard count. It only reads, and needs no lease.
     ///
     /// # Errors
-    /// [`Error::Incompatible`] when it does not, saying both, or when the store refuses this user; [`Error::Unavailable`] when the
-    /// store was not reached.
+    /// [`Error::Incompatible`] when it does not, saying both, or when the store refuses this user;
+    /// [`Error::Unavailable`] when the store was not reached.
     async fn check(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<(), Error>;
 
     /// Opens the lease of a new candidacy. Returns its id and the granted ttl, which may be longer than `ttl`.
@@ -66,7 +66,8 @@ pub trait Elections: Send + Sync + 'static {
     /// When the store was not reached.
     async fn observe(&self, known: Option<&Leading>) -> Result<Option<Leading>, Error>;
 
-    /// The state store of the leader `leading`. Each write and confirmation succeeds only while that candidacy has its place.
+    /// The state store of the leader `leading`. Each write and confirmation succeeds only while that candidacy has its
+    /// place.
     fn store(&self, leading: &Leading) -> Arc<dyn StateStore>;
 
     /// Ends the lease, and with it the place in the queue. It also succeeds if the lease is gone already.
@@ -101,7 +102,8 @@ impl JoinTokens {
 
 /// Reports which managers take part in an election, and how its store is doing. No lease depends on this.
 ///
-/// Each query ends within a second, except that listing and reading join tokens may take as long as any call to the store.
+/// Each query ends within a second, except that listing and reading join tokens may take as long as any call to the
+/// store.
 #[async_trait]
 pub trait Roster: Send + Sync + 'static {
     /// Lists the manager at `address` until `stop`, then removes it.

@@ -1,10 +1,11 @@
 //! A connection to one or several etcd endpoints.
 //!
-//! One endpoint is used until it fails; then the next one is. What failed is connected anew when its turn comes again, so a
-//! connection whose packets go nowhere is never used twice, and an endpoint that is dead costs one call its time, once.
+//! One endpoint is used until it fails, and then the next. The client of a failed endpoint is dropped, and a new one is
+//! made when that endpoint's turn comes again. So a connection that loses its packets is never used twice, and a dead
+//! endpoint delays only one call.
 
 use super::options::Login;
-use super::{EtcdOptions, Failure, LeaderKey, asks_nobody, failure, head_key, needs_login, prefix};
+use super::{EtcdOptions, Failure, LeaderKey, failure, has_no_authentication, head_key, needs_login, prefix};
 use crate::cluster::Error;
 use etcd_client::{Client, ConnectOptions, GetOptions};
 use leasehold_credentials::Reread;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
-/// Cheap to clone; clones share their connections.
+/// A connection to etcd. It is cheap to clone, and clones share their client.
 #[derive(Clone)]
 pub struct EtcdConnection {
     shared: Arc<Shared>,
@@ -24,7 +25,7 @@ pub struct EtcdConnection {
 struct Shared {
     options: EtcdOptions,
     login: Reread<Login>,
-    /// What drives its connections; none: whatever drives the call that connects.
+    /// The runtime that drives the connections. With `None`, it is the runtime of the call that connects.
     runtime: Option<Handle>,
     inner: Mutex<Inner>,
 }
@@ -34,7 +35,7 @@ struct Inner {
     current: usize,
     /// Its client, once it was connected.
     client: Option<Client>,
-    /// Changes whenever the client is given up, so that a call that fails late does not give up its successor.
+    /// Rises whenever the client is dropped, so that a call which fails late does not drop the next client.
     generation: u64,
 }
 
@@ -51,7 +52,8 @@ impl std::fmt::Debug for EtcdConnection {
 }
 
 impl EtcdConnection {
-    /// Connects to the first endpoint that answers. For tests and tools: the user must be allowed to read `/leasehold/`.
+    /// Connects to the first endpoint that answers. For tests and tools: the user must be allowed to read
+    /// `/leasehold/`.
     ///
     /// # Errors
     /// As [`EtcdConnection::lazy`] and [`EtcdConnection::reach`].
@@ -61,18 +63,19 @@ impl EtcdConnection {
         Ok(connection)
     }
 
-    /// Connects with the first call, and tries on with each.
+    /// Does not connect yet. Each call connects if there is no connection.
     ///
     /// # Errors
-    /// [`Error::Incompatible`] when the options cannot be.
+    /// [`Error::Incompatible`] when the options are invalid.
     pub fn lazy(options: EtcdOptions) -> Result<Self, Error> {
         Self::driven(options, None)
     }
 
-    /// As [`EtcdConnection::lazy`], with `runtime` to drive its connections: what else the callers' runtime works on delays no answer.
+    /// As [`EtcdConnection::lazy`], but `runtime` drives the connections, so that other work of the callers' runtime
+    /// delays no answer.
     ///
     /// # Errors
-    /// [`Error::Incompatible`] when the options cannot be.
+    /// [`Error::Incompatible`] when the options are invalid.
     pub fn driven_by(runtime: Handle, options: EtcdOptions) -> Result<Self, Error> {
         Self::driven(options, Some(runtime))
     }
@@ -85,16 +88,17 @@ impl EtcdConnection {
         Ok(Self { shared: Arc::new(Shared { options, login, runtime, inner }) })
     }
 
-    /// Turns to the first endpoint that answers a read of the head of `cluster`. Each is given one `request_timeout`.
+    /// Switches to the first endpoint that answers a read of the head of `cluster`. Each gets one `request_timeout`.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when none answers, naming each with its reason; [`Error::Incompatible`] when the server refuses the
-    /// credentials.
+    /// [`Error::Unavailable`] when none answers, naming each with its reason; [`Error::Incompatible`] when the server
+    /// refuses the credentials.
     pub async fn reach(&self, cluster: &ClusterName) -> Result<(), Error> {
         self.probe(&head_key(cluster)).await
     }
 
-    /// Probes by a read, because etcd 3.4.42, 3.5.28, 3.6 and later answer `Status` to root only.
+    /// Tries the endpoints with a read of `key`. The call `Status` would not do: etcd 3.4.42, 3.5.28, 3.6 and later
+    /// answer it only for root.
     async fn probe(&self, key: &str) -> Result<(), Error> {
         let mut reasons = Vec::new();
         for _ in 0..self.shared.options.endpoints.len() {
@@ -119,13 +123,13 @@ impl EtcdConnection {
         prefix(cluster)
     }
 
-    /// What it was opened with.
+    /// The options with which the connection was opened.
     #[must_use]
     pub fn options(&self) -> &EtcdOptions {
         &self.shared.options
     }
 
-    /// Bounds every call.
+    /// How long a call may take.
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
         self.shared.options.request_timeout
@@ -143,7 +147,8 @@ impl EtcdConnection {
         }
     }
 
-    /// What etcd refuses a user it will refuse again, until a person changes something.
+    /// The error for a refused user, with what to check. It is not worth a retry, because a person must change
+    /// something.
     pub(crate) fn refused(&self, why: &str) -> Error {
         let (who, what) = match &self.shared.options.user {
             Some((user, _)) => (
@@ -165,7 +170,7 @@ impl EtcdConnection {
         Ok(read.header().map_or(0, etcd_client::ResponseHeader::revision))
     }
 
-    /// The `LeaderKey` that `key` is now, if it exists: for tests and tools that lead without an election.
+    /// The [`LeaderKey`] for `key`, if that exists. It is for tests and tools that lead without an election.
     ///
     /// # Errors
     /// [`Error::Unavailable`].
@@ -186,15 +191,16 @@ impl EtcdConnection {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing is left half-done in it by a panic.
         self.shared.inner.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// The client of the endpoint in use. Long-lived streams and campaigns use it directly and say [`EtcdConnection::failed`] when
-    /// they break; everything else goes through [`EtcdConnection::call`]. Connecting happens with the first call.
+    /// The client of the endpoint in use, which this makes if there is none.
+    ///
+    /// Only long-lived streams use it directly, and must call [`EtcdConnection::failed`] when they break. Everything
+    /// else goes through [`EtcdConnection::call`].
     ///
     /// # Errors
-    /// What the endpoint said to the credentials; it was given up then.
+    /// The endpoint did not answer, or refused the credentials. The next call then uses the next endpoint.
     pub(crate) async fn client(&self) -> Result<Picked, Failure> {
         let (endpoint, generation) = {
             let inner = self.lock();
@@ -203,6 +209,7 @@ impl EtcdConnection {
             }
             (self.shared.options.endpoints[inner.current].clone(), inner.generation)
         };
+
         let failed = match timeout(self.request_timeout(), self.connect(endpoint.clone())).await {
             Ok(Ok(client)) => {
                 let mut inner = self.lock();
@@ -211,7 +218,7 @@ impl EtcdConnection {
                 }
                 return Ok(Picked { client, generation });
             }
-            // Connecting sends nothing but the credentials.
+            // Connecting sends only the credentials, so the caller's own request was certainly not sent.
             Ok(Err(error)) => match failure(&error) {
                 Failure::Unknown(why)
                 | Failure::Ended(why)
@@ -226,13 +233,17 @@ impl EtcdConnection {
         Err(failed)
     }
 
-    /// Credentials may be rolled out before etcd asks for them. Once it does, the calls that it refuses have the client made anew.
+    /// Makes a client that logs in, or an anonymous one if etcd has no authentication yet.
+    ///
+    /// Credentials may be rolled out before authentication is enabled. Once it is, etcd refuses the anonymous client's
+    /// calls, and a new client is made.
     async fn connect(&self, endpoint: String) -> Result<Client, etcd_client::Error> {
         let Login { as_user, anonymous } = self.shared.login.fresh().await;
         let connected = self.connect_by(endpoint.clone(), as_user).await;
-        if !connected.as_ref().is_err_and(asks_nobody) {
+        if !connected.as_ref().is_err_and(has_no_authentication) {
             return connected;
         }
+
         tracing::warn!(
             endpoint,
             user = self.shared.options.user.as_ref().map(|(user, _)| user),
@@ -241,7 +252,8 @@ impl EtcdConnection {
         self.connect_by(endpoint, anonymous).await
     }
 
-    /// A client leaves its connections to the runtime that it is made on.
+    /// Makes the client on the chosen runtime, because a client's connections stay with the runtime on which it was
+    /// made.
     async fn connect_by(&self, endpoint: String, options: ConnectOptions) -> Result<Client, etcd_client::Error> {
         let connecting = async move { Client::connect([endpoint], Some(options)).await };
         let Some(runtime) = &self.shared.runtime else { return connecting.await };
@@ -249,7 +261,7 @@ impl EtcdConnection {
         connected.unwrap_or_else(|error| Err(std::io::Error::other(error).into()))
     }
 
-    /// Gives the client up and turns to the next endpoint, unless that has happened already.
+    /// Drops the client and switches to the next endpoint, unless another call has done so already.
     pub(crate) fn failed(&self, picked: &Picked) {
         self.give_up(picked.generation);
     }
@@ -263,8 +275,10 @@ impl EtcdConnection {
         }
     }
 
-    /// Makes one call, bounded by `request_timeout` with everything that belongs to it. An endpoint that it provably did not reach costs
-    /// nothing but the attempt: the next one is tried, each once. A single one is tried twice: the client may have been at fault.
+    /// Makes one call, which takes at most `request_timeout`, connecting included.
+    ///
+    /// If the call certainly did not reach an endpoint, the next one is tried, each once. A single endpoint is tried
+    /// twice, because its client may have been at fault.
     pub(crate) async fn call<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, etcd_client::Error>>,
@@ -294,9 +308,11 @@ impl EtcdConnection {
             return Err(Failure::NotSent("etcd: not connected in time".into()));
         };
         let picked = picked?;
+
         let failed = match timeout(left, call(picked.client.clone())).await {
             Ok(Ok(answer)) => return Ok(answer),
-            // Its client was made before etcd asked for users, or before the password changed.
+            // The client was made before authentication was enabled, or before the password changed. A new one may
+            // succeed.
             Ok(Err(error)) if self.shared.options.user.is_some() && needs_login(&error) => {
                 Failure::NotSent(failure(&error).why().to_owned())
             }
@@ -309,7 +325,7 @@ impl EtcdConnection {
         Err(failed)
     }
 
-    /// Makes a call that writes nothing: however it fails, nothing was written.
+    /// Makes a call that writes nothing, so that every failure is [`Error::Unavailable`].
     pub(crate) async fn read<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, etcd_client::Error>>,

@@ -1,4 +1,4 @@
-//! What an error of etcd's client says about a call.
+//! Classifies the errors of etcd's client: was the call carried out, and can another endpoint do better?
 
 use leasehold_credentials::explain_refusal;
 use std::error::Error as _;
@@ -26,18 +26,18 @@ impl Limit {
 /// What is known of a call that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// It never reached a server that would carry it out. Another endpoint may.
+    /// The call never reached a server that would carry it out. Another endpoint may succeed.
     NotSent(String),
-    /// The server refused to look at it: a permission, credentials, a size. It was not carried out.
+    /// The server refused the call, such as for its credentials or a missing permission. It was not carried out.
     Refused(String),
-    /// It has more operations, or more bytes, than this etcd takes. It was not carried out.
+    /// The call has more operations, or more bytes, than this etcd takes. It was not carried out.
     TooLarge(Limit, String),
-    /// The server has answered and is done with the call, but an error does not say that nothing was written: etcd that runs out of its
-    /// quota *while* it applies a transaction applies it and answers "no space". Reading back tells.
+    /// The server is done with the call, but may have written despite the error. If etcd exceeds its quota *while* it
+    /// applies a transaction, it applies it and answers "no space". Reading the keys back shows the outcome.
     Ended(String),
     /// The revision asked for was compacted away.
     Compacted(String),
-    /// It may have been carried out, or may still be.
+    /// The call may have been carried out, or may still be.
     Unknown(String),
 }
 
@@ -67,29 +67,31 @@ impl Failure {
     }
 }
 
-/// etcd's own clients tell errors of one code apart by these texts, so they are part of the protocol. Said before a call is looked
-/// at, by a member that has no leader.
+// etcd's own clients tell errors with the same code apart by these texts, so the texts are part of its protocol.
+
+/// The member has no leader, and has not looked at the call.
 const NO_LEADER: &str = "etcdserver: no leader";
-/// Said by a member that does not vote yet, before it looks at a call. The status code depends on etcd's version.
+/// The member does not vote yet, and has not looked at the call. The status code depends on etcd's version.
 const LEARNER: &str = "etcdserver: rpc not supported for learner";
-/// Said by a member that has not learnt the cluster's version yet, likewise.
+/// The member has not learnt the cluster's version yet, and has not looked at the call.
 const NOT_CAPABLE: &str = "etcdserver: not capable";
-/// Said to a signed token (`--auth-token=jwt`) after any change of any user or role, before anything is applied. A new login helps.
+/// A user or role has changed since the token was signed (`--auth-token=jwt`). Nothing was applied, and a new login
+/// helps.
 const OLD_TOKEN: &str = "etcdserver: revision of auth store is old";
-/// Said to whoever logs in while etcd asks nobody who they are.
-const ASKS_NOBODY: &str = "etcdserver: authentication is not enabled";
-/// Said to whoever has not logged in once etcd does ask, before anything is applied.
-const ASKS_WHO: &str = "etcdserver: user name is empty";
-/// Said to a login, also to the one that follows a call whose token was refused.
+/// The client has tried to log in, but authentication is not enabled.
+const NO_AUTHENTICATION: &str = "etcdserver: authentication is not enabled";
+/// Authentication is enabled, but the client has not logged in. Nothing was applied.
+const NOT_LOGGED_IN: &str = "etcdserver: user name is empty";
+/// A login was refused. That may be the login which the client repeats by itself after its token was refused.
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
-/// Said before a transaction is proposed.
+/// The transaction exceeds a [`Limit`], and was not proposed.
 const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
 const TOO_LARGE: &str = "etcdserver: request is too large";
-/// The same by the gRPC library of the server, which takes half a MiB more.
+/// The request exceeds even the limit of the server's gRPC library, which is half a MiB above etcd's own.
 const TOO_LARGE_TO_READ: &str = "grpc: received message larger than max";
-/// The quota is used up, and the alarm NOSPACE raised.
+/// The quota is used up, and the alarm NOSPACE is raised.
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
-/// What to do then.
+/// The advice that is added to [`NO_SPACE`].
 const MAKE_ROOM: &str =
     "etcd is full (--quota-backend-bytes): compact it, defragment each member, then etcdctl alarm disarm";
 
@@ -98,7 +100,7 @@ pub(crate) fn failure(error: &etcd_client::Error) -> Failure {
     use etcd_client::Error as E;
     match error {
         E::GRpcStatus(status) => of_status(status),
-        // Found before anything is sent.
+        // The client finds these errors before it sends anything.
         E::InvalidArgs(_)
         | E::InvalidUri(_)
         | E::InvalidMetadataValue(_)
@@ -118,14 +120,14 @@ fn says(error: &etcd_client::Error, text: &str) -> bool {
     matches!(error, etcd_client::Error::GRpcStatus(status) if status.message() == text)
 }
 
-/// Whether etcd refused a login because there is nothing to log in to.
-pub(crate) fn asks_nobody(error: &etcd_client::Error) -> bool {
-    says(error, ASKS_NOBODY)
+/// Whether etcd refused a login because its authentication is not enabled.
+pub(crate) fn has_no_authentication(error: &etcd_client::Error) -> bool {
+    says(error, NO_AUTHENTICATION)
 }
 
-/// Whether etcd refused a call because its client has not logged in, or cannot again.
+/// Whether etcd refused a call because its client has not logged in, or has failed to log in again.
 pub(crate) fn needs_login(error: &etcd_client::Error) -> bool {
-    says(error, ASKS_WHO) || says(error, WRONG_PASSWORD)
+    says(error, NOT_LOGGED_IN) || says(error, WRONG_PASSWORD)
 }
 
 fn of_status(status: &Status) -> Failure {
@@ -133,11 +135,12 @@ fn of_status(status: &Status) -> Failure {
     if never_connected(status) || [LEARNER, NOT_CAPABLE].contains(&status.message()) {
         return Failure::NotSent(why);
     }
+
     match status.code() {
         Code::Unavailable if status.message() == NO_LEADER => Failure::NotSent(why),
         Code::InvalidArgument if status.message() == OLD_TOKEN => Failure::NotSent(why),
-        // Of a client that renews its token: the call that it was for was refused for the old one.
-        Code::FailedPrecondition if status.message() == ASKS_NOBODY => Failure::NotSent(why),
+        // The client tried to renew its token, so the call itself had been refused for the old token.
+        Code::FailedPrecondition if status.message() == NO_AUTHENTICATION => Failure::NotSent(why),
         Code::InvalidArgument if status.message() == TOO_MANY_OPERATIONS => Failure::TooLarge(Limit::Operations, why),
         Code::InvalidArgument if status.message() == TOO_LARGE => Failure::TooLarge(Limit::Bytes, why),
         Code::ResourceExhausted if status.message().starts_with(TOO_LARGE_TO_READ) => {
@@ -150,7 +153,7 @@ fn of_status(status: &Status) -> Failure {
         | Code::FailedPrecondition
         | Code::Unimplemented
         | Code::NotFound => Failure::Refused(why),
-        // The quota, or too many requests in the queue.
+        // A quota is used up, or too many requests are queued.
         Code::ResourceExhausted => Failure::Ended(why),
         Code::OutOfRange => Failure::Compacted(why),
         Code::Ok
@@ -165,7 +168,7 @@ fn of_status(status: &Status) -> Failure {
     }
 }
 
-/// Whether no connection was made that the call could have gone through.
+/// Whether the call failed while connecting, so that it cannot have been sent.
 fn never_connected(status: &Status) -> bool {
     let mut cause = status.source();
     while let Some(error) = cause {
@@ -177,13 +180,13 @@ fn never_connected(status: &Status) -> bool {
     false
 }
 
-/// The message, with what caused it: "transport error" alone helps nobody.
+/// The message of `status` with its causes, because "transport error" alone does not say what is wrong.
 fn text(status: &Status) -> String {
     let refusal = explain_refusal(status, "store.ca_file");
     format!("etcd: {}", refusal.unwrap_or_else(|| caused(status.message().to_owned(), status.source())))
 }
 
-/// `text`, with each cause that says more.
+/// Appends to `text` the message of each cause that it does not contain yet.
 fn caused(mut text: String, mut cause: Option<&(dyn std::error::Error + 'static)>) -> String {
     while let Some(error) = cause {
         let more = error.to_string();

@@ -1,4 +1,5 @@
-//! What the cluster store and the election on etcd share: how a server is reached, what its errors mean, where keys are.
+//! What the cluster store and the election on etcd share: how a server is reached, what its errors mean, where keys
+//! are.
 
 mod connection;
 mod error;
@@ -6,13 +7,13 @@ mod options;
 
 pub use connection::EtcdConnection;
 pub(crate) use error::{Failure, Limit, failure};
-use error::{asks_nobody, needs_login};
+use error::{has_no_authentication, needs_login};
 pub use options::{EtcdOptions, EtcdTls};
 
 use leasehold_model::ClusterName;
 
-/// What proves a leadership: the key that its election campaign made. Every write is made under the condition that the key
-/// is still the one that was created at this revision.
+/// The key in the election's queue that proves a leadership. Every write of the leader has the condition that this key
+/// still exists with this creation revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderKey {
     /// The key.
@@ -21,8 +22,8 @@ pub struct LeaderKey {
     pub create_revision: i64,
 }
 
-/// The prefix of everything that belongs to `cluster`: `/leasehold/NAME/`. A name has no `/`, and each level ends with one, so no
-/// prefix of one cluster is a prefix of another's keys.
+/// The prefix of everything that belongs to `cluster`: `/leasehold/NAME/`. A name has no `/`, and each level ends with
+/// one, so no prefix of one cluster is a prefix of another's keys.
 #[must_use]
 pub fn prefix(cluster: &ClusterName) -> String {
     format!("/leasehold/{}/", cluster.as_str())

@@ -1,4 +1,4 @@
-//! How etcd is reached.
+//! The options for reaching etcd, and how they become the settings of its client.
 
 use crate::cluster::Error;
 use etcd_client::{Certificate, ConnectOptions, Identity, TlsOptions};
@@ -6,7 +6,7 @@ use leasehold_credentials::{self as credentials, Authorities, File};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// etcd takes offence at a client that pings more often than every 5 s, or while nothing is in flight.
+/// etcd disconnects a client that pings more often than every 5 s, or while no call is in flight.
 const PING_EVERY: Duration = Duration::from_secs(6);
 
 /// How etcd is reached. Its files are read again for each new client.
@@ -28,7 +28,7 @@ pub struct EtcdOptions {
 /// Files in PEM.
 #[derive(Debug, Clone)]
 pub struct EtcdTls {
-    /// Whoever signed the servers' certificates.
+    /// The certificate of the authority that signed the servers' certificates.
     pub ca: PathBuf,
     /// This client's certificate and key, where the server wants one.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -46,7 +46,7 @@ impl Default for EtcdOptions {
     }
 }
 
-/// How a client connects, with the files' content.
+/// The settings for a new client, with the content of the files.
 #[derive(Clone)]
 pub(super) struct Login {
     pub(super) as_user: ConnectOptions,
@@ -55,30 +55,36 @@ pub(super) struct Login {
 }
 
 impl EtcdOptions {
+    /// Checks that the options fit together.
+    ///
     /// # Errors
-    /// [`Error::Incompatible`] names what cannot be.
+    /// [`Error::Incompatible`] says what is invalid.
     pub(super) fn check(&self) -> Result<(), Error> {
         let refuse = |why: String| Err(Error::Incompatible(format!("etcd: {why}")));
         if self.endpoints.is_empty() {
             return refuse("no endpoint is given".into());
         }
+
         for endpoint in &self.endpoints {
-            match (endpoint.starts_with("https://"), endpoint.starts_with("http://"), self.tls.is_some()) {
-                (true, _, true) | (_, true, false) => {}
-                (true, _, false) => return refuse(format!("{endpoint} needs TLS, and no certificates are configured")),
-                (_, true, true) => {
-                    return refuse(format!("{endpoint} would be spoken to in the clear, though TLS is configured"));
-                }
-                (false, false, _) => return refuse(format!("{endpoint} is neither http:// nor https://")),
+            let is_https = endpoint.starts_with("https://");
+            if !is_https && !endpoint.starts_with("http://") {
+                return refuse(format!("{endpoint} is neither http:// nor https://"));
+            }
+            if is_https && self.tls.is_none() {
+                return refuse(format!("{endpoint} needs TLS, and no certificates are configured"));
+            }
+            if !is_https && self.tls.is_some() {
+                return refuse(format!("{endpoint} would be spoken to in the clear, though TLS is configured"));
             }
         }
+
         if self.request_timeout.is_zero() {
             return refuse("request_timeout is zero".into());
         }
         Ok(())
     }
 
-    /// Reads the files. Sets no bound on calls: a campaign waits for as long as it takes. Calls are bounded one by one.
+    /// Reads the files. The client gets no timeout for all its calls, because each call is bounded by itself.
     pub(super) fn login(&self) -> Result<Login, credentials::Error> {
         let mut options = ConnectOptions::new()
             .with_connect_timeout(self.request_timeout)
@@ -86,16 +92,19 @@ impl EtcdOptions {
             .with_keep_alive_while_idle(false)
             // A member without a leader says so at once instead of letting the call run out of time.
             .with_require_leader(true);
+
         if let Some(tls) = &self.tls {
             let authorities = Authorities::parse(&File::new("store.ca_file", &tls.ca).read()?)?;
             let mut config = TlsOptions::new().ca_certificate(Certificate::from_pem(authorities.pem));
             if let Some((cert, key)) = &tls.identity {
-                let (cert, key) = (File::new("store.cert_file", cert), File::new("store.key_file", key));
+                let cert = File::new("store.cert_file", cert);
+                let key = File::new("store.key_file", key);
                 let own = credentials::Identity::read_for_store(&cert, &key)?;
                 config = config.identity(Identity::from_pem(own.chain_pem, own.key_pem));
             }
             options = options.with_tls(config);
         }
+
         let anonymous = options.clone();
         if let Some((user, path)) = &self.user {
             let password = File::new("store.password_file", path).read()?.text;

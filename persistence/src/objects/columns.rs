@@ -1,6 +1,7 @@
 //! Converts between the types of the store and the columns that both SQL stores read and write.
 //!
-//! A row arrives from the driver as a tuple. Each `…Columns` type names such a tuple, and the function after it decodes it.
+//! A row arrives from the driver as a tuple. Each `…Columns` type names such a tuple, and the function after it decodes
+//! it.
 
 use super::effects::Expiry;
 use super::entries::Logs;
@@ -10,8 +11,8 @@ use super::tasks::{Task, TaskChange};
 use super::{Alarm, Change, Encoded, Fence, Found, ObjectId, Row, Wanted};
 use std::sync::Arc;
 
-/// The column `generation` holds two numbers: the fence's count of writes in this many low bits, and its generation above
-/// them. This keeps the tables compatible with 0.1.2, because only the owner that wrote the column compares it.
+/// The column `generation` holds two numbers: the fence's count of writes in this many low bits, and its generation
+/// above them. This keeps the tables compatible with 0.1.2, because only the owner that wrote the column compares it.
 const WRITES_BITS: u32 = 40;
 
 /// The value of the column `generation` for `fence`.
@@ -34,8 +35,8 @@ pub(super) fn fence(shard: u32, row: FenceColumns) -> Fence {
     }
 }
 
-/// Whether the fence is the reader's; then the row's version, size, `state`, `bytes`, alarm and logs. A state that is too large
-/// is left out.
+/// Whether the fence is the reader's; then the row's version, size, `state`, `bytes`, alarm and logs. A state that is
+/// too large is left out.
 pub(super) type FoundColumns =
     (bool, Option<i64>, Option<i32>, Option<String>, Option<Vec<u8>>, Option<i64>, Option<String>);
 
@@ -236,7 +237,8 @@ pub(super) fn note(note: &Note) -> NoteParameters<'_> {
 }
 
 pub(super) const BREAKERS: &str = "SELECT kind, method, state FROM breakers WHERE namespace = $1";
-/// Takes the namespace, the kind, the method, the new state and the old state. Returns a row if it has stored the new one.
+/// Takes the namespace, the kind, the method, the new state and the old state. Returns a row if it has stored the new
+/// one.
 pub(super) const SWAP_BREAKER: &str = "INSERT INTO breakers AS b VALUES ($1, $2, coalesce($3, ''), $4) \
      ON CONFLICT (namespace, kind, method) DO UPDATE SET state = excluded.state WHERE b.state = $5 RETURNING 1";
 

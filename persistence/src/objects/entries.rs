@@ -135,7 +135,8 @@ pub struct Page {
 /// Reads the entries of objects, and removes those of deleted objects.
 #[async_trait]
 pub trait EntryStore {
-    /// Reads each page together with its shard's record. A page is `None` if the reader's fence is not the recorded one.
+    /// Reads each page together with its shard's record. A page is `None` if the reader's fence is not the recorded
+    /// one.
     async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error>;
 
     /// Removes up to `limit` entries, and as many timers, of lives that have ended. Returns whether more may be left.

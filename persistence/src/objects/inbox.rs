@@ -1,8 +1,8 @@
 //! The inbox makes a message from another partition take effect only once.
 //!
-//! A commit that handles a message usually removes the message's row. It cannot do so if that row is in another partition.
-//! It stores the message's id in its own partition's inbox instead, and is a conflict if the id is there already. Once the
-//! row is gone for good, the id can be removed.
+//! A commit that handles a message usually removes the message's row. It cannot do so if that row is in another
+//! partition. It stores the message's id in its own partition's inbox instead, and is a conflict if the id is there
+//! already. Once the row is gone for good, the id can be removed.
 
 use super::messages::MessageId;
 use super::{Error, Fence};

@@ -2,16 +2,16 @@
 //!
 //! Marking every run would cost extra writes, so runs are marked only after a crash:
 //!
-//! 1. An owner writes [`Entry::Begin`] before it first runs the alarms of a kind in a shard. It writes [`Entry::End`] when
-//!    it hands the shard over.
+//! 1. An owner writes [`Entry::Begin`] before it first runs the alarms of a kind in a shard. It writes [`Entry::End`]
+//!    when it hands the shard over.
 //! 2. The next owner reads a [`Survey`]. If it finds a `Begin` without an `End`, it assumes a crash. It then *watches*
 //!    every key that has an alarm, which gives each of them a row with no marks.
-//! 3. Before an owner runs the alarm of a watched key, it raises the key's marks with [`Entry::Mark`]. When the callback
-//!    has ended, it removes the row with [`Entry::Forget`].
+//! 3. Before an owner runs the alarm of a watched key, it raises the key's marks with [`Entry::Mark`]. When the
+//!    callback has ended, it removes the row with [`Entry::Forget`].
 //!
-//! So a key's *marks* count its runs that began and never ended. This module only stores them. `leasehold-objects-storage`
-//! decides at how many marks an alarm is run apart from others, or stopped. A message keeps its
-//! [marks](super::messages::Message::marks) in its own row.
+//! So a key's *marks* count its runs that began and never ended. This module only stores them.
+//! `leasehold-objects-storage` decides at how many marks an alarm is run apart from others, or stopped. A message keeps
+//! its [marks](super::messages::Message::marks) in its own row.
 //!
 //! Marks stop one key at a time. A *circuit breaker*, which is stored here too, holds back a whole [`Routine`].
 //!
@@ -134,7 +134,8 @@ pub trait MarkStore {
     /// Writes entries of different keys or scopes in one transaction.
     async fn write_marks(&self, namespace: &str, writes: &[&MarkWrite]) -> Result<Vec<Marked>, Error>;
 
-    /// Forgets up to `limit` keys of any namespace that have expired, and have fewer marks than `below`. Returns how many.
+    /// Forgets up to `limit` keys of any namespace that have expired, and have fewer marks than `below`. Returns how
+    /// many.
     async fn remove_expired_marks(&self, below: u32, limit: u32) -> Result<u64, Error>;
 
     /// The circuit breaker of each routine that has one, as JSON text. It makes no table.

@@ -4,8 +4,8 @@
 //! The sender's owner finds the messages that are due, and hands their ids to the receiver's owner. Between those two
 //! commits, a [`Note`] records a pause, a failure or a crash mark.
 //!
-//! The calls of this module need no fence. What a former owner reads or notes can delay a message, but cannot lose it or
-//! run it twice.
+//! The calls of this module need no fence. What a former owner reads or notes can delay a message, but cannot lose it
+//! or run it twice.
 
 use super::evidence::{Evidence, LastFailure};
 use super::{Error, ObjectId};
@@ -196,7 +196,8 @@ pub trait MessageStore {
     /// oldest come first.
     async fn failing(&self, namespace: &str, shards: &[u32], limit: u32, before: i64) -> Result<Vec<Waiting>, Error>;
 
-    /// Up to `limit` messages and timers of `shards` that run `routine`, have failed, and have had no [`Note::Retry`] since.
+    /// Up to `limit` messages and timers of `shards` that run `routine`, have failed, and have had no [`Note::Retry`]
+    /// since.
     async fn paused(
         &self,
         namespace: &str,
@@ -208,6 +209,7 @@ pub trait MessageStore {
     /// Reads each message, unless it is gone or cancelled.
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error>;
 
-    /// Changes different messages in one transaction. A message that is gone or locked is not changed, and gets `false`.
+    /// Changes different messages in one transaction. A message that is gone or locked is not changed, and gets
+    /// `false`.
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error>;
 }

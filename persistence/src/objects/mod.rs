@@ -373,7 +373,8 @@ pub enum Error {
     /// The batch may have been written, or may still be written later.
     #[error("{0}")]
     Unknown(String),
-    /// Nothing was written, and waiting does not help: the database refuses a value in the batch, or the settings are wrong.
+    /// Nothing was written, and waiting does not help: the database refuses a value in the batch, or the settings are
+    /// wrong.
     #[error("{0}")]
     Invalid(String),
 }

@@ -1,7 +1,7 @@
 //! The output of a task: the stream of items that its attempts emit.
 //!
-//! An output is stored in entries and an outcome of the task's object. So it needs no table of its own, and older releases
-//! ignore it. A periodic *sweep* removes the outputs that have expired.
+//! An output is stored in entries and an outcome of the task's object. So it needs no table of its own, and older
+//! releases ignore it. A periodic *sweep* removes the outputs that have expired.
 //!
 //! | What | Where |
 //! | --- | --- |
@@ -53,8 +53,8 @@ pub fn naming<'a>(tasks: impl IntoIterator<Item = (&'a str, MessageId)>) -> Opti
     if naming.changes.is_empty() { None } else { Some(naming) }
 }
 
-/// The place in [`items`] that has the name of the task's definition. Attempts count from 1, so no reader of any release
-/// takes it for an item.
+/// The place in [`items`] that has the name of the task's definition. Attempts count from 1, so no reader of any
+/// release takes it for an item.
 #[must_use]
 pub fn definition_place() -> Place {
     Offset { attempt: 0, number: 0 }.place()

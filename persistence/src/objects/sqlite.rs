@@ -1,7 +1,7 @@
 //! Objects in one SQLite file, which the processes of one machine share.
 //!
-//! Only one transaction writes at a time, so a commit simply checks its conditions and then applies its changes, statement
-//! by statement. A process has one connection for writes and one for reads.
+//! Only one transaction writes at a time, so a commit simply checks its conditions and then applies its changes,
+//! statement by statement. A process has one connection for writes and one for reads.
 
 mod effects;
 mod entries;
@@ -239,8 +239,9 @@ async fn read(
     reads: &[&Read],
     has_effects: bool,
 ) -> sqlx::Result<Vec<Found>> {
-    // Selects `columns::FoundColumns`. ?1 to ?3 name the object. ?4 is an idempotency key, or NULL for the object's row.
-    // ?5 is the most bytes to return. ?6 (whether the fence is confirmed) and ?7 (the logs) are only passed through.
+    // Selects `columns::FoundColumns`. ?1 to ?3 name the object. ?4 is an idempotency key, or NULL for the object's
+    // row. ?5 is the most bytes to return. ?6 (whether the fence is confirmed) and ?7 (the logs) are only passed
+    // through.
     const READ: &str = "SELECT ?6, version, size, iif(size <= ?5, state, NULL), iif(size <= ?5, bytes, NULL), alarm_at, ?7 \
          FROM (SELECT 1) LEFT JOIN ( \
              SELECT version, octet_length(coalesce(state, bytes)) AS size, state, bytes, alarm_at FROM objects \
@@ -303,8 +304,8 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) ->
 
 /// Stores a commit's change of the row, and its result. In each statement, ?1 to ?3 are the namespace, kind and key.
 async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &Commit) -> sqlx::Result<()> {
-    // CREATE and SAVE take the shard (?4), the state as JSON (?5) or as bytes (?6), whether the commit sets or clears the
-    // alarm (?7), and the alarm's time (?8). Without a new state, SAVE keeps the old one.
+    // CREATE and SAVE take the shard (?4), the state as JSON (?5) or as bytes (?6), whether the commit sets or clears
+    // the alarm (?7), and the alarm's time (?8). Without a new state, SAVE keeps the old one.
     const CREATE: &str = "INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at) \
          VALUES (?1, ?2, ?3, ?4, 1, ?5, ?6, iif(?7, ?8, NULL))";
     const SAVE: &str = "UPDATE objects SET version = version + 1, shard = ?4, \
@@ -318,8 +319,8 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
     const DELETE: &str = "DELETE FROM objects WHERE namespace = ?1 AND kind = ?2 AND key = ?3";
     // Stores the result ?5 under the idempotency key ?4, for ?6 ms.
     const REMEMBER: &str = "INSERT INTO results VALUES (?1, ?2, ?3, ?4, ?5, unixepoch() * 1000 + ?6)";
-    // Stores the evidence ?6 of a failed alarm until ?5 ms after its pause ends at ?4. Without new evidence, that of the
-    // last pause is carried over.
+    // Stores the evidence ?6 of a failed alarm until ?5 ms after its pause ends at ?4. Without new evidence, that of
+    // the last pause is carried over.
     const KEEP_EVIDENCE: &str = "REPLACE INTO results SELECT ?1, ?2, ?3, '', evidence, ?4 + ?5 FROM ( \
              SELECT coalesce(?6, (SELECT result FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 \
                  AND idempotency_key = '' AND expires_at - alarm_retry_at = ?5)) AS evidence \

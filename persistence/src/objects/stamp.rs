@@ -1,7 +1,7 @@
 //! A stamp identifies the contents of the row on which a commit was built.
 //!
-//! The row's version is not enough for that. After a failover that lost writes, the new server may give the same version
-//! to a different state.
+//! The row's version is not enough for that. After a failover that lost writes, the new server may give the same
+//! version to a different state.
 
 use super::{Change, Encoded, Row};
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Tasks. A task is stored as a timer to its own object, with a *record* of its attempts.
 //!
-//! The timer's method begins with [`METHOD_PREFIX`], as no real method does. So 0.1.3, which knows no tasks, keeps a task
-//! as a timer that fails, and can cancel it.
+//! The timer's method begins with [`METHOD_PREFIX`], as no real method does. So 0.1.3, which knows no tasks, keeps a
+//! task as a timer that fails, and can cancel it.
 //!
 //! An attempt may go on after its process has lost the shard, so these calls need no fence. Instead, each change is a
 //! compare-and-swap of the record.

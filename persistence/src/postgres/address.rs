@@ -24,7 +24,7 @@ const NO_PASSWORD_ADVICE: &str =
 /// How a database is reached, and what an error about that should say of it.
 #[derive(Clone)]
 pub(crate) struct Address {
-    /// One at least. They differ in host, port and password.
+    /// At least one host. They differ only in their name, port and password.
     pub hosts: Vec<Host>,
     /// What to check if the password is refused.
     pub password_advice: String,
@@ -38,12 +38,19 @@ pub(crate) struct Address {
 /// Takes the password that stands before the host out of `base`, which has no parameters.
 fn split_password(base: &str) -> Result<(String, Option<&str>), String> {
     let (scheme, rest) = base.split_once("://").unwrap_or(("", base));
-    // After a whole login and a host, or a host and its port, an @ belongs to the database's name.
+
+    // The last @ normally ends the login. But if the part before the only / is a complete server, a later @ belongs to
+    // the database's name. A server is complete if it has a login, an IPv6 address or a port.
     let has_port = |server: &str| server.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    let is_whole = |server: &str| server.contains('@') || server.ends_with(']') || has_port(server);
-    let server = rest.split_once('/').filter(|(server, database)| is_whole(server) && !database.contains('/'));
-    let Some(at) = server.map_or(rest, |(server, _)| server).rfind('@') else { return Ok((base.to_owned(), None)) };
-    let (login, place) = (&rest[..at], &rest[at + 1..]);
+    let is_complete = |server: &str| server.contains('@') || server.ends_with(']') || has_port(server);
+    let searched = match rest.split_once('/') {
+        Some((server, database)) if is_complete(server) && !database.contains('/') => server,
+        Some(_) | None => rest,
+    };
+    let Some(at) = searched.rfind('@') else { return Ok((base.to_owned(), None)) };
+
+    let login = &rest[..at];
+    let place = &rest[at + 1..];
     let Some((user, password)) = login.split_once(':') else { return Ok((base.to_owned(), None)) };
     if login.contains('/') {
         // Part of a password would be taken for the host or the database, which errors quote.
@@ -54,6 +61,7 @@ fn split_password(base: &str) -> Result<(String, Option<&str>), String> {
 
 /// One URL for each host of `base`, which has no parameters.
 fn one_per_host(base: &str) -> Result<Vec<String>, String> {
+    // The hosts stand after the scheme and any login, and before the database.
     let start = base.find("://").map_or(0, |at| at + 3);
     let end = base[start..].find('/').map_or(base.len(), |at| start + at);
     let start = base[start..end].rfind('@').map_or(start, |at| start + at + 1);
@@ -64,14 +72,16 @@ fn one_per_host(base: &str) -> Result<Vec<String>, String> {
     Ok(hosts.iter().map(|host| format!("{}{}{}", &base[..start], host.trim(), &base[end..])).collect())
 }
 
-/// The URL that the driver reads. It takes no user or port beside an empty host, so those become parameters.
+/// The URL that the driver reads. The driver accepts no user or port beside an empty host, so those become parameters.
 fn for_driver(base: &str, parameters: &Parameters) -> String {
     let (scheme, rest) = base.split_once("://").unwrap_or_default();
     let (server, database) = rest.split_once('/').unwrap_or((rest, ""));
     let (user, place) = server.rsplit_once('@').unwrap_or(("", server));
-    let ("", port) = place.split_once(':').unwrap_or((place, "")) else {
+    let (host, port) = place.split_once(':').unwrap_or((place, ""));
+    if !host.is_empty() {
         return format!("{base}?{}", parameters.for_driver());
-    };
+    }
+
     let moved = [("user", user), ("port", port)].into_iter().filter(|(_, value)| !value.is_empty());
     let moved = moved.map(|(key, value)| format!("{key}={}&", value.replace('+', "%2B").replace('&', "%26")));
     format!("{scheme}:///{database}?{}{}", String::from_iter(moved), parameters.for_driver())
@@ -126,7 +136,7 @@ fn with_host(driver: PgConnectOptions, name: &str) -> Result<PgConnectOptions, S
     }
 }
 
-/// The host of `driver`.
+/// Makes the [`Host`] that `driver` names. It fails if a setting cannot be met for that host.
 fn host(driver: PgConnectOptions, relay: Relay, parameters: &Parameters) -> Result<Host, String> {
     let is_tcp = socket_folder(&driver).is_none();
     if relay.binding == ChannelBinding::Require && (!is_tcp || relay.tls.policy.encryption == Encryption::Never) {
@@ -171,12 +181,12 @@ impl Address {
         })
     }
 
-    /// Names the store of `cluster` in errors; without a password.
+    /// Names the store of `cluster` in errors. It contains no password.
     pub fn place(&self, cluster: &ClusterName) -> String {
         format!("{}, cluster {cluster}", self.database())
     }
 
-    /// Names the database in errors; without a password.
+    /// Names the database in errors. It contains no password.
     pub fn database(&self) -> String {
         let endpoints: Vec<_> = self.hosts.iter().map(Host::endpoint).collect();
         let database = self.hosts[0].driver.get_database().unwrap_or_else(|| self.hosts[0].driver.get_username());
@@ -191,7 +201,7 @@ impl Address {
     }
 
     fn of(url: &str) -> Result<Self, String> {
-        // It would become part of another value, which errors quote.
+        // A misplaced `password=` would become part of another value, which errors quote.
         if keyword_password(url).is_some() {
             return Err("password= is not one of its parameters; put ? before the first and & between them".to_owned());
         }

@@ -1,4 +1,5 @@
-//! A session's process at the server, as another session sees and ends it.
+//! A *backend* is the server's process for one session. This module identifies it, so that another session can watch
+//! and end it after its own connection is lost.
 
 use super::durability::WAITS_FOR_REPLICA;
 use super::session::fetch_as_login;
@@ -7,25 +8,25 @@ use sqlx::postgres::PgConnection;
 /// When a row of `pg_stat_activity` began, in µs since 1970.
 const BEGAN: &str = "(extract(epoch FROM backend_start) * 1000000)::bigint";
 
-/// Whom a session talks to.
+/// Identifies the server's process for one session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Backend {
-    /// Its process at the server.
+    /// The process id at the server.
     pub process: i32,
-    /// When that process was started, in µs since 1970: numbers of processes are used again.
+    /// When that process was started, in µs since 1970. It is needed because process ids are used again.
     began: i64,
-    /// When that server was started, in µs since 1970: another server, and one that was restarted, has another.
+    /// When the server was started, in µs since 1970. It differs for another server, and after a restart.
     pub started: i64,
 }
 
-/// What becomes of a session that was told to end.
+/// The result of trying to end a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// It is not there any more: what it had under way is committed, or never will be.
+    /// The session is gone. Its last statement is committed, or never will be.
     Ended,
-    /// It was told to.
+    /// The session was told to end, and may still be there.
     Ending,
-    /// It was not told, because it may be committing.
+    /// The session was left alone, because it may be committing.
     Committing,
 }
 
@@ -45,7 +46,8 @@ impl Backend {
         Ok(Self { process, began, started })
     }
 
-    /// SQL that ends those of `backends` that nobody else uses now. The one that runs it comes last.
+    /// SQL that ends those of `backends` that are idle. If the backend that runs it is one of them, it ends itself
+    /// last.
     pub fn end_idle(backends: &[Self]) -> String {
         let listed =
             backends.iter().map(|Self { process, began, .. }| format!(" OR (pid, {BEGAN}) = ({process}, {began})"));
@@ -56,14 +58,15 @@ impl Backend {
         )
     }
 
-    /// Whether it is working on a statement, as the session `other` sees it.
+    /// Whether this backend is running a statement, as the session `other` sees it.
     pub async fn is_working(self, other: &mut PgConnection) -> sqlx::Result<bool> {
         Ok(self.select("state = 'active'", other).await? == Some(Some(true)))
     }
 
-    /// Tells it to end, from the session `other`, unless that could cut short its commit's wait for a synchronous replica:
-    /// PostgreSQL then shows everybody what no replica may have. Where commits wait, only a session that waits for its client is
-    /// surely not committing.
+    /// Tells this backend to end, from the session `other`, unless its commit may be waiting for a synchronous replica.
+    ///
+    /// Ending that wait would make the commit visible although no replica may have it. On a server whose commits wait,
+    /// only a backend that waits for its client is certainly not committing.
     pub async fn end(self, other: &mut PgConnection) -> sqlx::Result<Fate> {
         let end = format!(
             "CASE WHEN wait_event_type = 'Client' OR NOT ({WAITS_FOR_REPLICA} OR wait_event IS NOT DISTINCT FROM 'SyncRep') \
@@ -76,8 +79,10 @@ impl Backend {
         })
     }
 
-    /// `value` of its row in `pg_stat_activity`, or `None` if it has ended. A pooler may have given it to `other`: then what it
-    /// had under way is over.
+    /// Selects `value` from this backend's row in `pg_stat_activity`, or returns `None` if the backend has ended.
+    ///
+    /// It also counts as ended if a pooler has given it to the session `other`, because its last statement is over
+    /// then.
     async fn select(self, value: &str, other: &mut PgConnection) -> sqlx::Result<Option<Option<bool>>> {
         let Self { process, began, .. } = self;
         let query = format!(

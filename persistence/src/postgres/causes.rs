@@ -19,7 +19,7 @@ const POOLER_FULL: [&str; 5] = [
     "max client connections reached",
 ];
 
-/// `None` for any other failure, such as that of a server which is down.
+/// The known cause of a failure. It is `None` for any other failure, such as that of a server which is down.
 pub(crate) fn cause_of(failed: &Failed) -> Option<Cause> {
     let error = match failed {
         Failed::Sql(error) => error,
@@ -41,14 +41,18 @@ pub(crate) fn cause_of(failed: &Failed) -> Option<Cause> {
     }
 }
 
-/// The cause that the failures of several hosts come to. It is normal that all but one are read-only.
+/// The one cause to report for the failures of several hosts.
+///
+/// It is normal that all hosts but one are read-only, so that is the cause only if all are.
 pub(crate) fn cause_of_all(hosts: &[Option<Cause>]) -> Option<Cause> {
     let others = hosts.iter().copied().filter(|cause| *cause != Some(Cause::ReadOnly));
     others.max().unwrap_or(Some(Cause::ReadOnly))
 }
 
-/// Names a session that keeps one of our tables from being written. One that only waits for its lock does that too.
-/// Transactions that are seen to be young do not count, and neither does autovacuum, which yields.
+/// Finds a session whose lock keeps one of our tables from being written. A session that still waits for such a lock
+/// counts too, because writes queue behind it.
+///
+/// A transaction that is known to be younger than two seconds does not count. Neither does autovacuum, which yields.
 pub(crate) async fn find_lock(connection: &mut PgConnection) -> sqlx::Result<Option<Failed>> {
     const FIND: &str = "SELECT pid, nspname || '.' || relname FROM pg_locks JOIN pg_stat_activity USING (pid) \
          JOIN pg_class ON pg_class.oid = relation JOIN pg_namespace ON pg_namespace.oid = relnamespace \
@@ -61,34 +65,54 @@ pub(crate) async fn find_lock(connection: &mut PgConnection) -> sqlx::Result<Opt
     Ok(found.map(|(pid, table)| Failed::Found(Cause::Locked, format!("session {pid} locks the table {table}"))))
 }
 
-/// When each cause was first and last met.
+/// Remembers the causes of recent failures, so that `status` shows those that last.
 #[derive(Default)]
-pub(crate) struct RecentCauses(Mutex<BTreeMap<Cause, (Instant, Instant)>>);
+pub(crate) struct RecentCauses(Mutex<BTreeMap<Cause, Streak>>);
 
-/// For how long `cause` must recur to be shown, and how long after the last failure it is forgotten.
-const fn times(cause: Cause) -> (Duration, Duration) {
+/// When the first and the last failure of a series with one cause happened.
+struct Streak {
+    first: Instant,
+    last: Instant,
+}
+
+/// When `status` shows a cause.
+struct Thresholds {
+    /// How long failures must have recurred.
+    shown_after: Duration,
+    /// How long after its last failure the cause is forgotten.
+    kept_for: Duration,
+}
+
+const fn thresholds(cause: Cause) -> Thresholds {
     if matches!(cause, Cause::DiskFull) {
         // Writes that need no new page still succeed, so failures may be rare.
-        return (Duration::ZERO, Duration::from_secs(30));
+        return Thresholds { shown_after: Duration::ZERO, kept_for: Duration::from_secs(30) };
     }
-    (Duration::from_secs(3), Duration::from_secs(8))
+    Thresholds { shown_after: Duration::from_secs(3), kept_for: Duration::from_secs(8) }
 }
 
 impl RecentCauses {
     pub fn note(&self, cause: Cause) {
-        let (mut causes, now) = (self.0.lock().unwrap_or_else(abort_or_recover), Instant::now());
-        let first =
-            causes.get(&cause).filter(|(_, last)| now - *last < times(cause).1).map_or(now, |(first, _)| *first);
-        causes.insert(cause, (first, now));
+        let mut causes = self.0.lock().unwrap_or_else(abort_or_recover);
+        let now = Instant::now();
+        let first = match causes.get(&cause) {
+            Some(streak) if now - streak.last < thresholds(cause).kept_for => streak.first,
+            Some(_) | None => now,
+        };
+        causes.insert(cause, Streak { first, last: now });
     }
 
-    /// Those that `status` shows now.
+    /// The causes that `status` shows now.
     pub fn lasting(&self) -> Vec<Cause> {
-        let lasts = |(&cause, &(first, last)): (&Cause, &(Instant, Instant))| {
-            let (shown_after, kept_for) = times(cause);
-            (last - first >= shown_after && last.elapsed() < kept_for).then_some(cause)
-        };
-        self.0.lock().unwrap_or_else(abort_or_recover).iter().filter_map(lasts).collect()
+        let causes = self.0.lock().unwrap_or_else(abort_or_recover);
+        let mut lasting = Vec::new();
+        for (&cause, streak) in causes.iter() {
+            let Thresholds { shown_after, kept_for } = thresholds(cause);
+            if streak.last - streak.first >= shown_after && streak.last.elapsed() < kept_for {
+                lasting.push(cause);
+            }
+        }
+        lasting
     }
 }
 

@@ -5,26 +5,29 @@ use crate::warning::Warning;
 use sqlx::postgres::PgConnection;
 use sqlx::{FromRow, raw_sql};
 
-/// SQL for whether the commits of the asking session wait for a replica. W10: a list of synchronous replicas is not enough.
+/// SQL for whether the commits of the asking session wait for a replica. The server must list synchronous replicas, and
+/// the session's `synchronous_commit` must wait for them.
 pub(super) const WAITS_FOR_REPLICA: &str = "(current_setting('synchronous_standby_names') <> '' \
     AND current_setting('synchronous_commit') NOT IN ('local', 'off'))";
 
-/// SQL for whether the server is Neon's. There a commit waits for other machines that store the log, and the server's own disk
-/// is only a cache, so its settings for that disk weaken nothing.
+/// SQL for whether the server is Neon's. There a commit waits for other machines that store the log, and the server's
+/// own disk is only a cache, so its settings for that disk weaken nothing.
 const IS_NEON: &str = "coalesce(current_setting('neon.tenant_id', true), '') <> ''";
 
 /// SQL that makes a session's commits wait for the server's disk.
 pub(super) const WAIT_FOR_DISK: &str =
     "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
 
-/// SQL that also makes them wait for the synchronous replicas. It always sets a value, so that a reload cannot weaken it.
+/// SQL that makes a session's commits wait for the synchronous replicas too. It always sets a value, so that a reload
+/// of the server's configuration cannot weaken it.
 pub(super) const WAIT_FOR_REPLICAS: &str = "SELECT set_config('synchronous_commit', \
     CASE WHEN setting IN ('local', 'off') THEN 'on' ELSE setting END, false) FROM current_setting('synchronous_commit') AS setting";
 
 const IGNORES_REPLICA: &str = "synchronous_commit is local, so commits do not wait for the synchronous replica and a failover can lose them; \
     set synchronous_commit = on for this role";
 
-/// What a login gets from the server, its role, its database and its URL.
+/// The settings that decide how durable a login's commits are. They come from the server, the role, the database and
+/// the URL.
 pub(crate) struct Durability {
     /// The value of `synchronous_commit`.
     pub synchronous_commit: String,
@@ -37,7 +40,7 @@ pub(crate) struct Durability {
 }
 
 impl Durability {
-    /// Asks a session that is not set up yet.
+    /// Reads the settings. The session must not be set up yet, because that changes `synchronous_commit`.
     pub async fn of(connection: &mut PgConnection) -> sqlx::Result<Self> {
         let row = raw_sql(sqlx::AssertSqlSafe(Self::query())).fetch_one(connection).await?;
         FromRow::from_row(&row).map(Self::from_row)
@@ -57,10 +60,13 @@ impl Durability {
         Self { synchronous_commit, names_replicas, waits_for_replica, fsync, full_page_writes }
     }
 
-    /// All that weakens the server's promises, in words.
+    /// A message for each setting that can lose commits.
     pub fn messages(&self) -> Vec<String> {
-        let replica = self.ignores_replica().then(|| IGNORES_REPLICA.to_owned());
-        self.warnings().iter().map(Warning::to_string).chain(replica).collect()
+        let mut messages = Vec::from_iter(self.warnings().iter().map(Warning::to_string));
+        if self.ignores_replica() {
+            messages.push(IGNORES_REPLICA.to_owned());
+        }
+        messages
     }
 
     fn ignores_replica(&self) -> bool {
@@ -68,17 +74,24 @@ impl Durability {
     }
 
     fn warnings(&self) -> Vec<Warning> {
-        let warnings = [
-            (!self.fsync, Warning::PostgresUnsafe("fsync")),
-            (!self.full_page_writes, Warning::PostgresUnsafe("full_page_writes")),
-            (self.synchronous_commit == "off", Warning::PostgresAsynchronous),
-        ];
-        warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning)).collect()
+        let mut warnings = Vec::new();
+        if !self.fsync {
+            warnings.push(Warning::PostgresUnsafe("fsync"));
+        }
+        if !self.full_page_writes {
+            warnings.push(Warning::PostgresUnsafe("full_page_writes"));
+        }
+        if self.synchronous_commit == "off" {
+            warnings.push(Warning::PostgresAsynchronous);
+        }
+        warnings
     }
 }
 
-/// What weakens the server's promises, asked of a session that is not set up yet. Logs if the store's commits will not wait for
-/// the synchronous replicas, which the released [`Warning`] cannot say.
+/// The warnings about settings that can lose commits. The session must not be set up yet.
+///
+/// If the store's commits will not wait for the synchronous replicas, that is logged here, because the released type
+/// [`Warning`] has no variant for it.
 pub(crate) async fn check(server: &Server, connection: &mut PgConnection) -> Result<Vec<Warning>, Error> {
     let found = server.bounded(Durability::of(connection)).await;
     let found = found.map_err(|failed| server.unwritten(&server.place, &failed))?;

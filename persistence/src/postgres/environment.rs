@@ -10,7 +10,7 @@ const DEFAULT_FILES: [&str; 4] = ["root.crt", "root.crl", "postgresql.crt", "pos
 /// It has no `Debug`, because a variable may hold a password.
 #[derive(Default)]
 pub(super) struct Environment {
-    /// Those whose names begin with `PG`.
+    /// The environment variables whose names begin with `PG`.
     pub variables: BTreeMap<String, String>,
     /// The parameters of the service that `PGSERVICE` names.
     pub service: Section,
@@ -19,7 +19,7 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    /// That of this process, now.
+    /// Reads the present environment of this process.
     pub fn current() -> Result<Self, String> {
         let mut environment = Self::default();
         for (name, value) in env::vars_os() {

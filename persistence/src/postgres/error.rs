@@ -1,4 +1,5 @@
-//! Why a call failed, and what that says of its write and of its session.
+//! Classifies the failures of calls to the server: whether a write may have happened, and whether the session is still
+//! usable.
 
 use super::causes::cause_of;
 use super::trust;
@@ -30,10 +31,10 @@ pub(super) const OF_ANOTHER_SESSION: [&str; 2] = ["26000", "42P05"];
 /// What a failure means to a store, which turns it into an error of its own.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
-    /// Nothing was written, and the same may succeed later.
+    /// Nothing was written, and the same call may succeed later.
     #[error("{0}")]
     Unavailable(String),
-    /// It may have been written, or may be yet.
+    /// The write may have happened, or may still happen.
     #[error("{0}")]
     Unknown(String),
     /// Nothing was written, because the tables are not as we made them.
@@ -47,15 +48,15 @@ pub(crate) enum Error {
 /// Why a call to the server brought no answer.
 #[derive(Debug)]
 pub(crate) enum Failed {
-    /// What the driver says.
+    /// An error of the driver, or one that it passes on from the server.
     Sql(sqlx::Error),
     /// The host has refused these credentials, now or at the last attempt.
     Authentication(Arc<sqlx::Error>),
-    /// No answer for so long.
+    /// No answer came for this long.
     Silent(Duration),
-    /// Why each of several hosts is not the primary.
+    /// No host is the primary. It has the reason for each host, and their common cause.
     NoPrimary(Vec<String>, Option<Cause>),
-    /// What one of our own checks has found, and the evidence.
+    /// One of our own checks has found this cause. The text is the evidence.
     Found(Cause, String),
 }
 
@@ -78,7 +79,8 @@ impl fmt::Display for Failed {
     }
 }
 
-/// The server's own words with its SQLSTATE, or the driver's. (The driver would add a line: of the server's source.)
+/// The server's message with its SQLSTATE, or else the driver's message. The driver's own text for an error of the
+/// server would add a line number of the server's source code.
 pub(crate) fn told(error: &sqlx::Error) -> String {
     match (state(error), error.as_database_error()) {
         (Some(state), Some(said)) => format!("{} (SQLSTATE {state})", said.message()),
@@ -100,7 +102,7 @@ pub(crate) fn code(failed: &Failed) -> Option<&str> {
     }
 }
 
-/// Whether a connection failed for its credentials, its certificates or its database, which waiting does not mend.
+/// Whether a connection failed for its credentials, its certificates or its database, so that waiting does not help.
 pub(crate) fn is_misconfiguration(failed: &Failed) -> bool {
     is_tls(failed) || matches!(code(failed), Some(NOT_AUTHORIZED | WRONG_PASSWORD | "3D000" | DENIED))
 }
@@ -112,8 +114,8 @@ pub(super) fn is_failed_authentication(error: &sqlx::Error) -> bool {
     };
     match said.code() {
         WRONG_PASSWORD => true,
-        // These have other causes too, and PgBouncer has the second for all its errors. PostgreSQL may translate its message,
-        // but also names the routine that has failed.
+        // These codes have other causes too, and PgBouncer uses 08P01 for all its errors. PostgreSQL may translate its
+        // message, but it also names the routine that has failed.
         NOT_AUTHORIZED | "08P01" => {
             said.routine() == Some("auth_failed") || said.message().to_lowercase().contains("authentication failed")
         }
@@ -130,7 +132,7 @@ pub(crate) fn is_full(failed: &Failed) -> bool {
 pub(super) fn is_tls(failed: &Failed) -> bool {
     match failed {
         Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)) => true,
-        // What the TLS library says of the other side; nothing else in making a connection reports this kind.
+        // The TLS library reports a problem with the server in this way. No other step of connecting uses this kind.
         Failed::Sql(sqlx::Error::Io(why)) => why.kind() == ErrorKind::InvalidData,
         Failed::Sql(_) | Failed::Authentication(_) | Failed::Silent(_) | Failed::NoPrimary(..) | Failed::Found(..) => {
             false
@@ -138,14 +140,15 @@ pub(super) fn is_tls(failed: &Failed) -> bool {
     }
 }
 
-/// Whether the server refused a statement and goes on with the session. Otherwise nothing is known of the session, nor of what
-/// was under way on it.
+/// Whether the server refused a statement, and keeps the session open. After any other failure, the state of the
+/// session and of its statement is unknown.
 pub(crate) fn refused(failed: &Failed) -> bool {
     let Failed::Sql(sqlx::Error::Database(error)) = failed else { return false };
     error.try_downcast_ref::<PgDatabaseError>().is_some_and(|error| matches!(error.severity(), PgSeverity::Error))
 }
 
-/// Whether the server refused a statement for its load: a deadlock, a lack of resources, a lock timeout or a cancellation.
+/// Whether the server refused a statement for its load: a deadlock, a lack of resources, a lock timeout or a
+/// cancellation.
 pub(crate) fn is_transient(failed: &Failed) -> bool {
     refused(failed)
         && code(failed).is_some_and(|code| ["40", "53", LOCK_NOT_AVAILABLE, "57"].iter().any(|it| code.starts_with(it)))
@@ -156,21 +159,24 @@ pub(crate) fn hit_read_only(failed: &Failed) -> bool {
     code(failed) == Some(READ_ONLY)
 }
 
-/// Whether a session may be used again after `answer`. A read-only one may not, because a new one may reach the primary.
+/// Whether a session may be used again after `answer`. A read-only one may not, because a new one may reach the
+/// primary.
 pub(crate) fn keeps_session<T>(answer: &Result<T, Failed>) -> bool {
     answer.as_ref().err().is_none_or(|failed| {
         refused(failed) && !matches!(cause_of(failed), Some(Cause::ReadOnly | Cause::TransactionMode))
     })
 }
 
-/// Whether a statement that commits by itself has surely written nothing. A cancellation (class 57) may come while the commit is
-/// already on the disk, and a session that ended may have committed before.
+/// Whether a statement that commits by itself has surely written nothing. A cancellation (class 57) may come while the
+/// commit is already on the disk, and a session that ended may have committed before.
 pub(crate) fn is_rolled_back(failed: &Failed) -> bool {
     refused(failed) && code(failed).is_some_and(|code| !code.starts_with("57"))
 }
 
-/// Whether a table, a column or a value is not as we made it (classes 22, 23 and 42: our statements are fixed and tested), or the
-/// server finds data damaged. A privilege that was taken away is no damage, because it can be given back.
+/// Whether a table, a column or a value is not as we made it, or the server finds its data damaged.
+///
+/// Our statements are fixed and tested, so an error of the classes 22, 23 or 42 means that the tables have changed. A
+/// missing privilege is no damage, because it can be granted again.
 pub(super) fn is_damage(failed: &Failed) -> bool {
     const CORRUPT: [&str; 5] = ["22", "23", "42", "XX001", "XX002"];
     match code(failed) {

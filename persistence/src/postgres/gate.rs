@@ -1,8 +1,9 @@
 //! Paces the logins that a host has refused.
 //!
-//! Providers block an address after a few failed logins, and each further one prolongs the block. A process logs in from many
-//! places: pools, elections and probes, each with its own retries. So all logins of a process pass this one gate. After a
-//! refusal it lets one through after each pause, and answers the others with that refusal. Changed credentials pass at once.
+//! Providers block an address after a few failed logins, and each further one prolongs the block. A process logs in
+//! from many places: pools, elections and probes, each with its own retries. So all logins of a process pass this one
+//! gate. After a refusal it lets one through after each pause, and answers the others with that refusal. Changed
+//! credentials pass at once.
 
 use super::error::{Failed, is_failed_authentication};
 use super::host::Host;
@@ -21,10 +22,10 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(120);
 /// The most refusals that are remembered. Those of credentials that were replaced are dropped first.
 const MAX_REFUSALS: usize = 256;
 
-/// A global, because a host counts the logins of all stores together, and those share nothing else.
+/// The gate is global, because a host counts the logins of all stores together, and the stores share nothing else.
 static GATE: LazyLock<Gate> = LazyLock::new(Gate::new);
 
-/// Connects to `host` and logs in within `limit`, unless the same credentials must wait there.
+/// Connects to `host` and logs in within `limit`. While these credentials are paused, it fails with their last refusal.
 pub(super) async fn log_in(host: &Host, limit: Duration) -> Result<PgConnection, Failed> {
     // Boxed, because the state of TLS would enlarge every future that connects.
     GATE.pass(Credentials::of(host), within(limit, Box::pin(host.connect()))).await
@@ -35,7 +36,7 @@ pub(super) fn remembers_refusal(host: &Host) -> bool {
     GATE.refusals().contains_key(&Credentials::of(host))
 }
 
-/// A hash of a host and of all that it judges a login by.
+/// A hash of a host's address and of the credentials for it: the user, database, password and certificate.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Credentials(Vec<u8>);
 
@@ -73,7 +74,7 @@ impl Gate {
         self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// T11: runs `login`, unless `credentials` were refused and it is not their turn.
+    /// Runs `login`, unless `credentials` were refused and their next retry is not due.
     async fn pass<T>(
         &self,
         credentials: Credentials,
@@ -100,7 +101,7 @@ impl Gate {
         }
     }
 
-    /// `None` for credentials that are not refused.
+    /// Fails if `credentials` must wait. Otherwise it returns their retry, or `None` if they were not refused.
     fn admit(&self, credentials: &Credentials) -> Result<Option<Retry<'_>>, Failed> {
         let mut refusals = self.refusals();
         let Some(refusal) = refusals.get_mut(credentials) else { return Ok(None) };
@@ -113,8 +114,10 @@ impl Gate {
     }
 }
 
-/// The one retry that is under way. Unless it succeeds, its end begins a longer pause. That includes a caller that gives up,
-/// and any error, because a block shows as a closed port, as silence, or as a pooler's own error.
+/// The one retry that is under way for some credentials.
+///
+/// Unless the login has succeeded, dropping this begins a longer pause. That holds for any error, and for a caller that
+/// gives up, because a provider's block may look like a closed port, like silence, or like a pooler's own error.
 struct Retry<'a> {
     gate: &'a Gate,
     credentials: Credentials,

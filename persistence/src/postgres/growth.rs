@@ -1,4 +1,7 @@
-//! When an elastic pool takes another session: its callers wait, and the server has room.
+//! Decides when an elastic pool opens another session: when its callers have waited too long, and the server has room.
+//!
+//! An elastic pool always may have one session. Any further one is an *extra* session, which it closes again when that
+//! is idle or the server runs short of connections.
 
 use sqlx::postgres::PgConnection;
 use std::time::Duration;
@@ -19,7 +22,7 @@ pub(super) const IDLE_FOR: Duration = Duration::from_secs(10);
 /// How far one pool may grow.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Limits {
-    /// Extra sessions leave so many more connections free than usual.
+    /// How many connections extra sessions leave free at the server, in addition to [`HEADROOM`].
     pub reserve: u32,
     pub max_sessions: Option<usize>,
 }
@@ -30,40 +33,44 @@ impl Limits {
     }
 }
 
+/// The timers of one elastic pool.
 pub(super) struct Growth {
-    /// When the window began, and how long callers have waited in it.
-    waited: (Instant, Duration),
+    window_began: Instant,
+    /// How long callers have waited in the current window.
+    waited: Duration,
     paused_until: Instant,
+    /// When the server's room was last checked.
     checked: Instant,
 }
 
 impl Growth {
     pub fn new(now: Instant) -> Self {
-        Self { waited: (now, Duration::ZERO), paused_until: now, checked: now }
+        Self { window_began: now, waited: Duration::ZERO, paused_until: now, checked: now }
     }
 
     /// When a caller that begins to wait `now` may add a session.
     pub fn due(&mut self, now: Instant) -> Instant {
-        if now - self.waited.0 > WINDOW {
-            self.waited = (now, Duration::ZERO);
+        if now - self.window_began > WINDOW {
+            self.begin_window(now);
         }
-        self.paused_until.max(now + PATIENCE.saturating_sub(self.waited.1))
+        self.paused_until.max(now + PATIENCE.saturating_sub(self.waited))
     }
 
     pub fn note_wait(&mut self, waited: Duration) {
-        self.waited.1 += waited;
+        self.waited += waited;
     }
 
-    /// A session is being added.
-    pub fn begin(&mut self, now: Instant) {
-        self.waited = (now, Duration::ZERO);
+    /// Counts the callers' waits from zero again, as it must when a session is added.
+    pub fn begin_window(&mut self, now: Instant) {
+        self.window_began = now;
+        self.waited = Duration::ZERO;
     }
 
     pub fn pause(&mut self, now: Instant) {
         self.paused_until = now + PAUSE;
     }
 
-    /// Whether the caller is to check the room.
+    /// Whether a check of the server's room is due. If so, the caller must make it, and the next is due later.
     pub fn take_check(&mut self, now: Instant) -> bool {
         let is_due = now - self.checked >= CHECK_EVERY;
         if is_due {
@@ -83,6 +90,7 @@ pub(super) async fn has_room(connection: &mut PgConnection, reserve: u32) -> sql
              (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user) \
                  - count(*) FILTER (WHERE usename = session_user) \
          ) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL";
-    Ok(sqlx::query_scalar::<_, bool>(ROOM).bind(HEADROOM + reserve.cast_signed()).fetch_all(connection).await?
-        == [true])
+    let wanted = HEADROOM + reserve.cast_signed();
+    let rows = sqlx::query_scalar::<_, bool>(ROOM).bind(wanted).fetch_all(connection).await?;
+    Ok(rows == [true])
 }

@@ -1,4 +1,7 @@
-//! Keeps the pooled sessions of a store on one server, and off those that leases have left behind (K13).
+//! Keeps the pooled sessions of a store on one server, and off a former primary.
+//!
+//! After a failover, a former primary may still accept writes. Each grant of a lease names the timeline on which the
+//! leader made it, so a store can refuse a server whose timeline is earlier.
 
 use super::backend::Backend;
 use super::primary::Primary;
@@ -12,7 +15,7 @@ use tokio::sync::watch;
 
 #[derive(Default)]
 pub(crate) struct History {
-    /// The grants of this process, and the era of the last one that was read.
+    /// The timeline of this process's grants, and the era of the last one that was read.
     grants: Mutex<Option<(watch::Receiver<Option<Timeline>>, u32)>>,
     /// [`Backend::started`] of the newest session.
     newest: AtomicI64,
@@ -23,18 +26,23 @@ impl History {
         *self.grants.lock().unwrap_or_else(abort_or_recover) = Some((grants, 0));
     }
 
-    /// The timeline of the last grant. With a new era, an operator has given up the server that `primary` remembers.
+    /// The timeline of the last grant.
+    ///
+    /// A new era means that an operator has given up the server which `primary` remembers, so `primary` then forgets
+    /// it.
     pub(super) fn granted(&self, primary: &Primary) -> Option<Timeline> {
         let mut grants = self.grants.lock().unwrap_or_else(abort_or_recover);
-        let (grants, era) = grants.as_mut()?;
+        let (grants, last_era) = grants.as_mut()?;
         let granted = (*grants.borrow())?;
-        if std::mem::replace(era, granted.era) < granted.era {
+        if granted.era > *last_era {
             primary.forget();
         }
+        *last_era = granted.era;
         Some(granted)
     }
 
-    /// A name may lead to another server now, while the former one still answers the older sessions.
+    /// Notes the server of a new session. The host's name may lead to another server now, while the former server still
+    /// answers the older sessions.
     pub(super) fn note_new_session(&self, backend: Backend) {
         self.newest.store(backend.started, Ordering::Relaxed);
     }
@@ -44,25 +52,25 @@ impl History {
     }
 }
 
-/// Fails if `session` is on an earlier timeline than `granted`. A system that is another, or is not known, is not compared.
+/// Fails if `session` is on an earlier timeline than `granted`.
+///
+/// Timelines are compared only within one system, which is a primary with its replicas. A server of another system, or
+/// of an unknown one, passes.
 pub(super) async fn check(session: &mut Session, granted: Option<Timeline>, limit: Duration) -> Result<(), Failed> {
-    let Some(Timeline { server: granted, .. }) = granted.filter(|it| it.server.number > 1 && it.server.system != 0)
-    else {
+    let Some(Timeline { server: granted, .. }) = granted else { return Ok(()) };
+    if granted.number <= 1 || granted.system == 0 {
         return Ok(());
-    };
-    let Session { connection, endpoint, .. } = session;
-    match timeline::read(connection, limit).await? {
-        Some(own)
-            if own < granted.number && timeline::read_system(connection, limit).await? == Some(granted.system) =>
-        {
-            Err(Failed::NoPrimary(
-                vec![format!(
-                    "{endpoint} is a former primary: it is on timeline {own}, and leases were granted on timeline {}",
-                    granted.number
-                )],
-                None,
-            ))
-        }
-        Some(_) | None => Ok(()),
     }
+
+    let Session { connection, endpoint, .. } = session;
+    let Some(own) = timeline::read(connection, limit).await? else { return Ok(()) };
+    if own >= granted.number || timeline::read_system(connection, limit).await? != Some(granted.system) {
+        return Ok(());
+    }
+
+    let why = format!(
+        "{endpoint} is a former primary: it is on timeline {own}, and leases were granted on timeline {}",
+        granted.number
+    );
+    Err(Failed::NoPrimary(vec![why], None))
 }

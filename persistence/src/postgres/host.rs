@@ -19,7 +19,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// `HOST:PORT`, for people.
+    /// `HOST:PORT`, as messages show it.
     pub fn endpoint(&self) -> String {
         let driver = &self.driver;
         let name = driver.get_socket().map_or_else(|| driver.get_host().to_owned(), |it| it.display().to_string());
@@ -38,12 +38,13 @@ impl Host {
     }
 
     async fn connect_as_configured(&self) -> sqlx::Result<PgConnection> {
-        // The driver would look an IPv6 address in brackets up as a name.
+        // The driver would take an IPv6 address in brackets for a name, and try to resolve it.
         let driver = self.driver.clone().host(self.driver.get_host().trim_matches(['[', ']']));
 
         if self.claim.is_none() && !self.relay.is_needed(socket_folder(&driver).is_none()) {
             match driver.connect().await {
-                // The driver cannot read every certificate, such as version 1, even though it verifies none.
+                // The driver cannot parse some certificates, such as those of version 1, even though it verifies none.
+                // The relay can, so try that.
                 Err(error) if matches!(tls_error(&error), Some(rustls::Error::InvalidCertificate(_))) => {}
                 connected => return connected,
             }
@@ -51,7 +52,8 @@ impl Host {
         self.relay.connect(&driver, self.claim.clone()).await
     }
 
-    /// What libpq does under `sslmode=prefer` when it has refused the server's certificate.
+    /// Falls back to a connection without TLS, as libpq does under `sslmode=prefer` after refusing the server's
+    /// certificate.
     async fn connect_without_tls(&self, refusal: sqlx::Error) -> sqlx::Result<PgConnection> {
         static WARNING: Once = Once::new();
 
@@ -71,7 +73,7 @@ impl Host {
                 });
                 Ok(connection)
             }
-            // The server or the URL insists on TLS, so the certificate is what has to be mended.
+            // The server or the URL insists on TLS, so report the refused certificate, which is what must be fixed.
             Err(sqlx::Error::Configuration(_)) => Err(refusal),
             Err(error) if state(&error) == Some(NOT_AUTHORIZED) && !is_failed_authentication(&error) => Err(refusal),
             Err(error) => Err(error),

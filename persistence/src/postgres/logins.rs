@@ -1,4 +1,4 @@
-//! Remembers whether the database refuses a store's password, and logs when that changes (U12).
+//! Remembers whether the database refuses a store's password, and logs when that changes.
 
 use super::gate;
 use super::host::Host;
@@ -7,13 +7,13 @@ use leasehold_model::unit::{PASSWORD_ADVICE, PASSWORD_REFUSED};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// For each host, whether it has refused the password. A refusal stays until a login succeeds or the credentials change. An
-/// acceptance stays only until a login fails.
+/// For each host, whether it has refused the password. A refusal stays until a login succeeds or the credentials
+/// change. An acceptance stays only until a login fails.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Logins(Arc<Mutex<BTreeMap<String, bool>>>);
 
 impl Logins {
-    /// Takes in the outcome of a login at `host`.
+    /// Records the outcome of a login at `host`.
     pub fn note(&self, host: &Host, has_succeeded: bool) {
         let server = host.endpoint();
         let mut hosts = self.0.lock().unwrap_or_else(abort_or_recover);

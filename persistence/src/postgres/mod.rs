@@ -1,4 +1,7 @@
-//! What every store on PostgreSQL needs. Nothing here knows a store.
+//! What every store on PostgreSQL needs. Nothing here depends on a particular store.
+//!
+//! A *session* is one connection to the server. A *timeline* is PostgreSQL's number for a history of writes, and each
+//! promotion of a replica begins a later one. A *pooler* is a proxy such as PgBouncer.
 //!
 //! | Part | Job |
 //! | --- | --- |
@@ -13,7 +16,7 @@
 //! | `pooler` | Whether a pooler shares our sessions, at the start or later |
 //! | `durability` | What commits wait for |
 //! | `error` | Whether a failed write was refused, or has an unknown outcome |
-//! | `causes` | What `status` calls a failure |
+//! | `causes` | The causes of failures that `status` reports |
 
 pub(crate) mod address;
 pub(crate) mod backend;

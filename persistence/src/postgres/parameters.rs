@@ -1,6 +1,7 @@
 //! The parameters of a URL: which of libpq's it may have, and what they ask for.
 //!
-//! What is not understood is refused: the driver would only log it, and `sslmod=verify-full` would pass for no wish at all.
+//! An unknown parameter is refused. The driver would only log it, so a typo such as `sslmod=verify-full` would silently
+//! leave the server unverified.
 
 use super::environment::Environment;
 use super::passfile;
@@ -11,7 +12,7 @@ use sqlx::postgres::PgConnectOptions;
 use std::env;
 use std::time::Duration;
 
-/// Read here.
+/// The parameters that this crate interprets.
 const OURS: [&str; 25] = [
     "sslmode",
     "sslrootcert",
@@ -39,9 +40,10 @@ const OURS: [&str; 25] = [
     "keepalives_count",
     "tcp_user_timeout",
 ];
-/// Left to the driver.
+/// The parameters that are passed on to the driver.
 const DRIVERS: [&str; 3] = ["user", "dbname", "options"];
-/// Accepted with the values that every connection satisfies. A variable is listed if ignoring it would be less safe.
+/// The parameters that are accepted only with values which every connection of ours satisfies. Each has its name, its
+/// environment variable if ignoring that would be less safe, and those values.
 const FIXED: [(&str, Option<&str>, &[&str]); 5] = [
     ("target_session_attrs", Some("PGTARGETSESSIONATTRS"), &["read-write", "primary", "any", "prefer-standby"]),
     ("gssencmode", Some("PGGSSENCMODE"), &["disable", "prefer"]),
@@ -50,11 +52,11 @@ const FIXED: [(&str, Option<&str>, &[&str]); 5] = [
     ("sslcompression", None, &["0"]),
 ];
 
-/// Linux takes no longer keepalive times, and no more probes.
+/// Linux's limits for keepalive times and for the number of probes.
 const MAX_SECONDS: u32 = 32_767;
 const MAX_PROBES: u32 = 127;
 
-/// Said instead of quoting what may be part of a password.
+/// The advice that errors give instead of quoting text which may be part of a password.
 pub(super) const ENCODE: &str =
     "percent-encode special characters: in a password write %3F for ?, %2F for /, %40 for @, %26 for & and %25 for %";
 
@@ -70,13 +72,13 @@ impl Setting {
         File::new(self.name, &self.value)
     }
 
-    /// The error for its value.
+    /// The error that refuses this value.
     pub fn not_accepted(&self, expected: &str) -> String {
         format!("{}: {:?} is not accepted; expected {expected}", self.name, self.value)
     }
 }
 
-/// The parameters of a URL, and what stands in for those that it lacks.
+/// The parameters of a URL, and the environment that supplies those which it lacks.
 pub(crate) struct Parameters<'a> {
     pairs: Vec<(&'a str, &'a str)>,
     environment: Environment,
@@ -89,6 +91,7 @@ impl<'a> Parameters<'a> {
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             if !known().any(|known| known == key) {
+                // In these two cases the unknown key may be a piece of a password, so the error must not quote it.
                 if query.contains('@') {
                     return Err(format!("what follows its ? is not a list of known parameters; {ENCODE}"));
                 }
@@ -138,7 +141,7 @@ impl<'a> Parameters<'a> {
         Ok(values)
     }
 
-    /// A variable, unless it is empty.
+    /// An environment variable, unless it is empty.
     pub fn variable(&self, name: &'static str) -> Option<Setting> {
         let value = self.environment.variables.get(name)?.trim();
         if value.is_empty() {
@@ -147,7 +150,7 @@ impl<'a> Parameters<'a> {
         Some(Setting { name, value: value.to_owned() })
     }
 
-    /// What stands in for a `key` that the URL lacks: its value in the service's section, or else `variable`.
+    /// The fallback for a `key` that the URL lacks: its value in the service's section, or else `variable`.
     pub fn inherited(&self, key: &'static str, variable: &'static str) -> Option<Setting> {
         match self.environment.service.get(key) {
             Some(value) if !value.is_empty() => Some(Setting { name: key, value: value.clone() }),
@@ -163,7 +166,8 @@ impl<'a> Parameters<'a> {
         Ok(self.text(key)?.map(|value| Setting { name: key, value }))
     }
 
-    /// The value of `key`, or else of `variable`, which must be `accepted`. An empty `key` leaves the variable in force.
+    /// The value of `key`, or else of `variable`, which must be `accepted`. An empty `key` leaves the variable in
+    /// force.
     pub fn choice(
         &self,
         key: &'static str,
@@ -190,12 +194,12 @@ impl<'a> Parameters<'a> {
         number.map(Some).ok_or_else(|| format!("{key}: {text:?} is not accepted; expected a number from 0 to {max}"))
     }
 
-    /// `None` also for 0, which asks for the default.
+    /// The value of `key` as a duration. It is `None` if the key is missing or 0, which both ask for the default.
     pub fn seconds(&self, key: &str) -> Result<Option<Duration>, String> {
         Ok(self.number(key, MAX_SECONDS)?.filter(|it| *it > 0).map(|it| Duration::from_secs(it.into())))
     }
 
-    /// `None` also for 0, which sets no limit.
+    /// The limit on sessions. It is `None` if the key is missing or 0, which both set no limit.
     pub fn max_sessions(&self) -> Result<Option<usize>, String> {
         Ok(self.number("max_sessions", u16::MAX.into())?.filter(|it| *it > 0).map(|it| it as usize))
     }
@@ -205,7 +209,7 @@ impl<'a> Parameters<'a> {
         let drivers = self.pairs.iter().filter(|(key, _)| DRIVERS.contains(key));
         // The driver takes a plus for a space, and a hash for the end.
         let drivers = drivers.map(|(key, value)| format!("&{key}={}", value.replace('+', "%2B").replace('#', "%23")));
-        // A password keeps the driver from reading passfiles: it would log a line that it cannot read.
+        // An empty password keeps the driver from reading passfiles. It would log any line that it cannot parse.
         format!("password={}", drivers.collect::<String>())
     }
 
@@ -229,12 +233,14 @@ impl<'a> Parameters<'a> {
         })
     }
 
-    /// The password that is not in the URL, and the advice for its refusal.
+    /// Finds the password for a URL that has none: in `PGPASSWORD`, a named passfile, or `~/.pgpass`. Returns it with
+    /// the advice to give if it is refused.
     pub fn password(&self, connect: &PgConnectOptions) -> Result<Option<(String, String)>, String> {
-        // It is not trimmed: any character may belong to it.
+        // This variable is not trimmed, because spaces may belong to the password.
         if let Some(password) = self.environment.variables.get("PGPASSWORD").filter(|password| !password.is_empty()) {
             return Ok(Some(with_advice(password.clone(), "PGPASSWORD")));
         }
+
         let of_file = |file: File| {
             let origin =
                 format!("the passfile {file}: the rest of the first line that fits, with \\\\ for a backslash");
@@ -243,6 +249,7 @@ impl<'a> Parameters<'a> {
         if let Some(named) = self.setting("passfile", "PGPASSFILE")? {
             return Ok(of_file(named.to_file())?);
         }
+
         let Some(file) = env::home_dir().map(|home| home.join(".pgpass")).filter(|file| file.exists()) else {
             return Ok(None);
         };
@@ -258,7 +265,7 @@ fn with_advice(password: String, origin: &str) -> (String, String) {
     (password, format!("the password is from {origin}{blanks}"))
 }
 
-/// `None` for an incomplete escape, invalid UTF-8 or a NUL.
+/// Decodes percent escapes. Returns `None` for an incomplete escape, invalid UTF-8 or a NUL.
 fn decoded(text: &str) -> Option<String> {
     let is_complete = text.split('%').skip(1).all(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 2);
     percent_decode_str(text).decode_utf8().ok().filter(|it| is_complete && !it.contains('\0')).map(String::from)

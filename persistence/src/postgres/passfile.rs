@@ -1,6 +1,6 @@
 //! libpq's passfile: `host:port:database:user:password` on each line, `*` for any, `\:` and `\\` in a field.
 //!
-//! Not left to the driver, which logs a line that it cannot read, with the password in it.
+//! The driver could read it too, but logs any line that it cannot parse, with the password in it.
 
 use leasehold_credentials::{Error, File};
 use sqlx::postgres::PgConnectOptions;
@@ -12,7 +12,7 @@ use std::path::Path;
 /// Says, without showing any of it, why the file cannot be used.
 pub(super) fn password(file: &File, connect: &PgConnectOptions) -> Result<Option<String>, Error> {
     let content = file.read()?;
-    // Unlike libpq, this lets the group read: Kubernetes mounts secrets so.
+    // Unlike libpq, this accepts a file that the group may read, because Kubernetes mounts secrets with that mode.
     if let Some(mode) = file.mode().filter(|mode| mode & 0o027 != 0) {
         return Err(file.error(format_args!("is open to others (mode {mode:o}): chmod 600, or 640 for its group")));
     }
@@ -27,6 +27,7 @@ fn find(text: &str, connect: &PgConnectOptions) -> Result<Option<String>, String
         |field: &str| host.starts_with('/') && (field == "localhost" || Path::new(field) == Path::new(host));
     let user = connect.get_username();
     let wanted = [host, &port, connect.get_database().unwrap_or(user), user];
+
     let mut first_malformed = None;
     for (number, line) in (1..).zip(text.lines()) {
         let [place @ .., password] = &fields(line.trim_end_matches('\r'))[..] else { continue };
@@ -42,18 +43,22 @@ fn find(text: &str, connect: &PgConnectOptions) -> Result<Option<String>, String
             return Ok(Some(password.clone()));
         }
     }
-    // libpq skips such a line too. It may be the one that was meant to fit.
-    first_malformed.map_or(Ok(None), |number| Err(format!("line {number} is not host:port:database:user:password")))
+
+    // A malformed line is skipped, as in libpq. But if no line fits, it may be the one that was meant, so report it.
+    match first_malformed {
+        Some(number) => Err(format!("line {number} is not host:port:database:user:password")),
+        None => Ok(None),
+    }
 }
 
-/// At most five: a colon of the password need not be escaped.
+/// Splits a line into at most five fields, so that a colon in the password need not be escaped.
 fn fields(line: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
     let mut characters = line.chars();
     while let Some(character) = characters.next() {
-        let last = fields.len() == 5;
+        let is_in_password = fields.len() == 5;
         match character {
-            ':' if !last => fields.push(String::new()),
+            ':' if !is_in_password => fields.push(String::new()),
             '\\' => fields.last_mut().expect("one at least").push(characters.next().unwrap_or('\\')),
             other => fields.last_mut().expect("one at least").push(other),
         }

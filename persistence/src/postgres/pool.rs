@@ -1,7 +1,10 @@
-//! A few sessions of one purpose, handed out one at a time.
+//! A pool of sessions, which it lends to one caller at a time.
 //!
-//! Reads and writes have pools of their own, so that neither waits for the other. Elastic pools share their sessions, and
-//! can all work on one.
+//! Reads and writes have pools of their own, so that neither waits for the other. A pair of *elastic* pools shares its
+//! sessions instead. It can work with a single one, and opens more only as [`growth`] allows.
+//!
+//! A pool lends only sessions that are on the current primary, as far as it can tell. A session whose statement got no
+//! answer is *lost*: the statement may still commit, so the session must be ended at the server.
 
 use super::backend::{Backend, Fate};
 use super::error::{hit_read_only, keeps_session, refused};
@@ -20,33 +23,33 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// A session that was idle for so long is checked before anything is written on it: else the first write
-/// after a restart of the server had an unknown outcome.
+/// A session that was idle for this long is checked before it is lent. Otherwise the first write after a restart of the
+/// server would have an unknown outcome.
 const ASK_AFTER: Duration = Duration::from_secs(1);
 
-/// How often the end of a lost session is looked for.
+/// How often the pool checks whether a lost session has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// How long a batch of writes waits for a lock. Other calls stand behind it.
+/// How long a batch of writes waits for a lock. It is short, because other calls queue behind the batch.
 const WRITERS_WAIT: Duration = Duration::from_millis(50);
 
-/// What the sessions of a pool are for. No plan of theirs reads a whole table.
+/// What the sessions of a pool are for, which decides their planner settings. All of them avoid scans of whole tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// Statements that find what belongs to one record.
     Reads,
-    /// The same for a tool, which may be pointed at a replica. Only these sessions may be read-only.
+    /// As `Reads`, but for a tool, which may be pointed at a replica. Only these sessions may be read-only.
     Inspection,
-    /// Statements that write many records at once. What they look up one by one they say themselves, with LATERAL; their joins
-    /// would compare each row with each if they were not hashed.
+    /// Statements that write many records at once. Their joins are hashed, since nested loops would compare every row
+    /// with every other. Where they need lookups row by row, they say so with LATERAL.
     Writes,
-    /// Statements that look up every row by its key. They are planned once, perhaps while the tables are empty, so
-    /// `ORDER BY` must decide between indexes.
+    /// Statements that look up every row by its key. They are planned once, perhaps while the tables are empty, so they
+    /// must choose their index with `ORDER BY`.
     Lookups,
 }
 
 impl Purpose {
-    /// SQL that sets a session to it.
+    /// The SQL that configures a session for this purpose.
     fn settings(self) -> String {
         let own = match self {
             Self::Reads | Self::Inspection => "SET enable_nestloop = on".to_owned(),
@@ -87,27 +90,28 @@ impl Drop for Counted {
     }
 }
 
-/// See the module's documentation.
+/// A handle to a pool. Clones share their sessions.
 #[derive(Clone)]
 pub(crate) struct Pool {
     pub server: Arc<Server>,
     purpose: Purpose,
+    /// Limits how many sessions are lent at a time.
     permits: Arc<Semaphore>,
     sessions: Arc<Sessions>,
 }
 
 #[derive(Default)]
 struct Sessions {
-    /// The one that was used last is at the end.
+    /// The idle sessions, with the most recently used one last.
     idle: Mutex<Vec<Member>>,
-    /// How many there are. It also signals that one has become idle.
+    /// How many sessions there are, lent or idle. Its receivers are also woken when one becomes idle.
     count: watch::Sender<usize>,
-    /// Only an elastic pool has it.
+    /// `None` unless the pool is elastic.
     growth: Option<Mutex<Growth>>,
     limits: Limits,
-    /// Its callers wait here in order of arrival.
+    /// Callers wait for this lock in the order of their arrival.
     queue: tokio::sync::Mutex<()>,
-    /// Held while it opens an extra session.
+    /// Held while an extra session is opened.
     adding: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -138,14 +142,14 @@ impl Lent {
 }
 
 impl Pool {
-    /// A pool of up to `size` sessions, of which `first` is one. That is not set up yet.
+    /// A pool of up to `size` sessions. It sets `first` up, and keeps it as one of them.
     pub async fn open(server: &Arc<Server>, size: usize, purpose: Purpose, first: Session) -> Result<Self, Error> {
         let permits = Arc::new(Semaphore::new(size));
         let pool = Self { server: Arc::clone(server), purpose, permits, sessions: Arc::default() };
         pool.adopt(first).await.map(|()| pool)
     }
 
-    /// Pools that lend up to `sizes` sessions at a time. They have more than `first` only as [`growth`] allows.
+    /// Two elastic pools that lend up to `sizes` sessions at a time. They start with the one session `first`.
     pub async fn open_elastic(
         server: &Arc<Server>,
         sizes: [usize; 2],
@@ -157,7 +161,7 @@ impl Pool {
         pools[0].adopt(first).await.map(|()| pools)
     }
 
-    /// The same without a session until the first use.
+    /// As [`Self::open_elastic`], but the pools have no session until their first use.
     pub fn elastic(server: &Arc<Server>, sizes: [usize; 2], purpose: Purpose, limits: Limits) -> [Self; 2] {
         let growth = Some(Growth::new(Instant::now()).into());
         let sessions = Arc::new(Sessions { growth, limits, ..Sessions::default() });
@@ -171,7 +175,8 @@ impl Pool {
 
     async fn adopt(&self, first: Session) -> Result<(), Error> {
         let member = self.set_up(first, self.count()).await;
-        member.map(|it| self.put(it)).map_err(|failed| self.server.unwritten(&self.server.place, &failed))
+        self.put(member.map_err(|failed| self.server.unwritten(&self.server.place, &failed))?);
+        Ok(())
     }
 
     /// See [`TableGroup::prepare`].
@@ -186,13 +191,13 @@ impl Pool {
     pub async fn read(&self, statement: Query<'_, Postgres, PgArguments>) -> Result<Vec<PgRow>, Error> {
         let mut lent = self.lend().await?;
         let answer = self.server.bounded(statement.fetch_all(lent.connection())).await;
-        // A lost session that read leaves nothing behind.
+        // A lost session need not be ended here, because a read leaves nothing to commit.
         let _ = self.give_back(lent, &answer);
         answer.map_err(|failed| self.server.unwritten(&self.server.place, &failed))
     }
 
-    /// Awaits a statement on the session of `backend`, for up to the statement timeout while it makes progress. It sends and
-    /// receives about `bytes`.
+    /// Awaits a statement on the session of `backend`, for up to the statement timeout while it makes progress. It
+    /// sends and receives about `bytes`.
     pub async fn await_answer<T>(
         &self,
         backend: Backend,
@@ -204,6 +209,7 @@ impl Pool {
 
     fn put(&self, member: Member) {
         locked(&self.sessions.idle).push(member);
+        // Wake the caller that waits for an idle session.
         self.sessions.count.send_modify(|_| {});
     }
 
@@ -215,18 +221,20 @@ impl Pool {
         locked(&self.sessions.idle).pop()
     }
 
-    /// A session that lives and is on the primary, as far as can be told.
+    /// Lends a session that is alive and on the primary, as far as the pool can tell.
     ///
     /// # Errors
     /// [`Error::Unavailable`] when there is none.
     pub async fn lend(&self) -> Result<Lent, Error> {
-        let (limit, place) = (self.server.timeouts().silence, &self.server.place);
-        let (busy, deadline) =
-            (|_| Error::Unavailable(format!("{place}: no session was free within {limit:?}")), Instant::now() + limit);
+        let limit = self.server.timeouts().silence;
+        let deadline = Instant::now() + limit;
+        let place = &self.server.place;
+        let busy = |_| Error::Unavailable(format!("{place}: no session was free within {limit:?}"));
         let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned())
             .await
             .map_err(busy)?
             .expect("it is never closed");
+
         locked(&self.sessions.idle).retain(|member| self.is_current(member));
         loop {
             let member = match timeout_at(deadline, self.source()).await.map_err(busy)? {
@@ -241,22 +249,31 @@ impl Pool {
         }
     }
 
+    /// Waits for an idle session, or decides that the caller opens a new one.
     async fn source(&self) -> Source {
-        let (_first, mut count) = (self.sessions.queue.lock().await, self.sessions.count.subscribe());
+        let _first_in_queue = self.sessions.queue.lock().await;
+        let mut count = self.sessions.count.subscribe();
         loop {
-            let (has_none, began) = (*count.borrow_and_update() == 0, Instant::now());
+            let has_none = *count.borrow_and_update() == 0;
+            let began = Instant::now();
             if let Some(member) = self.pop() {
                 return Source::Idle(Box::new(member));
             }
-            let Some(growth) = self.sessions.growth.as_ref().filter(|_| !has_none) else {
+
+            // A pool that is not elastic opens a session for each permit. An elastic one does so only for its first.
+            let Some(growth) = &self.sessions.growth else { return Source::New(self.count()) };
+            if has_none {
                 return Source::New(self.count());
-            };
+            }
+
             let due = locked(growth).due(began);
             if timeout_at(due, count.changed()).await.is_ok() {
                 locked(growth).note_wait(began.elapsed());
                 continue;
             }
-            locked(growth).begin(Instant::now());
+
+            // Callers have waited too long. Open an extra session in the background, and go on waiting.
+            locked(growth).begin_window(Instant::now());
             if self.sessions.limits.allow(*count.borrow() + 1)
                 && let Ok(alone) = Arc::clone(&self.sessions.adding).try_lock_owned()
             {
@@ -269,7 +286,8 @@ impl Pool {
         }
     }
 
-    /// Callers meanwhile take whichever session is free first.
+    /// Opens an extra session, and makes it idle if the server has room. Meanwhile, callers take whichever session is
+    /// free first.
     async fn add_extra(&self) {
         let added = match self.fresh(self.count()).await {
             Ok(member) => self.if_room(member).await,
@@ -279,14 +297,19 @@ impl Pool {
                 None
             }
         };
-        added.into_iter().for_each(|member| self.put(member));
+        if let Some(member) = added {
+            self.put(member);
+        }
     }
 
     fn pause_growth(&self) {
-        self.sessions.growth.iter().for_each(|growth| locked(growth).pause(Instant::now()));
+        if let Some(growth) = &self.sessions.growth {
+            locked(growth).pause(Instant::now());
+        }
     }
 
-    /// Closes an extra session unless the server and the limits have room for it.
+    /// Returns `member` if the server and the limits have room for it, and otherwise closes it. The pool's only session
+    /// is not closed for lack of room.
     async fn if_room(&self, mut member: Member) -> Option<Member> {
         let has_room =
             self.server.bounded(growth::has_room(&mut member.session.connection, self.sessions.limits.reserve)).await;
@@ -297,7 +320,8 @@ impl Pool {
                 self.close_later(member);
                 None
             }
-            // A server that hides its limits refuses a session when it is full.
+            // If the server refuses the query, the session stays. Such a server still refuses new sessions when it is
+            // full.
             _ => keeps_session(&has_room).then_some(member),
         }
     }
@@ -307,8 +331,11 @@ impl Pool {
         tokio::spawn(async move { server.close(session).await });
     }
 
+    /// Returns an idle session if it may be lent, and otherwise drops it.
     async fn if_usable(&self, mut member: Member) -> Option<Member> {
-        // A session that is being added is counted, and may yet be refused. This one could then be the last.
+        // From time to time, close the extra sessions that are idle, or for which the server has no room. This waits
+        // while a session is being added: that one is counted but may yet be refused, and `member` would then be the
+        // last.
         if let Some(growth) = &self.sessions.growth
             && let Ok(_alone) = self.sessions.adding.try_lock()
             && *self.sessions.count.borrow() > 1
@@ -319,18 +346,24 @@ impl Pool {
                 .for_each(|it| self.close_later(it));
             member = self.if_room(member).boxed().await?;
         }
-        // Reads never fail for being on a read-only server, so they rely on what other sessions have found.
+
+        // A read does not fail on a read-only server. So a session is also checked after any other has found that out.
         let is_trusted = member.used.elapsed() < ASK_AFTER && member.checked_after == self.server.read_only_sessions();
         let granted = self.granted();
-        let new_grant = granted.filter(|_| std::mem::replace(&mut member.granted, granted) != granted);
-        let is_usable = (is_trusted || self.check(&mut member).boxed().await.is_ok())
-            && (new_grant.is_none()
-                || history::check(&mut member.session, new_grant, self.server.timeouts().silence)
-                    .boxed()
-                    .await
-                    .is_ok())
-            && self.is_current(&member);
-        is_usable.then_some(member)
+        if !is_trusted && self.check(&mut member).boxed().await.is_err() {
+            return None;
+        }
+
+        // The session's timeline is compared once with each new grant.
+        if granted.is_some() && member.granted != granted {
+            member.granted = granted;
+            let limit = self.server.timeouts().silence;
+            if history::check(&mut member.session, granted, limit).boxed().await.is_err() {
+                return None;
+            }
+        }
+
+        if self.is_current(&member) { Some(member) } else { None }
     }
 
     fn granted(&self) -> Option<Timeline> {
@@ -341,27 +374,33 @@ impl Pool {
         self.server.is_current(&member.session) && self.server.history.is_on_newest_server(member.backend)
     }
 
-    /// Boxed, because connecting would enlarge the future of every statement.
+    /// Opens a new session. The future is boxed, because connecting would enlarge the future of every statement.
     fn fresh(&self, counted: Counted) -> BoxFuture<'_, Result<Member, Failed>> {
         Box::pin(async { self.set_up(self.server.connect().await?, counted).await })
     }
 
     async fn set_up(&self, mut session: Session, _counted: Counted) -> Result<Member, Failed> {
-        let (server, connection) = (&self.server, &mut session.connection);
+        let server = &self.server;
+        let connection = &mut session.connection;
         server.set_up(connection).await?;
         server.bounded(raw_sql(AssertSqlSafe(self.purpose.settings())).execute(&mut *connection)).await?;
         let backend = server.bounded(Backend::of(connection)).await?;
+
         let mut member =
             Member { session, backend, used: Instant::now(), checked_after: 0, granted: self.granted(), _counted };
         self.check(&mut member).await?;
-        // A grant that does not bind only has the older sessions replaced.
-        history::check(&mut member.session, member.granted.filter(|it| it.is_binding), server.timeouts().silence)
-            .await?;
+
+        // Only a binding grant can refuse a new session. Any other grant only makes the pool replace its older
+        // sessions.
+        let binding = member.granted.filter(|it| it.is_binding);
+        history::check(&mut member.session, binding, server.timeouts().silence).await?;
+
         server.history.note_new_session(backend);
         Ok(member)
     }
 
-    /// A read-only session is closed. Its writes would fail for good, and its reads may be stale.
+    /// Fails if the session does not answer or is read-only. Writes on a read-only one would keep failing, and its
+    /// reads may be stale.
     async fn check(&self, member: &mut Member) -> Result<(), Failed> {
         member.checked_after = self.server.read_only_sessions();
         match self.server.check_writable(&mut member.session, self.server.timeouts().silence).await {
@@ -376,32 +415,42 @@ impl Pool {
         self.put(lent.member);
     }
 
-    /// Takes a session back after an answer, or after an error that left it as it was. Any other is closed.
+    /// Takes a session back after `answer`, or closes it if the failure has left it unusable. Returns it as lost if its
+    /// statement may still be running.
     pub fn give_back<T>(&self, lent: Lent, answer: &Result<T, Failed>) -> Option<Lost> {
         if keeps_session(answer) {
             self.put_back(lent);
             return None;
         }
+
         if answer.as_ref().is_err_and(hit_read_only) {
             self.server.note_read_only();
         }
-        (!answer.as_ref().is_err_and(refused)).then(|| Lost { backend: lent.backend(), permit: Some(lent.permit) })
+        if answer.as_ref().is_err_and(refused) {
+            return None;
+        }
+        Some(Lost { backend: lent.backend(), permit: Some(lent.permit) })
     }
 
-    /// Ends a lost session at the server and waits until it is gone: what it had under way is committed by then, or never will be. If that
-    /// cannot be had it is given back, to be [watched](super::unsettled::Unsettled::watch).
+    /// Ends a lost session at the server, and waits until it is gone. By then its statement is committed, or never will
+    /// be.
+    ///
+    /// If the session cannot be ended, it is returned, and the caller must [watch](super::unsettled::Unsettled::watch)
+    /// it.
     pub async fn bury(&self, mut lost: Lost) -> Option<Lost> {
         let ended = timeout(self.server.timeouts().silence, self.end(lost.backend)).await;
         let why = match ended {
             Ok(Ok(Fate::Ended)) => return None,
             Ok(Ok(Fate::Ending | Fate::Committing)) => "its commit may wait for a synchronous standby".to_owned(),
             Ok(Err(failed)) => {
-                // The server is away. Whoever calls meanwhile is to be told so at once, and not to wait for a place.
+                // The server is unreachable. Free the permit, so that other callers fail at once instead of waiting for
+                // it.
                 lost.permit = None;
                 failed.to_string()
             }
             Err(_) => "it goes on".to_owned(),
         };
+
         let session = lost.backend.process;
         tracing::warn!(place = self.server.place, session, why, "a lost session could not be ended");
         Some(lost)
@@ -421,7 +470,7 @@ impl Pool {
         }
     }
 
-    /// Says good-bye, so that the server need not notice.
+    /// Closes the idle sessions properly, so that the server need not wait to find them dead.
     pub async fn close(&self) {
         while let Some(member) = self.pop() {
             self.server.close(member.session).await;
@@ -429,12 +478,12 @@ impl Pool {
     }
 }
 
-/// A session whose fate is unknown.
+/// A session whose last statement may still be running at the server.
 #[must_use]
 #[derive(Debug)]
 pub(crate) struct Lost {
     pub backend: Backend,
-    /// Its place among the sessions: as long as it is at the server, no other one is made in its stead.
+    /// Its permit. While this is held, the pool opens no other session in its place.
     permit: Option<OwnedSemaphorePermit>,
 }
 

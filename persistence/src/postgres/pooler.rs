@@ -1,7 +1,11 @@
-//! Keeps a store off a pooler in transaction mode, which gives each statement any session, and the lock with it.
+//! Keeps a store from working through a pooler in transaction mode.
 //!
-//! The mode is checked before the first setting is made. It may be switched later, so a connection through a pooler claims its
-//! session, and the relay guards that. The first sign of another session revokes all claims, until the check passes again (U17).
+//! In that mode, each transaction may run on a different session of the server. A store would lose its settings, its
+//! prepared statements and its advisory lock to other clients.
+//!
+//! So the mode is *checked* before the first setting is made. It may also be switched later. Therefore each connection
+//! through a pooler *claims* its session by marking it with a setting, and the relay tests for that mark in each
+//! transaction. The first sign of another session revokes all claims, and nothing is sent until the check passes again.
 
 use super::backend::Backend;
 use super::error::{is_full, refused, state, told};
@@ -16,17 +20,18 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// With several idle sessions a pooler may happen to give us the right one; hardly so often.
+/// How often the check is repeated. With several idle sessions, a pooler may give us the same one by chance, but is
+/// unlikely to do so this often.
 const ROUNDS: usize = 4;
 /// The pause after a check that has failed.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A claimed session has a setting of this name, followed by the number of its process.
 const MARK: &str = "leasehold.session_";
 
-/// Why nothing is sent.
+/// The error text for a statement that is not sent.
 pub(super) const SHARED: &str = "a pooler shares this process's sessions with other clients";
 
-/// What one store knows of a pooler before its database.
+/// What one store knows of a pooler in front of its database.
 #[derive(Default)]
 pub(crate) struct Pooler(Mutex<State>);
 
@@ -34,10 +39,10 @@ pub(crate) struct Pooler(Mutex<State>);
 struct State {
     /// Whether the check has ever passed.
     has_passed: bool,
-    /// Set from a sign or a failed check until the check passes: when that is due.
+    /// While transaction mode is suspected: when the next check is due.
     suspected: Option<Instant>,
     claims: Vec<Weak<Claim>>,
-    /// Our sessions that may still be in the pool.
+    /// The sessions of revoked claims. They may still be in the pooler's pool, with our settings and locks.
     revoked: Vec<Backend>,
 }
 
@@ -50,12 +55,15 @@ impl Pooler {
         self.state().has_passed
     }
 
-    /// Fails while only the check may be sent.
+    /// Fails while transaction mode is suspected. Only the check may be sent then.
     pub fn allow(&self) -> Result<(), Failed> {
-        self.state().suspected.map_or(Ok(()), |_| Err(Failed::Found(Cause::TransactionMode, SHARED.to_owned())))
+        if self.state().suspected.is_some() {
+            return Err(Failed::Found(Cause::TransactionMode, SHARED.to_owned()));
+        }
+        Ok(())
     }
 
-    /// A statement has met another session than its own.
+    /// Suspects transaction mode, because a statement has met another session than its own. This revokes all claims.
     pub(super) fn suspect(&self) {
         let state = &mut *self.state();
         if state.suspected.replace(Instant::now()).is_none() {
@@ -81,7 +89,7 @@ impl Pooler {
         claim
     }
 
-    /// Takes in what the check has `seen` of transaction mode.
+    /// Records the result of a check. `seen` is its evidence of transaction mode, if it found any.
     fn judge(&self, seen: Option<String>) -> Result<(), Failed> {
         let mut state = self.state();
         if let Some(seen) = seen {
@@ -89,10 +97,12 @@ impl Pooler {
             let evidence = format!("a pooler in transaction mode is between ({seen})");
             return Err(Failed::Found(Cause::TransactionMode, evidence));
         }
+
         if state.suspected.take().is_some() {
             tracing::info!("the pooler is in session mode again");
         }
-        (state.has_passed, state.revoked) = (true, Vec::new());
+        state.has_passed = true;
+        state.revoked = Vec::new();
         Ok(())
     }
 }
@@ -109,7 +119,8 @@ impl Claim {
     /// The SQLSTATE of an unknown setting.
     pub const TEST_FAILED: &str = "42704";
 
-    /// A statement that fails on any other session. It takes no snapshot, so any other may follow it.
+    /// A statement that fails on any session but the claimed one. It takes no snapshot, so any statement may follow it
+    /// in its transaction. `None` until the session is marked.
     pub fn test(&self) -> Option<String> {
         self.backend.get().map(|backend| format!("SHOW {MARK}{}", backend.process))
     }
@@ -141,21 +152,25 @@ fn end_if_marked() -> String {
 }
 
 impl Server {
-    /// A new session that may have settings, locks and prepared statements.
+    /// Opens a session that is safe for settings, locks and prepared statements.
     pub async fn connect(&self) -> Result<Session, Failed> {
         if self.pooler.state().suspected.is_some_and(|due| Instant::now() < due) {
             self.pooler.allow()?;
         }
+
         let address = self.address().await;
         let limit = address.connect_timeout.unwrap_or(self.timeouts().connect);
         let mut session = self.primary.connect(&address, limit).await?;
         let host = address.hosts.iter().find(|it| it.endpoint() == session.endpoint).unwrap_or(&address.hosts[0]);
+
         if !self.pooler.has_passed() || self.pooler.allow().is_err() {
             self.pooler.judge(Box::pin(self.check_mode(&mut session.connection, host, limit)).await?)?;
         }
+
         if !is_pooled(&mut session.connection, limit).await? {
             return Ok(session);
         }
+        // Behind a pooler, connect again, this time with a claim.
         self.close(session).await;
         Box::pin(self.connect_guarded(host, limit)).await
     }
@@ -165,13 +180,13 @@ impl Server {
         let mut session = self.primary.dial(&Host { claim: Some(Arc::clone(&claim)), ..host.clone() }, limit).await?;
         within(limit, claim.mark(&mut session.connection)).await?;
         if self.host_count() > 1 {
-            // It notes the session's timeline.
+            // Asking for the role records the server's timeline in the session.
             self.primary.role(&mut session, limit).await?;
         }
         Ok(session)
     }
 
-    /// What tells of transaction mode, if anything does. It takes a second session for a moment.
+    /// Checks for transaction mode, and returns the evidence if it finds any. It needs a second session for a moment.
     async fn check_mode(
         &self,
         first: &mut PgConnection,
@@ -183,57 +198,68 @@ impl Server {
                 Err(error) if refused(&error) => {
                     tracing::warn!(%error, "our sessions stay in the pool; restart the pooler")
                 }
-                ended => _ = ended?,
+                ended => drop(ended?),
             }
         }
+
         let mut second = match self.primary.dial(host, limit).await {
-            // In transaction mode it would have got the session of the first, which is idle.
+            // A full pooler is in session mode. In transaction mode, `second` would have got the idle session of
+            // `first`.
             Err(failed) if is_full(&failed) => return Ok(None),
             second => second?,
         };
-        let seen = within(self.timeouts().silence * 4, look(first, &mut second.connection)).await?;
+        let seen = within(self.timeouts().silence * 4, compare_sessions(first, &mut second.connection)).await?;
         self.close(second).await;
+
         if seen.is_some() {
-            // The owner of the session that the pooler hands out first may never meet another, and so notice nothing.
-            // If the statement ends that session, it fails.
+            // The connection that has claimed the session which the pooler hands out first may keep getting that
+            // session, and so notice nothing. End the session if it is marked. The statement then fails, which is
+            // expected.
             within(limit, raw_sql(AssertSqlSafe(end_if_marked())).execute(first)).await.ok();
         }
         Ok(seen)
     }
 }
 
-/// The driver names a time zone in its login. A pooler logs in by itself, and sets that afterwards.
+/// Whether a pooler is in between. The driver sets a time zone when it logs in, so the setting's source is `client`. A
+/// pooler makes its own login and sets the zone afterwards, which gives it another source.
 async fn is_pooled(connection: &mut PgConnection, limit: Duration) -> Result<bool, Failed> {
     let ask = raw_sql("SELECT FROM pg_settings WHERE name = 'TimeZone' AND source <> 'client'");
     match within(limit, ask.fetch_all(connection)).await {
-        // The guard does no harm without a pooler.
+        // If the server does not tell, assume a pooler. The guard does no harm without one.
         Err(failed) if refused(&failed) => Ok(true),
         rows => Ok(!rows?.is_empty()),
     }
 }
 
-/// What tells of a pooler, if anything does. Between two of the first connection's statements the second one takes a
-/// session for a transaction: a pooler either gives it the first one's, or the first one another than before.
-async fn look(first: &mut PgConnection, second: &mut PgConnection) -> Result<Option<String>, sqlx::Error> {
+/// Looks for evidence of transaction mode by comparing the sessions of two connections.
+///
+/// Between two statements of `first`, `second` holds a session in an open transaction. A pooler in transaction mode
+/// then either gives `second` the session of `first`, or gives `first` another session than before.
+async fn compare_sessions(first: &mut PgConnection, second: &mut PgConnection) -> Result<Option<String>, sqlx::Error> {
     let mut own = None;
     for _ in 0..ROUNDS {
         let before = backend(first).await?;
         match raw_sql("BEGIN").execute(&mut *second).await {
-            // A pooler in statement mode allows no transaction. PgBouncer has the same code for a server that is down.
+            // A pooler in statement mode allows no transaction. PgBouncer uses the same code for a server that is down,
+            // which a query on `first` rules out.
             Err(error) if state(&error) == Some("08P01") => return backend(first).await.map(|_| Some(told(&error))),
             begun => begun?,
         };
         let other = backend(second).await?;
         let after = backend(first).await?;
         raw_sql("COMMIT").execute(&mut *second).await?;
-        if other == before || after != before || *own.get_or_insert(before) != before {
+
+        let first_ever = *own.get_or_insert(before);
+        if other == before || after != before || first_ever != before {
             return Ok(Some(format!("one connection met the sessions {before} and {after}, another one {other}")));
         }
     }
     Ok(None)
 }
 
-/// The session that serves the connection now. Not prepared: some poolers take no prepared statements.
+/// The process id of the session that serves the connection now. The query is not prepared, because some poolers refuse
+/// that.
 async fn backend(connection: &mut PgConnection) -> Result<i32, sqlx::Error> {
     raw_sql("SELECT pg_backend_pid()").fetch_one(connection).await?.try_get(0)
 }

@@ -1,4 +1,7 @@
-//! Finds the primary among the hosts of a URL. A former primary may accept writes too; the latest timeline decides.
+//! Finds the primary among the hosts of a URL.
+//!
+//! After a failover, a former primary may accept writes too. Of the servers that do, the one with the latest timeline
+//! is the primary.
 
 use super::address::Address;
 use super::causes::{cause_of, cause_of_all};
@@ -22,9 +25,12 @@ const OTHERS_WITHIN: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     ReadOnly,
-    /// With its timeline, unless it refuses to say.
+    /// It accepts writes. This has its timeline, unless it refuses to tell that.
     Writable(Option<u32>),
 }
+
+/// What connecting to one host gives: a session if the host accepts writes, and `None` if it is read-only.
+type HostAnswer = Result<Option<Session>, Failed>;
 
 #[derive(Debug)]
 struct Latest {
@@ -32,8 +38,10 @@ struct Latest {
     timeline: u32,
 }
 
-/// Remembers the writable server with the latest timeline, until that is read-only or its port is closed. A server that is
-/// only silent, full or starting may still accept the writes of others.
+/// Remembers the writable server with the latest timeline.
+///
+/// That server is forgotten only when it is read-only or its port is closed. A server that is merely silent, full or
+/// starting may still accept the writes of other processes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Primary {
     latest: watch::Sender<Option<Latest>>,
@@ -41,50 +49,71 @@ pub(crate) struct Primary {
 }
 
 impl Primary {
-    /// Connects to the only host, or to the primary among several. All are tried at once, so that a dead one costs little time.
-    /// `limit` counts unless the URL has a `connect_timeout`.
+    /// Connects to the only host, or to the primary among several. All are tried at once, so that a dead one costs
+    /// little time. Each host gets `limit`, unless the URL has a `connect_timeout`.
     pub async fn connect(&self, address: &Address, limit: Duration) -> Result<Session, Failed> {
         let limit = address.connect_timeout.unwrap_or(limit);
         if let [only] = &address.hosts[..] {
             return self.dial(only, limit).await;
         }
+
         let attempt = |host| async move { (Host::endpoint(host), self.connect_if_writable(host, limit).await) };
         let mut attempts: FuturesUnordered<_> = address.hosts.iter().map(attempt).collect();
         let mut answers = Vec::new();
-        while let Some(answer) = attempts.next().await {
-            let is_usable = matches!(&answer.1, Ok(Some(session)) if self.replaced(session.timeline).is_none());
-            answers.push(answer);
+        while let Some((endpoint, answer)) = attempts.next().await {
+            let is_usable = matches!(&answer, Ok(Some(session)) if self.replaced(session.timeline).is_none());
+            answers.push((endpoint, answer));
             if is_usable {
                 break;
             }
         }
+
+        // Give the other hosts a moment, because one of them may have a later timeline.
         answers.extend(attempts.take_until(sleep(OTHERS_WITHIN)).collect::<Vec<_>>().await);
-        let causes = Vec::from_iter(answers.iter().map(|(_, answer)| match answer {
-            Ok(session) => session.is_none().then_some(Cause::ReadOnly),
-            Err(failed) => cause_of(failed),
-        }));
-        let (mut reasons, mut misconfigured, mut is_outage) = (Vec::new(), None, false);
-        for (endpoint, answer) in answers {
-            let why = match answer {
-                Ok(Some(session)) => match self.replaced(session.timeline) {
-                    None => return Ok(session),
-                    Some(why) => format!("{endpoint} is a former primary: {why}"),
-                },
-                Ok(None) => format!("{endpoint} is read-only"),
-                Err(failed) if is_misconfiguration(&failed) => format!("{endpoint}: {}", misconfigured.insert(failed)),
-                Err(failed) => {
-                    is_outage = true;
-                    format!("{endpoint}: {failed}")
-                }
-            };
-            reasons.push(why);
-        }
-        reasons.sort();
-        // A replica may refuse a login that the absent primary would accept.
-        Err(misconfigured.filter(|_| !is_outage).unwrap_or(Failed::NoPrimary(reasons, cause_of_all(&causes))))
+        self.choose(answers)
     }
 
-    async fn connect_if_writable(&self, host: &Host, limit: Duration) -> Result<Option<Session>, Failed> {
+    /// Picks the primary's session from the answers of the hosts, or explains why there is none.
+    fn choose(&self, answers: Vec<(String, HostAnswer)>) -> Result<Session, Failed> {
+        let causes = Vec::from_iter(answers.iter().map(|(_, answer)| match answer {
+            Ok(Some(_)) => None,
+            Ok(None) => Some(Cause::ReadOnly),
+            Err(failed) => cause_of(failed),
+        }));
+
+        let mut reasons = Vec::new();
+        let mut misconfigured = None;
+        let mut is_outage = false;
+        for (endpoint, answer) in answers {
+            match answer {
+                Ok(Some(session)) => match self.replaced(session.timeline) {
+                    None => return Ok(session),
+                    Some(why) => reasons.push(format!("{endpoint} is a former primary: {why}")),
+                },
+                Ok(None) => reasons.push(format!("{endpoint} is read-only")),
+                Err(failed) => {
+                    reasons.push(format!("{endpoint}: {failed}"));
+                    if is_misconfiguration(&failed) {
+                        misconfigured = Some(failed);
+                    } else {
+                        is_outage = true;
+                    }
+                }
+            }
+        }
+
+        // A refused login is final only if every host has answered. A replica may refuse one that the absent primary
+        // accepts.
+        if let Some(failed) = misconfigured
+            && !is_outage
+        {
+            return Err(failed);
+        }
+        reasons.sort();
+        Err(Failed::NoPrimary(reasons, cause_of_all(&causes)))
+    }
+
+    async fn connect_if_writable(&self, host: &Host, limit: Duration) -> HostAnswer {
         let mut session = self.dial(host, limit).await?;
         match self.role(&mut session, limit).await? {
             Role::Writable(_) => Ok(Some(session)),
@@ -102,7 +131,8 @@ impl Primary {
         if matches!(&connection, Err(Failed::Sql(sqlx::Error::Io(why))) if why.kind() == ErrorKind::ConnectionRefused) {
             self.record(&endpoint, None);
         }
-        // A full pooler accepts the login, and lets the first request wait. A slow server is slow at both.
+
+        // A full pooler accepts the login at once, and then lets the first request wait. A slow server is slow at both.
         let mut connection = connection?;
         match within(limit.saturating_sub(began.elapsed()), connection.ping()).await {
             Ok(()) => Ok(Session { connection, endpoint, timeline: None }),
@@ -114,7 +144,7 @@ impl Primary {
         }
     }
 
-    /// Asks the server, and remembers its answer.
+    /// Asks the server for its role and timeline, and remembers the answer.
     pub async fn role(&self, session: &mut Session, limit: Duration) -> Result<Role, Failed> {
         let Session { connection, endpoint, .. } = session;
         if within(limit, is_read_only(connection)).await? {
@@ -127,7 +157,10 @@ impl Primary {
         Ok(Role::Writable(timeline))
     }
 
-    /// A host's own timeline may go down, after `pg_upgrade` or a restore.
+    /// Records the timeline of a host, or with `None` that it is not known to accept writes.
+    ///
+    /// Another host replaces the remembered one only with a later timeline. The remembered host's own answer always
+    /// counts, because its timeline may go down after `pg_upgrade` or a restore.
     fn record(&self, endpoint: &str, timeline: Option<u32>) {
         self.latest.send_modify(|latest| {
             if latest.as_ref().is_none_or(|it| it.endpoint == endpoint || Some(it.timeline) < timeline) {
@@ -143,7 +176,8 @@ impl Primary {
 
     /// Says which server has replaced the one on `timeline`, if any has.
     pub fn replaced(&self, timeline: Option<u32>) -> Option<String> {
-        let (own, latest) = (timeline?, self.latest.borrow());
+        let own = timeline?;
+        let latest = self.latest.borrow();
         let Latest { endpoint, timeline } = latest.as_ref().filter(|it| it.timeline > own)?;
         Some(format!("{endpoint} has accepted writes on timeline {timeline}, which is later than {own}"))
     }

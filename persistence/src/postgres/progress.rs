@@ -1,12 +1,14 @@
-//! Tells a slow statement from one whose answer is lost. The first gets the whole statement timeout. The second is given up
-//! after the silence, so that its caller still has time to look it up.
+//! Tells a slow statement from one whose answer is lost, by asking the server whether it is still working on it.
+//!
+//! A slow statement gets the whole statement timeout. One whose answer is lost is given up after [`Timeouts::silence`],
+//! so that its caller still has time to look up the outcome.
 
 use super::backend::Backend;
 use super::{Failed, Server, Timeouts};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A statement that moves so many bytes may take the whole statement timeout for that. The server shows no progress meanwhile.
+/// Transferring this many bytes may take the whole statement timeout, and the server shows no progress meanwhile.
 const LARGE_BYTES: u32 = 1 << 20;
 /// How long asking the server about a statement may take, on a new session.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
@@ -26,7 +28,8 @@ pub(super) async fn await_answer<T>(
     bytes: usize,
     answer: impl Future<Output = sqlx::Result<T>>,
 ) -> Result<T, Failed> {
-    let (timeouts, began) = (server.timeouts(), Instant::now());
+    let timeouts = server.timeouts();
+    let began = Instant::now();
     let stalled = async {
         sleep(first_wait(timeouts, bytes)).await;
         // Boxed, because connecting would enlarge the future of every statement.
@@ -34,6 +37,7 @@ pub(super) async fn await_answer<T>(
             sleep(timeouts.silence).await;
         }
     };
+
     tokio::select! {
         biased;
         answer = answer => answer.map_err(Failed::Sql),
@@ -43,7 +47,8 @@ pub(super) async fn await_answer<T>(
     }
 }
 
-/// `false` also if the server cannot be asked. Ending the session is tried next, and logs why.
+/// Whether `backend` is running a statement. It is also `false` if the server cannot be asked. The error is not logged
+/// here, because the attempt to end the session comes next, and logs it.
 async fn is_working(server: &Server, backend: Backend) -> bool {
     let ask = async { backend.is_working(&mut server.connect_briefly().await.ok()?.connection).await.ok() };
     timeout(ASK_WITHIN, ask).await == Ok(Some(true))

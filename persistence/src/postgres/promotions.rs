@@ -20,14 +20,15 @@ pub(crate) struct Pace {
 }
 
 pub(crate) const MANAGER: Pace = Pace { ask: Duration::from_millis(200), reconnect: Duration::from_secs(2) };
-/// There may be many executors, and their grants tell them too.
+/// Executors ask less often, because there may be many of them, and their grants also tell them of a promotion.
 pub(crate) const EXECUTOR: Pace = Pace { ask: Duration::from_millis(500), reconnect: Duration::from_secs(30) };
 
-/// The further pause of a standby that hears its leader.
+/// How much longer a standby waits before it reconnects, while it has a stream from the leader.
 const RECONNECT_BESIDE_LEADER: Duration = Duration::from_secs(30);
 /// The pause before a host is tried again that could not be asked.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// How often a host is connected to that refuses to tell its timeline. It logs each refusal.
+/// How often to reconnect to a host that refuses to tell its timeline. It is seldom, because the server logs each
+/// refusal.
 const RECONNECT_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 
 /// Keeps [`Server::primary`] current until the returned tasks are dropped.
@@ -35,7 +36,8 @@ pub(crate) fn watch(server: &Arc<Server>, runtime: &Handle, pace: Pace) -> JoinS
     watch_unless(server, runtime, pace, &watch::channel(false).1)
 }
 
-/// The same, but a writable host is seldom connected to again while `leader_watches`. A leader that finds a promotion resigns.
+/// As [`watch()`], but it seldom reconnects to a writable host while `leader_watches` is true. The leader does the
+/// watching then, and resigns if it finds a promotion.
 pub(crate) fn watch_unless(
     server: &Arc<Server>,
     runtime: &Handle,
@@ -68,9 +70,11 @@ async fn watch_host(server: Arc<Server>, index: usize, pace: Pace, mut leader_wa
     }
 }
 
+/// Polls the host at `index` until it accepts writes. Returns its timeline, unless it refuses to tell that.
 async fn wait_until_writable(server: &Server, index: usize, pace: Pace) -> Result<Option<u32>, Failed> {
     server.pooler.allow()?;
-    let (address, limit) = (server.address().await, server.timeouts().connect);
+    let address = server.address().await;
+    let limit = server.timeouts().connect;
     let mut session = server.primary.dial(&address.hosts[index], address.connect_timeout.unwrap_or(limit)).await?;
     loop {
         match server.primary.role(&mut session, limit).await? {

@@ -1,7 +1,7 @@
 //! A store's schema, its groups of tables, and their versions.
 //!
-//! A build refuses a group of a newer version, and ignores groups, tables and columns that it does not know. So what older
-//! builds must run beside goes into a new group, which is made when it is first needed.
+//! A build refuses a group of a newer version, and ignores groups, tables and columns that it does not know. So a
+//! feature that must not lock older builds out gets a new group of tables, which is made when it is first needed.
 
 use super::{Error, Failed, Server};
 use crate::migrations::migrator;
@@ -24,9 +24,11 @@ pub(crate) struct Schema {
 pub(crate) struct TableGroup {
     /// The table that records its versions. Each group of a schema has its own.
     pub versions: &'static str,
-    /// Version, description and SQL, oldest first. A version before the first cannot be migrated. Never edit released SQL.
+    /// Version, description and SQL, oldest first. A version before the first cannot be migrated. Never edit released
+    /// SQL.
     pub migrations: &'static [(i64, &'static str, &'static str)],
-    /// The newest version that this build can use. It is above the last migration if the store raises the version itself.
+    /// The newest version that this build can use. It is above the last migration if the store raises the version
+    /// itself.
     pub newest_usable: i64,
 }
 
@@ -55,10 +57,12 @@ impl TableGroup {
         server.bounded(read).await.map_err(|failed| server.refused(&failed))
     }
 
-    /// Makes or migrates the tables, and refuses those of another build. Close the session after an error: it may hold a lock.
+    /// Makes or migrates the tables, and refuses those of another build. Close the session after an error: it may hold
+    /// a lock.
     pub async fn prepare(&self, server: &Server, connection: &mut PgConnection) -> Result<(), Error> {
-        let (stored, usable, place) =
-            (self.stored_version(server, connection).await?, self.newest_usable, self.place(server));
+        let stored = self.stored_version(server, connection).await?;
+        let usable = self.newest_usable;
+        let place = self.place(server);
         if stored > usable {
             let why = format!("this build knows up to {usable}: use a newer build");
             return Err(Error::Misconfigured(format!("{place} has schema version {stored}, {why}")));
@@ -72,9 +76,12 @@ impl TableGroup {
         if self.migrations.iter().all(|(version, ..)| stored >= *version) {
             return Ok(());
         }
+
         let created = server.bounded(add_schema(connection, server.setup.schema)).await;
         created.map_err(|failed| server.refused_schema(&failed))?;
-        let (mut migrations, limit) = (migrator(self.migrations), server.timeouts().silence);
+
+        let limit = server.timeouts().silence;
+        let mut migrations = migrator(self.migrations);
         migrations.dangerous_set_table_name(self.versions);
         match timeout(limit, migrations.run_direct(None, connection, false)).await {
             Ok(migrated) => migrated.map_err(|error| self.failed_migration(server, error)),
@@ -82,15 +89,17 @@ impl TableGroup {
         }
     }
 
-    /// The SQL by which an administrator does what [`Self::prepare`] does, followed by `more`. It may be run again if the
-    /// migrations may.
+    /// The SQL by which an administrator does what [`Self::prepare`] does, followed by `more`. It can be run twice if
+    /// the migrations can.
     pub fn script(&self, schema: &Schema, more: &str) -> String {
-        let (Schema { name, .. }, versions) = (schema, self.versions);
+        let name = schema.name;
+        let versions = self.versions;
         let mut parts = vec![format!(
             "BEGIN;\nSET LOCAL search_path TO {name};\n\nCREATE TABLE IF NOT EXISTS {versions} (\n    \
              version BIGINT PRIMARY KEY, description TEXT NOT NULL, installed_on TIMESTAMPTZ NOT NULL DEFAULT now(),\n    \
              success BOOLEAN NOT NULL, checksum BYTEA NOT NULL, execution_time BIGINT NOT NULL\n);\n"
         )];
+
         for ((version, description, sql), made) in self.migrations.iter().zip(migrator(self.migrations).iter()) {
             let checksum: String = made.checksum.iter().map(|byte| format!("{byte:02x}")).collect();
             parts.push(format!(
@@ -98,6 +107,7 @@ impl TableGroup {
                  ON CONFLICT DO NOTHING;\n"
             ));
         }
+
         parts.push(format!("{more}\nCOMMIT;"));
         parts.join("\n")
     }
@@ -139,10 +149,12 @@ async fn exists(connection: &mut PgConnection, table: &str) -> sqlx::Result<bool
 /// The name and columns of a table that has no version.
 pub(crate) type Table = (&'static str, &'static str);
 
-/// Adds a table unless it is there. The first group must be made.
-pub(crate) async fn add_table(connection: &mut PgConnection, (name, columns): Table) -> sqlx::Result<()> {
+/// Adds a table unless it is there. The schema's first group must exist already.
+pub(crate) async fn add_table(connection: &mut PgConnection, table: Table) -> sqlx::Result<()> {
+    let (name, columns) = table;
     if !exists(connection, name).await? {
-        // One transaction. The lock keeps two processes from creating it at once, and blocks no write.
+        // Both statements are one transaction. The lock keeps two processes from creating the table at once, and blocks
+        // no write.
         let add = format!(
             "LOCK TABLE {FIRST_VERSIONS} IN SHARE UPDATE EXCLUSIVE MODE; CREATE TABLE IF NOT EXISTS {name} ({columns})"
         );
@@ -163,7 +175,8 @@ async fn add_schema(connection: &mut PgConnection, Schema { name, lock }: &Schem
     Ok(())
 }
 
-/// Adds a nullable text column unless it is there. Looks first, because `ALTER TABLE` locks the table and is for its owner only.
+/// Adds a nullable text column unless it is there. Looks first, because `ALTER TABLE` locks the table and is for its
+/// owner only.
 pub(crate) async fn add_text(
     connection: &mut PgConnection,
     table: &'static str,

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// PostgreSQL cuts names of applications there.
+/// PostgreSQL cuts an `application_name` to this many bytes.
 const MAX_NAME: usize = 63;
 
 /// How long a store waits for what.
@@ -49,7 +49,7 @@ pub(crate) struct Keepalives {
 }
 
 impl Keepalives {
-    /// For sessions that hold no lock between statements: 13 s.
+    /// For sessions that hold no lock between statements. The server ends a dead one after 13 s.
     pub const RELAXED: Self = Self { idle: 5, interval: 2, count: 4 };
 }
 
@@ -63,11 +63,11 @@ pub(crate) struct Setup {
     pub always_replicate: bool,
 }
 
-/// Where a store is.
+/// One store's database, with what the store has learnt about it.
 pub(crate) struct Server {
     address: Reread<Address>,
     pub(super) setup: Setup,
-    /// Names the store in errors; without a password.
+    /// Names the store in errors. It contains no password.
     pub place: String,
     pub primary: Primary,
     /// The role whose rights the sessions have. After `SET role` it is not the URL's user.
@@ -81,7 +81,7 @@ pub(crate) struct Server {
     pub causes: RecentCauses,
 }
 
-/// `name` as SQL needs it.
+/// Quotes `name` as an identifier of SQL.
 fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
@@ -93,7 +93,7 @@ fn is_of_hba(failed: &Failed) -> bool {
 }
 
 impl Server {
-    /// `cluster` is named in errors.
+    /// Parses `url`, without connecting. Errors will name `cluster`.
     ///
     /// # Errors
     /// As [`Address::parse`].
@@ -101,8 +101,18 @@ impl Server {
         let name = &setup.application[..setup.application.floor_char_boundary(MAX_NAME)];
         let address = Address::for_sessions(url, name.to_owned())?;
         let place = cluster.map_or_else(|| address.last().database(), |cluster| address.last().place(cluster));
-        let (primary, role, outlasts_errors, read_only_sessions, history, pooler, causes) = Default::default();
-        Ok(Self { address, setup, place, primary, role, outlasts_errors, read_only_sessions, history, pooler, causes })
+        Ok(Self {
+            address,
+            setup,
+            place,
+            primary: Primary::default(),
+            role: OnceLock::new(),
+            outlasts_errors: AtomicBool::new(false),
+            read_only_sessions: AtomicU64::new(0),
+            history: History::default(),
+            pooler: Arc::default(),
+            causes: RecentCauses::default(),
+        })
     }
 
     pub const fn timeouts(&self) -> &Timeouts {
@@ -142,7 +152,7 @@ impl Server {
         self.connect().await.map_err(|failed| self.refused(&failed))
     }
 
-    /// Says good-bye. If that fails, the server ends the session when it notices.
+    /// Closes a session properly. If that fails, the server ends the session once it finds it dead.
     pub async fn close(&self, session: Session) {
         within(self.timeouts().connect, sqlx::Connection::close(session.connection)).await.ok();
     }
@@ -150,11 +160,15 @@ impl Server {
     /// Sets a session's schema, timeouts and durability. `idle_session_timeout` exists from PostgreSQL 14 on.
     pub async fn set_up(&self, connection: &mut PgConnection) -> Result<(), Failed> {
         let Setup { schema: Schema { name: schema, .. }, timeouts, always_replicate, .. } = &self.setup;
-        let [lock, statement, idle_transaction] =
-            [timeouts.lock, timeouts.statement, timeouts.idle_transaction].map(|it| it.as_millis().max(1));
+        // A timeout of 0 would mean none.
+        let millis = |limit: Duration| limit.as_millis().max(1);
+        let lock = millis(timeouts.lock);
+        let statement = millis(timeouts.statement);
+        let idle_transaction = millis(timeouts.idle_transaction);
         let Keepalives { idle, interval, count } = timeouts.keepalives;
         let unacknowledged = 1000 * (idle + interval * count);
         let durability = if *always_replicate { WAIT_FOR_REPLICAS } else { WAIT_FOR_DISK };
+
         let sql = format!(
             "SET search_path TO {schema}; SET lock_timeout = {lock}; SET statement_timeout = {statement}; \
              SET idle_in_transaction_session_timeout = {idle_transaction}; SET default_transaction_isolation = 'read committed'; \
@@ -163,6 +177,7 @@ impl Server {
              SELECT set_config('idle_session_timeout', '0', false) WHERE current_setting('idle_session_timeout', true) IS NOT NULL; \
              SELECT current_user::text"
         );
+
         let rows = self.bounded(raw_sql(sqlx::AssertSqlSafe(sql)).fetch_all(connection)).await?;
         let role = rows.last().map_or(Err(sqlx::Error::RowNotFound), |row| row.try_get(0)).map_err(Failed::Sql)?;
         self.role.get_or_init(|| role);
@@ -179,7 +194,8 @@ impl Server {
         timeline::read(connection, self.timeouts().silence).await.map_err(|failed| self.failure(&self.place, &failed))
     }
 
-    /// The identifier of the system that this timeline belongs to. 0 if the server refuses to say.
+    /// The identifier that the server behind `connection` shares with its replicas. It is 0 if the server refuses to
+    /// tell it.
     pub async fn system(&self, connection: &mut PgConnection) -> Result<u64, Error> {
         let system = timeline::read_system(connection, self.timeouts().silence).await;
         system.map(Option::unwrap_or_default).map_err(|failed| self.failure(&self.place, &failed))
@@ -211,12 +227,13 @@ impl Server {
 
 /// What failures mean.
 impl Server {
-    /// From now on [`Self::failure`] and [`Self::refused`] report every error of the server as an outage, which ends no process.
+    /// From now on [`Self::failure`] and [`Self::refused`] report every error of the server as an outage, which ends no
+    /// process.
     pub fn outlast_errors(&self) {
         self.outlasts_errors.store(true, Ordering::Relaxed);
     }
 
-    /// A statement that failed at `place` and wrote nothing.
+    /// The error for a statement that failed at `place` and wrote nothing.
     pub fn unwritten(&self, place: &str, failed: &Failed) -> Error {
         if is_damage(failed) {
             return Error::Corrupt { place: place.to_owned(), what: failed.to_string() };
@@ -224,7 +241,7 @@ impl Server {
         self.outage(place, failed)
     }
 
-    /// As [`Self::unwritten`], but see [`Self::outlast_errors`].
+    /// As [`Self::unwritten`], but after [`Self::outlast_errors`] even damage is reported as an outage.
     pub fn failure(&self, place: &str, failed: &Failed) -> Error {
         if self.outlasts_errors.load(Ordering::Relaxed) && code(failed).is_some() {
             return self.outage(place, failed);
@@ -232,17 +249,21 @@ impl Server {
         self.unwritten(place, failed)
     }
 
-    /// A failure at `place` that is tried again, whatever its cause. That is noted for `status`.
+    /// Reports a failure at `place` as worth a retry, whatever its cause. A known cause is noted for `status`.
     pub fn outage(&self, place: &str, failed: &Failed) -> Error {
         if code(failed).is_some_and(|code| OF_ANOTHER_SESSION.contains(&code)) {
-            // This pooler was not recognised, so no guard has seen the sign.
+            // The statement met another session. The relay's guard would have caught that, so this pooler was not
+            // recognized.
             self.pooler.suspect();
         }
-        cause_of(failed).into_iter().for_each(|cause| self.causes.note(cause));
+        if let Some(cause) = cause_of(failed) {
+            self.causes.note(cause);
+        }
         Error::Unavailable(format!("{place}: {}{}", failed.explained(), self.missing_grant(failed)))
     }
 
-    /// A statement that commits by itself has failed: it was refused, or its outcome is unknown.
+    /// The error for a failed statement that commits by itself. Its outcome is unknown unless it was certainly rolled
+    /// back.
     pub fn failed_write(&self, failed: &Failed) -> Error {
         if is_rolled_back(failed) {
             return self.unwritten(&self.place, failed);
@@ -250,7 +271,8 @@ impl Server {
         Error::Unknown(format!("{}: {failed}", self.place))
     }
 
-    /// A failure while the store is opened. Wrong credentials, certificates or privileges will not get right by waiting.
+    /// The error for a failure while the store is opened. Wrong credentials, certificates or privileges are reported as
+    /// a misconfiguration with advice, because waiting does not fix them.
     pub fn refused(&self, failed: &Failed) -> Error {
         if cause_of(failed) == Some(Cause::TransactionMode) && !self.pooler.has_passed() {
             return Error::Misconfigured(format!("{}: {failed}; {}", self.place, Cause::TransactionMode.cure()));
@@ -258,13 +280,14 @@ impl Server {
         if !is_misconfiguration(failed) {
             return self.unwritten(&self.place, failed);
         }
+
         let Address { hosts, password_advice, .. } = self.address.last();
         let policy = &hosts[0].relay.tls.policy;
         let tls = &policy.summary;
         let advice = match code(failed) {
             _ if is_tls(failed) => format!(" ({tls})"),
             Some(WRONG_PASSWORD) => format!("; {password_advice}"),
-            // No line of pg_hba.conf fits: whether it asks for TLS is not said.
+            // No line of pg_hba.conf fits. The server does not say whether one would fit with TLS.
             Some(NOT_AUTHORIZED) if policy.encryption == Encryption::Never => {
                 format!(
                     " ({tls}: if the server takes only connections over TLS, ask for them with sslmode=verify-full and sslrootcert=FILE)"
@@ -284,7 +307,9 @@ impl Server {
         if code(failed) != Some(DENIED) {
             return self.refused(failed);
         }
-        let ([database, _, role], schema) = (self.names(), self.setup.schema.name);
+
+        let [database, _, role] = self.names();
+        let schema = self.setup.schema.name;
         let advice = format!(
             "; run GRANT CREATE ON DATABASE {database} TO {role}, or CREATE SCHEMA {schema} AUTHORIZATION {role}"
         );
@@ -301,7 +326,9 @@ impl Server {
         if code(failed) != Some(DENIED) {
             return String::new();
         }
-        let ([database, user, role], schema) = (self.names(), self.setup.schema.name);
+
+        let [database, user, role] = self.names();
+        let schema = self.setup.schema.name;
         if !refused(failed) {
             // The login failed, not a statement.
             return format!(

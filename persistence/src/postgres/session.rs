@@ -20,19 +20,21 @@ pub(crate) async fn within<T>(limit: Duration, call: impl Future<Output = sqlx::
     timeout(limit, call).await.map_or(Err(Failed::Silent(limit)), |answer| answer.map_err(Failed::Sql))
 }
 
-/// Not prepared: a pooler that takes no prepared statements is refused later, with advice.
+/// Whether the session is read-only. The query is not prepared, so that it also works through a pooler that refuses
+/// prepared statements. Such a pooler is refused later, with advice.
 pub(crate) async fn is_read_only(connection: &mut PgConnection) -> sqlx::Result<bool> {
     raw_sql("SELECT current_setting('transaction_read_only')::boolean").fetch_one(connection).await?.try_get(0)
 }
 
 /// The first row of `query`, which runs with the rights of the role that logged in.
 ///
-/// Sessions belong to that role. After `SET role`, they can neither see each other in `pg_stat_activity` nor end each other.
+/// Sessions belong to that role. After `SET role`, they can neither see each other in `pg_stat_activity` nor end each
+/// other.
 pub(crate) async fn fetch_as_login<T>(connection: &mut PgConnection, query: &str) -> sqlx::Result<Option<T>>
 where
     T: for<'r> FromRow<'r, PgRow>,
 {
-    // Both statements are one transaction, with which the change of role ends.
+    // Both statements are one transaction, so the change of role ends with the query.
     let rows = raw_sql(AssertSqlSafe(format!("SET LOCAL role = none; {query}"))).fetch_all(connection).await?;
     rows.first().map(T::from_row).transpose()
 }

@@ -6,7 +6,8 @@ use sqlx::postgres::PgConnection;
 use sqlx::{Row, raw_sql};
 use std::time::Duration;
 
-/// Hosted servers refuse some of these functions. Each query is right from the promotion on, before any checkpoint.
+/// Two ways to ask for the timeline, because hosted servers refuse some of these functions. Each is right immediately
+/// after a promotion, before any checkpoint.
 const QUERIES: [&str; 2] = [
     // The file name of any position begins with the current timeline.
     "SELECT ('x' || left(pg_walfile_name('0/1'), 8))::bit(32)::bigint",
@@ -14,7 +15,8 @@ const QUERIES: [&str; 2] = [
     "SELECT greatest((pg_control_recovery()).min_recovery_end_timeline, (pg_control_checkpoint()).timeline_id)::bigint",
 ];
 
-/// The timeline of a server that accepts writes, or `None` if it refuses every query. It never changes during a session.
+/// The timeline of a server that accepts writes, or `None` if it refuses every query. It never changes during a
+/// session.
 pub(crate) async fn read(connection: &mut PgConnection, limit: Duration) -> Result<Option<u32>, Failed> {
     Ok(first_answer(connection, &QUERIES, limit).await?.and_then(|it| it.try_into().ok()))
 }
@@ -25,6 +27,7 @@ pub(crate) async fn read_system(connection: &mut PgConnection, limit: Duration) 
     Ok(first_answer(connection, &[query], limit).await?.map(i64::cast_unsigned))
 }
 
+/// The answer to the first of `queries` that the server does not refuse.
 async fn first_answer(
     connection: &mut PgConnection,
     queries: &[&'static str],

@@ -1,7 +1,8 @@
-//! Writes that may still be committed although nobody waits for them any more: their sessions were lost, and have not ended.
+//! Tracks *unsettled* writes: those whose sessions were lost and have not ended, so that they may still be committed.
 //!
-//! A commit that waits for a synchronous standby is the case that lasts. Until it ends nobody sees what it wrote, which must not be taken for its
-//! absence (F7); and ending its session would show it to everybody, although a standby that takes over would not have it.
+//! This can last long if a commit waits for a synchronous replica. Until the wait ends, nobody sees what the commit
+//! wrote, and a reader must not conclude that it was not written. Ending the session is no remedy: that would make the
+//! write visible, although a replica that takes over would not have it.
 
 use super::backend::{Backend, Fate};
 use super::pool::Lost;
@@ -12,13 +13,13 @@ use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-/// How often it is looked whether a lost session has ended.
+/// How often to check whether a lost session has ended.
 const LOOK_AGAIN_EVERY: Duration = Duration::from_secs(1);
 
 /// A lost session, and the keys that it wrote.
 type Writes<K> = (Lost, HashSet<K>);
 
-/// See the module's documentation. `K` names what a write changes.
+/// The lost sessions of one store, with the keys that they may still write.
 #[derive(Debug)]
 pub(crate) struct Unsettled<K>(Mutex<Vec<Writes<K>>>);
 
@@ -27,12 +28,12 @@ impl<K: Eq + Hash + Send + 'static> Unsettled<K> {
         Arc::new(Self(Mutex::default()))
     }
 
-    /// Nothing is left half changed by a panic here.
     fn lost(&self) -> MutexGuard<'_, Vec<Writes<K>>> {
         self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// Keeps `keys` in mind, and the session's place among the others taken, until it has ended.
+    /// Watches a lost session until it has ended. Until then its `keys` are unsettled, and it keeps any permit that it
+    /// has.
     pub fn watch(self: &Arc<Self>, server: &Arc<Server>, lost: Lost, keys: HashSet<K>) {
         let session = lost.backend;
         self.lost().push((lost, keys));
@@ -47,7 +48,7 @@ impl<K: Eq + Hash + Send + 'static> Unsettled<K> {
         self.lost().retain(|(lost, _)| lost.backend != session);
     }
 
-    /// Makes sure that what is read of `key` from now on stays so, unless somebody writes anew.
+    /// Succeeds once no lost session can still write `key`. It tries to end those that can.
     ///
     /// # Errors
     /// [`Error::Unavailable`] while an earlier write may still be committed.
@@ -70,7 +71,7 @@ impl<K: Eq + Hash + Send + 'static> Unsettled<K> {
     }
 }
 
-/// Ends with the session, or with the store.
+/// Tries to end `session` again and again, until it has ended or the store is dropped.
 async fn watched<K: Eq + Hash + Send + 'static>(unsettled: Weak<Unsettled<K>>, server: Arc<Server>, session: Backend) {
     loop {
         tokio::time::sleep(LOOK_AGAIN_EVERY).await;

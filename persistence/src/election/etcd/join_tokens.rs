@@ -1,4 +1,5 @@
-//! The join tokens of live managers: the keys `/leasehold/CLUSTER/join-tokens/LEASE`, each under a short lease of its own.
+//! The join tokens of live managers: the keys `/leasehold/CLUSTER/join-tokens/LEASE`, each under a short lease of its
+//! own.
 
 use super::{EtcdElections, repeatable};
 use crate::cluster::Error;
@@ -9,47 +10,63 @@ use leasehold_model::Ttl;
 use leasehold_model::election::{CandidacyId, Kept};
 use tokio::sync::Mutex;
 
-/// This process's entry: its lease, and the value that is known to be under it.
+/// This process's key, once it has a lease.
 #[derive(Debug, Default)]
-pub(super) struct TokenEntry(Mutex<Option<(CandidacyId, Option<JoinTokens>)>>);
+pub(super) struct TokenEntry(Mutex<Option<Entry>>);
+
+#[derive(Debug)]
+struct Entry {
+    lease: CandidacyId,
+    /// The tokens that are known to be stored under the lease.
+    stored: Option<JoinTokens>,
+}
 
 fn keys(etcd: &EtcdElections) -> String {
     format!("{}join-tokens/", prefix(&etcd.cluster))
 }
 
 impl TokenEntry {
-    /// Writes only when the tokens have changed, or the lease has ended.
+    /// Keeps `tokens` listed. It writes the key only when the tokens have changed, or the lease has ended.
     pub async fn renew(&self, etcd: &EtcdElections, tokens: &JoinTokens) -> Result<(), Error> {
-        let mut entry = self.0.lock().await;
-        if let Some((id, _)) = *entry
-            && matches!(etcd.keep_alive(id).await?, Kept::Gone)
+        let mut kept = self.0.lock().await;
+        if let Some(Entry { lease, .. }) = *kept
+            && matches!(etcd.keep_alive(lease).await?, Kept::Gone)
         {
-            *entry = None;
+            *kept = None;
         }
-        let (id, stored) = match &mut *entry {
+
+        let entry = match &mut *kept {
             Some(entry) => entry,
             none => {
                 let ttl = Ttl::from_duration(JoinTokens::LISTED_FOR).expect("a few seconds");
-                none.insert((etcd.join(ttl).await?.0, None))
+                let (lease, _) = etcd.join(ttl).await?;
+                none.insert(Entry { lease, stored: None })
             }
         };
-        if stored.as_ref() != Some(tokens) {
-            *stored = None;
-            let (key, lease) = (format!("{}{:016x}", keys(etcd), id.0), PutOptions::new().with_lease(id.0));
-            let value = serde_json::to_vec(tokens).expect("it is all text");
-            let put = etcd.connection.call(|mut client| {
-                let (key, value, lease) = (key.clone(), value.clone(), lease.clone());
-                async move { client.put(key, value, Some(lease)).await }
-            });
-            put.await.map_err(repeatable)?;
-            *stored = Some(tokens.clone());
+        if entry.stored.as_ref() == Some(tokens) {
+            return Ok(());
         }
+
+        // If the put fails, it is unknown which tokens are stored.
+        entry.stored = None;
+        let key = format!("{}{:016x}", keys(etcd), entry.lease.0);
+        let value = serde_json::to_vec(tokens).expect("it is all text");
+        let options = PutOptions::new().with_lease(entry.lease.0);
+        let put = etcd.connection.call(|mut client| {
+            let key = key.clone();
+            let value = value.clone();
+            let options = options.clone();
+            async move { client.put(key, value, Some(options)).await }
+        });
+        put.await.map_err(repeatable)?;
+        entry.stored = Some(tokens.clone());
         Ok(())
     }
 
-    /// The lease, which the caller must end.
+    /// Forgets the key, and returns its lease, which the caller must revoke.
     pub async fn take(&self) -> Option<CandidacyId> {
-        Some(self.0.lock().await.take()?.0)
+        let entry = self.0.lock().await.take()?;
+        Some(entry.lease)
     }
 }
 

@@ -1,7 +1,8 @@
 //! The managers of a cluster on etcd, and the members of etcd.
 //!
-//! Each manager keeps the key `/leasehold/CLUSTER/managers/ADDRESS` under a long lease, which it revokes when it stops cleanly. A key without a
-//! place in the election's queue is therefore a manager that vanished, and any later leader can report it until that lease ends.
+//! Each manager keeps the key `/leasehold/CLUSTER/managers/ADDRESS` under a long lease, which it revokes when it stops
+//! cleanly. A key without a place in the election's queue is therefore a manager that vanished, and any later leader
+//! can report it until that lease ends.
 
 use super::join_tokens::{self, TokenEntry};
 use super::{EtcdElections, FORMAT, Place, repeatable};
@@ -63,23 +64,25 @@ impl EtcdRoster {
         format!("{}managers/", prefix(&self.elections.cluster))
     }
 
-    /// `lease` holds the lease, and whether the key is known to be under it.
+    /// Keeps this manager's key alive. `lease` has the key's lease, and whether the key is known to be stored under it.
     async fn renew(&self, listing: &Listing, lease: &mut Option<(CandidacyId, bool)>) -> Result<(), Error> {
         if let Some((id, _)) = *lease
             && matches!(self.elections.keep_alive(id).await?, Kept::Gone)
         {
             *lease = None;
         }
+
         if lease.is_none() {
             let ttl = Ttl::from_duration(MISSING_REPORTED_FOR).expect("less than a day");
-            *lease = Some((self.elections.join(ttl).await?.0, false));
+            let (id, _) = self.elections.join(ttl).await?;
+            *lease = Some((id, false));
         }
+
         if let Some((id, false)) = *lease {
             let put = self.elections.connection.call(|mut client| async move {
                 let value = serde_json::to_vec(listing).expect("an address is text");
-                client
-                    .put(format!("{}{}", self.keys(), listing.address), value, Some(PutOptions::new().with_lease(id.0)))
-                    .await
+                let key = format!("{}{}", self.keys(), listing.address);
+                client.put(key, value, Some(PutOptions::new().with_lease(id.0))).await
             });
             put.await.map_err(repeatable)?;
             *lease = Some((id, true));
@@ -117,7 +120,8 @@ impl EtcdRoster {
         found.kvs().iter().map(Place::read).collect()
     }
 
-    /// Asks one endpoint for a linearizable read, which needs a quorum and no special right. Also returns the id of the member that served it.
+    /// Probes one endpoint with a linearizable read, which needs a quorum but no special right. It also returns the id
+    /// of the member that answered.
     async fn probe(&self, connection: &EtcdConnection) -> (StoreMember, Option<u64>) {
         let read = connection.call(|mut client| async move { client.get(self.keys(), None).await });
         let (state, id) = match timeout(DEADLINE, read).await {
@@ -158,6 +162,7 @@ impl Roster for EtcdRoster {
             () = keep_listed => {}
             () = stop => {}
         }
+
         let Some((id, _)) = lease else { return };
         if let Err(error) = self.revoke(id).await {
             tracing::warn!(%error, "this manager's entry was not removed: `status` reports it as missing for a while");
@@ -174,17 +179,20 @@ impl Roster for EtcdRoster {
     }
 
     async fn managers(&self) -> Result<Vec<ManagerStatus>, Error> {
-        let (queue, keys) = (self.elections.queue(), self.keys());
+        let queue = self.elections.queue();
+        let keys = self.keys();
         let (queued, mut missing) = tokio::try_join!(self.addresses(&queue), self.addresses(&keys))?;
         missing.retain(|address| !queued.contains(address));
-        let roles = [ManagerRole::Leader].into_iter().chain(std::iter::repeat(ManagerRole::Standby));
-        let missing = missing.into_iter().map(|address| (address, ManagerRole::Missing));
-        Ok(queued
-            .into_iter()
-            .zip(roles)
-            .chain(missing)
-            .map(|(address, role)| ManagerStatus { address, role })
-            .collect())
+
+        let mut managers = Vec::new();
+        for address in queued {
+            let role = if managers.is_empty() { ManagerRole::Leader } else { ManagerRole::Standby };
+            managers.push(ManagerStatus { address, role });
+        }
+        for address in missing {
+            managers.push(ManagerStatus { address, role: ManagerRole::Missing });
+        }
+        Ok(managers)
     }
 
     async fn has_older_manager(&self) -> Result<bool, Error> {
@@ -207,8 +215,11 @@ impl Roster for EtcdRoster {
     async fn members(&self) -> Vec<StoreMember> {
         let probes = join_all(self.endpoints.iter().map(|connection| self.probe(connection)));
         let (mut members, listed) = tokio::join!(probes, self.listed_members());
+
+        // Give each probed endpoint its member's name, and add the members that no configured endpoint leads to.
         for listed in listed {
-            let (name, urls) = (Some(listed.name().to_owned()), listed.client_urls());
+            let name = Some(listed.name().to_owned());
+            let urls = listed.client_urls();
             let probed = members.iter_mut().find(|(member, id)| match id {
                 Some(id) => *id == listed.id(),
                 None => urls.contains(&member.endpoint),
@@ -225,13 +236,17 @@ impl Roster for EtcdRoster {
 
     async fn outage(&self) -> Option<String> {
         let mut probes: FuturesUnordered<_> = self.endpoints.iter().map(|connection| self.probe(connection)).collect();
-        let (mut troubles, mut cause) = (Vec::new(), "etcd has no quorum, or cannot be reached");
+        let mut troubles = Vec::new();
+        let mut cause = "etcd has no quorum, or cannot be reached";
         while let Some((member, _)) = probes.next().await {
-            troubles.push(member.trouble()?);
+            // One member without trouble proves that there is a quorum, and so no outage.
+            let trouble = member.trouble()?;
+            troubles.push(trouble);
             if member.state == MemberState::NoLeader {
                 cause = "etcd has no quorum";
             }
         }
+
         troubles.sort();
         Some(format!("{cause}: {}. No manager can lead until a majority of the members is back", troubles.join("; ")))
     }

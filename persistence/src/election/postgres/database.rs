@@ -1,4 +1,7 @@
-//! The sessions of the election: each is on the primary, finds the tables made, and is ended by the server when it falls silent.
+//! Opens the sessions of the election.
+//!
+//! Each session is on the primary, and has made sure that the tables exist. The server ends it if it is silent for the
+//! ttl.
 
 use super::{PostgresOptions, locked};
 use crate::cause::Cause;
@@ -15,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The first version with `idle_session_timeout`.
+/// The first version of PostgreSQL that has `idle_session_timeout`.
 const OLDEST_VERSION: u32 = 14;
 
 /// The last heartbeat of each cluster. `server` is the start time of the server that took it.
@@ -70,7 +73,7 @@ impl Database {
         })
     }
 
-    /// How often a session is used that has nothing else to do. The server ends it after the ttl.
+    /// How often an otherwise idle session must be used, so that the server does not end it after the ttl.
     pub fn renewal_pause(&self) -> Duration {
         (self.ttl.as_duration() * 2 / 5).clamp(Duration::from_secs(1), Duration::from_secs(2))
     }
@@ -88,28 +91,33 @@ impl Database {
     }
 
     async fn open(&self) -> Result<Session, Error> {
-        let (server, mut session) = (&self.server, self.server.connect_first().await?);
+        let server = &self.server;
+        let mut session = server.connect_first().await?;
         let role = server.primary.role(&mut session, self.request_timeout).await;
         if role.map_err(|failed| self.outage(&failed))? == Role::ReadOnly {
             return Err(Error::Unavailable(format!("{}: {}", server.place, Cause::ReadOnly)));
         }
+
         let connection = &mut session.connection;
         if let Some(version) = connection.server_version_num().map(|it| it / 10_000).filter(|it| *it < OLDEST_VERSION) {
             let why = format!("leadership.standbys needs PostgreSQL {OLDEST_VERSION} or later, and this is {version}");
             return Err(Error::Incompatible(format!("{}: {why}", server.place)));
         }
+
         setup::session(server, connection).await?;
         setup::tables(server, connection).await?;
         for table in [HEARTBEATS, MANAGERS] {
             server.bounded(add_table(connection, table)).await.map_err(|failed| server.refused(&failed))?;
         }
         self.set_idle_timeout(connection, Some(self.ttl)).await?;
-        // A later refusal is an outage, such as a promoted server that lacks a line in `pg_hba.conf`.
+
+        // One login has worked, so a later refusal counts as an outage. For example, a promoted server may lack a line
+        // in `pg_hba.conf`.
         server.outlast_errors();
         Ok(session)
     }
 
-    /// Has the server end the session after so long a silence, or never.
+    /// Makes the server end the session after a silence of `after`. With `None`, it never does.
     pub async fn set_idle_timeout(&self, connection: &mut PgConnection, after: Option<Ttl>) -> Result<(), Error> {
         let set = raw_sql(AssertSqlSafe(format!("SET idle_session_timeout = {}", after.map_or(0, |it| it.as_ms()))));
         within(self.request_timeout, set.execute(connection)).await.map(drop).map_err(|failed| self.outage(&failed))

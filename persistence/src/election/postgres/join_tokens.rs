@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use uuid::Uuid;
 
-/// A row is one process's, because the managers of two clusters may have the same address.
+/// Rows are keyed by process, because the managers of two clusters may have the same address.
 const JOIN_TOKENS: Table = (
     "join_tokens",
     "process TEXT PRIMARY KEY, cluster TEXT NOT NULL, address TEXT NOT NULL, fingerprints TEXT[] NOT NULL, \
@@ -30,7 +30,7 @@ impl TokenTable {
         Self { database, process: Uuid::new_v4().to_string(), exists: AtomicBool::new(false) }
     }
 
-    async fn make(&self, link: &Link) -> Result<(), Error> {
+    async fn ensure_table(&self, link: &Link) -> Result<(), Error> {
         if !self.exists.load(Ordering::Relaxed) {
             link.add_table(JOIN_TOKENS).await?;
             self.exists.store(true, Ordering::Relaxed);
@@ -38,20 +38,26 @@ impl TokenTable {
         Ok(())
     }
 
-    /// After a failure the table is looked for again: a failover can lose it.
-    fn note<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
+    /// Passes `answer` on. After a failure the table is looked for again, because a failover can lose it.
+    fn note_failure<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
         answer.inspect_err(|_| self.exists.store(false, Ordering::Relaxed))
     }
 
     pub async fn renew(&self, link: &Link, tokens: &JoinTokens) -> Result<(), Error> {
+        // Stores the row of the process $1, and removes the rows of its cluster $2 that nobody has renewed for an hour.
         const RENEW: &str = "WITH expired AS (DELETE FROM join_tokens WHERE cluster = $2 AND process <> $1 \
              AND seen < now() - interval '1 hour') \
              INSERT INTO join_tokens (process, cluster, address, fingerprints, seen) VALUES ($1, $2, $3, $4, now()) \
              ON CONFLICT (process) DO UPDATE SET fingerprints = excluded.fingerprints, seen = excluded.seen \
              RETURNING set_config('synchronous_commit', 'off', true)";
-        self.make(link).await?;
-        let renew = query_as::<_, ()>(RENEW).bind(&self.process).bind(self.database.cluster.as_str());
-        self.note(link.fetch(renew.bind(tokens.address.as_str()).bind(&tokens.fingerprints)).await).map(drop)
+        self.ensure_table(link).await?;
+
+        let renew = query_as::<_, ()>(RENEW)
+            .bind(&self.process)
+            .bind(self.database.cluster.as_str())
+            .bind(tokens.address.as_str())
+            .bind(&tokens.fingerprints);
+        self.note_failure(link.fetch(renew).await).map(drop)
     }
 
     pub async fn remove(&self, link: &Link) -> Result<(), Error> {
@@ -66,13 +72,14 @@ impl TokenTable {
     pub async fn read(&self, link: &Link) -> Result<Vec<JoinTokens>, Error> {
         const READ: &str = "SELECT address, fingerprints FROM join_tokens WHERE cluster = $1 \
              AND seen > now() - make_interval(secs => $2) ORDER BY address LIMIT 1024";
-        self.make(link).await?;
+        self.ensure_table(link).await?;
+
         let read = query_as(READ).bind(self.database.cluster.as_str()).bind(JoinTokens::LISTED_FOR.as_secs_f64());
         let decode = |(address, fingerprints): (String, Vec<String>)| {
             let place = format!("{}, table join_tokens", self.database.server.place);
             let address = Address::new(address).map_err(|error| Error::Corrupt { place, what: error.to_string() })?;
             Ok(JoinTokens { address, fingerprints })
         };
-        self.note(link.fetch(read).await)?.into_iter().map(decode).collect()
+        self.note_failure(link.fetch(read).await)?.into_iter().map(decode).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! One session, which its users take in turns.
+//! One session that several users share, one statement at a time.
 
 use super::database::{Database, Query};
 use crate::cluster::Error;
@@ -10,8 +10,10 @@ use sqlx::postgres::PgRow;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-/// The session is opened again after a failover, and when a statement is dropped, or fails for another reason than load or a
-/// missing privilege.
+/// A shared session that is opened when it is needed.
+///
+/// The session is replaced after a failover, after a statement's future was dropped, and after any failure other than
+/// overload or a missing privilege.
 #[derive(Clone)]
 pub(super) struct Link {
     database: Arc<Database>,
@@ -27,11 +29,12 @@ impl Link {
         Self { database, session: Arc::default() }
     }
 
-    /// The same session, for a user with its own times. `database` must have the same URL.
+    /// A link with the same session, and with the timeouts of `database`, which must have the same URL.
     pub fn shared_with(&self, database: Arc<Database>) -> Self {
         Self { database, session: Arc::clone(&self.session) }
     }
 
+    /// Returns `kept` unless a failover has replaced its server, and otherwise a new session.
     async fn current(&self, kept: Option<Session>) -> Result<Session, Error> {
         match kept.filter(|it| self.database.server.is_current(it)) {
             Some(session) => Ok(session),
@@ -50,7 +53,7 @@ impl Link {
         rows.map_err(|failed| self.database.outage(&failed))
     }
 
-    /// Uses the session if there is one. [`Database::has_answered`] tells how that went.
+    /// Sends an empty query if a session is open. [`Database::has_answered`] then tells whether it was answered.
     pub async fn ping(&self) {
         if self.session.lock().await.is_some() {
             self.fetch(sqlx::query_as::<_, ()>("SELECT")).await.ok();
@@ -66,12 +69,12 @@ impl Link {
         added.map_err(|failed| self.database.outage(&failed))
     }
 
-    /// Takes the session away.
+    /// Takes the session out of the link, or opens one if it has none.
     pub async fn take(&self) -> Result<Session, Error> {
         self.current(self.session.lock().await.take()).await
     }
 
-    /// Without a session, the next use opens one.
+    /// Puts `session` into the link. With `None`, the next use opens a new one.
     pub async fn replace(&self, session: Option<Session>) {
         *self.session.lock().await = session;
     }

@@ -1,7 +1,8 @@
 //! The election on PostgreSQL: whoever holds the cluster's advisory lock leads. See docs/internals/decisions/0012.
 //!
-//! There is no queue. Each standby looks at the lock, and an enlisted one takes it on that session when it is free. The leader's
-//! keepalive is a committed heartbeat. The server ends the session of a leader that says nothing for the ttl, which frees the lock.
+//! There is no queue. Each standby polls the lock, which this module calls a *look*. When the lock is free, an enlisted
+//! standby takes it on the session with which it looked. The leader's keepalive is a *heartbeat*: a row that it
+//! commits. If a leader's session is silent for the ttl, the server ends it, which frees the lock.
 
 mod database;
 mod join_tokens;
@@ -42,7 +43,8 @@ use uuid::Uuid;
 
 /// The pause between two looks at the lock.
 const POLL: Duration = Duration::from_millis(100);
-/// The same while nothing points to a takeover: the leader is heard, and its heartbeats are on time.
+/// The pause between two looks while no takeover is likely: this standby has a stream from the leader, and the leader's
+/// heartbeats are on time.
 const CALM_POLL: Duration = Duration::from_millis(500);
 /// A leader asks whether it has the lock when no heartbeat or grant has done so for this long.
 const LEADER_POLL: Duration = Duration::from_secs(1);
@@ -58,60 +60,66 @@ pub struct PostgresOptions {
     pub ttl: Ttl,
     /// How long connecting, or one question, may take.
     pub request_timeout: Duration,
-    /// Whether executors need this process during an outage. A refused login then does not even end its start.
+    /// Whether executors need this process during an outage. If so, a refused login counts as an outage even at its
+    /// start.
     pub is_witness: bool,
     /// Whether `leadership.demotion_time` is set. If not, the roster notes when a failover can lose commits.
     pub has_demotion_time: bool,
-    /// Whether this is the manager of a unit. The database has its tokens, so a copy must not lead it to the original's managers.
+    /// Whether this is the manager of a unit. A unit reads its tokens from the database, so with a copy of the database
+    /// it could join the original's managers. It therefore trusts only managers that prove to use the same database.
     pub is_unit: bool,
 }
 
 impl PostgresOptions {
-    /// Without witnesses.
+    /// Options for a manager that is no witness and belongs to no unit.
     #[must_use]
     pub const fn new(url: String, ttl: Ttl, request_timeout: Duration) -> Self {
         Self { url, ttl, request_timeout, is_witness: false, has_demotion_time: false, is_unit: false }
     }
 }
 
-/// One process's way to the election of a cluster. It has one candidacy at a time, which wins only while the process observes.
+/// One process's client for the election of a cluster.
+///
+/// It has one candidacy at a time, which can win only while the process calls [`Elections::observe`].
 pub struct PostgresElections {
     database: Arc<Database>,
+    /// The session for looks. A takeover keeps it as the session that holds the lock.
     link: Link,
-    /// Locked during a takeover.
+    /// The session on which this process will write if it wins. The mutex is held during a takeover.
     reserve: Arc<tokio::sync::Mutex<Reserve>>,
     _promotions: JoinSet<()>,
+    /// Whether this process has a stream from the leader.
     hears_leader: watch::Receiver<bool>,
     watch: Mutex<Watch>,
-    /// When the last look that succeeded was answered.
+    /// When the last look was answered, if it has succeeded.
     looked: Mutex<Option<Instant>>,
     lone_leader: Mutex<LoneLeader>,
     proof: Mutex<LeaderProof>,
     candidacy: Mutex<Option<Arc<Candidacy>>>,
-    /// Where leaderships write, so that no keepalive waits behind a large write.
+    /// The runtime on which a leader writes, so that no keepalive waits behind a large write.
     storing: Handle,
 }
 
 struct Candidacy {
     id: CandidacyId,
-    /// Set once it is enlisted.
+    /// The manager's address, which is set when the candidacy is enlisted.
     address: OnceLock<Address>,
-    /// Held during a takeover and during a keepalive. A keepalive therefore either precedes the first heartbeat, or is a heartbeat.
+    /// Held during a takeover and during a keepalive. A keepalive therefore either precedes the first heartbeat, or is
+    /// a heartbeat.
     turn: tokio::sync::Mutex<()>,
-    /// Set once it has won. A candidacy wins once.
+    /// The leader's store and heartbeat, which are set when the candidacy wins. It can win only once.
     won: OnceLock<(Arc<PostgresClusterStore>, Heartbeat)>,
 }
 
 impl Drop for Candidacy {
     fn drop(&mut self) {
-        // Actors that hang may keep the store; they must not keep the lock.
+        // An actor that hangs may still hold the store. Release the lock anyway, so that another manager can lead.
         if let Some((store, _)) = self.won.get() {
             store.lock().release();
         }
     }
 }
 
-/// Nothing is left half changed by a panic under these locks.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(abort_or_recover)
 }
@@ -126,7 +134,10 @@ async fn keep_reserve(candidacy: Weak<Candidacy>, reserve: Arc<tokio::sync::Mute
         }
         let refreshed = sessions.refresh(&database).await;
         drop(sessions);
-        if let (Err(error), true) = (&refreshed, was_ready) {
+
+        if let Err(error) = &refreshed
+            && was_ready
+        {
             tracing::warn!(%error, "this standby lacks a session that it needs to lead; trying again");
         }
         was_ready = refreshed.is_ok();
@@ -135,15 +146,17 @@ async fn keep_reserve(candidacy: Weak<Candidacy>, reserve: Arc<tokio::sync::Mute
 }
 
 impl PostgresElections {
-    /// The election of `cluster`. The runtime `storing` does the writes of leaderships, and watches the hosts for a promotion.
+    /// The election of `cluster`. The runtime `storing` does the writes of leaderships, and watches the hosts for a
+    /// promotion.
     ///
     /// # Errors
-    /// [`Error::Incompatible`] when the URL is none, or names a file that cannot be used.
+    /// [`Error::Incompatible`] when the URL is invalid, or names a file that cannot be used.
     pub fn new(options: &PostgresOptions, cluster: &ClusterName, storing: Handle) -> Result<Self, Error> {
         Self::hearing(options, cluster, storing, watch::channel(false).1)
     }
 
-    /// The same for a process that knows whether it has a stream from the leader. It asks the database less often while it has.
+    /// As [`Self::new`], for a process that knows whether it has a stream from the leader. While it has one, it polls
+    /// the database less often.
     ///
     /// # Errors
     /// As [`Self::new`].
@@ -155,19 +168,18 @@ impl PostgresElections {
     ) -> Result<Self, Error> {
         let database = Arc::new(Database::new(options, cluster)?);
         let link = Link::new(Arc::clone(&database));
-        let (reserve, watch, looked, lone_leader, proof, candidacy) = Default::default();
         let promotions = promotions::watch_unless(&database.server, &storing, promotions::MANAGER, &hears_leader);
         Ok(Self {
             database,
             link,
-            reserve,
+            reserve: Arc::default(),
             _promotions: promotions,
             hears_leader,
-            watch,
-            looked,
-            lone_leader,
-            proof,
-            candidacy,
+            watch: Mutex::default(),
+            looked: Mutex::default(),
+            lone_leader: Mutex::default(),
+            proof: Mutex::default(),
+            candidacy: Mutex::default(),
             storing,
         })
     }
@@ -186,30 +198,37 @@ impl PostgresElections {
         locked(&self.candidacy).take_if(|candidacy| candidacy.id == id);
     }
 
+    /// Decides from one look who leads, or whether the lock may be taken.
     fn judge(&self, observation: Observation) -> Result<Vacancy, Error> {
-        let (ttl, now) = (self.database.ttl.as_duration(), Instant::now());
+        let ttl = self.database.ttl.as_duration();
+        let now = Instant::now();
         if let Some(leader) = locked(&self.lone_leader).newly_found(&observation, ttl, now) {
             tracing::warn!(%leader, "the leader runs without leadership.standbys, so it is not replaced if it freezes; set it there too");
         }
+
+        // A unit names only a leader that has proved to use this database, and not the original of a copy.
         let is_proven = !self.database.is_unit || locked(&self.proof).accepts(observation.signs(), ttl, now);
-        let judged = locked(&self.watch).judge(observation, now).map(|vacancy| match vacancy {
-            Vacancy::Taken(leader) => Vacancy::Taken(leader.filter(|_| is_proven)),
-            Vacancy::NotYet | Vacancy::Open => vacancy,
-        });
-        judged.map_err(|why| Error::Unavailable(format!("{}: {why}", self.database.server.place)))
+        let judged = locked(&self.watch).judge(observation, now);
+        match judged {
+            Ok(Vacancy::Taken(_)) if !is_proven => Ok(Vacancy::Taken(None)),
+            Ok(vacancy) => Ok(vacancy),
+            Err(why) => Err(Error::Unavailable(format!("{}: {why}", self.database.server.place))),
+        }
     }
 
     async fn look(&self) -> Result<Vacancy, Error> {
-        let judged = self.judge(self.link.fetch(Observation::query(&self.database.cluster)).await?.remove(0));
+        let observation = self.link.fetch(Observation::query(&self.database.cluster)).await?.remove(0);
+        let judged = self.judge(observation);
         if judged.is_err() {
-            // Another host may be the primary by now.
+            // Another host may be the primary by now, so the next look opens a new session.
             self.link.replace(None).await;
         }
         *locked(&self.looked) = judged.is_ok().then(Instant::now);
         judged
     }
 
-    /// A standby's keepalive only shows that it reaches the database. While it hears the leader, its last look does too.
+    /// Whether a standby's last look can stand in for its keepalive, which only has to show that it reaches the
+    /// database. That is allowed while the standby has a stream from the leader.
     fn has_just_looked(&self) -> bool {
         *self.hears_leader.borrow() && locked(&self.looked).is_some_and(|at| at.elapsed() < CALM_POLL + POLL)
     }
@@ -218,27 +237,30 @@ impl PostgresElections {
     fn own_leadership(&self) -> Option<(Leading, lock::LockHandle)> {
         let candidacy = locked(&self.candidacy).clone()?;
         let (store, heartbeat) = candidacy.won.get().filter(|(store, _)| !store.lock().is_lost())?;
-        Some((observation::leading(&heartbeat.title.owner, candidacy.address.get()?.clone()), store.lock().clone()))
+        let address = candidacy.address.get()?.clone();
+        Some((observation::leading(&heartbeat.title.owner, address), store.lock().clone()))
     }
 
-    /// Waits for the next look.
+    /// Waits for the next look. That takes longer while nothing suggests a change of leader.
     async fn pause(&self) {
-        let (began, ttl) = (Instant::now(), self.database.ttl.as_duration());
+        let began = Instant::now();
+        let ttl = self.database.ttl.as_duration();
         let is_calm = || match self.own_leadership() {
             Some((_, lock)) => lock.confirmed_at().max(began).elapsed() < LEADER_POLL,
             None => {
                 began.elapsed() < CALM_POLL
                     && *self.hears_leader.borrow()
-                    && locked(&self.watch).has_seen_one(ttl / 2, Instant::now())
+                    && locked(&self.watch).has_seen_heartbeat(ttl / 2, Instant::now())
             }
         };
+
         sleep(POLL).await;
         while is_calm() {
             sleep(POLL).await;
         }
     }
 
-    /// Who leads now. Lets this process's candidacy try for a lock that is free.
+    /// Finds out who leads now. If the lock is free, this process's candidacy tries to take it.
     async fn leader(&self) -> Result<Option<Leading>, Error> {
         if let Some((own, lock)) = self.own_leadership() {
             let limit = self.database.request_timeout;
@@ -247,15 +269,16 @@ impl PostgresElections {
                 confirmed => return confirmed.map(|()| Some(own)),
             }
         }
+
         let vacancy = self.look().await?;
         let waiting = locked(&self.candidacy).clone().filter(|candidacy| candidacy.won.get().is_none());
         match (vacancy, waiting) {
-            // A takeover that failed may have left its name behind.
-            (Vacancy::Taken(leading), waiting) => {
-                Ok(leading.filter(|leading| waiting.is_none_or(|own| own.id != leading.candidacy)))
-            }
+            // This process's own failed takeover may have left its name in the row. That does not make it the leader.
+            (Vacancy::Taken(Some(leading)), Some(own)) if own.id == leading.candidacy => Ok(None),
+            (Vacancy::Taken(leading), _) => Ok(leading),
             (Vacancy::Open, Some(candidacy)) => {
-                let (ttl, place) = (self.database.ttl.as_duration(), &self.database.server.place);
+                let ttl = self.database.ttl.as_duration();
+                let place = &self.database.server.place;
                 let late = |_| Err(Error::Unavailable(format!("{place}: the takeover did not commit within {ttl:?}")));
                 timeout(ttl, self.take_over(&candidacy)).await.unwrap_or_else(late).map_err(as_outage)
             }
@@ -263,46 +286,59 @@ impl PostgresElections {
         }
     }
 
-    /// Takes the lock if this process may lead on the server of `session`, which may be another than that of the last look.
+    /// Takes the lock on `session`, and returns its key. It first looks again on that session, because the last look
+    /// may have been at another server.
     async fn try_lock(&self, session: &mut Session) -> Result<Option<i64>, Error> {
-        let (database, server) = (&self.database, &self.database.server);
+        let database = &self.database;
         let observed = database.fetch(session, Observation::query(&database.cluster)).await;
-        if self.judge(observed.map_err(|failed| database.outage(&failed))?.remove(0))? != Vacancy::Open {
+        let observation = observed.map_err(|failed| database.outage(&failed))?.remove(0);
+        if self.judge(observation)? != Vacancy::Open {
             return Ok(None);
         }
-        lock::try_take(server, &database.cluster, &mut session.connection).await
+        lock::try_take(&database.server, &database.cluster, &mut session.connection).await
     }
 
     /// Takes the lock, writes the token and commits the first heartbeat, all in one session. `None` if it may not lead.
     async fn take_over(&self, candidacy: &Candidacy) -> Result<Option<Leading>, Error> {
         let Some(address) = candidacy.address.get() else { return Ok(None) };
-        let (server, mut reserve) = (&self.database.server, self.reserve.lock().await);
+        let server = &self.database.server;
+        let mut reserve = self.reserve.lock().await;
         if candidacy.won.get().is_some() {
             return Ok(None);
         }
         reserve.refresh(&self.database).await?;
+
         let _turn = candidacy.turn.lock().await;
         let mut session = self.link.take().await?;
         let Some(key) = self.try_lock(&mut session).await? else {
             self.link.replace(Some(session)).await;
+            // With a limit on sessions, a standby keeps none in reserve.
             if server.max_sessions().is_some() {
                 *reserve = Reserve::default();
             }
             return Ok(None);
         };
-        let (mut session, mut writer) = (session.connection, reserve.take().connection);
+
+        // The reserved session becomes the leader's writer. It may be idle for long, so the server must not end it.
+        let mut session = session.connection;
+        let mut writer = reserve.take().connection;
         self.database.set_idle_timeout(&mut writer, None).await?;
-        let (cluster, token) = (&self.database.cluster, observation::token(candidacy.id));
+
+        // Name this candidacy as the leader in the cluster's row.
+        let cluster = &self.database.cluster;
+        let token = observation::token(candidacy.id);
         if self.database.is_unit {
             let held = server.bounded(presence::hold_token(&mut session, token)).await;
             held.map_err(|failed| self.database.outage(&failed))?;
         }
         let title = lock::take_over(server, cluster, &mut session, token, Some(address.as_str())).await?;
         let lock = lock::spawn(server, session, key, title.timeline, self.database.ttl.as_duration());
+
         let heartbeat = Heartbeat { title, ttl: self.database.ttl };
         lock.beat(heartbeat)
             .await
             .map_err(|error| Error::Unavailable(format!("the first heartbeat failed: {error}")))?;
+
         let store = PostgresClusterStore::owning(Arc::clone(server), cluster, (lock, title), writer, &self.storing);
         candidacy.won.get_or_init(|| (Arc::new(store), heartbeat));
         Ok(Some(observation::leading(&token, address.clone())))
@@ -322,13 +358,14 @@ impl Elections for PostgresElections {
         check_head(&head, cluster, shard_count)
     }
 
-    /// Grants the ttl of the [`PostgresOptions`].
+    /// Grants the ttl of the [`PostgresOptions`], whatever ttl is asked for.
     async fn join(&self, _ttl: Ttl) -> Result<(CandidacyId, Ttl), Error> {
         self.look().await?;
         let id = observation::candidacy(Uuid::new_v4().as_bytes());
-        let (address, turn, won) = Default::default();
-        let candidacy = Arc::new(Candidacy { id, address, turn, won });
-        // Where sessions are scarce, a successor gets one that its predecessor has left.
+        let candidacy =
+            Arc::new(Candidacy { id, address: OnceLock::new(), turn: Default::default(), won: OnceLock::new() });
+
+        // With a limit on sessions, none is reserved. The next leader gets one that its predecessor has closed.
         if self.database.server.max_sessions().is_none() {
             tokio::spawn(keep_reserve(
                 Arc::downgrade(&candidacy),
@@ -359,6 +396,7 @@ impl Elections for PostgresElections {
             None if self.has_just_looked() => Ok(()),
             None => self.look().await.map(drop),
         };
+
         if let Err(Error::NotOwner(_)) = kept {
             self.end(id);
             return Ok(Kept::Gone);

@@ -1,4 +1,8 @@
 //! What one look at the database shows, and whether it lets a standby take over.
+//!
+//! A free lock is not always enough. After a failover of the database, the last leader may still hold the lock on the
+//! former primary. A standby therefore also watches the leader's heartbeats. A *token* is the value that names a
+//! leadership in the cluster's row, and in its heartbeats.
 
 use super::database::Query;
 use super::presence::LeaderSigns;
@@ -11,7 +15,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-/// A new row token of `id`. It begins with the id, so that others can name the leader.
+/// A new token for the candidacy `id`. It begins with the id, so that other managers can tell who leads.
 pub(super) fn token(id: CandidacyId) -> [u8; 16] {
     let mut token = Uuid::new_v4().into_bytes();
     token[..8].copy_from_slice(&id.0.to_be_bytes());
@@ -23,7 +27,7 @@ pub(super) fn candidacy(token: &[u8; 16]) -> CandidacyId {
     CandidacyId(i64::from_be_bytes(std::array::from_fn(|at| token[at])))
 }
 
-/// The leadership of `token`. A candidacy wins once, so its id says everything.
+/// The leadership of `token`. `since` is not needed, because a candidacy wins only once.
 pub(super) fn leading(token: &[u8; 16], address: Address) -> Leading {
     Leading { candidacy: candidacy(token), since: 0, address }
 }
@@ -32,8 +36,11 @@ pub(super) fn leading(token: &[u8; 16], address: Address) -> Leading {
 #[derive(Debug, Clone)]
 pub(super) struct Observation {
     read_only: bool,
+    /// Whether some session holds the cluster's lock.
     locked: bool,
+    /// Whether some session holds the lock that is named after the owner's token, as a unit's leader does.
     holds_token: bool,
+    /// The leadership that the cluster's row names.
     owner: Option<Leading>,
     heartbeat: Option<LastHeartbeat>,
 }
@@ -48,7 +55,10 @@ struct LastHeartbeat {
 }
 
 impl Observation {
-    /// Answers exactly one row. Trying for a shared lock reads one entry of the server's lock table, and `pg_locks` reads all.
+    /// The query for one look, which returns exactly one row.
+    ///
+    /// It tests a lock by trying to take it in shared mode. That reads one entry of the server's lock table, whereas
+    /// `pg_locks` reads them all.
     pub fn query(cluster: &ClusterName) -> Query<'_, Self> {
         const OBSERVE: &str = "SELECT current_setting('transaction_read_only')::boolean AS read_only, \
              NOT pg_try_advisory_xact_lock_shared(hashtextextended($2, 0)) AS locked, head.owner, head.owner_address, \
@@ -61,11 +71,11 @@ impl Observation {
 
     /// Who holds the lock. For a moment after it has changed hands, this is still the predecessor.
     pub fn leader(&self) -> Option<Leading> {
-        self.owner.clone().filter(|_| self.locked)
+        if self.locked { self.owner.clone() } else { None }
     }
 
     pub fn signs(&self) -> LeaderSigns {
-        let heartbeat = self.heartbeat.map(|beat| (candidacy(&beat.id.0), beat.id.1));
+        let heartbeat = self.heartbeat.map(|LastHeartbeat { id: (token, number), .. }| (candidacy(&token), number));
         LeaderSigns { leader: self.leader().map(|it| it.candidacy), holds_token: self.holds_token, heartbeat }
     }
 
@@ -99,35 +109,55 @@ impl FromRow<'_, PgRow> for Observation {
 /// Whether a standby may take over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Vacancy {
-    /// The lock is held; by whom, if that is known and its last heartbeat still counts.
+    /// The lock is held. This names the leader, unless that is unknown or its last heartbeat is too old.
     Taken(Option<Leading>),
-    /// The lock is free here, but the last leader may still be granting beside another server.
+    /// The lock is free here, but the last leader may still be granting leases with another server.
     NotYet,
     /// No earlier leader can grant any more.
     Open,
 }
 
-/// The last heartbeat that this process has seen, and when it first saw it. The heartbeat began before then.
+/// Measures the age of the last heartbeat on this process's own clock.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
+    /// The token and number of the last heartbeat, and when this process first saw it. The heartbeat began before then.
     seen: Option<(([u8; 16], i64), Instant)>,
     /// The token with which this process has led last, and when it began its last heartbeat.
     own: Option<([u8; 16], Instant)>,
 }
 
 impl Watch {
-    /// A leader does not look at its own heartbeats, so it notes when each begins.
+    /// Notes that this process begins a heartbeat. A leader makes no looks, so it would not see its own heartbeats.
     pub const fn note_own(&mut self, token: [u8; 16], now: Instant) {
         self.own = Some((token, now));
     }
 
-    /// Whether a new heartbeat was seen `within` so long.
-    pub fn has_seen_one(&self, within: Duration, now: Instant) -> bool {
+    /// Whether a new heartbeat was seen during the last `within`.
+    pub fn has_seen_heartbeat(&self, within: Duration, now: Instant) -> bool {
         self.seen.is_some_and(|(_, at)| now - at < within)
     }
 
-    /// R7 across a failover of the database. On one server a free lock proves that the last leader confirms nothing any more. A leader
-    /// that is cut off with a former primary still confirms there, but only for the ttl of its last heartbeat.
+    /// The time since this process first saw `heartbeat`, or since it began the heartbeat if that is its own.
+    fn age_of(&mut self, heartbeat: &LastHeartbeat, now: Instant) -> Duration {
+        if let Some((id, first_seen)) = self.seen
+            && id == heartbeat.id
+        {
+            return now.duration_since(first_seen);
+        }
+
+        let (token, _) = heartbeat.id;
+        let begun_by = match self.own {
+            Some((own_token, began)) if own_token == token => began,
+            Some(_) | None => now,
+        };
+        self.seen = Some((heartbeat.id, begun_by));
+        now.duration_since(begun_by)
+    }
+
+    /// Decides whether a standby may take over, so that two leaders never grant leases at once, even across a failover.
+    ///
+    /// On one server, a free lock proves that the last leader can confirm its leadership no more. A leader that is cut
+    /// off together with a former primary can still confirm it there, but only for the ttl of its last heartbeat.
     ///
     /// # Errors
     /// Says why nobody can lead on this server.
@@ -135,28 +165,34 @@ impl Watch {
         if observation.read_only {
             return Err(Cause::ReadOnly.to_string());
         }
+
+        // A manager without standbys holds the lock but makes no heartbeats, so the last heartbeat may be another's.
         let leader = observation.leader();
-        // A manager without standbys holds the lock and makes no heartbeats.
-        let is_leaders = leader.is_some() && observation.leader_without_heartbeat().is_none();
+        let is_leaders_heartbeat = leader.is_some() && observation.leader_without_heartbeat().is_none();
         let Some(heartbeat) = observation.heartbeat else {
             return Ok(if observation.locked { Vacancy::Taken(leader) } else { Vacancy::Open });
         };
-        self.seen.take_if(|(seen, _)| *seen != heartbeat.id);
-        let begun_by = self.own.filter(|(token, _)| *token == heartbeat.id.0).map_or(now, |(_, at)| at);
-        let age = now.duration_since(self.seen.get_or_insert((heartbeat.id, begun_by)).1);
+
+        let age = self.age_of(&heartbeat, now);
         if !observation.locked {
             return Ok(if heartbeat.on_this_server || age >= heartbeat.ttl { Vacancy::Open } else { Vacancy::NotYet });
         }
-        // A frozen leader's session ends within a ttl of its last word, which is at most a ttl after its last heartbeat.
-        if is_leaders && age > heartbeat.ttl * 2 {
+
+        // A frozen leader's session ends within a ttl of its last statement, which is at most a ttl after its last
+        // heartbeat. If the lock is held for longer, the leader is not frozen, and its heartbeats cannot commit.
+        if is_leaders_heartbeat && age > heartbeat.ttl * 2 {
             let advice = "check that a synchronous replica is connected";
             return Err(format!("the lock is held, but no heartbeat has committed for {age:.0?}; {advice}"));
         }
-        Ok(Vacancy::Taken(leader.filter(|_| !is_leaders || age <= heartbeat.ttl)))
+        if is_leaders_heartbeat && age > heartbeat.ttl {
+            return Ok(Vacancy::Taken(None));
+        }
+        Ok(Vacancy::Taken(leader))
     }
 }
 
-/// A leader without heartbeats, and when to report it. `None` for the time once it is reported.
+/// Finds a leader that makes no heartbeats. It holds that leader and when to report it, which is `None` once it is
+/// reported.
 #[derive(Debug, Default)]
 pub(super) struct LoneLeader(Option<(CandidacyId, Option<Instant>)>);
 

@@ -1,7 +1,8 @@
-//! U10: which stored addresses of managers belong to processes that use this database now.
+//! Tells which stored addresses of managers belong to processes that use this database now.
 //!
-//! A copy of a database has the original's rows, however recent, but none of its locks. So a unit's manager holds an advisory lock
-//! that is named after its row. Other managers, and those of 0.1.3, count once their row has advanced.
+//! A copy of a database has the original's rows, however recent, but none of its locks. So a unit's manager proves its
+//! presence by holding an advisory lock that is named after its row. Other managers, and those of 0.1.3, hold no such
+//! lock. They count as present once their row is seen to change.
 
 use super::database::Query;
 use leasehold_model::Address;
@@ -11,7 +12,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Shows, for as long as `connection` lasts, that the leader with `token` has a session here.
+/// Takes the advisory lock that is named after `token`. While `connection` lasts, it proves that this leader has a
+/// session here.
 pub(super) async fn hold_token(connection: &mut PgConnection, token: [u8; 16]) -> sqlx::Result<()> {
     const HOLD: &str = "SELECT pg_advisory_lock(hashtextextended('leasehold leader ' || encode($1, 'hex'), 0))";
     sqlx::query(HOLD).bind(token).execute(connection).await.map(drop)
@@ -22,18 +24,23 @@ pub(super) async fn hold_token(connection: &mut PgConnection, token: [u8; 16]) -
 pub(super) struct LeaderSigns {
     /// `None` while the cluster's lock is free.
     pub leader: Option<CandidacyId>,
-    /// See [`hold_token`].
+    /// Whether some session holds the lock of [`hold_token`] for that leader.
     pub holds_token: bool,
     /// Who made the last heartbeat, and its number.
     pub heartbeat: Option<(CandidacyId, i64)>,
 }
 
-/// The cluster's lock alone proves nothing: for a moment after it is taken, the row still names the leader before.
+/// Collects evidence that the leader uses this database.
+///
+/// The cluster's lock alone proves nothing: for a moment after it is taken, the row still names the previous leader.
 #[derive(Debug, Default)]
 pub(super) struct LeaderProof {
+    /// The last leader that was proved.
     proven: Option<CandidacyId>,
+    /// The number of the heartbeat at the previous look.
     last_number: Option<i64>,
-    /// A leader without standbys makes no heartbeat. It counts once it has been named for longer than a takeover lasts.
+    /// A leader without heartbeats, and since when the row has named it. A leader without standbys makes none, so it
+    /// counts as proved once it has been named for longer than a takeover lasts.
     lone_since: Option<(CandidacyId, Instant)>,
 }
 
@@ -43,10 +50,15 @@ impl LeaderProof {
         let before = self.last_number.replace(signs.heartbeat.map_or(0, |(_, number)| number));
         self.lone_since.take_if(|(lone, _)| Some(*lone) != signs.leader);
         let Some(leader) = signs.leader else { return false };
+
         let is_live = match signs.heartbeat {
-            // A restore changes the number too, but hardly by one.
+            // A live leader raises the number by one. A restore changes it too, but is unlikely to raise it by exactly
+            // one.
             Some((by, number)) if by == leader => before == Some(number - 1),
-            Some(_) | None => now - self.lone_since.get_or_insert((leader, now)).1 > ttl,
+            Some(_) | None => {
+                let (_, since) = *self.lone_since.get_or_insert((leader, now));
+                now - since > ttl
+            }
         };
         if is_live || signs.holds_token {
             self.proven = Some(leader);
@@ -58,12 +70,13 @@ impl LeaderProof {
 /// A manager's address, when it last renewed its row, and whether it holds that row's lock.
 pub(super) type ManagerRow = (String, String, bool);
 
-/// The managers' rows at the first look.
+/// Collects evidence that managers use this database. For each address, it keeps the time of renewal that it saw first.
 #[derive(Debug, Default)]
 pub(super) struct ManagerProof(BTreeMap<String, String>);
 
 impl ManagerProof {
-    /// The rows that name a session of this database, the latest first. On another server that may be chance.
+    /// Selects the rows whose process id is that of a session of this database, the latest first. That alone is no
+    /// proof, because in a copy the ids may match by chance.
     pub fn query(cluster: &str) -> Query<'_, ManagerRow> {
         const LIST: &str = "SELECT address, extract(epoch FROM seen)::text, \
              NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold manager ' || cluster || ' ' || address, 0)) \
@@ -75,11 +88,19 @@ impl ManagerProof {
     /// The managers of `rows` that have shown that they use this database.
     pub fn accepted(&mut self, rows: &[ManagerRow]) -> Vec<Address> {
         self.0.retain(|known, _| rows.iter().any(|(address, ..)| address == known));
-        let is_live = |(address, seen, holds_lock): &&ManagerRow| {
-            self.0.entry(address.clone()).or_insert_with(|| seen.clone()) != seen || *holds_lock
-        };
-        // `status` reports a row that has no address.
-        rows.iter().filter(is_live).filter_map(|(address, ..)| Address::new(address).ok()).collect()
+
+        let mut live = Vec::new();
+        for (address, seen, holds_lock) in rows {
+            let first_seen = self.0.entry(address.clone()).or_insert_with(|| seen.clone());
+            let was_renewed = *first_seen != *seen;
+            // A row with an invalid address is skipped here. `status` reports it.
+            if (was_renewed || *holds_lock)
+                && let Ok(address) = Address::new(address)
+            {
+                live.push(address);
+            }
+        }
+        live
     }
 }
 

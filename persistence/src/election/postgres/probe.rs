@@ -1,4 +1,4 @@
-//! Asks the servers of the URL what they are, for `status`.
+//! Probes each server of the URL on a new session, so that `status` can show its role and its problems.
 
 use super::database::Database;
 use crate::cause::Cause;
@@ -8,15 +8,16 @@ use crate::postgres::error::{is_full, refused};
 use crate::postgres::host::Host;
 use crate::postgres::session::fetch_as_login;
 use crate::postgres::{Failed, primary, within};
+use sqlx::postgres::PgConnection;
 use sqlx::{Connection, Row, raw_sql};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// How long the database may take to answer. `status` divides its time among all managers, so this is short.
 pub(super) const DEADLINE: Duration = Duration::from_millis(800);
-/// When a probe that failed is repeated, from its start. The roster's session has answered by then.
+/// How long after its start a failed probe is repeated. The roster's own session has answered its ping by then.
 const REPEAT_AFTER: Duration = Duration::from_millis(300);
-/// It ends before the deadline, so that a full pooler is told from silence.
+/// How long connecting may take. It is below [`DEADLINE`], so that a full pooler can be told from a silent server.
 const DIAL_WITHIN: Duration = Duration::from_millis(750);
 
 /// How one server answered.
@@ -24,7 +25,7 @@ const DIAL_WITHIN: Duration = Duration::from_millis(750);
 pub(super) struct Probe {
     pub endpoint: String,
     pub state: State,
-    /// Why the probe could not write there, if that has a name.
+    /// Why the server cannot be written to, if the cause is a known one.
     pub cause: Option<Cause>,
 }
 
@@ -34,19 +35,19 @@ pub(super) enum State {
     ReadOnly,
     /// The probe failed, but the election's open sessions work there.
     InUse,
-    /// It has no free connection, so its role is unknown.
+    /// The server has no free connection, so its role is unknown.
     Full,
     Failed(String),
 }
 
 #[derive(Clone)]
 pub(super) struct Writable {
-    /// Its start time, which tells two servers from two names of one.
+    /// The server's start time, which shows whether two hosts are the same server.
     pub started: String,
     pub timeline: Option<u32>,
-    /// Whether its commits wait for a synchronous replica.
+    /// Whether commits are stuck waiting for a synchronous replica.
     pub is_blocked: bool,
-    /// Who keeps a table from being written, and the cure.
+    /// Which session keeps a table from being written, and what to do about it.
     pub lock: Option<String>,
     /// Why a failover to one of its replicas can lose commits.
     pub loss: Option<Loss>,
@@ -55,12 +56,13 @@ pub(super) struct Writable {
 #[derive(Clone)]
 pub(super) enum Loss {
     NoSynchronousReplica,
-    /// It has one, but the login has this value of `synchronous_commit`.
+    /// The server has a synchronous replica, but with this value of `synchronous_commit` the login does not wait for
+    /// it.
     NotAwaited(String),
 }
 
 impl Probe {
-    /// Ends within [`DEADLINE`] of `began`.
+    /// Probes `host`, twice if need be. It ends within [`DEADLINE`] of `began`.
     pub async fn of(database: &Database, host: &Host, began: Instant) -> Self {
         let endpoint = host.endpoint();
         let twice = async {
@@ -71,8 +73,12 @@ impl Probe {
             ask(database, host).await
         };
         let answer = timeout_at(began + DEADLINE, twice).await.unwrap_or(Err(Failed::Silent(DEADLINE)));
-        let cause =
-            answer.as_ref().map_or_else(cause_of, |it| matches!(it, State::ReadOnly).then_some(Cause::ReadOnly));
+
+        let cause = match &answer {
+            Ok(State::ReadOnly) => Some(Cause::ReadOnly),
+            Ok(_) => None,
+            Err(failed) => cause_of(failed),
+        };
         let state = match answer {
             Ok(state) => state,
             Err(_) if database.has_answered(&endpoint, began) => State::InUse,
@@ -87,36 +93,53 @@ impl Probe {
     }
 }
 
+/// One attempt to probe `host`.
 async fn ask(database: &Database, host: &Host) -> Result<State, Failed> {
+    let server = &database.server;
+    server.pooler.allow()?;
+    let mut session = server.primary.dial(host, DIAL_WITHIN).await?;
+    let role = server.primary.role(&mut session, DEADLINE).await?;
+
+    let mut connection = session.connection;
+    let state = match role {
+        primary::Role::Writable(timeline) => State::Writable(examine(database, &mut connection, timeline).await?),
+        primary::Role::ReadOnly => State::ReadOnly,
+    };
+    within(DEADLINE, connection.close()).await?;
+    Ok(state)
+}
+
+/// Asks a writable server what blocks its writes, and whether a failover can lose them.
+async fn examine(
+    database: &Database,
+    connection: &mut PgConnection,
+    timeline: Option<u32>,
+) -> Result<Writable, Failed> {
     const COMMITS: &str = "SELECT pg_postmaster_start_time()::text, \
          EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query_start < now() - interval '2 seconds')";
     const HAS_REPLICAS: &str = "SELECT EXISTS (SELECT FROM pg_stat_replication \
          FULL JOIN pg_replication_slots ON pid = active_pid WHERE slot_type IS DISTINCT FROM 'logical')";
-    let server = &database.server;
-    server.pooler.allow()?;
-    let mut session = server.primary.dial(host, DIAL_WITHIN).await?;
-    let (role, mut connection) = (server.primary.role(&mut session, DEADLINE).await?, session.connection);
-    let mut state = State::ReadOnly;
-    if let primary::Role::Writable(timeline) = role {
-        let commits = within(DEADLINE, fetch_as_login(&mut connection, COMMITS)).await?;
-        let (started, is_blocked) = commits.ok_or(Failed::Sql(sqlx::Error::RowNotFound))?;
-        let durability = within(DEADLINE, Durability::of(&mut connection)).await?;
-        let lock = match within(DEADLINE, find_lock(&mut connection)).await {
-            Err(failed) if refused(&failed) => None,
-            found => found?.as_ref().map(Failed::explained),
-        };
-        let replicas = async { raw_sql(HAS_REPLICAS).fetch_one(&mut connection).await?.try_get(0) };
-        let has_replicas = match within(DEADLINE, replicas).await {
-            // A server that hides its replicas may have some.
-            Err(failed) if refused(&failed) => true,
-            answer => answer? || server.host_count() > 1,
-        };
-        let loss = match durability {
-            _ if !has_replicas || durability.waits_for_replica => None,
-            Durability { names_replicas: true, synchronous_commit, .. } => Some(Loss::NotAwaited(synchronous_commit)),
-            Durability { names_replicas: false, .. } => Some(Loss::NoSynchronousReplica),
-        };
-        state = State::Writable(Writable { started, timeline, is_blocked, lock, loss });
-    }
-    within(DEADLINE, connection.close()).await.map(|()| state)
+
+    let commits = within(DEADLINE, fetch_as_login(connection, COMMITS)).await?;
+    let (started, is_blocked) = commits.ok_or(Failed::Sql(sqlx::Error::RowNotFound))?;
+    let durability = within(DEADLINE, Durability::of(connection)).await?;
+    let lock = match within(DEADLINE, find_lock(connection)).await {
+        Err(failed) if refused(&failed) => None,
+        found => found?.as_ref().map(Failed::explained),
+    };
+
+    let replicas = async { raw_sql(HAS_REPLICAS).fetch_one(&mut *connection).await?.try_get(0) };
+    let has_replicas = match within(DEADLINE, replicas).await {
+        // A server that hides its replicas may have some.
+        Err(failed) if refused(&failed) => true,
+        answer => answer? || database.server.host_count() > 1,
+    };
+    let loss = if !has_replicas || durability.waits_for_replica {
+        None
+    } else if durability.names_replicas {
+        Some(Loss::NotAwaited(durability.synchronous_commit))
+    } else {
+        Some(Loss::NoSynchronousReplica)
+    };
+    Ok(Writable { started, timeline, is_blocked, lock, loss })
 }

@@ -1,4 +1,6 @@
-//! The session on which a standby will write. It opens that early, because the server may have none left at a takeover.
+//! The session on which a standby will write once it leads.
+//!
+//! The standby opens it in advance, because the server may have no free connection at the time of a takeover.
 
 use super::database::Database;
 use crate::cluster::Error;
@@ -9,11 +11,14 @@ use crate::postgres::error::is_transient;
 pub(super) struct Reserve(Option<Session>);
 
 impl Reserve {
-    /// Uses the session, so that the server does not end it as idle. One that cannot serve a leader is replaced.
+    /// Uses the session, so that the server does not end it as idle. If there is none, or a leader could not write on
+    /// it, this opens a new one.
     pub async fn refresh(&mut self, database: &Database) -> Result<(), Error> {
         if let Some(mut session) = self.0.take().filter(|it| database.server.is_current(it)) {
             let checked = database.server.check_writable(&mut session, database.request_timeout).await;
-            self.0 = checked.as_ref().err().is_none_or(is_transient).then_some(session);
+            if checked.as_ref().err().is_none_or(is_transient) {
+                self.0 = Some(session);
+            }
         }
         if self.0.is_none() {
             self.0 = Some(database.session().await?);
@@ -21,7 +26,7 @@ impl Reserve {
         Ok(())
     }
 
-    /// It must have just been refreshed.
+    /// Takes the session out. Call it only right after a successful [`Self::refresh`].
     pub const fn take(&mut self) -> Session {
         self.0.take().expect("a refresh leaves a session")
     }

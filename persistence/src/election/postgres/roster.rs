@@ -1,7 +1,7 @@
 //! The managers of a cluster on PostgreSQL, and the servers of its URL.
 //!
-//! Each manager renews its row in the table `managers`, and deletes it when it stops cleanly. A row whose session is gone, or that
-//! is not renewed, is a manager that vanished.
+//! Each manager renews its row in the table `managers`, and deletes it when it stops cleanly. A row whose session is
+//! gone, or that is not renewed, is a manager that vanished.
 
 use super::database::Database;
 use super::join_tokens::TokenTable;
@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often a manager renews its row. That of a unit may wait longer, since its lock shows that it lives.
+/// How often a manager renews its row. A unit's manager may wait longer, since its advisory lock shows that it lives.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// For how long the servers' answers are reused, so that many reports open no more connections than one.
 const PROBES_KEPT_FOR: Duration = Duration::from_millis(500);
@@ -45,12 +45,13 @@ async fn bounded<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, E
     timeout(DEADLINE, call).await.unwrap_or_else(late)
 }
 
-/// The problem, if more than one server accepts writes.
+/// Describes the problem if more than one server accepts writes.
 fn several_primaries(probes: &[Probe]) -> Option<String> {
     let writable: Vec<_> = probes.iter().filter_map(|it| Some((&it.endpoint, it.writable()?))).collect();
     if writable.iter().all(|(_, it)| it.started == writable[0].1.started) {
         return None;
     }
+
     let named = writable.iter().map(|(endpoint, it)| match it.timeline {
         Some(timeline) => format!("{endpoint} on timeline {timeline}"),
         None => (*endpoint).clone(),
@@ -59,13 +60,15 @@ fn several_primaries(probes: &[Probe]) -> Option<String> {
     Some(format!("more than one PostgreSQL server is writable ({named}): shut the former primary down"))
 }
 
-/// The note, if a failover can lose commits and W9 does not guard against that.
+/// The note for `status` about a failover that can lose commits. It is `None` if the managers guard against that, for
+/// which they need `leadership.demotion_time` and the server's timeline.
 fn lost_commits(loss: &Loss, timeline: Option<u32>, has_demotion_time: bool) -> Option<String> {
     let advice = match (has_demotion_time, timeline) {
         (false, _) => "leadership.demotion_time is off: set it",
         (true, None) => "the server does not tell its timeline: grant EXECUTE on pg_walfile_name(pg_lsn)",
         (true, Some(_)) => return None,
     };
+
     let (cause, remedy) = match loss {
         Loss::NoSynchronousReplica => (String::new(), "use a synchronous replica"),
         Loss::NotAwaited(setting) => (
@@ -88,7 +91,8 @@ impl PostgresRoster {
     }
 
     pub(super) fn of(database: Arc<Database>) -> Self {
-        let (link, tokens) = (Link::new(Arc::clone(&database)), TokenTable::new(Arc::clone(&database)));
+        let link = Link::new(Arc::clone(&database));
+        let tokens = TokenTable::new(Arc::clone(&database));
         Self { link, tokens, database, proof: Default::default(), probes: Mutex::default() }
     }
 
@@ -102,17 +106,24 @@ impl PostgresRoster {
         self.database.cluster.as_str()
     }
 
-    /// Waits for no replica: each attempt would leave a session behind while that is down. Returns whether the row is new.
+    /// Renews this manager's row, and returns whether the row is new.
+    ///
+    /// The commit waits for no replica, because while that is down each attempt would leave a waiting session behind.
     async fn renew(&self, address: &Address, http_port: u16) -> Result<bool, Error> {
+        // Removes the cluster's rows that are older than $4 seconds, and stores this one. For a unit ($5), it also
+        // takes the lock that proves the manager's presence. `xmax = 0` holds for a row that was inserted.
         const RENEW: &str = "WITH expired AS (DELETE FROM managers WHERE cluster = $1 AND address <> $2 \
              AND seen < now() - make_interval(secs => $4)) \
              INSERT INTO managers (cluster, address, http_port, pid, seen) VALUES ($1, $2, $3, pg_backend_pid(), now()) \
              ON CONFLICT (cluster, address) DO UPDATE SET http_port = excluded.http_port, pid = excluded.pid, \
              seen = excluded.seen RETURNING xmax = 0, set_config('synchronous_commit', 'off', true), CASE WHEN $5 THEN \
              pg_try_advisory_lock(hashtextextended('leasehold manager ' || cluster || ' ' || address, 0)) END";
-        let renew =
-            query_as::<_, (bool,)>(RENEW).bind(self.cluster()).bind(address.as_str()).bind(i32::from(http_port));
-        let renew = renew.bind(MISSING_REPORTED_FOR.as_secs_f64()).bind(self.database.is_unit);
+        let renew = query_as::<_, (bool,)>(RENEW)
+            .bind(self.cluster())
+            .bind(address.as_str())
+            .bind(i32::from(http_port))
+            .bind(MISSING_REPORTED_FOR.as_secs_f64())
+            .bind(self.database.is_unit);
         Ok(self.link.fetch(renew).await? == [(true,)])
     }
 
@@ -121,24 +132,32 @@ impl PostgresRoster {
         self.database.ttl.as_duration() + RENEW_EVERY
     }
 
-    /// Units come back at other addresses. So one that `arrived` at a new address takes the place of a manager that had
-    /// vanished before. Returns whether to look again, since a vanished machine's session lasts for a while.
+    /// Removes the row of one manager that had vanished before this one `arrived`.
+    ///
+    /// A unit often comes back at another address, so a unit with a new address is taken to replace a missing one.
+    /// Returns whether to try again, since the session of a vanished machine lasts for a while.
     async fn replace_missing(&self, arrived: Instant) -> Result<bool, Error> {
         const REPLACE: &str = "DELETE FROM managers WHERE cluster = $1 AND address = (SELECT address FROM managers \
              WHERE cluster = $1 AND seen < now() - make_interval(secs => $2) AND (seen < now() - make_interval(secs => $3) \
              OR pid NOT IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database())) \
              ORDER BY seen LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING set_config('synchronous_commit', 'off', true)";
-        let (age, silence) = (arrived.elapsed(), self.silence());
-        let replace = query_as::<_, ()>(REPLACE).bind(self.cluster()).bind(age.as_secs_f64());
-        Ok(self.link.fetch(replace.bind(silence.as_secs_f64())).await?.is_empty() && age <= silence)
+
+        let age = arrived.elapsed();
+        let silence = self.silence();
+        let replace =
+            query_as::<_, ()>(REPLACE).bind(self.cluster()).bind(age.as_secs_f64()).bind(silence.as_secs_f64());
+        let removed = self.link.fetch(replace).await?;
+        Ok(removed.is_empty() && age <= silence)
     }
 
-    /// Why writes fail on a server that accepts them. No probe writes, so only our own writes show a full disk.
+    /// Why writes fail on a server that accepts them: a locked table or a full disk. A probe writes nothing, so only
+    /// this process's own failed writes show a full disk.
     fn obstacle(&self, probes: &[Probe]) -> Option<String> {
         let lock = probes.iter().find_map(|it| it.writable()?.lock.clone());
-        let met =
-            self.database.server.causes.lasting().into_iter().find(|it| matches!(it, Cause::DiskFull | Cause::Locked));
-        lock.or(met.map(|cause| cause.to_string())).map(|why| format!("PostgreSQL: {why}"))
+        let causes = self.database.server.causes.lasting();
+        let cause = causes.into_iter().find(|it| matches!(it, Cause::DiskFull | Cause::Locked));
+        let why = lock.or(cause.map(|it| it.to_string()))?;
+        Some(format!("PostgreSQL: {why}"))
     }
 
     async fn probes(&self) -> Vec<Probe> {
@@ -146,10 +165,14 @@ impl PostgresRoster {
         if let Some((_, probes)) = kept.as_ref().filter(|(at, _)| at.elapsed() < PROBES_KEPT_FOR) {
             return probes.clone();
         }
+
         let hosts = self.database.server.address().await.hosts;
-        let (link, began) = (self.link.clone(), Instant::now());
-        // Shows that a server works which gives no new session. A task of its own, since a dropped statement costs the session.
+        let began = Instant::now();
+        // The ping shows that a server works even if it gives no new session. It runs as a task of its own, because
+        // dropping a statement's future would close the session.
+        let link = self.link.clone();
         tokio::spawn(async move { link.ping().await });
+
         let probes = join_all(hosts.iter().map(|host| Probe::of(&self.database, host, began))).await;
         *kept = Some((Instant::now(), probes.clone()));
         probes
@@ -162,10 +185,14 @@ impl Roster for PostgresRoster {
         const REMOVE: &str = "DELETE FROM managers WHERE cluster = $1 AND address = $2 \
              RETURNING set_config('synchronous_commit', 'off', true)";
         let keep_listed = async {
-            let (mut listed, mut arrived) = (true, None);
+            let mut is_listed = true;
+            // When this unit's row was new. It is `None` again once the unit has replaced a missing one, or has given
+            // up.
+            let mut arrived = None;
             loop {
                 let renew = async {
-                    if self.renew(address, http_port).await? && self.database.is_unit {
+                    let is_new = self.renew(address, http_port).await?;
+                    if is_new && self.database.is_unit {
                         arrived = Some(Instant::now());
                     }
                     if let Some(at) = arrived
@@ -176,22 +203,22 @@ impl Roster for PostgresRoster {
                     Ok::<_, Error>(())
                 };
                 let renewed = renew.await;
-                if let (Err(error), true) = (&renewed, listed) {
+                if let Err(error) = &renewed
+                    && is_listed
+                {
                     tracing::warn!(%error, "this manager's entry for `status` was not renewed; trying again");
                 }
-                listed = renewed.is_ok();
-                sleep(if listed && arrived.is_none() && self.database.is_unit {
-                    self.database.renewal_pause()
-                } else {
-                    RENEW_EVERY
-                })
-                .await;
+                is_listed = renewed.is_ok();
+
+                let may_wait_longer = is_listed && arrived.is_none() && self.database.is_unit;
+                sleep(if may_wait_longer { self.database.renewal_pause() } else { RENEW_EVERY }).await;
             }
         };
         tokio::select! {
             () = keep_listed => {}
             () = stop => {}
         }
+
         let remove = query_as::<_, ()>(REMOVE).bind(self.cluster()).bind(address.as_str());
         if let Err(error) = bounded(self.link.fetch(remove)).await {
             tracing::warn!(%error, "this manager's entry was not removed: `status` reports it as missing for a while");
@@ -216,6 +243,7 @@ impl Roster for PostgresRoster {
             Ok((observation.leader().map(|leader| leader.address), listed))
         };
         let (leader, listed) = bounded(read).await?;
+
         let mut managers = Vec::from_iter(leader.map(|address| ManagerStatus { address, role: ManagerRole::Leader }));
         for (address, present) in listed {
             let place = format!("{}, table managers", self.database.server.place);
@@ -267,46 +295,56 @@ impl Roster for PostgresRoster {
     }
 
     async fn outage(&self) -> Option<String> {
-        let (probes, mut reasons, mut full) = (self.probes().await, Vec::new(), None);
+        let probes = self.probes().await;
+        let mut reasons = Vec::new();
         for Probe { endpoint, state, .. } in &probes {
-            reasons.push(match state {
+            let reason = match state {
                 State::Writable(Writable { is_blocked: true, .. }) => {
                     format!("{endpoint} waits for a synchronous replica")
                 }
                 State::Writable(_) | State::InUse => return self.obstacle(&probes),
                 State::ReadOnly => format!("{endpoint} is read-only"),
-                State::Full => format!("{} has no free connection", full.insert(endpoint)),
+                State::Full => format!("{endpoint} has no free connection"),
                 State::Failed(why) => format!("{endpoint}: {why}"),
-            });
+            };
+            reasons.push(reason);
         }
+
         let cause = cause_of_all(&Vec::from_iter(probes.iter().map(|it| it.cause)));
-        let outage = match full {
-            Some(_) => format!("PostgreSQL: {}. Only a manager that has its sessions can lead", reasons.join("; ")),
-            None if self.database.server.primary.logins.were_refused() => {
-                format!("PostgreSQL: {PASSWORD_REFUSED}, so no manager can lead: {PASSWORD_ADVICE}")
-            }
-            None => format!("PostgreSQL: {}. No manager can lead until one does", Failed::NoPrimary(reasons, cause)),
+        let outage = if probes.iter().any(|it| matches!(it.state, State::Full)) {
+            format!("PostgreSQL: {}. Only a manager that has its sessions can lead", reasons.join("; "))
+        } else if self.database.server.primary.logins.were_refused() {
+            format!("PostgreSQL: {PASSWORD_REFUSED}, so no manager can lead: {PASSWORD_ADVICE}")
+        } else {
+            format!("PostgreSQL: {}. No manager can lead until one does", Failed::NoPrimary(reasons, cause))
         };
-        Some(cause.into_iter().fold(outage, |outage, cause| format!("{outage}; {cause}")))
+        match cause {
+            Some(cause) => Some(format!("{outage}; {cause}")),
+            None => Some(outage),
+        }
     }
 
     async fn findings(&self) -> Findings {
         let probes = self.probes().await;
-        let mut findings = Findings { problems: Vec::from_iter(several_primaries(&probes)), notes: Vec::new() };
         let is_refused = self.database.server.primary.logins.were_refused();
-        findings.problems.extend(is_refused.then(|| format!("{PASSWORD_REFUSED} for the leader: {PASSWORD_ADVICE}")));
-        findings.problems.extend(self.obstacle(&probes));
-        for Probe { endpoint, cause, .. } in probes.iter().filter(|it| matches!(it.state, State::InUse) && !is_refused)
-        {
-            let advice = cause.map_or_else(|| "check max_connections and its log".to_owned(), |it| it.to_string());
-            findings
-                .notes
-                .push(format!("PostgreSQL server {endpoint} serves open sessions but gave no new one: {advice}"));
+
+        let mut problems = Vec::from_iter(several_primaries(&probes));
+        if is_refused {
+            problems.push(format!("{PASSWORD_REFUSED} for the leader: {PASSWORD_ADVICE}"));
+        }
+        problems.extend(self.obstacle(&probes));
+
+        let mut notes = Vec::new();
+        for Probe { endpoint, state, cause } in &probes {
+            if matches!(state, State::InUse) && !is_refused {
+                let advice = cause.map_or_else(|| "check max_connections and its log".to_owned(), |it| it.to_string());
+                notes.push(format!("PostgreSQL server {endpoint} serves open sessions but gave no new one: {advice}"));
+            }
         }
         let lossy = probes.iter().filter_map(Probe::writable).find_map(|it| Some((it.loss.as_ref()?, it.timeline)));
-        findings
-            .notes
-            .extend(lossy.and_then(|(loss, timeline)| lost_commits(loss, timeline, self.database.has_demotion_time)));
-        findings
+        if let Some((loss, timeline)) = lossy {
+            notes.extend(lost_commits(loss, timeline, self.database.has_demotion_time));
+        }
+        Findings { problems, notes }
     }
 }

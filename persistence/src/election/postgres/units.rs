@@ -1,6 +1,8 @@
-//! What each running unit tells the others: the table `units`. The first unit makes it, and no write waits for a replica.
+//! The table `units`, in which each running unit keeps a note for the others.
 //!
-//! A row is live while it is renewed and its unit holds the advisory lock that is named after it. A copy has no such lock.
+//! The first unit makes the table, and no write waits for a replica. A row is *live* while it is renewed and its unit
+//! holds the advisory lock that is named after it. In a copy of the database no row is live, because locks are not
+//! copied.
 
 use super::ClusterValues;
 use crate::cluster::Error;
@@ -17,23 +19,26 @@ pub(super) const UNITS: Table = (
 /// The row of a live unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitRow {
-    /// One run of that unit.
+    /// Identifies one run of the unit.
     pub id: String,
-    /// What it says.
+    /// What the unit tells the others.
     pub note: String,
-    /// When it last said that, on the server's clock.
+    /// When the unit last renewed the row, on the server's clock.
     pub seen_ms: i64,
-    /// The process id of the session that has read it.
+    /// The server's process id for the session that has read the row.
     pub read_by: i32,
 }
 
 impl ClusterValues {
-    /// Renews the row of the unit `id` and removes dead ones, in one statement. Returns the live rows, the oldest unit's first.
-    /// They include its own.
+    /// Stores the `note` of the unit `id`, and removes dead rows, in one statement. Returns the live rows, including
+    /// this unit's, with the oldest unit first.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub async fn renew_unit(&self, id: &str, note: &str) -> Result<Vec<UnitRow>, Error> {
+        // Takes the cluster ($1), the id ($2), the note ($3), and the seconds for which a row stays live ($4). `dead`
+        // removes rows after an hour. `own` stores this unit's row and takes its lock. `recent` has the other rows that
+        // were renewed in time, of which the last step keeps those whose lock is held.
         const RENEW: &str = "WITH dead AS (DELETE FROM units WHERE id IN (SELECT id FROM units WHERE cluster = $1 \
              AND id <> $2 AND seen < now() - interval '1 hour' FOR UPDATE SKIP LOCKED)), \
              own AS (INSERT INTO units VALUES ($2, $1, $3, now(), now()) \
@@ -47,6 +52,7 @@ impl ClusterValues {
              UNION ALL SELECT * FROM recent \
              WHERE NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold unit ' || id, 0))) AS live \
              ORDER BY started, id";
+
         let renew = query_as(RENEW).bind(self.database.cluster.as_str()).bind(id).bind(note);
         let rows = self.fetch_from(&self.units, renew.bind(LIVE_FOR.as_secs_f64())).await?;
         Ok(rows.into_iter().map(|(id, note, seen_ms, read_by)| UnitRow { id, note, seen_ms, read_by }).collect())

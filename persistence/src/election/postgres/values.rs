@@ -1,4 +1,7 @@
-//! What the units of a cluster agree on, such as its secret: the table `cluster_values`. The first unit makes it.
+//! The values that the units of a cluster agree on, such as its secret, in the table `cluster_values`. The first unit
+//! makes it.
+//!
+//! Operators' commands also use this module, to find the clusters in a database and their managers.
 
 use super::PostgresOptions;
 use super::database::{Database, Query};
@@ -19,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 const VALUES: Table = ("cluster_values", "cluster TEXT, name TEXT, value TEXT NOT NULL, PRIMARY KEY (cluster, name)");
 
-/// How long a command waits for a manager's row to advance, and how often it looks.
+/// How long a command waits for a manager to renew its row, which proves its presence, and how often it checks.
 const PROOF_PATIENCE: Duration = Duration::from_secs(3);
 const PROOF_POLL: Duration = Duration::from_millis(100);
 /// The most managers that a command is told of.
@@ -44,7 +47,7 @@ pub struct FoundCluster {
     pub name: String,
     /// The value that was asked for, if it has one.
     pub value: Option<String>,
-    /// Whether any manager has a row. [`ClusterValues::live_managers`] says which of them count.
+    /// Whether any manager has a row. [`ClusterValues::live_managers`] says which of them use this database.
     pub has_managers: bool,
 }
 
@@ -55,8 +58,10 @@ impl ClusterValues {
     /// The URL is wrong.
     pub fn new(options: &PostgresOptions, cluster: &ClusterName) -> Result<Self, Error> {
         let database = Arc::new(Database::new(options, cluster)?);
-        let (link, tokens) = (Link::new(Arc::clone(&database)), TokenTable::new(Arc::clone(&database)));
-        let [values, units] = [VALUES, UNITS].map(|table| LazyTable(table, AtomicBool::new(false)));
+        let link = Link::new(Arc::clone(&database));
+        let tokens = TokenTable::new(Arc::clone(&database));
+        let values = LazyTable(VALUES, AtomicBool::new(false));
+        let units = LazyTable(UNITS, AtomicBool::new(false));
         Ok(Self { database, link, tokens, values, units })
     }
 
@@ -80,6 +85,7 @@ impl ClusterValues {
         self.database.server.refuses_password().await
     }
 
+    /// Runs a query on a table, which it first makes if that is not known to exist.
     pub(super) async fn fetch_from<T>(
         &self,
         LazyTable(table, exists): &LazyTable,
@@ -95,19 +101,22 @@ impl ClusterValues {
         self.link.fetch(query).await.inspect_err(|_| exists.store(false, Ordering::Relaxed))
     }
 
+    /// Runs a statement on `cluster_values` that returns at most one text. $1 is the cluster, and `arguments` follow.
     async fn fetch(&self, sql: &'static str, arguments: &[Option<&str>]) -> Result<Option<String>, Error> {
         let query = query_as::<_, (String,)>(sql).bind(self.database.cluster.as_str());
         let query = arguments.iter().fold(query, |query, argument| query.bind(*argument));
         Ok(self.fetch_from(&self.values, query).await?.pop().map(|(value,)| value))
     }
 
+    /// The value of `name`, if the cluster has one.
+    ///
     /// # Errors
     /// [`Error::Incompatible`] if the URL or the server is wrong, and else [`Error::Unavailable`].
     pub async fn read(&self, name: &str) -> Result<Option<String>, Error> {
         self.fetch("SELECT value FROM cluster_values WHERE cluster = $1 AND name = $2", &[Some(name)]).await
     }
 
-    /// Stores `new` if there is no value, or the `expected` one. Returns whether it has.
+    /// Stores `new` if `name` has no value, or has the `expected` one. Returns whether it did.
     ///
     /// # Errors
     /// As [`Self::read`]. The value may have been stored, so read it again.
@@ -125,21 +134,25 @@ impl ClusterValues {
         Ok(!self.tokens.read(&self.link).await?.is_empty())
     }
 
-    /// The managers that show within a few seconds that they use this database, those heard last first. It changes nothing.
+    /// The managers that prove within a few seconds that they use this database, the most recently seen first. It
+    /// changes nothing.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub async fn live_managers(&self) -> Result<Vec<Address>, Error> {
         let Database { server, cluster, .. } = &*self.database;
         let mut session = server.connect_briefly().await.map_err(|failed| server.refused(&failed))?;
-        let (began, mut proof) = (Instant::now(), ManagerProof::default());
+        let began = Instant::now();
+        let mut proof = ManagerProof::default();
         loop {
             let rows = server.bounded(look_up(&mut session.connection, ManagerProof::query(cluster.as_str()))).await;
             let rows = rows.map_err(|failed| server.refused(&failed))?;
             let live = proof.accepted(&rows);
+
             // One unit is enough, since it names the leader. Other standbys may have their ports closed.
             let has_unit = rows.iter().any(|(.., holds_lock)| *holds_lock);
-            if has_unit || live.len() >= rows.len().max(1) || began.elapsed() >= PROOF_PATIENCE {
+            let are_all_live = !live.is_empty() && live.len() >= rows.len();
+            if has_unit || are_all_live || began.elapsed() >= PROOF_PATIENCE {
                 return Ok(live.into_iter().take(MAX_MANAGERS).collect());
             }
             sleep(PROOF_POLL).await;
@@ -159,7 +172,7 @@ impl ClusterValues {
         Ok(ports.map_err(|failed| server.refused(&failed))?.pop().and_then(|(port,)| port.try_into().ok()))
     }
 
-    /// Why no unit can work on this database, with the cure, if that has a name. It changes nothing.
+    /// Why no unit can work on this database, and what to do about it, if the cause is a known one. It changes nothing.
     pub async fn diagnose(&self) -> Option<String> {
         let server = &self.database.server;
         let examine = async {
@@ -167,7 +180,10 @@ impl ClusterValues {
             server.check_writable(&mut session, self.database.request_timeout).await?;
             server.bounded(find_lock(&mut session.connection)).await
         };
-        let failed = examine.await.unwrap_or_else(Some)?;
+        let failed = match examine.await {
+            Ok(None) => return None,
+            Ok(Some(failed)) | Err(failed) => failed,
+        };
         Some(format!("{} ({}: {failed})", cause_of(&failed)?, server.place))
     }
 
@@ -183,7 +199,8 @@ impl ClusterValues {
     }
 }
 
-/// Leaves nothing on the session, so that commands work through any pooler.
+/// Runs a query in one transaction, without preparing it. Nothing stays on the session, so this works through any
+/// pooler.
 async fn look_up<T>(connection: &mut PgConnection, query: Query<'_, T>) -> sqlx::Result<Vec<T>>
 where
     T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
@@ -197,14 +214,17 @@ async fn find_clusters(connection: &mut PgConnection, name: &str) -> sqlx::Resul
     const TABLES: &str = "SELECT tablename::text FROM pg_tables WHERE schemaname = 'leasehold'";
     const READ_VALUES: &str = "SELECT cluster, value FROM leasehold.cluster_values WHERE name = $1 LIMIT 1000";
     const READ_MANAGERS: &str = "SELECT DISTINCT cluster FROM leasehold.managers LIMIT 1000";
+
     let mut found = std::collections::BTreeMap::new();
     let new = |name: &String| FoundCluster { name: name.clone(), value: None, has_managers: false };
     let tables: Vec<(String,)> = look_up(connection, query_as(TABLES)).await?;
+
     if tables.iter().any(|(it,)| it == VALUES.0) {
         for (cluster, value) in look_up(connection, query_as(READ_VALUES).bind(name)).await? {
             found.entry(cluster).or_insert_with_key(new).value = Some(value);
         }
     }
+
     if tables.iter().any(|(it,)| it == "managers") {
         for (cluster,) in look_up(connection, query_as(READ_MANAGERS)).await? {
             found.entry(cluster).or_insert_with_key(new).has_managers = true;

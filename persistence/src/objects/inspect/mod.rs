@@ -1,7 +1,7 @@
 //! Reads objects for an operator, straight from the database. It needs no shard, writes nothing, and makes no table.
 //!
-//! PostgreSQL and SQLite get the same statements, apart from a small `Dialect`. Each statement returns its rows as JSON,
-//! and every answer is bounded.
+//! PostgreSQL and SQLite get the same statements, apart from a small `Dialect`. Each statement returns its rows as
+//! JSON, and every answer is bounded.
 
 mod details;
 mod tasks;

@@ -128,8 +128,8 @@ impl Inspector {
         Ok(all)
     }
 
-    /// Lists up to `limit` of the rows that [`Self::work_counts`] counts. Failures begin with the newest, and the others
-    /// with the first that is due.
+    /// Lists up to `limit` of the rows that [`Self::work_counts`] counts. Failures begin with the newest, and the
+    /// others with the first that is due.
     pub async fn work(
         &self,
         namespace: &str,

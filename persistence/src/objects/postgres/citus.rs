@@ -22,7 +22,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 /// A coordinator counts as serving for this long after a statement. An idle executor sends one every 2 s.
 const SERVES_FOR: Duration = Duration::from_secs(5);
-/// How long a starting store waits for the checks of the workers. A slower worker is checked before its first statement.
+/// How long a starting store waits for the checks of the workers. A slower worker is checked before its first
+/// statement.
 const START_PATIENCE: Duration = Duration::from_secs(2);
 /// How often the workers' settings are checked again, because workers are added and replaced while the service runs.
 const WATCH_EVERY: Duration = Duration::from_secs(30);
@@ -97,8 +98,8 @@ impl Workers {
         answers.into_iter().try_for_each(|answer| answer.map(drop))
     }
 
-    /// Adds guards.sql to a database that 0.1.4 has converted without it. Returns `false` if that has failed, and is worth
-    /// another try.
+    /// Adds guards.sql to a database that 0.1.4 has converted without it. Returns `false` if that has failed, and is
+    /// worth another try.
     async fn upgrade(&self, url: &str) -> bool {
         let added = async {
             let has_guards = !self.coordinator.read(query(distribute::FIND_GUARDS)).await?.is_empty();

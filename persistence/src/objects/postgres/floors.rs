@@ -1,11 +1,11 @@
 //! Speeds up the search for the oldest message of a pair.
 //!
-//! The messages of a pair have rising numbers. Removed messages stay in the index while any snapshot is open, such as that
-//! of `pg_dump`, and a search from the pair's start would step over them all. So the store remembers a *floor* for each busy
-//! pair: a number below which the pair has no message.
+//! The messages of a pair have rising numbers. Removed messages stay in the index while any snapshot is open, such as
+//! that of `pg_dump`, and a search from the pair's start would step over them all. So the store remembers a *floor* for
+//! each busy pair: a number below which the pair has no message.
 //!
-//! Only the sender's commits add messages, one after the other. So a floor stays true as long as the sender's fence is the
-//! recorded one, and all floors are cleared at each acquisition.
+//! Only the sender's commits add messages, one after the other. So a floor stays true as long as the sender's fence is
+//! the recorded one, and all floors are cleared at each acquisition.
 
 use super::template::Binder;
 use crate::objects::messages::Pair;
@@ -54,7 +54,8 @@ impl Floors {
         self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// Forgets all floors. Before an acquisition, another owner may have written, or the database may have been restored.
+    /// Forgets all floors. Before an acquisition, another owner may have written, or the database may have been
+    /// restored.
     pub fn clear(&self) {
         let mut known = self.known();
         known.floors.clear();

@@ -1,7 +1,7 @@
 //! Groups of tables that are made at their first use, so that older builds can run beside this one.
 //!
-//! Such a *late* group has its own schema version, which older builds do not read. A process remembers whether it has seen
-//! each group. It checks again after a failure, because a restore may have removed the tables.
+//! Such a *late* group has its own schema version, which older builds do not read. A process remembers whether it has
+//! seen each group. It checks again after a failure, because a restore may have removed the tables.
 
 use super::{Columns, PostgresObjectStore, SCHEMA, Statement};
 use crate::objects::Error;
@@ -17,8 +17,8 @@ pub(super) struct LateGroup {
     pub tables: &'static [&'static str],
     pub views: &'static [&'static str],
     pub trigger: Option<Trigger>,
-    /// SQL that adds the columns which no schema version covers. New tables get them at once, and existing ones when the
-    /// columns are first needed.
+    /// SQL that adds the columns which no schema version covers. New tables get them at once, and existing ones when
+    /// the columns are first needed.
     pub add_columns: Option<&'static str>,
 }
 
@@ -117,8 +117,8 @@ impl PostgresObjectStore {
 
     /// Makes the group if it is missing, and checks that this login may use it.
     async fn prepare(&self, late: &LateGroup) -> Result<(), Error> {
-        // Takes the schema ($1), the table of versions ($2), the group's tables ($3), and whether it has a trigger ($4).
-        // Returns whether this login may use the tables, and whether they are missing and it may create them.
+        // Takes the schema ($1), the table of versions ($2), the group's tables ($3), and whether it has a trigger
+        // ($4). Returns whether this login may use the tables, and whether they are missing and it may create them.
         const ASK: &str = "SELECT bool_and(coalesce(has_table_privilege(to_regclass(name), privilege), false)) \
                  AND coalesce(has_table_privilege(to_regclass($2), 'SELECT'), false), \
              to_regclass(($3::text[])[1]) IS NULL AND coalesce(has_schema_privilege(to_regnamespace($1), 'CREATE'), false) \
@@ -154,8 +154,8 @@ impl PostgresObjectStore {
         Ok(())
     }
 
-    /// Runs `sql`, which alters a table. It does nothing if another role owns the table, or if the table stays in use for
-    /// `lock_wait`. The wait must be short, because every other use of the table queues behind it.
+    /// Runs `sql`, which alters a table. It does nothing if another role owns the table, or if the table stays in use
+    /// for `lock_wait`. The wait must be short, because every other use of the table queues behind it.
     pub(super) async fn try_to_alter(&self, sql: &str, lock_wait: Duration) -> Result<(), Error> {
         let attempt = format!(
             "DO $$ BEGIN SET LOCAL lock_timeout = {}; {sql} \

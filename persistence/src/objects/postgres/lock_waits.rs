@@ -29,8 +29,8 @@ impl LockWaits {
 
     /// Notes that a wait of `limit` has timed out.
     ///
-    /// The timeout of a short wait does not extend the time of short waits. If it did, a row that many short transactions
-    /// lock in turn might never be written.
+    /// The timeout of a short wait does not extend the time of short waits. If it did, a row that many short
+    /// transactions lock in turn might never be written.
     pub fn note_timeout(&self, limit: Duration) {
         if limit == USUAL {
             *self.short_until.lock().unwrap_or_else(abort_or_recover) = Some(Instant::now() + SHORT_FOR);

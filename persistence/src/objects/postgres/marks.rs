@@ -1,7 +1,7 @@
 //! Crash marks and circuit breakers in PostgreSQL. [`crate::objects::marks`] explains them.
 //!
-//! The table `begun_work` has a row for each scope from its `Begin` to its `End`. The table `crash_marks` has a row for each
-//! watched key, with the number of its marks.
+//! The table `begun_work` has a row for each scope from its `Begin` to its `End`. The table `crash_marks` has a row for
+//! each watched key, with the number of its marks.
 
 use super::late::LateGroup;
 use super::{PostgresObjectStore, each, fenced};

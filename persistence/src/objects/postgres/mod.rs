@@ -1,10 +1,10 @@
 //! Objects in PostgreSQL. Each call is one statement that commits by itself, so a frozen process keeps nothing locked.
 //!
-//! A batch travels as arrays, one for each field, and `unnest` turns them back into rows. The statements call those rows
-//! `g` or `given`, and number them as `n` to answer in the same order. `write.rs` has the statement of a commit.
+//! A batch travels as arrays, one for each field, and `unnest` turns them back into rows. The statements call those
+//! rows `g` or `given`, and number them as `n` to answer in the same order. `write.rs` has the statement of a commit.
 //!
-//! The column `generation` of a shard's record holds two numbers: the fence's generation, which is `generation >> 40`, and
-//! the count of writes in the low 40 bits. A statement confirms a fence by comparing the epoch, the writer and the
+//! The column `generation` of a shard's record holds two numbers: the fence's generation, which is `generation >> 40`,
+//! and the count of writes in the low 40 bits. A statement confirms a fence by comparing the epoch, the writer and the
 //! generation, and by checking that the record has counted at least as many writes.
 
 mod citus;
@@ -96,8 +96,8 @@ type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
 pub(super) struct PostgresObjectStore {
     writers: Pool,
     readers: Pool,
-    /// The sessions that were lost during a statement. No keys are tracked with them, because an owner rules out its lost
-    /// writes by acquiring a new generation.
+    /// The sessions that were lost during a statement. No keys are tracked with them, because an owner rules out its
+    /// lost writes by acquiring a new generation.
     unsettled: Arc<Unsettled<()>>,
     marks: LateTables,
     effects: LateTables,
@@ -285,8 +285,8 @@ impl PostgresObjectStore {
 
     /// Classifies a failed statement by whether it may have been committed, and whether a retry can help.
     fn failure(&self, failed: &Failed) -> Error {
-        // The classes of SQLSTATE that one row can cause: a bad value, a constraint, a limit of the server, an exception
-        // in a user's trigger, and damage.
+        // The classes of SQLSTATE that one row can cause: a bad value, a constraint, a limit of the server, an
+        // exception in a user's trigger, and damage.
         const OF_ONE_ROW: [&str; 5] = ["22", "23", "54", "P0", "XX"];
         let server = &self.writers.server;
         match code(failed) {
@@ -315,7 +315,8 @@ fn each<'a, R, T>(rows: &[&'a R], value: impl Fn(&'a R) -> T) -> Vec<T> {
     rows.iter().copied().map(value).collect()
 }
 
-/// A statement whose first five parameters are the namespace, and the shards, epochs, writers and generations of `fences`.
+/// A statement whose first five parameters are the namespace, and the shards, epochs, writers and generations of
+/// `fences`.
 fn fenced<'a, T: for<'r> FromRow<'r, PgRow>>(
     sql: &'static str,
     namespace: &'a str,

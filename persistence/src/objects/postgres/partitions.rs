@@ -1,8 +1,9 @@
 //! Runs the store's statements in one partition.
 //!
-//! Citus cannot plan a statement that writes several tables. So each statement travels as an argument of the SQL function
-//! `run` (distribute/run.sql), in a query that Citus routes to the partition's node. There the statement is prepared once,
-//! on that partition's own tables. To make this possible, the names of its tables are *marked* as `@name@`.
+//! Citus cannot plan a statement that writes several tables. So each statement travels as an argument of the SQL
+//! function `run` (distribute/run.sql), in a query that Citus routes to the partition's node. There the statement is
+//! prepared once, on that partition's own tables. To make this possible, the names of its tables are *marked* as
+//! `@name@`.
 
 use super::Statement;
 use crate::objects::Error;
@@ -147,9 +148,9 @@ impl Route {
 
     /// On Citus, a `WITH` clause that has a `DELETE` of no row for each table which `marked` writes.
     ///
-    /// Citus cannot see the writes inside `run`, and this clause makes the query an ordinary write. The coordinator then
-    /// locks the tables and the Citus shard before it chooses the node, and holds the locks until the node has committed.
-    /// So no write is lost when Citus moves the partition.
+    /// Citus cannot see the writes inside `run`, and this clause makes the query an ordinary write. The coordinator
+    /// then locks the tables and the Citus shard before it chooses the node, and holds the locks until the node has
+    /// committed. So no write is lost when Citus moves the partition.
     fn locks(&self, marked: &str) -> String {
         let is_written = |table: &&str| {
             ["INTO", "UPDATE", "DELETE FROM"].iter().any(|it| marked.contains(&format!("{it} @{table}@")))

@@ -103,7 +103,8 @@ impl TaskStore for PostgresObjectStore {
     }
 
     async fn swap_tasks(&self, namespace: &str, swaps: &[&TaskSwap]) -> Result<Vec<Swapped>, Error> {
-        // For each swap, the statement returns whether the task has the expected record, and whether it could be locked.
+        // For each swap, the statement returns whether the task has the expected record, and whether it could be
+        // locked.
         let statement = query_as(include_str!("swap_tasks.sql"))
             .bind(namespace)
             .bind(each(swaps, |it| it.id))

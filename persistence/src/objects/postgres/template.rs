@@ -1,7 +1,7 @@
 //! Templates of SQL, whose optional parts stand between the lines `-- #if NAME`, `-- #else` and `-- #end`.
 //!
-//! A [`Variant`] is a template with some of those parts. It has no comment lines, so comments cost nothing at the server.
-//! Its parameters are renumbered without gaps, and a [`Binder`] binds only those that the variant uses.
+//! A [`Variant`] is a template with some of those parts. It has no comment lines, so comments cost nothing at the
+//! server. Its parameters are renumbered without gaps, and a [`Binder`] binds only those that the variant uses.
 
 use super::Statement;
 use super::literal::Literal;
@@ -68,8 +68,8 @@ impl Variant {
         Self { sql, used }
     }
 
-    /// Begins to bind the parameters. Set `as_text` for a partition, whose function `run` takes text. Otherwise a node of
-    /// Citus parses each array and prints it again, which takes a tenth of the time of a small write.
+    /// Begins to bind the parameters. Set `as_text` for a partition, whose function `run` takes text. Otherwise a node
+    /// of Citus parses each array and prints it again, which takes a tenth of the time of a small write.
     pub fn binder<'a, T: for<'r> FromRow<'r, PgRow>>(&'static self, as_text: bool) -> Binder<'a, T> {
         Binder { statement: query_as(self.sql.as_str()), used: &self.used, taken: 0, as_text }
     }

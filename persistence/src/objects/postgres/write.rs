@@ -6,8 +6,8 @@
 //! 2. write_effects.sql checks and stores entries, messages and outcomes.
 //! 3. write_rows.sql changes the objects' rows, and answers each commit.
 //!
-//! Each step takes time at the server, even one that has no rows. So the statement is a [template](super::template), and
-//! each batch gets only the parts that it needs.
+//! Each step takes time at the server, even one that has no rows. So the statement is a [template](super::template),
+//! and each batch gets only the parts that it needs.
 
 use super::template::Variant;
 use super::{PostgresObjectStore, TIMEOUTS, each, effects};
@@ -156,8 +156,8 @@ impl PostgresObjectStore {
         let began = Instant::now();
         let rows = match self.execute(lent, &self.writers, statement, bytes).await? {
             Ok(rows) => rows,
-            // A timeout that took as long as the session's own was a wait for a whole table. That is an ordinary failure,
-            // because a smaller batch would have to wait too.
+            // A timeout that took as long as the session's own was a wait for a whole table. That is an ordinary
+            // failure, because a smaller batch would have to wait too.
             Err(failed) if code(&failed) == Some(LOCK_NOT_AVAILABLE) && began.elapsed() < TIMEOUTS.lock => {
                 self.lock_waits.note_timeout(lock_wait);
                 return Ok(Ok(vec![Written::BatchLocked; writes.len()]));

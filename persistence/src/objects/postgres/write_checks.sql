@@ -1,12 +1,13 @@
 -- The first part of the statement that writes a batch of commits. write_effects.sql follows, and then write_rows.sql.
 -- write.rs binds the parameters, and chooses the parts between `#if`, `#else` and `#end`. Comment lines are not sent.
 --
--- Each commit first locks its shard's record, on the condition that the record has the writer's fence. So the next owner's
--- acquisition comes wholly before the commit or wholly after it. Locked rows are skipped, so one key cannot hold up the
--- others. Any other wait, as for a row that an open transaction has inserted, fails the whole statement after $57 ms.
+-- Each commit first locks its shard's record, on the condition that the record has the writer's fence. So the next
+-- owner's acquisition comes wholly before the commit or wholly after it. Locked rows are skipped, so one key cannot
+-- hold up the others. Any other wait, as for a row that an open transaction has inserted, fails the whole statement
+-- after $57 ms.
 --
--- Rows are looked up one by one, and changed by their physical address `ctid`, which the steps call `place`. That gives the
--- same plan for a table of any size.
+-- Rows are looked up one by one, and changed by their physical address `ctid`, which the steps call `place`. That gives
+-- the same plan for a table of any size.
 --
 -- $1 is the namespace. $2 to $16 are arrays with one element for each commit:
 --   $2   shard             $2 to $5 are the writer's fence
@@ -56,7 +57,8 @@ WITH given AS (
             SELECT true FROM results WHERE namespace = $1 AND kind = g.kind AND key = g.key AND idempotency_key = g.idempotency_key
         ) THEN 'conflict'
 -- #end
-        -- The row must be free to lock. One that changed since this statement began has another ctid, and counts as locked.
+        -- The row must be free to lock. One that changed since this statement began has another ctid, and counts as
+        -- locked.
         WHEN o.place IS DISTINCT FROM (SELECT ctid FROM objects WHERE ctid = o.place FOR UPDATE SKIP LOCKED) THEN 'locked'
         ELSE 'applied'
     END AS verdict

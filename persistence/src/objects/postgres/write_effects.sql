@@ -85,8 +85,8 @@
         UNION ALL
         -- The timers that the commits cancel or replace, found by name.
         SELECT c.n, m.place, NULL FROM life_of, unnest($36::int[], $37::text[]) WITH ORDINALITY AS c (n, name, at),
-        -- BETWEEN and ORDER BY make the planner use the index messages_timers. With `=`, a plan that was made for an empty
-        -- table would read all of the index messages_timed.
+        -- BETWEEN and ORDER BY make the planner use the index messages_timers. With `=`, a plan that was made for an
+        -- empty table would read all of the index messages_timed.
         LATERAL (
             SELECT ctid AS place FROM messages WHERE life = life_of.lives[c.n] AND name BETWEEN c.name AND c.name
 -- #if tasks
@@ -100,8 +100,8 @@
 -- #end
 -- #if tasks
 ), attempts AS MATERIALIZED (
-    -- Checks that each calling task still has the same attempt, and locks it. So the end of an attempt comes wholly before
-    -- the commit of its call or wholly after it.
+    -- Checks that each calling task still has the same attempt, and locks it. So the end of an attempt comes wholly
+    -- before the commit of its call or wholly after it.
     SELECT a.n, CASE
         WHEN m.task IS DISTINCT FROM a.record OR (SELECT true FROM lives WHERE life = m.life) IS NULL THEN 'conflict'
         WHEN m.place IS DISTINCT FROM (SELECT ctid FROM messages WHERE ctid = m.place FOR UPDATE SKIP LOCKED) THEN 'locked'
@@ -110,7 +110,8 @@
     LEFT JOIN LATERAL (SELECT ctid AS place, life, task FROM messages WHERE id = a.id LIMIT 1) m ON true
 -- #end
 ), refusals AS MATERIALIZED (
-    -- Every reason that an effect gives to refuse its commit. First, an outcome must be neither stored already nor expired.
+    -- Every reason that an effect gives to refuse its commit. First, an outcome must be neither stored already nor
+    -- expired.
     SELECT n, 'conflict' AS why FROM given_outcomes g
     WHERE (SELECT true FROM outcomes WHERE namespace = $1 AND kind = g.kind AND key = g.key AND id = g.id)
     UNION ALL SELECT n, 'expired' FROM given_outcomes WHERE expires_at < clock_timestamp()

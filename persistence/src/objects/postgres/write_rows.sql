@@ -1,7 +1,8 @@
 -- The last part of a write: it changes the rows of the objects whose commits are applied, and answers each commit.
 -- write_checks.sql lists the parameters, and the columns of `judged`.
 , counted AS (
-    -- Counts one write in the shard's record of the first applied commit. An owner later notices lost writes by this count.
+    -- Counts one write in the shard's record of the first applied commit. An owner later notices lost writes by this
+    -- count.
     UPDATE shards SET generation = generation + 1
     WHERE namespace = $1 AND shard = (SELECT shard FROM judged WHERE outcome = 'applied' ORDER BY n LIMIT 1)
 -- #if creates
@@ -12,8 +13,8 @@
     WHERE outcome = 'applied' AND action = 'save' AND place IS NULL
 -- #end
 ), saved AS (
-    -- Updates the rows of existing objects. Without a new state, the old one stays. Setting or clearing the alarm forgets
-    -- its failures and its pause.
+    -- Updates the rows of existing objects. Without a new state, the old one stays. Setting or clearing the alarm
+    -- forgets its failures and its pause.
     UPDATE objects o SET
         version = o.version + 1,
         shard = j.shard,
@@ -29,8 +30,8 @@
     UPDATE objects o SET alarm_failures = j.failures, alarm_retry_at = j.at
     FROM judged j WHERE j.outcome = 'applied' AND j.action = 'postpone' AND o.ctid = j.place
 ), kept_evidence AS (
-    -- Stores why each postponed alarm failed, under the empty idempotency key (see evidence.rs). Without new evidence, that
-    -- of the last pause is carried over.
+    -- Stores why each postponed alarm failed, under the empty idempotency key (see evidence.rs). Without new evidence,
+    -- that of the last pause is carried over.
     INSERT INTO results (namespace, kind, key, idempotency_key, result, expires_at)
     SELECT $1, kind, key, '', evidence, at + $17::bigint * interval '1 ms' FROM (
         SELECT kind, key, at, coalesce(result::json, (
@@ -66,8 +67,8 @@
     WHERE outcome = 'applied' AND idempotency_key IS NOT NULL
 -- #end
 )
--- The answer has each commit's outcome, in order. If messages are sent, its first row also has the oldest number of each
--- pair, which becomes the pair's floor.
+-- The answer has each commit's outcome, in order. If messages are sent, its first row also has the oldest number of
+-- each pair, which becomes the pair's floor.
 -- #if sends
 SELECT outcome, CASE WHEN n = 1 THEN (SELECT oldest FROM pairs) END FROM judged ORDER BY n
 -- #else

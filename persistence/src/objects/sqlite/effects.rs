@@ -43,7 +43,8 @@ pub(super) async fn refusal(
     messages::refusal(db, namespace, shard, id, effects).await
 }
 
-/// Stores the effects of a commit. It must run after the change of the row, because deleting the row ends the object's life.
+/// Stores the effects of a commit. It must run after the change of the row, because deleting the row ends the object's
+/// life.
 pub(super) async fn apply(
     db: &mut SqliteConnection,
     namespace: &str,

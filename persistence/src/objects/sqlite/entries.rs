@@ -51,7 +51,8 @@ pub(super) async fn apply(
                 deleted.push(place.as_str());
             }
         }
-        // One statement deletes them all. Trimming a log deletes thousands, and each statement waits for SQLite's thread.
+        // One statement deletes them all. Trimming a log deletes thousands, and each statement waits for SQLite's
+        // thread.
         if !deleted.is_empty() {
             statement(DELETE).bind(serde_json::Value::from(deleted).to_string()).execute(&mut *db).await?;
         }
@@ -121,7 +122,8 @@ async fn pages(db: &mut SqliteConnection, namespace: &str, reads: &[&PageRead]) 
     Ok(pages)
 }
 
-/// Removes entries and timers of ended lives, and then the lives of which nothing is left. Returns whether it removed any.
+/// Removes entries and timers of ended lives, and then the lives of which nothing is left. Returns whether it removed
+/// any.
 async fn remove_ended(db: &mut SqliteConnection, limit: u32) -> sqlx::Result<bool> {
     const STEPS: [&str; 3] = [
         "DELETE FROM stored_entries WHERE rowid IN (SELECT e.rowid FROM ended_lives CROSS JOIN stored_entries e USING (life) LIMIT ?)",

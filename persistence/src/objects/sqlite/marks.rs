@@ -1,7 +1,7 @@
 //! Crash marks and circuit breakers in SQLite. [`crate::objects::marks`] explains them.
 //!
-//! The table `begun_work` has a row for each scope from its `Begin` to its `End`. The table `crash_marks` has a row for each
-//! watched key, with the number of its marks.
+//! The table `begun_work` has a row for each scope from its `Begin` to its `End`. The table `crash_marks` has a row for
+//! each watched key, with the number of its marks.
 
 use super::{Group, SqliteObjectStore, recorded};
 use crate::objects::marks::{Cursor, Entry, MARKS_KEPT_MS, MAX_SURVEYED, MarkStore, MarkWrite, Marked, Scope, Survey};
@@ -44,8 +44,8 @@ async fn watch_alarms(
     after: Option<&Cursor>,
     limit: u32,
 ) -> sqlx::Result<Option<Cursor>> {
-    // `page` has the next ?7 alarms after the cursor, whose due time is ?5 and whose key is ?6. The time is bound as text,
-    // and `+ 0` makes it a number.
+    // `page` has the next ?7 alarms after the cursor, whose due time is ?5 and whose key is ?6. The time is bound as
+    // text, and `+ 0` makes it a number.
     macro_rules! with_page {
         ($sql:literal) => {
             concat!(

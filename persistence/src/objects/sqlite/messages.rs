@@ -95,8 +95,8 @@ pub(super) async fn apply(
     life: Option<Receipt>,
     effects: &Effects,
 ) -> sqlx::Result<()> {
-    // ?1 to ?6 are the pair, and ?7 to ?13 the next columns in the list. A message, which has no life (?11), gets the next
-    // number of its pair.
+    // ?1 to ?6 are the pair, and ?7 to ?13 the next columns in the list. A message, which has no life (?11), gets the
+    // next number of its pair.
     const SEND: &str = concat!(
         "INSERT INTO messages (namespace, shard, kind, key, to_kind, to_key, id, method, args, due_at, life, name, trace, number) \
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, iif(?11 IS NULL, 1 + coalesce((SELECT max(number) FROM ",

@@ -17,7 +17,8 @@ async fn erase(
     // In each statement, ?1 to ?3 name the object, and ?4 is the most rows to change.
     const RESULTS: &str = "DELETE FROM results WHERE rowid IN \
          (SELECT rowid FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 LIMIT ?4)";
-    // Removes the outcomes whose ids begin with `key:`. The range ends at `key;`, because `;` is the character after `:`.
+    // Removes the outcomes whose ids begin with `key:`. The range ends at `key;`, because `;` is the character after
+    // `:`.
     const OUTCOMES: &str = "DELETE FROM outcomes WHERE rowid IN (SELECT rowid FROM outcomes \
          WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id >= 'key:' AND id < 'key;' LIMIT ?4)";
     // Replaces the text of other calls' outcomes with ?6, beginning after the id ?5.

@@ -16,8 +16,8 @@ pub(super) async fn set_status(db: &mut SqliteConnection, task: MessageId, statu
     query(SET).bind(&*status.text()).bind(status.first_check_ms()).bind(task).execute(db).await.map(drop)
 }
 
-/// An output whose check is due: the rowid of its status, its task's id, the status, the object's life, whether the task
-/// exists, and whether any item does.
+/// An output whose check is due: the rowid of its status, its task's id, the status, the object's life, whether the
+/// task exists, and whether any item does.
 type Due = (i64, String, String, Option<i64>, bool, bool);
 
 async fn sweep(db: &mut SqliteConnection, now: i64, limit: u32) -> sqlx::Result<bool> {

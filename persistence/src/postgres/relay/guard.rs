@@ -1,8 +1,8 @@
 //! Lets statements run only on the session that their connection has [claimed](Claim).
 //!
-//! The driver numbers its prepared statements from 1 on each connection. On another session, a number means another statement,
-//! and a table's name another table. So each transaction begins with the claim's test, in the same round trip. If that fails,
-//! the server skips the rest.
+//! The driver numbers its prepared statements from 1 on each connection. On another session, the same number may mean
+//! another statement, and the same name another table. So the guard puts the claim's test in front of each transaction,
+//! in the same round trip, and hides its answer from the driver. If the test fails, the server skips the rest.
 
 use super::message::{ERROR, Message, frame, write};
 use super::{BUFFER, Stream};
@@ -18,9 +18,10 @@ use tokio::time::timeout;
 
 /// PostgreSQL's own limit, in bytes.
 const MAX_MESSAGE: u32 = 1 << 30;
-/// Ends the task if the network fails in the middle of a message. The driver's caller has given up long before.
+/// How long one message may take. This ends the task if the network fails in the middle of a message. The driver's
+/// caller has given up long before.
 const MESSAGE_WITHIN: Duration = Duration::from_secs(300);
-/// How long the driver's error waits until our sessions are out of the pool.
+/// How long the guard tries to end our sessions in the pooler's pool, before it sends the driver its error.
 const WITHDRAW_WITHIN: Duration = Duration::from_millis(500);
 
 /// The kinds of the driver's messages.
@@ -28,11 +29,13 @@ const QUERY: u8 = b'Q';
 const PARSE: u8 = b'P';
 const BIND: u8 = b'B';
 const CLOSE: u8 = b'C';
-/// A query, a sync, a password or a good-bye.
+/// The messages that end a request: Query, Sync, a password, and Terminate.
 const ENDS_REQUEST: &[u8] = b"QSpX";
-/// The kinds of the server's messages.
+/// The server's message ReadyForQuery, which ends an answer.
 const READY: u8 = b'Z';
+/// The messages within the answer to the test: ParseComplete, RowDescription and DataRow.
 const WITHIN_TEST: &[u8] = b"1TD";
+/// The messages that end the answer to the test: CloseComplete and CommandComplete.
 const ENDS_TEST: &[u8] = b"3C";
 
 type Buffered<S> = BufReader<BufWriter<S>>;
@@ -41,7 +44,7 @@ fn buffered<S: Stream>(stream: S) -> Buffered<S> {
     BufReader::with_capacity(BUFFER, BufWriter::with_capacity(BUFFER, stream))
 }
 
-/// The driver awaits each answer before its next request.
+/// The guard of one connection. It relies on the driver to await each answer before it sends the next request.
 struct Guard {
     client: Buffered<UnixStream>,
     server: Buffered<Box<dyn Stream>>,
@@ -72,22 +75,26 @@ impl Guard {
         self.is_idle && self.claim.is_revoked()
     }
 
+    /// Passes one request of the driver on, after the test if the request begins a transaction.
     async fn pass_request(&mut self) -> Result<ControlFlow<()>> {
         if self.must_stop() {
             return Ok(Break(()));
         }
+
         let mut message = Message::read(&mut self.client, MAX_MESSAGE).await?;
-        let begins_transaction = std::mem::take(&mut self.is_idle) && [QUERY, PARSE, BIND].contains(&message.kind);
-        if let Some(test) = self.claim.test().filter(|_| begins_transaction) {
+        let begins_transaction = self.is_idle && [QUERY, PARSE, BIND].contains(&message.kind);
+        self.is_idle = false;
+        if begins_transaction && let Some(test) = self.claim.test() {
             self.is_testing = true;
             if message.kind == QUERY {
                 message.body = [test.as_bytes(), b"; ", &message.body].concat();
             } else {
-                // The test fails when it is parsed, so it need not run.
+                // On another session the test already fails when it is parsed, so it is parsed and closed, but not run.
                 self.server.write_all(&frame(&[PARSE], format!("leasehold\0{test}\0\0\0").as_bytes())).await?;
                 self.server.write_all(&frame(&[CLOSE], b"Sleasehold\0")).await?;
             }
         }
+
         while !ENDS_REQUEST.contains(&message.kind) {
             self.server.write_all(&frame(&[message.kind], &message.body)).await?;
             message = Message::read(&mut self.client, MAX_MESSAGE).await?;
@@ -95,23 +102,29 @@ impl Guard {
         write(&mut self.server, &[message.kind], &message.body).await.map(Continue)
     }
 
+    /// Passes one message of the server on, unless it answers the test. It breaks if the message shows another session.
     async fn pass_answer(&mut self) -> Result<ControlFlow<()>> {
         if self.must_stop() {
             return Ok(Break(()));
         }
+
         let message = Message::read(&mut self.server, MAX_MESSAGE).await?;
-        let is_sign = |state| OF_ANOTHER_SESSION.contains(&state) || (self.is_testing && state == Claim::TEST_FAILED);
-        if message.state().is_some_and(is_sign) {
+        let shows_other_session =
+            |state| OF_ANOTHER_SESSION.contains(&state) || (self.is_testing && state == Claim::TEST_FAILED);
+        if message.state().is_some_and(shows_other_session) {
             self.claim.note_other_session();
             return Ok(Break(()));
         }
+
         match message.kind {
             kind if self.is_testing && WITHIN_TEST.contains(&kind) => {}
             kind if self.is_testing && ENDS_TEST.contains(&kind) => self.is_testing = false,
             kind => self.client.write_all(&frame(&[kind], &message.body)).await?,
         }
         if message.kind == READY {
-            (self.is_idle, self.is_testing) = (message.body == b"I", false);
+            // The status `I` says that no transaction is open.
+            self.is_idle = message.body == b"I";
+            self.is_testing = false;
         }
         if self.server.buffer().is_empty() {
             self.client.flush().await?;
@@ -119,10 +132,11 @@ impl Guard {
         Ok(Continue(()))
     }
 
-    /// Answers the driver's present or next request with an error, which proves that it has not run.
+    /// Answers the driver's present or next request with an error, which proves that the request has not run.
     async fn refuse(mut self) -> Result<()> {
-        // It fails if it ends its own session. The next check of the pooler repeats it.
+        // The withdrawal fails if it ends this connection's own session. The next check of the pooler repeats it.
         timeout(WITHDRAW_WITHIN, self.withdraw()).await.ok();
+
         let Self { mut client, server, .. } = self;
         drop(server);
         write(&mut client, &[ERROR], format!("SERROR\0VERROR\0C{NOT_OUR_SESSION}\0M{SHARED}\0\0").as_bytes()).await?;
@@ -131,8 +145,9 @@ impl Guard {
         tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop)
     }
 
-    /// Ends our sessions, whose settings and locks others would get. The transaction stays open, so that the pooler closes
-    /// this connection's session even where we may not end any.
+    /// Ends our sessions in the pooler's pool, because other clients would get their settings and locks.
+    ///
+    /// It leaves its transaction open. The pooler then closes this connection's session, even if we may not end any.
     async fn withdraw(&mut self) -> Result<()> {
         if !self.is_idle {
             self.skip_answer().await?;

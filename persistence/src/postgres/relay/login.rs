@@ -20,9 +20,12 @@ const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
 
 impl Message {
-    /// Its data, if it is this step of the authentication.
+    /// The message's data, if it is this `step` of the authentication.
     fn step(&self, step: u32) -> Option<&[u8]> {
-        self.body.strip_prefix(&step.to_be_bytes()).filter(|_| self.kind == AUTHENTICATION)
+        if self.kind != AUTHENTICATION {
+            return None;
+        }
+        self.body.strip_prefix(&step.to_be_bytes())
     }
 
     /// The method that this request asks for, as `require_auth` names it.
@@ -31,7 +34,8 @@ impl Message {
         known.into_iter().find(|(step, _)| self.step(*step).is_some()).map_or("unknown", |(_, name)| name)
     }
 
-    /// Lets the driver report the server's error. Any other message would skip a step of the login.
+    /// Passes the server's error on to the driver. It fails for any other message, which would skip a step of the
+    /// login.
     async fn pass_error(&self, client: &mut impl Stream) -> Result<()> {
         if self.kind != ERROR {
             return Err(Error::Protocol("the server skipped a step of the login".to_owned()));
@@ -40,15 +44,18 @@ impl Message {
     }
 }
 
-/// Returns when the remaining bytes can be passed on as they are. With `channel_binding=require` the driver has seen nothing
-/// but an error until the server has proved itself, so it cannot be asked for its password.
+/// Carries out the login. When it returns, all further bytes can be passed on as they are.
+///
+/// With `channel_binding=require`, the driver sees nothing but an error until the server has proved itself. So a false
+/// server cannot ask the driver for the password.
 pub(super) async fn run(
     relay: &Relay,
     certificate: Option<&[u8]>,
     client: &mut impl Stream,
     server: &mut impl Stream,
 ) -> Result<()> {
-    write(server, &[], &read_body(client, MAX_MESSAGE).await?).await?;
+    let startup = read_body(client, MAX_MESSAGE).await?;
+    write(server, &[], &startup).await?;
     let request = Message::read(server, MAX_MESSAGE).await?;
     if request.kind == ERROR {
         return request.pass_error(client).await;
@@ -76,7 +83,8 @@ pub(super) async fn run(
     let (mechanism, binding) = match bound_to {
         Some(hash) => (SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(hash)),
         None if !offers(SCRAM_SHA_256) => return leave_to_driver(&request, client, server).await,
-        // A server that did offer binding then refuses the login, because somebody between has removed the offer.
+        // This tells the server that we could have bound the channel. If it did offer that, and a third party has
+        // removed the offer, it refuses the login.
         None if relay.binding == ChannelBinding::Prefer && certificate.is_some() && !offers(SCRAM_SHA_256_PLUS) => {
             (SCRAM_SHA_256, sasl::ChannelBinding::unrequested())
         }
@@ -100,7 +108,8 @@ async fn leave_to_driver(request: &Message, client: &mut impl Stream, server: &m
     pass_verdict(client, server).await
 }
 
-/// Passes on the server's acceptance or its error. The driver would also answer a second request, by any method.
+/// Passes on the server's acceptance or its error. A second request is refused here, because the driver would answer it
+/// by any method.
 async fn pass_verdict(client: &mut impl Stream, server: &mut impl Stream) -> Result<()> {
     let verdict = Message::read(server, MAX_MESSAGE).await?;
     if verdict.step(ACCEPTED).is_none() {
@@ -109,7 +118,7 @@ async fn pass_verdict(client: &mut impl Stream, server: &mut impl Stream) -> Res
     Ok(write(client, &[verdict.kind], &verdict.body).await?)
 }
 
-/// SCRAM. Returns the message that the server sends instead of a step, if it does.
+/// Runs the SCRAM exchange. If the server sends another message instead of a step, such as an error, it returns that.
 async fn exchange(
     password: &str,
     mechanism: &str,
@@ -123,11 +132,13 @@ async fn exchange(
     let Some(challenge) = message.step(SASL_CONTINUE).map(<[u8]>::to_vec) else {
         return Ok(Some(message));
     };
+
     // Hashing the password takes milliseconds of CPU.
     let updated = tokio::task::spawn_blocking(move || scram.update(&challenge).map(|()| scram)).await;
     let invalid = |why| Error::Protocol(format!("the server's SCRAM challenge is invalid: {why}"));
     let mut scram = updated.map_err(std::io::Error::from)?.map_err(invalid)?;
     write(server, &[PASSWORD], scram.message()).await?;
+
     let unproved = |why| Error::Protocol(format!("the server did not prove that it knows the password: {why}"));
     let message = Message::read(server, MAX_MESSAGE).await?;
     match message.step(SASL_FINAL) {

@@ -19,7 +19,10 @@ impl Message {
 
     /// Its SQLSTATE, if it is an error.
     pub fn state(&self) -> Option<&str> {
-        let mut fields = (self.kind == ERROR).then(|| self.body.split(|byte| *byte == 0))?;
+        if self.kind != ERROR {
+            return None;
+        }
+        let mut fields = self.body.split(|byte| *byte == 0);
         str::from_utf8(fields.find_map(|field| field.strip_prefix(b"C"))?).ok()
     }
 }
@@ -34,7 +37,7 @@ pub(super) async fn read_body(from: &mut impl Stream, max_bytes: u32) -> Result<
     Ok(body)
 }
 
-/// `kind` is empty for the startup message.
+/// Encodes a message as its kind, its length and its body. `kind` is empty for the startup message.
 pub(super) fn frame(kind: &[u8], body: &[u8]) -> Vec<u8> {
     [kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat()
 }

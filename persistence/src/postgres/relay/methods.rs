@@ -14,7 +14,8 @@ pub(crate) struct Methods {
 impl Methods {
     /// Reads a list of the allowed methods, or of the forbidden ones with `!` before each.
     pub fn parse(setting: Setting) -> Result<Self, String> {
-        let prefix = if setting.value.starts_with('!') { "!" } else { "" };
+        let is_negated = setting.value.starts_with('!');
+        let prefix = if is_negated { "!" } else { "" };
         let mut named = Vec::new();
         for word in setting.value.split(',') {
             let Some(method) = word.strip_prefix(prefix).filter(|it| KNOWN.contains(it)) else {
@@ -23,7 +24,7 @@ impl Methods {
             named.push(method);
         }
 
-        let allowed = KNOWN.into_iter().filter(|it| named.contains(it) == prefix.is_empty()).collect();
+        let allowed = KNOWN.into_iter().filter(|it| named.contains(it) != is_negated).collect();
         Ok(Self { setting, allowed })
     }
 

@@ -1,8 +1,8 @@
-//! Does for the driver what it cannot do: TCP keepalives, verifying a server as libpq does, channel binding, and
-//! a guard behind poolers.
+//! The relay adds what the driver lacks: TCP keepalives, verifying a server as libpq does, channel binding, and a guard
+//! against poolers in transaction mode.
 //!
-//! The driver takes no socket from its caller. So it connects to a Unix socket of this process, and the relay passes its bytes
-//! to the server. See docs/internals/decisions/0013.
+//! The driver takes no socket from its caller. So it connects to a Unix socket of this process, and the relay passes
+//! its bytes to the server. See docs/internals/decisions/0013.
 
 mod binding;
 mod guard;
@@ -55,13 +55,17 @@ impl Relay {
         (is_tcp && is_needed_for_tcp) || self.methods.is_some() || stringprep::saslprep(&self.password).is_err()
     }
 
-    /// A connection to the server that `driver` names. A task of the current runtime serves it until either side closes.
+    /// A connection to the server that `driver` names. A task of the current runtime serves it until either side
+    /// closes.
     pub async fn connect(&self, driver: &PgConnectOptions, claim: Option<Arc<Claim>>) -> sqlx::Result<PgConnection> {
-        let (host, port) = (driver.get_host(), driver.get_port());
+        let host = driver.get_host();
+        let port = driver.get_port();
         let (mut server, certificate): (Box<dyn Stream>, _) = match socket_folder(driver) {
             Some(folder) => (Box::new(UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await?), None),
             None => self.tls.negotiate(socket::connect(host, port, self.keepalives).await?, host).await?,
         };
+
+        // The driver logs in through the local socket, while the relay serves that login.
         let listener = Listener::bind(port)?;
         let local = driver.clone().socket(listener.folder()).ssl_mode(PgSslMode::Disable);
         let serve = async {
@@ -79,7 +83,8 @@ impl Relay {
             });
             Ok(())
         };
-        Ok(tokio::try_join!(serve, local.connect())?.1)
+        let ((), connection) = tokio::try_join!(serve, local.connect())?;
+        Ok(connection)
     }
 }
 
@@ -88,13 +93,16 @@ pub(super) fn socket_folder(driver: &PgConnectOptions) -> Option<&Path> {
     driver.get_socket().map(Path::new).or_else(|| Some(Path::new(driver.get_host())).filter(|it| it.is_absolute()))
 }
 
-/// Closes both connections when one ends, so that a dropped session frees its lock.
+/// Passes bytes on in both directions. It closes both connections when one ends, so that a dropped session frees its
+/// lock.
 async fn forward(client: UnixStream, server: Box<dyn Stream>) -> std::io::Result<()> {
     async fn copy(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> std::io::Result<u64> {
         // Unlike `copy_buf`, this flushes whenever it waits for input. TLS may hold bytes back until then.
         tokio::io::copy(&mut BufReader::with_capacity(BUFFER, from), &mut to).await
     }
-    let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), split(server));
+
+    let (from_client, to_client) = client.into_split();
+    let (from_server, to_server) = split(server);
     tokio::select! {
         ended = copy(from_client, to_server) => ended.map(drop),
         ended = copy(from_server, to_client) => ended.map(drop),

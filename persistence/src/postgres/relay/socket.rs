@@ -22,19 +22,28 @@ pub(super) async fn connect(host: &str, port: u16, keepalives: Keepalives) -> io
     stream.set_nodelay(true)?;
     let socket = SockRef::from(&stream);
     if keepalives.enabled {
-        let probes = keepalives.idle.into_iter().fold(TcpKeepalive::new(), TcpKeepalive::with_time);
-        let probes = keepalives.interval.into_iter().fold(probes, TcpKeepalive::with_interval);
-        socket.set_tcp_keepalive(&keepalives.count.into_iter().fold(probes, TcpKeepalive::with_retries))?;
+        let mut probes = TcpKeepalive::new();
+        if let Some(idle) = keepalives.idle {
+            probes = probes.with_time(idle);
+        }
+        if let Some(interval) = keepalives.interval {
+            probes = probes.with_interval(interval);
+        }
+        if let Some(count) = keepalives.count {
+            probes = probes.with_retries(count);
+        }
+        socket.set_tcp_keepalive(&probes)?;
     }
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(keepalives.user_timeout)?;
     Ok(stream)
 }
 
-/// Whether sockets can have names outside the file system, which may be read-only.
+/// Whether sockets can have names outside the file system. Those are preferred, because the file system may be
+/// read-only.
 const HAS_ABSTRACT_NAMES: bool = cfg!(target_os = "linux");
 
-/// Where the driver connects, once.
+/// The local socket to which the driver makes one connection.
 pub(super) struct Listener {
     socket: UnixListener,
     folder: Folder,
@@ -65,7 +74,7 @@ impl Listener {
         &self.folder.0
     }
 
-    /// Refuses any other process, because the relay logs in for whoever it accepts.
+    /// Accepts the driver's connection. It refuses any other process, because the relay logs in for whoever it accepts.
     pub async fn accept(&self) -> io::Result<UnixStream> {
         let (stream, _) = self.socket.accept().await?;
         if stream.peer_cred()?.pid().map(i32::cast_unsigned) != Some(std::process::id()) {

@@ -32,7 +32,7 @@ impl Tls {
         if let Some(ClientFiles { certificate, key, are_defaults }) = &policy.client {
             match Identity::read_for_store(&certificate.to_file(), &key.to_file()) {
                 Ok(read) => identity = Some(Arc::new(read)),
-                // Most servers ask for no certificate. The refusal of one that does is told with this summary.
+                // Most servers ask for no certificate. If one does, the error for its refusal includes this summary.
                 Err(error) if *are_defaults => policy.summary += &format!("; no certificate is shown, because {error}"),
                 Err(error) => return Err(error.into()),
             }
@@ -40,7 +40,7 @@ impl Tls {
         Ok(Self { policy, identity, verifier })
     }
 
-    /// Whether the driver alone does all that the policy asks. It is never left to verify a server.
+    /// Whether the driver alone does all that the policy asks. Verifying a server is never left to the driver.
     pub(super) fn suits_driver(&self) -> bool {
         let policy = &self.policy;
         let has_usual_handshake = policy.versions == [Version::Tls12, Version::Tls13] && policy.sends_name;
@@ -65,7 +65,8 @@ impl Tls {
         }
     }
 
-    /// The stream to use, and the server's certificate if that is encrypted.
+    /// Asks the server for TLS as the policy says. Returns the stream to use, and the server's certificate if it has
+    /// TLS.
     pub(super) async fn negotiate(
         &self,
         mut tcp: TcpStream,
@@ -76,7 +77,7 @@ impl Tls {
         }
 
         tcp.write_u64(SSL_REQUEST).await?;
-        // Exactly one byte: nothing that was sent in the clear may pass for encrypted.
+        // Read exactly one byte, so that nothing which was sent in the clear can pass for encrypted data.
         match tcp.read_u8().await? {
             b'S' => {}
             b'N' if self.policy.encryption == Encryption::Preferred => return Ok((Box::new(tcp), None)),

@@ -21,7 +21,7 @@ pub(super) struct Element<'a> {
     pub encoded: &'a [u8],
 }
 
-/// The elements that are not read yet.
+/// Reads elements from the start of its bytes, and keeps those that are not read yet.
 pub(super) struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {

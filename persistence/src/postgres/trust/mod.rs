@@ -1,9 +1,10 @@
 //! Which servers a URL trusts.
 //!
-//! Operators try a URL with `psql`, so it must not trust here what it distrusts there. [`Policy`] reads the URL, the variables
-//! and the default files as libpq does, and [`Verifier`] judges a server's certificate by it.
+//! Operators try a URL with `psql`, so a server that `psql` refuses must be refused here too. [`Policy`] reads the URL,
+//! the variables and the default files as libpq does, and [`Verifier`] judges a server's certificate by it.
 //!
-//! One rule differs from libpq's: the system's authorities count beside the root file, for a certificate that names the host.
+//! One rule differs from libpq's: the system's authorities count beside the root file, for a certificate that names the
+//! host.
 //!
 //! A *root* is a trusted certificate that is its own issuer. A *path* leads from the server's certificate to a root.
 

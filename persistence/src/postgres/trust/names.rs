@@ -5,7 +5,10 @@ use super::x509::Certificate;
 use leasehold_credentials::Fault;
 use std::net::IpAddr;
 
-/// The common name counts only if the certificate has no alternative name of the host's kind, DNS name or address.
+/// Succeeds if `certificate` names `host`.
+///
+/// The common name counts only if the certificate has no alternative name of the host's kind, which is a DNS name or an
+/// address.
 pub(super) fn check(certificate: &Certificate<'_>, host: &str) -> Result<(), Refusal> {
     let address = host.parse::<IpAddr>().ok();
     let addresses: Vec<_> = certificate.extensions.addresses.iter().filter_map(|it| ip_address(it)).collect();
@@ -29,7 +32,7 @@ fn ip_address(octets: &[u8]) -> Option<IpAddr> {
     short.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
 }
 
-/// A leading `*` stands for exactly one label.
+/// Whether a certificate's `name` matches `host`. A leading `*` stands for exactly one label.
 fn matches(name: &[u8], host: &str) -> bool {
     match (name.strip_prefix(b"*."), host.split_once('.')) {
         (Some(domain), Some((label, rest))) => {

@@ -1,7 +1,7 @@
 //! Finds a path from a server's certificate to a root.
 //!
-//! webpki builds the path, and checks its signatures and name constraints. This module adds what libpq checks beyond that,
-//! above all on the root, and takes two kinds of certificates that webpki refuses: version 1, and CA:TRUE.
+//! webpki builds the path, and checks its signatures and name constraints. This module adds what libpq checks beyond
+//! that, above all on the root, and takes two kinds of certificates that webpki refuses: version 1, and CA:TRUE.
 
 use super::refusal::Refusal;
 use super::revocation::RevocationLists;
@@ -10,7 +10,7 @@ use leasehold_credentials::{Fault, Usage};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
-/// What a server has shown, and what holds for every path from it.
+/// The search for a path from one server's certificate.
 pub(super) struct Search<'a> {
     pub server: &'a Certificate<'a>,
     /// The certificates that the server has sent after its own.
@@ -20,7 +20,8 @@ pub(super) struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Succeeds if a valid path ends at a root in `trusted`. The other certificates there can only be steps on the way.
+    /// Succeeds if a valid path ends at a root in `trusted`. The other certificates in `trusted` can only be
+    /// intermediates.
     pub fn run(&self, trusted: &[CertificateDer<'_>]) -> Result<(), Refusal> {
         let server = self.server;
         check_alone(server, self.now)?;
@@ -45,6 +46,7 @@ impl Search<'_> {
             }
         }
 
+        // If the path ends at a trusted intermediate, say that its root is missing.
         let is_issuer = |it: &&Certificate<'_>| sent.iter().chain([server]).any(|signed| signed.issuer == it.subject);
         match listed.iter().find(is_issuer) {
             Some(last) if refusal == Refusal::UNTRUSTED => Err(Refusal::NoRoot(last.label())),
@@ -59,6 +61,8 @@ impl Search<'_> {
             return Err(Refusal::UNTRUSTED);
         }
 
+        // webpki refuses these two kinds of certificates, so they are accepted only if the root has signed them
+        // directly.
         if !server.is_version_3 || server.extensions.is_authority == Some(true) {
             if server.issuer != root.subject || root.extensions.constrains_names {
                 return Err(if server.is_own_issuer() { Refusal::UNTRUSTED } else { Refusal::NeedsDirectRoot });
@@ -89,7 +93,7 @@ impl Search<'_> {
         self.check_path(&path)
     }
 
-    /// Each certificate of `path` is signed by the next.
+    /// Makes libpq's further checks on `path`, in which each certificate is signed by the next.
     fn check_path(&self, path: &[&Certificate<'_>]) -> Result<(), Refusal> {
         let server = self.server;
         let authorities = &path[1..];
@@ -125,13 +129,14 @@ impl Search<'_> {
     }
 }
 
-/// Whether `certificate` only shares its issuer's name. libpq sees that by the identifier of the issuer's key.
+/// Whether `certificate` has its issuer's name, but was signed by another key. libpq tells that by the identifier of
+/// the issuer's key.
 fn names_another_key(certificate: &Certificate<'_>) -> bool {
     let Certificate { signed, key, extensions, .. } = certificate;
     extensions.identifies_issuer_key && signed.has_known_algorithm() && !signed.is_signed_by(key)
 }
 
-/// What must hold for every certificate of a path.
+/// The checks that every certificate of a path must pass by itself.
 fn check_alone(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), Fault> {
     if now < certificate.not_before {
         return Err(Fault::NotYetValid(certificate.not_before));

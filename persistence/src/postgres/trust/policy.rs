@@ -26,11 +26,13 @@ pub(crate) enum Version {
 /// How a server's certificate is checked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Verification {
-    /// Without it only the system's authorities count.
+    /// The file of `sslrootcert`. Without it, only the system's authorities count.
     pub root_file: Option<Setting>,
     /// Whether a certificate must name the host even if it leads to the root file.
     pub needs_name: bool,
+    /// The file of `sslcrl`, with revocation lists.
     pub list_file: Option<Setting>,
+    /// The folder of `sslcrldir`, with revocation lists.
     pub list_folder: Option<Setting>,
 }
 
@@ -39,7 +41,7 @@ pub(crate) struct Verification {
 pub(crate) struct ClientFiles {
     pub certificate: Setting,
     pub key: Setting,
-    /// Whether nothing names them, so that they may be meant for another database.
+    /// Whether they are the default files, which no setting names. Those may be meant for another database.
     pub are_defaults: bool,
 }
 
@@ -47,7 +49,7 @@ pub(crate) struct ClientFiles {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Policy {
     pub encryption: Encryption,
-    /// `None` takes any certificate.
+    /// How the server's certificate is checked. With `None`, any certificate is accepted.
     pub verification: Option<Verification>,
     pub client: Option<ClientFiles>,
     pub versions: Vec<Version>,
@@ -58,7 +60,7 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
-    /// T10: reads the settings as libpq 16 does.
+    /// Reads the settings as libpq 16 does.
     pub fn new(parameters: &Parameters<'_>) -> Result<Self, String> {
         let root = parameters.setting("sslrootcert", "PGSSLROOTCERT")?;
         let is_system = root.as_ref().is_some_and(|it| it.value == SYSTEM);
@@ -71,7 +73,8 @@ impl Policy {
 
         let is_direct =
             parameters.choice("sslnegotiation", "PGSSLNEGOTIATION", &["postgres", "direct"])? == Some("direct");
-        // Direct negotiation saves a round trip. The usual one is as safe if the mode insists on TLS.
+        // Direct negotiation only saves a round trip, so the usual one is used. That is as safe if the mode insists on
+        // TLS.
         if is_direct && encryption != Encryption::Required {
             return Err("sslnegotiation=direct (or PGSSLNEGOTIATION) needs sslmode=require or stricter".to_owned());
         }
@@ -116,7 +119,7 @@ fn mode(parameters: &Parameters<'_>, is_system: bool) -> Result<&'static str, St
     }
 }
 
-/// A root file turns verification on in every mode.
+/// How the server is verified, if it is. A root file turns verification on in every mode.
 fn verification(
     parameters: &Parameters<'_>,
     mode: &str,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 const ROOT_KEY: &str = "sslrootcert";
 
-/// Each text follows "the certificate". A `String` is the label of a certificate, unless its variant says otherwise.
+/// Why a certificate is refused. Each message continues the words "the certificate". A `String` is a certificate's
+/// label.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("{}", .0.explain(ROOT_KEY))]
@@ -73,7 +74,7 @@ fn refusal_in(error: &sqlx::Error) -> Option<&Refusal> {
     other.0.downcast_ref()
 }
 
-/// Whether our verifier has refused the server, and not for a limit that libpq lacks.
+/// Whether our verifier has refused the server for a reason for which libpq would refuse it too.
 pub(crate) fn is_refused_by_libpq_too(error: &sqlx::Error) -> bool {
     let Some(refusal) = refusal_in(error) else { return false };
     !matches!(refusal, Refusal::NeedsDirectRoot | Refusal::NeedsAlternativeName | Refusal::Algorithm)

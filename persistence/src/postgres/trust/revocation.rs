@@ -1,4 +1,5 @@
-//! Certificate revocation lists. They are read here because webpki refuses version 1, which `openssl ca` makes by default.
+//! Certificate revocation lists. They are read here because webpki refuses version 1, which `openssl ca` makes by
+//! default.
 
 use super::der::{INTEGER, Reader, SEQUENCE};
 use super::refusal::Refusal;
@@ -19,7 +20,7 @@ struct List<'a> {
     this_update: UnixTime,
     next_update: Option<UnixTime>,
     serials: Vec<&'a [u8]>,
-    /// Such an extension limits the list to some certificates, or to the changes since another list.
+    /// A critical extension limits the list to some certificates, or to the changes since another list.
     has_critical_extension: bool,
 }
 
@@ -89,7 +90,7 @@ impl RevocationLists {
         paths.iter().try_for_each(|path| self.add_file(&File::new(key, path)))
     }
 
-    /// `issuer` must have signed a current list, and no such list may name `certificate`.
+    /// Succeeds if `issuer` has signed a current list, and no such list names `certificate`.
     pub fn check(&self, certificate: &Certificate<'_>, issuer: &Certificate<'_>, now: UnixTime) -> Result<(), Refusal> {
         let counts = |list: &List<'_>| {
             list.issuer == issuer.subject && list.is_current(now) && list.signed.is_signed_by(&issuer.key)

@@ -15,7 +15,8 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use std::fmt;
 use std::sync::LazyLock;
 
-/// The system's authorities. A part of them that cannot be read only makes fewer servers trusted.
+/// The system's authorities. Errors in reading them are ignored, because a missing one only makes fewer servers
+/// trusted.
 static SYSTEM: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
@@ -46,7 +47,10 @@ impl Trust {
         Ok(Self { listed, needs_name: verification.needs_name, lists })
     }
 
-    /// T10: anybody can get a certificate from the `system`'s authorities, so theirs must name `host` in every mode.
+    /// Checks the server against the root file, and then against the `system`'s authorities.
+    ///
+    /// Anybody can get a certificate from the system's authorities, so such a certificate must name `host` in every
+    /// mode.
     fn check(&self, search: &Search<'_>, system: &[CertificateDer<'_>], host: &str) -> Result<(), Refusal> {
         let refusal = match search.run(&self.listed) {
             Ok(()) if self.needs_name => return names::check(search.server, host),
@@ -62,9 +66,10 @@ impl Trust {
     }
 }
 
-/// In every mode the server must prove that it has the key of its certificate. Channel binding relies on that.
+/// The verifier for a handshake. In every mode, the server must prove that it has the key of its certificate, because
+/// channel binding relies on that.
 pub(crate) struct Verifier {
-    /// `None` takes any certificate.
+    /// With `None`, any certificate is accepted.
     trust: Option<Trust>,
     algorithms: WebPkiSupportedAlgorithms,
 }

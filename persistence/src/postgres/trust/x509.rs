@@ -27,7 +27,7 @@ const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 pub(super) const SERVES: u8 = 0xa8;
 pub(super) const SIGNS_CERTIFICATES: u8 = 0x04;
 pub(super) const SIGNS_LISTS: u8 = 0x02;
-/// The bit of the Netscape type.
+/// The bit of the Netscape certificate type that marks a server.
 const NETSCAPE_SERVER: u8 = 0x40;
 
 pub(super) type Algorithm = &'static dyn SignatureVerificationAlgorithm;

@@ -1,7 +1,7 @@
 //! Copies the old tables into the partitions, and compares the copies with them.
 //!
-//! A row's partition follows from its shard, and the shard from a hash of the key that SQL cannot compute. So this process
-//! reads the keys of one page of rows at a time, and tells the server where to copy each row.
+//! A row's partition follows from its shard, and the shard from a hash of the key that SQL cannot compute. So this
+//! process reads the keys of one page of rows at a time, and tells the server where to copy each row.
 
 use super::Conversion;
 use crate::objects::Error;
@@ -59,7 +59,8 @@ fn shard(row: &PgRow) -> Option<u32> {
 impl Conversion<'_> {
     pub(super) async fn copy_and_compare(&mut self, count: u32) -> Result<(), Error> {
         self.execute("SET search_path = leasehold_unconverted, leasehold_objects").await?;
-        // The progress is noted by block. If VACUUM FULL or a restore has moved the rows since, the copy must start over.
+        // The progress is noted by block. If VACUUM FULL or a restore has moved the rows since, the copy must start
+        // over.
         if self.holds("EXISTS (SELECT FROM progress WHERE file <> pg_relation_filenode(name::regclass))").await? {
             self.discard_copies().await?;
         }
@@ -116,8 +117,8 @@ impl Conversion<'_> {
         self.execute(&format!("UPDATE progress SET next_block = {next} WHERE name = '{name}'; COMMIT")).await
     }
 
-    /// Compares a table with its copy by the count and a checksum of their rows. The checksum is of a row's binary form,
-    /// which does not depend on a node's time zone.
+    /// Compares a table with its copy by the count and a checksum of their rows. The checksum is of a row's binary
+    /// form, which does not depend on a node's time zone.
     async fn compare(&mut self, Table { name, kept, .. }: &Table) -> Result<(), Error> {
         (self.tell)(&format!("comparing {name}"));
         let columns = format!(
