@@ -58,6 +58,7 @@ fn transfer(account: &mut Turn<Account>, to: String, amount: u32) -> MethodResul
     if account.state.balance < amount.into() {
         return Err(MethodError::rejected("INSUFFICIENT_FUNDS", "the balance is too low"));
     }
+
     let number = account.state.last + 1;
     account.send(DEPOSIT, &to, (account.key().to_string(), amount, number))?;
     book(account, &Entry { other: to, amount: -i64::from(amount), transfer: number })?;
@@ -88,6 +89,7 @@ async fn send(
     if !(1..=64).contains(&to.len()) || !to.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it)) {
         return Err((StatusCode::BAD_REQUEST, "to: expected 1 to 64 letters, digits, - or _\n").into());
     }
+
     let call = client.call(TRANSFER, &key, (to, amount.get())).idempotency_key(header(&headers, "Idempotency-Key")?);
     Ok(Json(json!({ "number": call.await? })))
 }
@@ -129,10 +131,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         _ => return Err("usage: bank [MANAGERS ADDRESS STORE]".into()),
     };
+
     let shards = cluster.service("bank").start(()).await?;
     let store = database.start(&shards).await?;
     store.strict_idempotency(true);
     store.serve(Methods::new().method(TRANSFER, transfer).method(DEPOSIT, deposit))?;
+
     let routes = Router::new()
         .route("/accounts/{key}", get(show))
         .route("/accounts/{key}/transfers", post(send))

@@ -14,13 +14,16 @@ const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
     CREATE TABLE IF NOT EXISTS shard_epoch (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL);
     CREATE TABLE IF NOT EXISTS cart_item (id bigserial, shard bigint, epoch bigint, writer text, cart text, item text,
         PRIMARY KEY (shard, cart, item))";
+/// Records the shard count, $1, at the first start. It changes no row if another count is recorded.
 const COUNT: &str = "INSERT INTO cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
     WHERE old.shard_count = $1";
+/// Records this lease as the shard's owner. It changes no row if a later owner is recorded.
 const ACQUIRE: &str = "INSERT INTO shard_epoch AS old SELECT $1, $2, $3
     FROM set_config('transaction_isolation', 'read committed', true),
         pg_advisory_xact_lock(hashtextextended('shard_epoch', $1))
     ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
     WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
+/// Adds the item $5 to the cart $4 if this lease is the recorded owner. `mine` says whether it is.
 const ADD: &str = "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS mine
         FROM pg_advisory_xact_lock_shared(hashtextextended('shard_epoch', $1)), shard_epoch
         WHERE shard = $1 FOR SHARE OF shard_epoch),
@@ -44,6 +47,7 @@ impl Handler for Carts {
             let owner = query("SELECT epoch FROM shard_epoch WHERE shard = $1", lease).fetch_one(&self.0).await?;
             return Err(Refusal::fenced(owner.get::<i64, _>("epoch").cast_unsigned()));
         }
+
         let mut carts = HashMap::<String, BTreeSet<String>>::new();
         for row in query("SELECT cart, item FROM cart_item WHERE shard = $1", lease).fetch_all(&self.0).await? {
             carts.entry(row.get("cart")).or_default().insert(row.get("item"));
@@ -82,6 +86,7 @@ async fn add(carts: Entry<Shard>, pool: State<PgPool>, Path((cart, item)): Path<
 pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Future) -> Result<(), Box<dyn Error>> {
     let pool = PgPool::connect(database).await?;
     sqlx::raw_sql(SCHEMA).execute(&pool).await?;
+
     let listener = tokio::net::TcpListener::bind(address).await?;
     let identity = std::env::temp_dir().join(format!("carts-{address}.identity"));
     let mut builder = leasehold_shards::join(managers).address(address).identity_file(identity);
@@ -93,6 +98,7 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
     if sqlx::query(COUNT).bind(shards.shard_count().cast_signed()).execute(&pool).await?.rows_affected() == 0 {
         return Err("the database belongs to a cluster with another shard count".into());
     }
+
     let routes = Router::new().route("/carts/{cart}", get(show)).route("/carts/{cart}/{item}", put(add));
     // The layer enters the cart's shard, so a hand-over waits for the call. Or it answers 421 with the owner, or 503.
     let routes = routes.layer(shards.layer().key_from("path:/carts/{key}")?);
@@ -104,7 +110,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let [_, managers, address, database] = &std::env::args().collect::<Vec<_>>()[..] else {
         return Err("usage: carts MANAGERS ADDRESS DATABASE_URL".into());
     };
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let stop = async {
         tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
     };

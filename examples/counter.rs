@@ -31,6 +31,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         _ => return Err("usage: counter [MANAGERS ADDRESS STORE]".into()),
     };
+
     let shards = cluster.service("counter").start(()).await?;
     let counters = database.start(&shards).await?.objects("visits")?;
     let routes = axum::Router::new().route("/{name}", axum::routing::get(visit));

@@ -11,23 +11,29 @@ use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
 use std::{collections::BTreeSet, collections::HashMap, error::Error, time::Duration};
 use tokio::{sync::Mutex, time::timeout};
 
+/// The advisory lock keeps processes that start together from creating the tables at the same time.
 const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
     CREATE TABLE IF NOT EXISTS like_cluster (shard_count int NOT NULL, one bool PRIMARY KEY DEFAULT true);
     CREATE TABLE IF NOT EXISTS like_shard (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL,
         position bigint NOT NULL DEFAULT 0);
     CREATE TABLE IF NOT EXISTS like_log (shard bigint, position bigint, epoch bigint, writer text, post text, fan text,
         PRIMARY KEY (shard, position))";
+/// Records the shard count, $1, at the first start. It changes no row if another count is recorded.
 const COUNT: &str = "INSERT INTO like_cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
     WHERE old.shard_count = $1";
+/// Records this lease as the shard's owner, and returns the last position of its log. It returns no row if a later
+/// owner is recorded.
 const ACQUIRE: &str =
     "INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
     WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3) RETURNING position";
-/// The shard's row is the fence, and it takes writes only in the order of their positions. A sequence or a timestamp would not
-/// do: a lower number could commit later, and catching up would skip it.
+/// Appends the like of the post $5 by the fan $6 at the position $4, but only if this lease is the recorded owner.
+///
+/// The shard's row admits writes only in the order of their positions. With a sequence or a timestamp, a lower number
+/// could commit later, and catching up would skip it.
 const ADD: &str = "WITH next AS (UPDATE like_shard SET position = $4
         WHERE shard = $1 AND epoch = $2 AND writer = $3 AND position < $4 RETURNING position)
     INSERT INTO like_log SELECT $1, position, $2, $3, $5, $6 FROM next";
-/// Uses a position up. It waits for a write that is committing there, and `ADD` refuses one that arrives later.
+/// Closes the position $4. It waits for a write that is committing there, and `ADD` refuses one that arrives later.
 const CLOSE: &str =
     "UPDATE like_shard SET position = greatest(position, $4) WHERE shard = $1 AND epoch = $2 AND writer = $3";
 const READ: &str = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND position > $2 ORDER BY position";
@@ -45,7 +51,7 @@ struct Posts {
     position: i64,
     /// The position of the last write.
     last_sent: i64,
-    /// That write got no answer. It may have landed, or may still land.
+    /// Whether that write has got no answer. It may have landed, or may still land.
     is_unknown: bool,
 }
 
@@ -65,11 +71,15 @@ impl Likes {
 
     async fn add(&self, lease: &Lease, posts: &mut Posts, post: String, fan: String) -> Result<()> {
         self.resolve(lease, posts).await?;
-        // It stays unknown if the write fails, or the caller leaves.
-        (posts.last_sent, posts.is_unknown) = (posts.last_sent + 1, true);
+
+        // If the write fails or the caller leaves, its outcome stays unknown until the next `resolve`.
+        posts.last_sent += 1;
+        posts.is_unknown = true;
         self.write(lease, query(ADD, lease).bind(posts.last_sent).bind(&post).bind(&fan)).await?;
+
         posts.fans.entry(post).or_default().insert(fan);
-        (posts.position, posts.is_unknown) = (posts.last_sent, false);
+        posts.position = posts.last_sent;
+        posts.is_unknown = false;
         Ok(())
     }
 
@@ -166,8 +176,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let load_ms = std::env::var("LIKES_LOAD_MS").map_or(Ok(0), |text| text.parse());
     let load_time = Duration::from_millis(load_ms.map_err(|error| format!("LIKES_LOAD_MS: {error}"))?);
+
     let pool = PgPool::connect(database).await?;
     sqlx::raw_sql(SCHEMA).execute(&pool).await?;
+
     let listener = tokio::net::TcpListener::bind(address).await?;
     let identity = std::env::temp_dir().join(format!("likes-{address}.identity"));
     let mut builder = leasehold_shards::join(managers).address(address).identity_file(identity);
@@ -179,6 +191,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if sqlx::query(COUNT).bind(shards.shard_count().cast_signed()).execute(&pool).await?.rows_affected() == 0 {
         return Err("the database belongs to a cluster with another shard count".into());
     }
+
     let routes = Router::new().route("/likes/{post}", get(show)).route("/likes/{post}/{fan}", put(add));
     // The layer enters the post's shard, so a hand-over waits for the call. Or it answers 421 with the owner, or 503.
     let routes = routes.route("/settled", get(settled)).layer(shards.layer().key_from("path:/likes/{key}")?);

@@ -25,13 +25,17 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, frame::coding::CloseCode};
 use tokio_tungstenite::tungstenite::{self, Message, handshake::server::create_response_with_body};
 
+/// The advisory lock keeps processes that start together from creating the tables at the same time.
 const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
     CREATE TABLE IF NOT EXISTS shard_epoch (shard bigint PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL);
     CREATE TABLE IF NOT EXISTS message (shard bigint, epoch bigint, writer text, number bigint, room text, body text,
         PRIMARY KEY (shard, epoch, writer, number))";
+/// Records this lease as the shard's owner. It changes no row if a later owner is recorded.
 const ACQUIRE: &str = "INSERT INTO shard_epoch AS old SELECT $1, $2, $3
     FROM set_config('transaction_isolation', 'read committed', true), pg_advisory_xact_lock(hashtextextended('shard_epoch', $1))
     ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3 WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)";
+/// Stores messages, given as their numbers $4, rooms $5 and bodies $6, but only if this lease is the recorded owner. It
+/// returns the recorded epoch, and whether that is this lease's.
 const SAVE: &str = "WITH owner AS (SELECT epoch, epoch = $2 AND writer = $3 AS mine
         FROM pg_advisory_xact_lock_shared(hashtextextended('shard_epoch', $1)), shard_epoch WHERE shard = $1 FOR SHARE OF shard_epoch),
     saved AS (INSERT INTO message SELECT $1, $2, $3, batch.*
@@ -76,17 +80,20 @@ impl Chat {
         self.live.send(post).ok();
     }
 
-    /// Safe to abort and to repeat: a message stays in the buffer until it is stored, and its number stores it only once.
+    /// Stores the buffered messages. That is safe to abort and to repeat: a message stays in the buffer until it is
+    /// stored, and its number keeps it from being stored twice.
     async fn save(&self, lease: &Lease, pool: &PgPool) -> Result<(), WriteError<sqlx::Error>> {
         let batch = self.buffer.lock().await.unsaved.clone();
         let Some(&last) = batch.keys().last() else { return Ok(()) };
         let (numbers, rooms, bodies): (Vec<_>, Vec<_>, Vec<_>) =
             batch.into_iter().map(|(number, post)| (number, post.room, post.body)).collect();
+
         let owner = lease.write(query(SAVE, lease).bind(numbers).bind(rooms).bind(bodies).fetch_one(pool)).await?;
         if !owner.get::<bool, _>("mine") {
             lease.fenced(owner.get::<i64, _>("epoch").cast_unsigned());
             return Err(WriteError::Over(lease.over().await));
         }
+
         self.buffer.lock().await.unsaved.retain(|number, _| *number > last);
         Ok(())
     }
@@ -124,7 +131,7 @@ impl Handler for Rooms {
     }
 }
 
-/// A shard's background loop.
+/// Saves a shard's messages every few seconds, until the shard begins to leave.
 async fn archive(chat: Arc<Chat>, lease: Lease, pool: PgPool) {
     while timeout(SAVE_EVERY, lease.ending()).await.is_err() {
         if let Err(error) = chat.save(&lease, &pool).await {
@@ -140,6 +147,7 @@ async fn accept(State(shards): State<Shards<Rooms>>, Path(room): Path<String>, r
     }
     let accepted = create_response_with_body(&request, Body::empty)
         .map_err(|error| (StatusCode::BAD_REQUEST, format!("{error}\n")))?;
+
     let chat = shards.enter(&room)?;
     chat.lease().clone().spawn(async move {
         if let Ok(connection) = hyper::upgrade::on(request).await {
@@ -152,10 +160,11 @@ async fn accept(State(shards): State<Shards<Rooms>>, Path(room): Path<String>, r
 /// One connection. If the client does not answer the close frame, this is aborted at half the grace.
 async fn talk(chat: Entry<Arc<Chat>>, room: &str, connection: Upgraded) -> tungstenite::Result<()> {
     let mut socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, None).await;
-    let (mut posts, mut closing) = (chat.live.subscribe(), false);
+    let mut posts = chat.live.subscribe();
+    let mut closing = false;
     loop {
         tokio::select! {
-            // The client connects again and reaches the next owner. What it has sent until it hears this is still read.
+            // The close frame makes the client reconnect to the next owner. What it sends until then is still read.
             () = chat.lease().ending(), if !closing => {
                 closing = true;
                 socket.close(Some(CloseFrame { code: CloseCode::Restart, reason: "the room is moving".into() })).await?;
@@ -178,11 +187,13 @@ async fn talk(chat: Entry<Arc<Chat>>, room: &str, connection: Upgraded) -> tungs
 pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Future) -> Result<(), Box<dyn Error>> {
     let pool = PgPool::connect(database).await?;
     sqlx::raw_sql(SCHEMA).execute(&pool).await?;
+
     let listener = TcpListener::bind(address).await?;
     let has_lost = Arc::new(AtomicBool::new(false));
     let rooms = Rooms { pool, has_lost: Arc::clone(&has_lost) };
     let shards = leasehold_shards::join(managers).address(address).start(rooms).await?;
-    // With a key, the layer would close the sockets itself, and wait only a second for a client's last messages.
+
+    // The layer gets no key. With one, it would close the sockets itself, and wait only a second for the last messages.
     let routes = Router::new().route("/{*room}", get(accept)).layer(shards.layer()).with_state(shards.clone());
     shards.serve_until(listener, routes, stop).await?;
     if has_lost.load(Ordering::Relaxed) { Err("a shard was lost with its unsaved messages".into()) } else { Ok(()) }
@@ -194,7 +205,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let [_, managers, address, database] = &arguments[..] else {
         return Err("usage: rooms MANAGERS ADDRESS DATABASE_URL".into());
     };
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let stop = async {
         tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
     };

@@ -1,6 +1,8 @@
-//! Connects the library's assignments to the [`Ledger`], which decides what the application is told and what is released.
+//! Connects the shards that the library has assigned to the [`Ledger`], which decides what the application is told and
+//! when a shard is released.
 //!
-//! An entry holds the shard's [`Delegation`], so the library releases the shard only once the ledger drops the entry.
+//! The library reports by [`Callback`]s, and the application by [`Claim`]s. Each shard has an entry in the ledger,
+//! which keeps the shard's [`Delegation`]. So the library releases the shard only once the ledger drops that entry.
 
 use crate::protocol::{Answer, Claim, millis};
 use crate::relay::{Callback, Gauge, Loaded};
@@ -20,8 +22,10 @@ const FAILURES_COUNTED: u64 = 3;
 
 struct Entry {
     delegation: Delegation,
+    /// Tells the library how the load has ended. `None` once it has.
     loaded: Option<Loaded>,
     load: Gauge,
+    /// The application's last count of calls to this shard.
     calls: u64,
     /// Dropping it completes the hand-over.
     flushed: Option<oneshot::Sender<()>>,
@@ -31,7 +35,9 @@ pub(crate) struct Assignments {
     ledger: Ledger<Entry>,
     /// Where the ledger's clock begins.
     origin: Instant,
+    /// The shards that the application should prepare. The sender is `None` once it has reported the outcome.
     preparing: BTreeMap<u32, (Option<Loaded>, Gauge)>,
+    /// The application's last count of writes that have failed in a row.
     failed_writes: u64,
     /// Whether the next answer has news.
     changed: bool,
@@ -46,38 +52,51 @@ impl Entry {
         claim.have.get(&self.lease().shard()) == Some(&self.lease().epoch())
     }
 
-    /// The floor that the application reports, if that rules this epoch out.
+    /// The *floor* that the application reports for this shard, if it rules this assignment out. The application will
+    /// not load an epoch at or below its floor.
     fn floor_in(&self, claim: &Claim) -> Option<u64> {
         claim.fenced.get(&self.lease().shard()).copied().filter(|floor| *floor >= self.lease().epoch())
     }
 
+    /// Ends the assignment. A floor above its epoch goes to the manager, so that the next epoch is higher still.
     fn lose(&self, floor: u64, why: Lost) {
         if floor > self.lease().epoch() { self.lease().fenced(floor) } else { self.delegation.lose(why) }
     }
 
-    /// Takes in what `claim` says of this shard. Returns whether the application has refused it and does not have it.
+    /// Applies what `claim` says of this shard. Returns whether the application has refused to load it, so that it can
+    /// be released at once.
     fn hear(&mut self, claim: &Claim) -> bool {
         let shard = self.lease().shard();
         let refusal = claim.refuse.get(&shard).filter(|refusal| refusal.epoch == self.lease().epoch());
-        if let (None, Some(floor)) = (refusal, self.floor_in(claim)) {
+        if refusal.is_none()
+            && let Some(floor) = self.floor_in(claim)
+        {
             self.lose(floor, Lost::LeaseEnded);
             return false;
         }
-        let is_had = self.is_in(claim);
-        if is_had && !claim.loading.contains(&shard) {
-            // The library may have broken the load off. Then it has told the session, or is about to.
-            self.loaded.take().map(|loaded| loaded.send(Ok(())));
+
+        let is_claimed = self.is_in(claim);
+        if is_claimed && !claim.loading.contains(&shard) {
+            if let Some(loaded) = self.loaded.take() {
+                // This fails if the library has broken the load off. It then tells the session itself.
+                loaded.send(Ok(())).ok();
+            }
             let calls = claim.calls.get(&shard).map_or(self.calls, |calls| self.calls.max(*calls));
             self.lease().add_cost(u32::try_from(calls - self.calls).unwrap_or(u32::MAX));
             self.calls = calls;
             self.load.store(claim.load.get(&shard).copied().unwrap_or(0), Ordering::Relaxed);
         }
-        match (refusal, self.loaded.take_if(|_| refusal.is_some() && !is_had)) {
-            (Some(refusal), Some(loaded)) => return loaded.send(Err(Refusal::elsewhere(&refusal.why))).is_ok(),
-            (Some(refusal), None) if self.loaded.is_none() => self.lease().give_back(&refusal.why),
-            // A shard that was loaded and is dropped without a word.
-            (None, _) if !is_had && self.loaded.is_none() => self.delegation.lose(Lost::LeaseEnded),
-            (Some(_) | None, _) => {}
+
+        let has_loaded = self.loaded.is_none();
+        if let Some(refusal) = refusal {
+            if has_loaded {
+                self.lease().give_back(&refusal.why);
+            } else if !is_claimed && let Some(loaded) = self.loaded.take() {
+                return loaded.send(Err(Refusal::elsewhere(&refusal.why))).is_ok();
+            }
+        } else if has_loaded && !is_claimed {
+            // The application has dropped a loaded shard without giving a reason.
+            self.delegation.lose(Lost::LeaseEnded);
         }
         false
     }
@@ -93,7 +112,8 @@ impl Delegated for Entry {
             return Stage::Held;
         }
         match self.lease().over().now_or_never() {
-            // The application may have loaded a shard that the library still takes for loading.
+            // The application may have finished a load that the library has broken off, so it gets an orderly
+            // hand-over.
             None | Some(Over::Lost(Lost::MovedWhileLoading)) => Stage::Leaving,
             Some(Over::Lost(Lost::GraceOver)) => Stage::Lost("GRACE_OVER"),
             Some(Over::Lost(Lost::EpochChanged)) => Stage::Lost("EPOCH_CHANGED"),
@@ -105,8 +125,13 @@ impl Delegated for Entry {
 
 impl Assignments {
     pub(crate) fn new(grace: Duration, stall_timeout: Duration) -> Self {
-        let (ledger, origin) = (Ledger::new(grace, stall_timeout), Instant::now());
-        Self { ledger, origin, preparing: BTreeMap::new(), failed_writes: 0, changed: false }
+        Self {
+            ledger: Ledger::new(grace, stall_timeout),
+            origin: Instant::now(),
+            preparing: BTreeMap::new(),
+            failed_writes: 0,
+            changed: false,
+        }
     }
 
     fn tick(&self, at: Instant) -> Tick {
@@ -131,6 +156,7 @@ impl Assignments {
         self.ledger.promised().filter(|entry| entry.loaded.is_some()).map(|entry| entry.lease().shard())
     }
 
+    /// Applies a callback of the library.
     pub(crate) fn note(&mut self, now: Instant, callback: Callback) {
         let now = self.tick(now);
         self.changed = true;
@@ -144,8 +170,11 @@ impl Assignments {
                     Entry { delegation, loaded: Some(loaded), load, calls: 0, flushed: None },
                 );
             }
-            Callback::Prepare { shard, prepared, load } => drop(self.preparing.insert(shard, (Some(prepared), load))),
+            Callback::Prepare { shard, prepared, load } => {
+                self.preparing.insert(shard, (Some(prepared), load));
+            }
             Callback::CalledOff { shard, load } => {
+                // A later preparation of the same shard has another gauge, and must stay.
                 if self.preparing.get(&shard).is_some_and(|(_, current)| Arc::ptr_eq(current, &load)) {
                     self.preparing.remove(&shard);
                 }
@@ -160,8 +189,10 @@ impl Assignments {
         }
     }
 
+    /// Applies a claim of the application.
     pub(crate) fn hear(&mut self, claim: &Claim) {
         self.count_writes(claim.failed_writes);
+
         let before = self.len();
         self.ledger.release_refused(|entry| entry.hear(claim));
         for entry in self.ledger.going() {
@@ -171,28 +202,37 @@ impl Assignments {
         }
         self.ledger.hear(claim.seen, &claim.have, claim.resume);
         self.changed |= self.len() != before || claim.resume;
-        for (shard, (prepared, _)) in &mut self.preparing {
-            let failure = claim.prepare_failed.get(shard).map(Refusal::elsewhere);
-            if let Some(prepared) = prepared.take_if(|_| failure.is_some() || claim.prepared.contains(shard)) {
-                // The move may have been called off meanwhile.
-                drop(prepared.send(failure.map_or(Ok(()), Err)));
+
+        for (shard, (sender, _)) in &mut self.preparing {
+            let outcome = match claim.prepare_failed.get(shard) {
+                Some(why) => Err(Refusal::elsewhere(why)),
+                None if claim.prepared.contains(shard) => Ok(()),
+                None => continue,
+            };
+            if let Some(sender) = sender.take() {
+                // This fails if the move has been called off meanwhile.
+                drop(sender.send(outcome));
             }
         }
     }
 
-    /// Repeats the outcomes of the application's writes, so that `status` names a process whose writes fail.
+    /// Passes the application's count of `failed` writes in a row to the library, so that `status` can name a process
+    /// whose writes fail. The library only counts writes that go through a lease, so each is replayed as an empty one.
     fn count_writes(&mut self, failed: u64) {
         let Some(lease) = self.ledger.own().map(Entry::lease).next() else { return };
         let count = |outcome: Result<(), ()>| drop(lease.write(std::future::ready(outcome)).now_or_never());
         if failed < self.failed_writes {
+            // The count has begun again, so a write has succeeded.
             count(Ok(()));
             self.failed_writes = 0;
         }
-        (0..FAILURES_COUNTED.min(failed - self.failed_writes)).for_each(|_| count(Err(())));
+        for _ in 0..FAILURES_COUNTED.min(failed - self.failed_writes) {
+            count(Err(()));
+        }
         self.failed_writes = failed;
     }
 
-    /// Releases the going shards whose last promise has ended.
+    /// Releases the shards that are leaving or lost, once the time that the application was promised for them is over.
     pub(crate) fn expire(&mut self, now: Instant) {
         for Expired { assignment, was_told, is_grace_over } in self.ledger.expire(self.tick(now)) {
             // An application that never heard of the hand-over was silent, which is logged once for all its shards.
@@ -207,22 +247,29 @@ impl Assignments {
     pub(crate) fn tell(&mut self, now: Instant, read: Instant, lease_left: Duration, answer: &mut Answer) {
         let Sets { valid, own, leaving, why, resumed } =
             self.ledger.tell(self.tick(now), self.tick(read), lease_left, answer.answer);
-        (answer.valid_ms, answer.own, answer.why, answer.resumed) = (millis(valid), own, why, resumed);
+        answer.valid_ms = millis(valid);
+        answer.own = own;
+        answer.why = why;
+        answer.resumed = resumed;
         answer.leaving.extend(leaving.into_iter().map(|(shard, left)| (shard, millis(left))));
         answer.writer = self.ledger.own().next().map(|entry| entry.lease().writer().to_owned());
         answer.prepare.extend(self.preparing.keys());
         self.changed = false;
     }
 
-    /// Releases everything. The application has ended, or every promise has.
+    /// Releases all shards. Call it only once the application has ended, or all its promised time is over.
     pub(crate) fn clear(&mut self) {
-        self.ledger.going().for_each(|entry| entry.delegation.lose(Lost::LeaseEnded));
+        for entry in self.ledger.going() {
+            entry.delegation.lose(Lost::LeaseEnded);
+        }
         self.ledger.clear();
         self.preparing.clear();
     }
 }
 
-/// A holder that is stopped at once has no word from its application, so its shards wait for the lease.
+/// Leaks the ledger, because dropping its entries would release their shards.
+///
+/// If the holder is stopped abruptly, the application may still be serving them. They must wait until the lease lapses.
 impl Drop for Assignments {
     fn drop(&mut self) {
         std::mem::forget(std::mem::replace(&mut self.ledger, Ledger::new(Duration::ZERO, Duration::ZERO)));

@@ -1,4 +1,6 @@
-//! What an executor or a worker asks of the owners of objects.
+//! Carries out the application's *asks*: its calls and reads of objects, which go to each object's owner.
+//!
+//! Each runs as a task, and its reply names the number of the line that asked. A read can be abandoned. A call cannot.
 
 use crate::objects::protocol::Ask;
 use crate::protocol::Reply;
@@ -9,13 +11,14 @@ use std::collections::HashMap;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// Requests of the application, and of other processes, that are under way.
+/// The most requests under way, counting those of the application and those that other processes send here.
 const MAX_OPEN: usize = 32_768;
 
 pub(crate) struct Asks {
     client: Client,
-    /// Each ends with its line, if it is one of `reads`.
+    /// The task of a read returns the number of its line, and any other task returns `None`.
     tasks: JoinSet<Option<u64>>,
+    /// The reads under way, by the numbers of their lines.
     reads: HashMap<u64, AbortHandle>,
 }
 
@@ -24,7 +27,9 @@ impl Asks {
         Self { client, tasks: JoinSet::new(), reads: HashMap::new() }
     }
 
-    /// Begins the request of the line `to`, whose answer goes to `replies`. `stopwatch` is that of the task that asks.
+    /// Begins the request in the line with the number `to`. Its answer goes to `replies`.
+    ///
+    /// If the attempt of a task asks, `stopwatch` is that attempt's.
     pub fn begin(
         &mut self,
         to: u64,
@@ -33,7 +38,9 @@ impl Asks {
         replies: Option<mpsc::WeakSender<Reply>>,
     ) -> Result<(), Error> {
         self.check_room()?;
-        let (client, only_reads) = (self.client.clone(), !matches!(ask, Ask::Call(..)));
+
+        let client = self.client.clone();
+        let only_reads = !matches!(ask, Ask::Call(..));
         let task = self.tasks.spawn(async move {
             let answer = match stopwatch {
                 Some(stopwatch) => stopwatch.scope(answer(&client, ask)).await,
@@ -42,11 +49,13 @@ impl Asks {
             send(replies.as_ref(), answer.map_or_else(|error| refusal(to, &error), |answer| reply(to, answer)));
             only_reads.then_some(to)
         });
-        self.reads.extend(only_reads.then_some((to, task)));
+        if only_reads {
+            self.reads.insert(to, task);
+        }
         Ok(())
     }
 
-    /// Runs other work within the same bound.
+    /// Runs other work that counts towards [`MAX_OPEN`].
     pub fn spawn(&mut self, work: impl Future<Output = ()> + Send + 'static) -> Result<(), Error> {
         self.check_room()?;
         self.tasks.spawn(async move {
@@ -57,22 +66,29 @@ impl Asks {
     }
 
     fn check_room(&self) -> Result<(), Error> {
-        let full = || Error::Overloaded(format!("{MAX_OPEN} calls are under way in this process; try again"));
-        (self.tasks.len() < MAX_OPEN).then_some(()).ok_or_else(full)
+        if self.tasks.len() >= MAX_OPEN {
+            return Err(Error::Overloaded(format!("{MAX_OPEN} calls are under way in this process; try again")));
+        }
+        Ok(())
     }
 
+    /// Cancels the read that `line` has asked for.
     pub fn abandon(&mut self, line: u64) {
-        self.reads.remove(&line).inspect(AbortHandle::abort);
+        if let Some(read) = self.reads.remove(&line) {
+            read.abort();
+        }
     }
 
-    /// Calls go on, as commits do.
+    /// Cancels all reads. Calls run to their end, since they may change something.
     pub fn abandon_all(&mut self) {
-        self.reads.drain().for_each(|(_, read)| read.abort());
+        for (_, read) in self.reads.drain() {
+            read.abort();
+        }
     }
 
     /// Waits until a request ends, and forgets it. `None` if none is under way. Cancel safe.
     pub async fn forget_next(&mut self) -> Option<()> {
-        // One that was abandoned is forgotten already, and a panic ends the holder.
+        // An error can be ignored: an abandoned read has left `reads` already, and a panic ends the whole holder.
         if let Ok(Some(line)) = self.tasks.join_next().await? {
             self.reads.remove(&line);
         }
@@ -111,7 +127,7 @@ pub(crate) fn refusal(to: u64, error: &Error) -> Reply {
     Reply::refusal(to, error.code(), error.to_string())
 }
 
-/// Queues a reply for a connection that may have ended. Returns whether that took it.
+/// Queues a reply for a connection that may have ended. Returns whether the reply was queued.
 pub(crate) fn send(replies: Option<&mpsc::WeakSender<Reply>>, reply: Reply) -> bool {
     replies.and_then(mpsc::WeakSender::upgrade).is_some_and(|replies| replies.try_send(reply).is_ok())
 }

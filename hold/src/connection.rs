@@ -1,4 +1,7 @@
-//! One connection of an application: bounded lines in both directions.
+//! One connection of an application, which carries lines of JSON in both directions.
+//!
+//! Lines have a size limit, and replies wait in a bounded queue that a task writes out. So an application that stops
+//! reading cannot block the holder.
 
 use crate::protocol::{self, MAX_LINE, Reply, Request};
 use crate::reservations;
@@ -28,7 +31,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) fn new(stream: UnixStream) -> Self {
-        let ((reader, writer), (replies, unsent)) = (stream.into_split(), mpsc::channel(MAX_UNSENT));
+        let (reader, writer) = stream.into_split();
+        let (replies, unsent) = mpsc::channel(MAX_UNSENT);
         let writer = tokio::spawn(async move {
             let written = write(writer, unsent).await;
             written.inspect_err(|error| tracing::debug!(%error, "the application does not take its replies"))
@@ -36,31 +40,42 @@ impl Connection {
         Self { reader: BufReader::new(reader), line: Vec::new(), replies, writer }
     }
 
-    /// The socket, for another thread. The application must be waiting for an answer.
+    /// Gives up the socket, so that another thread can serve it. The application must be waiting for the answer to its
+    /// hello.
     pub(crate) async fn into_stream(self) -> io::Result<std::os::unix::net::UnixStream> {
         if !self.reader.buffer().is_empty() {
             let why = "a line was sent before the answer to the hello";
             self.refuse("BAD_LINE", why.to_owned()).await;
             return Err(io::Error::other(why));
         }
+
+        // The writer task returns its half once the queue is closed.
         drop(self.replies);
-        self.reader.into_inner().reunite(self.writer.await??).map_err(io::Error::other)?.into_std()
+        let writer = self.writer.await??;
+        let stream = self.reader.into_inner().reunite(writer).map_err(io::Error::other)?;
+        stream.into_std()
     }
 
     /// The next request, or what is wrong with it. `None` when the connection has ended. Cancel safe.
     pub(crate) async fn receive(&mut self) -> Option<Result<Request, String>> {
-        Some(self.receive_line(MAX_LINE).await?.and_then(|line| protocol::parse(&line)))
+        let line = self.receive_line(MAX_LINE).await?;
+        Some(line.and_then(|line| protocol::parse(&line)))
     }
 
-    /// The same for a line of up to `max_bytes`, which comes without its end.
+    /// Like [`receive`](Self::receive), but returns the line unparsed and without its newline. It may have `max_bytes`.
     pub(crate) async fn receive_line(&mut self, max_bytes: usize) -> Option<Result<Vec<u8>, String>> {
         let room = (max_bytes + 1).saturating_sub(self.line.len()) as u64;
         // A reset ends the connection like an orderly close. Neither says anything about the application.
         (&mut self.reader).take(room).read_until(b'\n', &mut self.line).await.ok()?;
+
         let mut line = std::mem::take(&mut self.line);
-        match line.pop_if(|last| *last == b'\n') {
-            Some(_) => Some(Ok(line)),
-            None => (line.len() > max_bytes).then(|| Err(format!("the line is longer than {max_bytes} bytes"))),
+        if line.last() == Some(&b'\n') {
+            line.pop();
+            Some(Ok(line))
+        } else if line.len() > max_bytes {
+            Some(Err(format!("the line is longer than {max_bytes} bytes")))
+        } else {
+            None
         }
     }
 
@@ -70,7 +85,7 @@ impl Connection {
         self.replies.try_send(reply).is_ok()
     }
 
-    /// For a reply that another task makes. It does not keep the connection open.
+    /// A sender through which another task can reply. It does not keep the connection open.
     pub(crate) fn replies(&self) -> mpsc::WeakSender<Reply> {
         self.replies.downgrade()
     }
@@ -81,8 +96,10 @@ impl Connection {
         // If it cannot be sent, the application sees only the end of the connection.
         drop(replies.try_send(Reply::Error { to: None, code, message, retry_after_ms: None }));
         drop(replies);
+
         // Dropping the writing half tells the application that nothing more comes.
-        let (writer, mut sink) = (async { drop(writer.await) }, tokio::io::sink());
+        let writer = async { drop(writer.await) };
+        let mut sink = tokio::io::sink();
         drop(timeout(DRAIN, futures::future::join(writer, tokio::io::copy_buf(&mut reader, &mut sink))).await);
     }
 }
@@ -93,6 +110,7 @@ async fn write(socket: OwnedWriteHalf, mut unsent: mpsc::Receiver<Reply>) -> io:
         let mut line = serde_json::to_vec(&reply)?;
         line.push(b'\n');
         timeout(WRITE_PATIENCE, socket.write_all(&line)).await??;
+
         if unsent.is_empty() && reply.comes_in_batches() {
             // The other answers of its batch are about to come, and can share the system call.
             tokio::task::yield_now().await;

@@ -1,6 +1,9 @@
-//! Where a child keeps its identity file by default: a private folder that the next process of the same name finds.
+//! The default place of the identity file, for a holder that its application has started.
 //!
-//! The folder is locked while it is in use. Removing an identity file is always safe: the shards then wait for the lease.
+//! The identity file lets a new holder free the shards of a killed one at once. So it lives in a private temporary
+//! folder, whose name the next process of the same member can compute. The folder is locked while it is in use.
+//!
+//! Removing an identity file is always safe: the shards then stay unserved until the lease lapses.
 
 use crate::{lock, predecessor};
 use rustix::fs::{Mode, OFlags};
@@ -12,12 +15,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use tokio::net::UnixStream;
 
-/// Folders for one name. A process that replaces a running one needs another.
+/// The most folders for one member. A process that starts while its predecessor still runs needs a second one.
 const MAX_FOLDERS: usize = 4;
 const TOUCH_EVERY: Duration = Duration::from_secs(600);
 /// What no holder has used for this long is removed.
 const STALE_AFTER: Duration = Duration::from_secs(3600);
-/// Entries of the temporary folder that one start looks at.
+/// The most entries of the temporary folder that one start looks at.
 const MAX_SCANNED: usize = 50_000;
 /// A link to the holder's socket, which a killed holder leaves behind.
 const SOCKET_LINK: &str = "socket";
@@ -32,13 +35,16 @@ impl IdentityFolder {
     pub(crate) async fn take(key: &str, socket: &Path) -> io::Result<Self> {
         let mut paths = Vec::from_iter((0..MAX_FOLDERS).map(|number| lock::temporary(key, &number.to_string())));
         paths.sort_by_cached_key(|path| !path.exists());
+
         for path in paths {
             ignoring(ErrorKind::AlreadyExists, DirBuilder::new().mode(0o700).create(&path))?;
             let Some(folder) = Self::lock(&path) else { continue };
-            // S1: without this file, nothing says which application may still serve under that identity.
+            // Without the application's record, nothing says who may still be serving under the old identity. Freeing
+            // its shards early would then be unsafe.
             if !predecessor::path(&folder.identity_file()).exists() {
                 folder.forget_identity()?;
             }
+
             remove_dead_socket(&folder.path).await;
             ignoring(ErrorKind::NotFound, fs::remove_file(folder.path.join(SOCKET_LINK)))?;
             symlink(std::path::absolute(socket)?, folder.path.join(SOCKET_LINK))?;
@@ -47,7 +53,7 @@ impl IdentityFolder {
         Err(io::Error::other("each of its folders is in use or not private"))
     }
 
-    /// `None` if it is in use or not private.
+    /// Locks an existing folder. `None` if it is in use or not private.
     pub(crate) fn lock(path: &Path) -> Option<Self> {
         Some(Self { lock: lock_private(path)?, path: path.to_owned() })
     }
@@ -56,7 +62,7 @@ impl IdentityFolder {
         self.path.join("identity")
     }
 
-    /// Gives up the means to free the last process's shards early.
+    /// Removes the identity file. The last process's shards can then not be freed before its lease lapses.
     pub(crate) fn forget_identity(&self) -> io::Result<()> {
         ignoring(ErrorKind::NotFound, fs::remove_file(self.identity_file()))
     }
@@ -71,16 +77,18 @@ impl IdentityFolder {
         }
     }
 
-    /// Removes the folder, unless it has an identity that a successor can use.
+    /// Removes the folder. If this process has never joined, a predecessor's identity stays for the next one to use.
     pub(crate) fn release(&self, has_joined: bool) {
-        // A cleaner may have removed this folder, and then the path may be another holder's.
-        if (has_joined || !self.identity_file().exists()) && lock::try_lock(&self.lock, &self.path).unwrap_or(false) {
+        let is_needed = !has_joined && self.identity_file().exists();
+        // The lock is checked again, because a cleaner may have removed the folder. The path may then be another
+        // holder's.
+        if !is_needed && lock::try_lock(&self.lock, &self.path).unwrap_or(false) {
             remove(&self.path);
         }
     }
 }
 
-/// As much of `parent` as one start looks at. A folder that cannot be read counts as empty.
+/// The first [`MAX_SCANNED`] entries of `parent`. A folder that cannot be read counts as empty.
 pub(crate) fn entries(parent: &Path) -> impl Iterator<Item = DirEntry> + use<> {
     fs::read_dir(parent).into_iter().flatten().take(MAX_SCANNED).flatten()
 }
@@ -100,7 +108,7 @@ pub(crate) async fn remove_stale(parent: &Path) {
     }
 }
 
-/// Whether a holder can have made a name that ends like this.
+/// Whether the rest of a name, after [`lock::prefix`], has the form that a holder gives it.
 fn is_ours(ending: &str) -> bool {
     ending.split_once('.').is_some_and(|(hash, extension)| {
         let is_hash = hash.len() == 16 && u64::from_str_radix(hash, 16).is_ok();
@@ -108,29 +116,33 @@ fn is_ours(ending: &str) -> bool {
     })
 }
 
-/// `None` if it is in use or not this user's alone. Anybody can take a name in the temporary folder.
+/// Opens and locks `path`. `None` if it is in use, or not this user's alone: anybody can take a name in the temporary
+/// folder.
 fn lock_private(path: &Path) -> Option<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
     let metadata = file.metadata().ok()?;
     let is_private = metadata.uid() == rustix::process::geteuid().as_raw() && metadata.mode() & 0o077 == 0;
-    (is_private && lock::try_lock(&file, path).ok()?).then_some(file)
+    if is_private && lock::try_lock(&file, path).ok()? { Some(file) } else { None }
 }
 
-/// Does for a killed holder what it would have done at its end.
+/// Removes the socket that a killed holder has left behind, and the socket's folder.
 async fn remove_dead_socket(folder: &Path) {
     if let Ok(socket) = fs::read_link(folder.join(SOCKET_LINK))
         && fs::symlink_metadata(&socket).is_ok_and(|it| it.file_type().is_socket())
         && UnixStream::connect(&socket).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     {
         remove(&socket);
-        // A folder with other files stays.
-        drop(socket.parent().map(fs::remove_dir));
+        if let Some(parent) = socket.parent() {
+            // This fails if the folder has other files, and then it should stay.
+            drop(fs::remove_dir(parent));
+        }
     }
 }
 
 fn remove(path: &Path) {
-    if let Err(error) = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    if let Err(error) = removed {
         tracing::debug!(path = %path.display(), %error, "cannot remove a temporary file");
     }
 }

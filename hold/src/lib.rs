@@ -1,5 +1,9 @@
 //! `shard-executor hold`: keeps the lease for one application process, and tells it over a Unix socket what it owns.
 //!
+//! A Python or Node.js process cannot run the Rust library, so this process, the *holder*, runs it on its behalf. The
+//! application sends *claims*, which list the shards that it has. Each answer lists the shards that it should have, and
+//! *promises* them for a time. A shard is released only once the application has let it go, or that time is over.
+//!
 //! docs/reference/holder.md describes the protocol. This crate is not a public API.
 //!
 //! ```text
@@ -38,7 +42,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-/// How long a child waits for its application.
+/// How long a holder in [`Mode::Child`] waits for its application to connect.
 const CHILD_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Who started the holder.
@@ -55,7 +59,8 @@ pub enum Mode {
 /// # Errors
 /// The socket cannot be used, or a child's application could not join or stay.
 pub async fn run(socket: &Path, mode: Mode, stop: impl Future<Output = ()>) -> Result<(), Error> {
-    let parent = rustix::process::getppid().filter(|_| mode == Mode::Child);
+    // A child also stops when the process that started it has ended.
+    let parent = if mode == Mode::Child { rustix::process::getppid() } else { None };
     let orphaned = async {
         match parent {
             Some(parent) => Platform::current().process_ended(parent).await,
@@ -69,6 +74,7 @@ pub async fn run(socket: &Path, mode: Mode, stop: impl Future<Output = ()>) -> R
         }
     });
     let stop = stop.shared();
+
     let mut listener = Listener::bind(socket, mode).await?;
     tracing::debug!(socket = %socket.display(), "waiting for an application");
     loop {
@@ -76,11 +82,12 @@ pub async fn run(socket: &Path, mode: Mode, stop: impl Future<Output = ()>) -> R
             biased;
             () = stop.clone() => return Ok(()),
             greeted = listener.next() => greeted,
-            // A parent that ended before this process began is never seen to end.
+            // If the parent ended before this process began, `orphaned` never fires. This timeout covers that.
             () = tokio::time::sleep(CHILD_PATIENCE), if mode == Mode::Child => {
                 return Err(Error::Failed(format!("no application has connected within {CHILD_PATIENCE:?}")));
             }
         };
+
         if greeted.hello.is_for_objects() {
             tokio::spawn(greeted.connection.refuse("SHARDING_NOT_READY", session::NOT_JOINED.to_owned()));
             continue;
@@ -91,6 +98,7 @@ pub async fn run(socket: &Path, mode: Mode, stop: impl Future<Output = ()>) -> R
                 () = worker::serve(greeted) => continue,
             }
         }
+
         match (session::run(greeted, &mut listener, stop.clone()).await, mode) {
             (result, Mode::Child) => return result,
             (Err(error), Mode::Sidecar) => tracing::error!(%error, "the application is not in the cluster"),

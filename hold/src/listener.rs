@@ -1,4 +1,5 @@
-//! The socket: who may connect, and the first line of each connection.
+//! Listens on the holder's socket, and *greets* each connection: checks its user, and reads its first line, the
+//! `hello`.
 
 use crate::connection::Connection;
 use crate::protocol::{Hello, Request, VERSION};
@@ -22,7 +23,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Greeted {
     pub(crate) connection: Connection,
     pub(crate) hello: Hello,
-    /// The application's process, if the kernel confirms that it is the peer. The end of a relay would prove nothing.
+    /// The application's process, if the kernel confirms that it is at the other end of the socket. Behind a proxy it
+    /// is `None`, because the proxy's end would not prove the application's.
     pub(crate) process: Option<Pid>,
 }
 
@@ -51,7 +53,9 @@ impl Listener {
         loop {
             tokio::select! {
                 accepted = self.socket.accept(), if self.greeting.len() < MAX_GREETING => match accepted {
-                    Ok((stream, _)) => drop(self.greeting.spawn(greet(stream))),
+                    Ok((stream, _)) => {
+                        self.greeting.spawn(greet(stream));
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a connection");
                         sleep(ACCEPT_PAUSE).await;
@@ -66,7 +70,7 @@ impl Listener {
         }
     }
 
-    /// A child serves one membership. It cleans up when that is over, because a supervisor may kill it before it ends.
+    /// Removes a child's files as soon as it has left the cluster, because a supervisor may kill it before it can exit.
     pub(crate) fn membership_ended(&self) {
         if self.mode == Mode::Child {
             self.remove_files();
@@ -90,6 +94,7 @@ impl Drop for Listener {
     }
 }
 
+/// Binds the socket, for this user alone. It replaces a socket on which nobody listens.
 async fn listen(path: &Path) -> io::Result<UnixListener> {
     if let Ok(existing) = fs::symlink_metadata(path) {
         if !existing.file_type().is_socket() {
@@ -101,6 +106,7 @@ async fn listen(path: &Path) -> io::Result<UnixListener> {
             Ok(_) => return Err(io::Error::other("another holder listens there; give each application its own")),
         }
     }
+
     let socket = UnixListener::bind(path)?;
     fs::set_permissions(path, Permissions::from_mode(0o600))?;
     Ok(socket)
@@ -126,6 +132,7 @@ async fn greet(stream: UnixStream) -> Option<Greeted> {
             Err(why) => ("BAD_LINE", why),
         },
     };
+
     tracing::warn!(code, why, "a connection is refused");
     connection.refuse(code, why).await;
     None

@@ -1,4 +1,4 @@
-//! Locked files.
+//! File locks, by which holders on one machine notice each other, and the names of their files in the temporary folder.
 
 use crate::Error;
 use leasehold_actors::succession::Wait;
@@ -27,13 +27,18 @@ pub(crate) fn temporary(key: &str, extension: &str) -> PathBuf {
 /// Locks `file` until it is closed. `false` if another process has locked it, or has removed it since it was opened.
 pub(crate) fn try_lock(file: &File, path: &Path) -> io::Result<bool> {
     match file.try_lock() {
-        Ok(()) => file.metadata().map(|locked| fs::symlink_metadata(path).is_ok_and(|it| it.ino() == locked.ino())),
+        Ok(()) => {
+            let locked = file.metadata()?;
+            Ok(fs::symlink_metadata(path).is_ok_and(|it| it.ino() == locked.ino()))
+        }
         Err(TryLockError::WouldBlock) => Ok(false),
         Err(TryLockError::Error(error)) => Err(error),
     }
 }
 
-/// Opens or creates a file, and locks it. The inner error says what the process that keeps it locked does.
+/// Opens or creates a file, and locks it. While another process has the lock, `wait` decides how long to try.
+///
+/// If it gives up, the inner error is a phrase that describes that process.
 pub(crate) async fn locked(
     path: &Path,
     mut wait: Wait,
@@ -41,7 +46,7 @@ pub(crate) async fn locked(
 ) -> io::Result<Result<File, &'static str>> {
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     loop {
-        // Opened anew each time: the last process may have removed it.
+        // The file is opened anew each time, because the last process may have removed it.
         let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
         if try_lock(&file, path)? {
             return Ok(Ok(file));
@@ -60,7 +65,8 @@ pub(crate) struct AddressLock {
 }
 
 impl AddressLock {
-    /// `None` without a usable temporary folder. The lock prevents a mistake, and safety does not rest on it.
+    /// Takes the lock for `address`. `None` if the temporary folder cannot be used, which is harmless: the lock only
+    /// reports a mistake, and safety does not rest on it.
     pub(crate) async fn take(managers: &str, address: &str, join_timeout: Duration) -> Result<Option<Self>, Error> {
         let path = temporary(&format!("{managers} {address}"), "lock");
         let is_leaving = |file: &File| file.metadata().is_ok_and(|it| it.len() > 0);
@@ -75,6 +81,7 @@ impl AddressLock {
             }
             Err(error) => Err(error),
         };
+
         if let Err(error) = &emptied {
             tracing::debug!(path = %path.display(), %error, "a second copy with this address would not be noticed");
         }
@@ -91,7 +98,7 @@ impl AddressLock {
 
 impl Drop for AddressLock {
     fn drop(&mut self) {
-        // One that stays does no harm.
+        // A file that cannot be removed does no harm, because its lock ends with this process.
         drop(fs::remove_file(&self.path));
     }
 }

@@ -1,4 +1,7 @@
 //! One application's time in the cluster, from before it joins until it has left.
+//!
+//! Before it joins, the holder locks its address, finds its identity file, and waits until no application can still be
+//! serving under an earlier holder. Then it reaches the store, joins, and stays until it is told to leave.
 
 use crate::Error;
 use crate::identity_folder::{self, IdentityFolder};
@@ -15,13 +18,14 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
 
-/// With an identity folder, the longest wait for another application. After that, its shards wait for the lease.
+/// With an identity folder, the longest wait for an earlier application to stop. After that, the holder gives up the
+/// old identity and joins, and the old shards wait until their lease lapses.
 const FOLDER_PATIENCE: Duration = Duration::from_secs(15);
 
 /// What the session and [`Membership::run`] tell each other.
 #[derive(Default)]
 pub(crate) struct Membership {
-    /// Set when the application has claimed no shard.
+    /// Set when the application has sent a claim without any shard.
     pub(crate) holds_nothing: SetOnce<()>,
     pub(crate) joined: SetOnce<Shards<Relay>>,
     /// Set just before `joined`, if the application has a store.
@@ -42,38 +46,45 @@ impl Membership {
         let own = Record::new(application, process, options.stall_timeout);
         options.builder = options.builder.served_by(process.map(|pid| pid.as_raw_nonzero().get().cast_unsigned()));
         let _announcement = options.builder.announce();
+
         let address =
             options.place.as_ref().map(|(managers, at)| AddressLock::take(managers, at, options.join_timeout));
         let address = tokio::select! {
             address = OptionFuture::from(address) => address.transpose()?.flatten(),
             _ = self.leaving.wait() => return Ok(()),
         };
+
         let Some(folder) = take_folder(&options).await else {
-            return self.hold(own, options, relay, (address.as_ref(), None)).await;
+            return self.hold(own, options, relay, address.as_ref(), None).await;
         };
         options.identity_file = folder.identity_file();
         let result = tokio::select! {
-            result = self.hold(own, options, relay, (address.as_ref(), Some(&folder))) => result,
+            result = self.hold(own, options, relay, address.as_ref(), Some(&folder)) => result,
             never = folder.keep_fresh() => match never {},
         };
         folder.release(self.joined.initialized());
         result
     }
 
+    /// Waits for the predecessor, joins, and stays in the cluster until it is time to leave.
     async fn hold(
         &self,
         mut own: Record,
         options: Options,
         relay: Relay,
-        (address, folder): (Option<&AddressLock>, Option<&IdentityFolder>),
+        address: Option<&AddressLock>,
+        folder: Option<&IdentityFolder>,
     ) -> Result<(), Error> {
         let file = tokio::select! {
-            file = self.succeed(&own, &options, folder) => file?,
+            file = self.await_predecessor(&own, &options, folder) => file?,
             _ = self.leaving.wait() => return Ok(()),
         };
+
         let leaving = async {
             self.leaving.wait().await;
-            address.into_iter().for_each(AddressLock::mark_leaving);
+            if let Some(address) = address {
+                address.mark_leaving();
+            }
             own.leaving = true;
             if let Err(error) = file.write(Some(&own)) {
                 tracing::warn!(%error, "cannot tell a successor to wait");
@@ -91,30 +102,41 @@ impl Membership {
             Some(Err(error)) => Err(error),
             None => Ok(()),
         };
-        // The library has waited for every shard that the application was told of.
+
+        // The library has waited until the application let go of every shard, so the next holder need not wait for it.
         result.and(file.write(None))
     }
 
-    /// Reaches the store first, so that an application without it, or with a wrong one, takes no shard.
+    /// Joins the cluster. It reaches the store first, so that an application without it, or with a wrong one, takes no
+    /// shard.
     async fn join(&self, options: Options, relay: Relay) -> Result<Shards<Relay>, Error> {
-        // If an option is wrong, the start says so.
-        let connect = |store| Connected::to(store, options.builder.reach().ok());
-        let store = OptionFuture::from(options.store.map(connect)).await.transpose()?;
-        let shards = options.builder.identity_file(options.identity_file).start(relay).await?;
-        match OptionFuture::from(store.map(|store| store.start(shards.membership(), options.strict_idempotency))).await
-        {
-            Some(Ok(objects)) => drop(self.objects.set(objects)),
-            Some(Err(error)) => {
-                shards.unfit(&error);
-                return shards.leave().await.and(Err(error));
+        let store = match options.store {
+            Some(store) => {
+                // If `reach` fails, an option is wrong, which `start` reports below.
+                let cluster = options.builder.reach().ok();
+                Some(Connected::to(store, cluster).await?)
             }
-            None => {}
+            None => None,
+        };
+
+        let shards = options.builder.identity_file(options.identity_file).start(relay).await?;
+
+        if let Some(store) = store {
+            match store.start(shards.membership(), options.strict_idempotency).await {
+                Ok(objects) => drop(self.objects.set(objects)),
+                Err(error) => {
+                    shards.unfit(&error);
+                    return shards.leave().await.and(Err(error));
+                }
+            }
         }
         Ok(shards)
     }
 
-    /// Waits until no application trusts an earlier holder. Joining then frees that holder's shards.
-    async fn succeed(
+    /// Waits until no application can still be serving under an earlier holder, and then records this application.
+    ///
+    /// That must come before joining, which frees the earlier holder's shards.
+    async fn await_predecessor(
         &self,
         own: &Record,
         options: &Options,
@@ -122,14 +144,19 @@ impl Membership {
     ) -> Result<ApplicationFile, Error> {
         let (file, earlier) = ApplicationFile::lock(&options.identity_file, options.join_timeout).await?;
         if let Some(earlier) = earlier {
-            let (is_same, stall_timeout) = (earlier.application == own.application, earlier.stall_timeout);
+            let is_same = earlier.application == own.application;
+            let stall_timeout = earlier.stall_timeout;
             if !is_same {
                 tracing::warn!(
                     ?stall_timeout,
                     "the last holder did not hand over; waiting until its application has stopped"
                 );
             }
-            let give_up = folder.filter(|_| !is_same).map(async |folder| {
+
+            // An identity in a default folder is not worth a long wait. Without it, joining frees no shard, and is
+            // safe.
+            let expendable = if is_same { None } else { folder };
+            let give_up = expendable.map(async |folder| {
                 sleep(FOLDER_PATIENCE.min(options.join_timeout / 2)).await;
                 let failed = |why| Error::IdentityFile { path: folder.identity_file(), why };
                 folder.forget_identity().map_err(|error| failed(error.to_string()))
@@ -141,6 +168,7 @@ impl Membership {
                 () = sleep(stall_timeout) => {}
             }
         }
+
         file.write(Some(own))?;
         Ok(file)
     }

@@ -1,4 +1,5 @@
-//! The options in an application's `hello`.
+//! Checks the options in an application's `hello`, and turns them into the library's [`Builder`] and the store's
+//! settings.
 
 use crate::listener::Listener;
 use crate::protocol::shortened;
@@ -14,12 +15,14 @@ use serde::Deserialize;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The default of both the stall timeout and the grace.
 const DEFAULT_MS: u64 = 10_000;
 const DEFAULT_JOIN_TIMEOUT_MS: u64 = 60_000;
-/// U8: how long an application under `shard-manager dev` may stand at a breakpoint.
+/// How long an application under `shard-manager dev` may stand at a breakpoint.
 const DEBUGGING_STALL: Duration = Duration::from_secs(30 * 24 * 3600);
 const STALL_TIMEOUTS_MS: std::ops::RangeInclusive<u64> = 100..=3_600_000;
 
+/// The options as the application has sent them.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Given {
@@ -67,16 +70,16 @@ pub(crate) struct Options {
     pub(crate) store: Option<Settings>,
     pub(crate) strict_idempotency: bool,
     pub(crate) stall_timeout: Duration,
-    /// Whether a promise may outlast the lease, which `shard-manager dev` keeps alive.
+    /// Whether the application may be promised more time than the lease has left. `shard-manager dev` keeps that alive.
     pub(crate) is_debugging: bool,
     pub(crate) grace: Duration,
     pub(crate) join_timeout: Duration,
     /// The identity file, unless an identity folder has it.
     pub(crate) identity_file: PathBuf,
-    /// What a restart of this member has in common with it. `None` if it needs no identity folder.
+    /// The key of its identity folder, which is the same after a restart. `None` if it needs no such folder.
     pub(crate) folder_key: Option<String>,
     pub(crate) socket: PathBuf,
-    /// Where it joins, and with which address, if it has one.
+    /// The managers or gateways that it joins, and its own address. `None` if it has no address.
     pub(crate) place: Option<(String, String)>,
 }
 
@@ -90,6 +93,7 @@ impl Options {
         if !STALL_TIMEOUTS_MS.contains(&stall_ms) {
             return Err(invalid("stall_timeout", format!("{stall_ms}ms"), "100 ms to 1 h"));
         }
+
         let grace = Duration::from_millis(given.grace_ms.unwrap_or(DEFAULT_MS));
         let identity_file = given.identity_file.clone().unwrap_or_else(|| listener.identity_file());
         let join_timeout = Duration::from_millis(given.join_timeout_ms.unwrap_or(DEFAULT_JOIN_TIMEOUT_MS));
@@ -97,13 +101,14 @@ impl Options {
         let needs_folder =
             given.identity_file.is_none() && listener.mode == Mode::Child && Platform::current().boot_id().is_some();
         let is_debugging = given.unit.is_some() && given.debugging == Some(true);
+
         Ok(Self {
             stall_timeout: if is_debugging { DEBUGGING_STALL } else { Duration::from_millis(stall_ms) },
             is_debugging,
             grace,
             join_timeout,
             identity_file,
-            folder_key: given.member_key().filter(|_| needs_folder),
+            folder_key: if needs_folder { given.member_key() } else { None },
             socket: listener.path.clone(),
             place: given.managers.clone().or_else(|| given.via.clone()).zip(given.address.clone()),
             strict_idempotency: given.strict_idempotency == Some(true),
@@ -116,14 +121,18 @@ impl Options {
 /// The client that a worker's options ask for.
 pub(crate) async fn worker_client(given: serde_json::Value) -> Result<Client, Error> {
     let given = Given::read(given)?;
-    let secret = match (given.secret_file.clone(), Settings::new(given.store.clone().unwrap_or_default())) {
-        (Some(file), _) if given.store.is_none() => SecretSource::File(file),
-        (None, mut store) if given.store.is_some() => {
+    let secret = match (&given.secret_file, &given.store) {
+        (Some(file), None) => SecretSource::File(file.clone()),
+        (None, Some(url)) => {
+            let mut store = Settings::new(url.clone());
             store.namespace.clone_from(&given.namespace);
             SecretSource::Store(store)
         }
-        _ => return Err(Error::InvalidOption("store: a worker needs either this or secret_file".to_owned())),
+        (Some(_), Some(_)) | (None, None) => {
+            return Err(Error::InvalidOption("store: a worker needs either this or secret_file".to_owned()));
+        }
     };
+
     let reach = given.builder()?.reach().map_err(Error::InvalidOption)?;
     Client::for_worker(reach, secret).await.map_err(|error| Error::InvalidOption(error.to_string()))
 }
@@ -133,7 +142,8 @@ impl Given {
         serde_path_to_error::deserialize(given).map_err(|error| Error::InvalidOption(shortened(error.to_string())))
     }
 
-    /// It includes the managers, so that a lease key is never sent to those of another cluster.
+    /// Identifies this member across restarts. It includes the managers, so that the secret in an identity file is
+    /// never sent to those of another cluster.
     fn member_key(&self) -> Option<String> {
         let mut managers = Vec::from_iter(self.managers.as_ref().or(self.via.as_ref())?.split(',').map(str::trim));
         managers.sort_unstable();
@@ -149,6 +159,7 @@ impl Given {
                 Ok(None)
             };
         };
+
         store.connect_timeout = connect_timeout;
         store.makes_secret = self.unit.is_some();
         store.namespace.clone_from(&self.namespace);
@@ -169,31 +180,43 @@ impl Given {
             (None, Some(_)) => return Err(invalid("tls_cert_file", "", "a file, since tls_key_file is set")),
             (None, None) => builder,
         };
+
         let ms = |ms: Option<u64>| ms.map(Duration::from_millis);
+        let is_debugging = self.debugging == Some(true);
         builder = builder.program(self.program.unwrap_or_else(|| "application".to_owned()));
-        builder = self.service.into_iter().fold(builder, Builder::service);
-        builder = self.unit.into_iter().fold(builder, |it, socket| it.in_unit(socket, self.debugging == Some(true)));
+        builder = set(builder, self.service, Builder::service);
+        builder = set(builder, self.unit, |builder, socket| builder.in_unit(socket, is_debugging));
         builder = builder.max_preparing(self.max_preparing.unwrap_or(0));
-        builder = self.address.into_iter().fold(builder, Builder::address);
-        builder = self.name.into_iter().fold(builder, Builder::name);
-        builder = self.cluster.into_iter().fold(builder, Builder::cluster);
-        builder = self.zone.into_iter().fold(builder, Builder::zone);
-        builder = self.weight.into_iter().fold(builder, Builder::weight);
-        builder = self.shard_count.into_iter().fold(builder, Builder::shard_count);
-        builder = ms(self.stop_drain_ms).or_else(supervised_drain).into_iter().fold(builder, Builder::stop_drain);
-        builder = ms(self.prepare_timeout_ms).into_iter().fold(builder, Builder::prepare_timeout);
-        builder = ms(self.call_timeout_ms).into_iter().fold(builder, Builder::call_timeout);
-        builder = self.clock_allowance_ppm.into_iter().fold(builder, Builder::clock_allowance_ppm);
-        builder = self.proxy_from_env.into_iter().fold(builder, Builder::proxy_from_env);
-        builder = self.calls_over_https.into_iter().fold(builder, Builder::calls_over_https);
+        builder = set(builder, self.address, Builder::address);
+        builder = set(builder, self.name, Builder::name);
+        builder = set(builder, self.cluster, Builder::cluster);
+        builder = set(builder, self.zone, Builder::zone);
+        builder = set(builder, self.weight, Builder::weight);
+        builder = set(builder, self.shard_count, Builder::shard_count);
+        builder = set(builder, ms(self.stop_drain_ms).or_else(supervised_drain), Builder::stop_drain);
+        builder = set(builder, ms(self.prepare_timeout_ms), Builder::prepare_timeout);
+        builder = set(builder, ms(self.call_timeout_ms), Builder::call_timeout);
+        builder = set(builder, self.clock_allowance_ppm, Builder::clock_allowance_ppm);
+        builder = set(builder, self.proxy_from_env, Builder::proxy_from_env);
+        builder = set(builder, self.calls_over_https, Builder::calls_over_https);
         builder = builder.service_tls(ServiceTls { ca_file: self.calls_ca_file, server_name: self.calls_server_name });
-        builder = self.join_token_file.into_iter().fold(builder, Builder::join_token_file);
-        builder = self.tls_ca_file.into_iter().fold(builder, Builder::tls_ca_file);
-        Ok(self.tls_server_name.into_iter().fold(builder, Builder::tls_server_name))
+        builder = set(builder, self.join_token_file, Builder::join_token_file);
+        builder = set(builder, self.tls_ca_file, Builder::tls_ca_file);
+        builder = set(builder, self.tls_server_name, Builder::tls_server_name);
+        Ok(builder)
     }
 }
 
-/// A drain that leaves most of the supervisor's time to the flushes.
+/// Sets an option of `builder`, if the application has given a value for it.
+fn set<T>(builder: Builder, value: Option<T>, option: impl FnOnce(Builder, T) -> Builder) -> Builder {
+    match value {
+        Some(value) => option(builder, value),
+        None => builder,
+    }
+}
+
+/// The default of `stop_drain` under a supervisor that will kill the process. It leaves most of the time to the
+/// hand-overs.
 fn supervised_drain() -> Option<Duration> {
     supervisor::kill_timeout().map(|timeout| (timeout / 4).min(Duration::from_millis(DEFAULT_MS)))
 }

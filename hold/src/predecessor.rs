@@ -1,7 +1,8 @@
-//! Which application may still trust an earlier holder.
+//! Records which application may still be serving under an earlier holder.
 //!
-//! The identity file proves that the last holder has ended. Its application may still serve. So a file beside it names
-//! that application for as long as it may hold anything.
+//! The identity file proves that the last holder has ended. But its application may still be serving, until the time
+//! that it was promised is over. So a second file, beside the identity file, names that application for as long as it
+//! may hold shards. The next holder reads it, and waits before it frees those shards.
 
 use crate::Error;
 use crate::lock::locked;
@@ -24,6 +25,7 @@ pub(crate) struct Record {
     pub(crate) application: String,
     /// The longest `valid_ms` that it can have been given.
     pub(crate) stall_timeout: Duration,
+    /// The machine's boot id. A record from before a reboot is void.
     boot: Option<String>,
     /// Its PID namespace and its PID, if the kernel has confirmed them.
     process: Option<(String, i32)>,
@@ -42,16 +44,20 @@ impl Record {
     /// Resolves when the application's process has ended. Never resolves if that cannot be seen from here.
     pub(crate) async fn ended(&self) {
         let platform = Platform::current();
-        let is_visible =
-            |(namespace, pid): &&(String, i32)| *pid > 0 && Some(namespace) == platform.pid_namespace().as_ref();
-        match self.process.as_ref().filter(is_visible).and_then(|(_, pid)| Pid::from_raw(*pid)) {
-            Some(pid) if self.boot.is_some() => platform.process_ended(pid).await,
-            Some(_) | None => std::future::pending().await,
+        if let Some((namespace, pid)) = &self.process
+            && *pid > 0
+            && Some(namespace) == platform.pid_namespace().as_ref()
+            && self.boot.is_some()
+            && let Some(pid) = Pid::from_raw(*pid)
+        {
+            platform.process_ended(pid).await;
+        } else {
+            std::future::pending::<()>().await;
         }
     }
 }
 
-/// The locked file.
+/// The file with the [`Record`], locked by this holder.
 pub(crate) struct ApplicationFile {
     file: File,
     path: PathBuf,
@@ -71,7 +77,8 @@ impl ApplicationFile {
         }
     }
 
-    /// Names the application that may hold shards from now on. There is no sync, because a reboot ends it.
+    /// Names the application that may hold shards from now on. The write is not synced, because a reboot voids the
+    /// record.
     pub(crate) fn write(&self, record: Option<&Record>) -> Result<(), Error> {
         let text = serde_json::to_string(&record).expect("a record has only strings and numbers");
         let written = self.file.write_all_at(format!("{text:RECORD_BYTES$}").as_bytes(), 0);

@@ -1,4 +1,7 @@
-//! The lines on the socket.
+//! The lines of JSON that the holder and its application exchange. docs/reference/holder.md describes each field.
+//!
+//! The application numbers its requests in `line`, and a reply names that number in `to`. The requests for objects are
+//! in `objects::protocol`.
 
 use leasehold_objects_calls::{Appended, State, StopReason};
 use leasehold_objects_storage::entries::{Listing, Logs};
@@ -8,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) const VERSION: u32 = 1;
-/// An older holder ignores the fields and lines of these, so a client checks that they are listed.
+/// The features that the answer to a `hello` lists. An older holder would silently ignore the lines of a feature that
+/// it lacks, so a client checks this list.
 pub(crate) const FEATURES: &[&str] = &[
     "entries",
     "calls",
@@ -22,9 +26,9 @@ pub(crate) const FEATURES: &[&str] = &[
     "stopwatches",
     "outputs",
 ];
-/// Bytes of one line without its end. A claim of 65,536 shards takes about half.
+/// The most bytes in one line, without its newline. A claim of 65,536 shards takes about half of that.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
-/// Bytes of a complaint. The parser's own quote the input.
+/// The most bytes in the text of an error. The parser's errors quote the input, so they could be very long.
 const MAX_COMPLAINT: usize = 512;
 
 /// A line of the application.
@@ -50,7 +54,7 @@ pub enum Request {
 #[derive(Debug, Deserialize)]
 pub struct Hello {
     pub(crate) version: u32,
-    // Another version may do without these, and must hear that its version is the problem.
+    // The other fields have defaults. A client of another version may omit them, and must be told about its version.
     #[serde(default)]
     pub(crate) application: String,
     pub(crate) pid: Option<i32>,
@@ -59,7 +63,7 @@ pub struct Hello {
     /// Whether the application runs methods.
     #[serde(default)]
     pub(crate) runs: bool,
-    /// Whether it finds the turns for operations.
+    /// Whether it takes `operation` lines, which carry out an operator's commands.
     #[serde(default)]
     pub(crate) operations: bool,
     /// Whether it answers `peek`.
@@ -89,12 +93,15 @@ impl Hello {
 #[derive(Debug, Default, Deserialize)]
 pub struct Claim {
     pub(crate) line: u64,
+    /// The number of the last answer that the application has applied.
     pub(crate) seen: u64,
+    /// The epoch of each shard that it has.
     pub(crate) have: BTreeMap<u32, u64>,
     #[serde(default)]
     pub(crate) loading: BTreeSet<u32>,
     #[serde(default)]
     pub(crate) refuse: BTreeMap<u32, Refused>,
+    /// By shard, the highest epoch that it will not load.
     #[serde(default)]
     pub(crate) fenced: BTreeMap<u32, u64>,
     #[serde(default)]
@@ -168,7 +175,7 @@ pub fn parse(line: &[u8]) -> Result<Request, String> {
     struct Typed {
         r#type: String,
     }
-    // Two passes: a tagged enum would copy the line, and could not read numbers as keys.
+    // The line is parsed twice. A tagged enum would copy it, and could not read numbers as the keys of maps.
     Ok(match read::<Typed>(line)?.r#type.as_str() {
         "hello" => Request::Hello(read(line)?),
         "claim" => Request::Claim(read(line)?),
@@ -185,10 +192,14 @@ pub(crate) fn read<T: DeserializeOwned>(line: &[u8]) -> Result<T, String> {
     if !line.trim_ascii_start().starts_with(b"{") {
         return Err("the line is not a JSON object".to_owned());
     }
-    // The path is tracked only for a line that fails.
+
+    // Tracking the path of a field is slow, so that is done in a second pass, and only for a line that fails.
     serde_json::from_slice(line).map_err(|error| {
         let tracked = serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(line));
-        shortened(tracked.map_or_else(|error| error.to_string(), |_| error.to_string()))
+        shortened(match tracked {
+            Err(with_path) => with_path.to_string(),
+            Ok(_) => error.to_string(),
+        })
     })
 }
 
@@ -205,7 +216,7 @@ pub(crate) enum Reply {
         version: u32,
         holder: String,
         grace_ms: u64,
-        /// It answers [`Claim::resume`].
+        /// Whether this holder answers [`Claim::resume`].
         resumes: bool,
         features: &'static [&'static str],
     },
@@ -389,7 +400,7 @@ pub(crate) struct AttemptLine {
     pub(crate) trace: Option<Arc<str>>,
 }
 
-/// The whole truth, in answer to a claim.
+/// The answer to a claim: everything that the application should have now, and for how long.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Answer {
     pub(crate) answer: u64,
@@ -413,7 +424,7 @@ pub(crate) struct Answer {
     pub(crate) status: Status,
 }
 
-/// Where the membership stands.
+/// The state of the holder's membership in the cluster.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -438,7 +449,8 @@ pub(crate) struct Owner {
 }
 
 impl From<leasehold_shards::Owner> for Owner {
-    fn from(leasehold_shards::Owner { id, name, address, epoch, tunnelled, .. }: leasehold_shards::Owner) -> Self {
+    fn from(owner: leasehold_shards::Owner) -> Self {
+        let leasehold_shards::Owner { id, name, address, epoch, tunnelled, .. } = owner;
         Self { id, name, address, epoch, tunnelled }
     }
 }

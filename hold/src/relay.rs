@@ -1,4 +1,7 @@
-//! The library's callbacks. Each tells the session, and returns when the application has done its part.
+//! The [`Handler`] that the holder gives to the library.
+//!
+//! The application does the real work in another process. So each callback only sends a [`Callback`] to the session,
+//! and returns when the application has done its part.
 
 use leasehold_shards::{Delegation, Handler, Lease, Lost, Refusal};
 use std::sync::Arc;
@@ -7,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Takes the outcome of a load or a preparation. Dropping it refuses the shard.
 pub(crate) type Loaded = oneshot::Sender<Result<(), Refusal>>;
-/// How many things a shard has in memory. Its address also tells one preparation from the next.
+/// How many things a shard has in memory. Each preparation has its own gauge, so the pointer also identifies it.
 pub(crate) type Gauge = Arc<AtomicU32>;
 
 pub(crate) enum Callback {
@@ -35,12 +38,13 @@ pub(crate) enum Callback {
     },
 }
 
-/// The queue has no bound of its own: an assignment or a preparation sends three messages at most, and waits for the session.
+/// Sends the callbacks to the session. The queue needs no bound, because an assignment or a preparation sends three
+/// messages at most.
 pub(crate) struct Relay(pub(crate) mpsc::UnboundedSender<Callback>);
 
 pub(crate) struct State {
     load: Gauge,
-    /// Of a preparation: its shard, and whom to tell when it is dropped.
+    /// If this is the state of a preparation: its shard, and the session, which is told when the state is dropped.
     preparation: Option<(u32, mpsc::UnboundedSender<Callback>)>,
 }
 
@@ -53,7 +57,8 @@ impl Drop for State {
 }
 
 impl Relay {
-    /// A send fails only if the session has ended, and then the application holds nothing.
+    /// Sends `callback` to the session. That fails only if the session has ended, and then the application holds
+    /// nothing.
     fn tell(&self, callback: Callback) {
         drop(self.0.send(callback));
     }
@@ -61,7 +66,8 @@ impl Relay {
     async fn load(&self, state: State, callback: impl FnOnce(Loaded, Gauge) -> Callback) -> Result<State, Refusal> {
         let (loaded, outcome) = oneshot::channel();
         self.tell(callback(loaded, Arc::clone(&state.load)));
-        outcome.await.map_err(|_| Refusal::elsewhere("the application has ended"))?.map(|()| state)
+        outcome.await.map_err(|_| Refusal::elsewhere("the application has ended"))??;
+        Ok(state)
     }
 }
 
@@ -79,7 +85,7 @@ impl Handler for Relay {
         self.load(state, |prepared, load| Callback::Prepare { shard, prepared, load }).await
     }
 
-    /// The preparation lives on meanwhile, so that no answer lists the shard in neither `prepare` nor `own`.
+    /// `_prepared` is dropped only afterwards, so that every answer lists the shard in `prepare` or in `own`.
     async fn on_promoted(&self, lease: &Lease, _prepared: State) -> Result<State, Refusal> {
         self.on_assigned(lease).await
     }

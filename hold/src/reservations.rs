@@ -1,4 +1,4 @@
-//! The application's reservations, by the line that asked for each.
+//! Keeps the application's reservations of quotas. Each is known by the number of the line that asked for it.
 
 use crate::protocol::{Claim, Reply, Reserve, Settle, millis};
 use leasehold_actors::quotas::QuotasExt;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 
-/// Reservations that may be held or waited for.
+/// The most reservations that are held or waited for.
 pub(crate) const MAX_OPEN: usize = 65_536;
 
 #[derive(Default)]
@@ -19,24 +19,25 @@ pub(crate) struct Reservations {
 }
 
 impl Reservations {
-    /// Begins to reserve. Returns a refusal if it cannot; else [`Self::next`] gives the reply.
-    pub(crate) fn reserve(
-        &mut self,
-        quotas: &Quotas,
-        Reserve { line, quota, amount, wait_ms, task }: Reserve,
-    ) -> Option<Reply> {
+    /// Begins to reserve, after which [`Self::next`] gives the reply. Returns a refusal if it cannot begin.
+    pub(crate) fn reserve(&mut self, quotas: &Quotas, request: Reserve) -> Option<Reply> {
+        let Reserve { line, quota, amount, wait_ms, task } = request;
         if self.held.contains_key(&line) || self.waiting.contains_key(&line) {
             return Some(Reply::refusal(line, "INVALID_FIELD", "line: another reservation has this number"));
         }
         if self.held.len() + self.waiting.len() >= MAX_OPEN {
             return Some(Reply::refusal(line, "OVERLOADED", format!("{MAX_OPEN} reservations are open; end some")));
         }
-        let (quotas, patience) = (quotas.clone(), wait_ms.map_or(Duration::MAX, Duration::from_millis));
+
+        let quotas = quotas.clone();
+        let patience = wait_ms.map_or(Duration::MAX, Duration::from_millis);
         let wait = self.waits.spawn(async move {
-            match task && wait_ms.is_none() {
-                true => (line, quotas.reserve_unless_spent(&quota, amount).await),
-                false => (line, quotas.reserve_within(&quota, amount, patience).await),
-            }
+            let outcome = if task && wait_ms.is_none() {
+                quotas.reserve_unless_spent(&quota, amount).await
+            } else {
+                quotas.reserve_within(&quota, amount, patience).await
+            };
+            (line, outcome)
         });
         self.waiting.insert(line, wait);
         None
@@ -55,34 +56,46 @@ impl Reservations {
                     return Reply::Reserved { to: line, slots };
                 }
                 (Some(_), Err(error)) => {
-                    let (code, retry_after_ms) = (error.code(), error.retry_after().map(millis));
+                    let code = error.code();
+                    let retry_after_ms = error.retry_after().map(millis);
                     return Reply::Error { to: Some(line), code, message: error.to_string(), retry_after_ms };
                 }
-                (None, outcome) => outcome.into_iter().for_each(Reservation::cancel),
+                // The application no longer waits for it.
+                (None, Ok(reservation)) => reservation.cancel(),
+                (None, Err(_)) => {}
             }
         }
     }
 
-    pub(crate) fn settle(&mut self, Settle { reservation, used }: Settle) {
-        self.waiting.remove(&reservation).inspect(|wait| wait.abort());
-        if let (Some(reservation), Some(used)) = (self.held.remove(&reservation), used) {
+    /// Ends a reservation, or the wait for it.
+    pub(crate) fn settle(&mut self, request: Settle) {
+        if let Some(wait) = self.waiting.remove(&request.reservation) {
+            wait.abort();
+        }
+        if let Some(reservation) = self.held.remove(&request.reservation)
+            && let Some(used) = request.used
+        {
             reservation.used(used);
         }
     }
 
-    /// Ends what `claim` does not list. Its `settle` was lost with a connection.
+    /// Ends the reservations that `claim` does not list. Their `settle` lines were lost with a connection.
     pub(crate) fn hear(&mut self, claim: &Claim) {
         self.held.retain(|line, _| claim.reservations.contains(line));
         let unlisted = self.waiting.extract_if(.., |line, _| !claim.reservations.contains(line));
-        unlisted.for_each(|(_, wait)| wait.abort());
+        for (_, wait) in unlisted {
+            wait.abort();
+        }
     }
 
-    /// Ends every wait. Its connection has ended.
+    /// Ends every wait, because the connection that asked has ended.
     pub(crate) fn stop_waiting(&mut self) {
-        std::mem::take(&mut self.waiting).values().for_each(AbortHandle::abort);
+        for wait in std::mem::take(&mut self.waiting).into_values() {
+            wait.abort();
+        }
     }
 
-    /// Frees the slots of an application that has been `silent` for longer than they linger.
+    /// Frees the slots of each quota whose `linger` is over, for an application that has been `silent` for so long.
     pub(crate) fn expire(&mut self, quotas: &Quotas, silent: Duration) {
         let linger = |reservation: &Reservation| quotas.limit(reservation.resource()).map(Limit::linger);
         self.held.retain(|_, reservation| !reservation.holds_slots() || linger(reservation) > Some(silent));

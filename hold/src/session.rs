@@ -1,4 +1,8 @@
 //! The conversation with one application, over any number of connections.
+//!
+//! The application sends a claim after each answer, and the session answers the latest claim: at once if there is news,
+//! and else after a *beat*, a twelfth of the time that it last promised. So claims are also the application's
+//! heartbeat. If none comes before the promised time is over, the application is *silent*, and its shards go to others.
 
 use crate::assignments::Assignments;
 use crate::connection::Connection;
@@ -36,20 +40,38 @@ pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Futu
         Ok(options) => options,
         Err(error) => return fail(Some(connection), error).await,
     };
-    let (membership, (relay, mut callbacks)) = (Membership::default(), mpsc::unbounded_channel());
+
+    let membership = Membership::default();
+    let (relay, mut callbacks) = mpsc::unbounded_channel();
     let mut session = Session::new(&membership, hello.application.clone(), &options);
     session.connect(connection);
+
     let mut left = pin!(membership.run(hello.application, process, options, Relay(relay)).fuse());
     let mut ended = pin!(OptionFuture::from(process.map(|pid| Platform::current().process_ended(pid).fuse())));
-    let (mut stop, mut stopped, mut left_at) = (pin!(stop.fuse()), false, None::<Instant>);
-    while left_at.is_none_or(|at| session.connection.is_some() && !(stopped && at.elapsed() >= LINGER)) {
+    let mut stop = pin!(stop.fuse());
+    let mut stopped = false;
+    let mut left_at = None::<Instant>;
+
+    loop {
+        if let Some(left_at) = left_at {
+            let has_lingered = stopped && left_at.elapsed() >= LINGER;
+            if session.connection.is_none() || has_lingered {
+                return Ok(());
+            }
+        }
+
         let wake_at = session.act();
         tokio::select! {
             Some(()) = &mut ended => session.abandon("the application has ended"),
             Some(line) = OptionFuture::from(session.connection.as_mut().map(Connection::receive)) => session.read(line),
             Some(callback) = callbacks.recv() => {
                 session.note(callback);
-                (0..callbacks.len()).filter_map(|_| callbacks.try_recv().ok()).for_each(|it| session.note(it));
+                // The callbacks that are queued already go into the same answer.
+                for _ in 0..callbacks.len() {
+                    if let Ok(callback) = callbacks.try_recv() {
+                        session.note(callback);
+                    }
+                }
             }
             reply = session.reservations.next() => session.send(reply),
             greeted = listener.next() => session.greet(greeted, listener.mode),
@@ -59,7 +81,8 @@ pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Futu
             }
             result = &mut left => match result {
                 Ok(()) => {
-                    (session.has_left, left_at) = (true, Some(Instant::now()));
+                    session.has_left = true;
+                    left_at = Some(Instant::now());
                     listener.membership_ended();
                 }
                 Err(error) => return fail(session.connection, error).await,
@@ -67,9 +90,9 @@ pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Futu
             () = sleep_until(wake_at) => {}
         }
     }
-    Ok(())
 }
 
+/// Tells the application of `error`, if it is connected, and returns that error.
 async fn fail(connection: Option<Connection>, error: Error) -> Result<(), Error> {
     let code = match &error {
         Error::InvalidOption(_) | Error::IdentityFile { .. } => "INVALID_OPTION",
@@ -77,17 +100,20 @@ async fn fail(connection: Option<Connection>, error: Error) -> Result<(), Error>
         Error::Rejected(_) => "REJECTED",
         Error::Failed(_) | _ => "FAILED",
     };
-    OptionFuture::from(connection.map(|connection| connection.refuse(code, error.to_string()))).await;
+    if let Some(connection) = connection {
+        connection.refuse(code, error.to_string()).await;
+    }
     Err(error)
 }
 
 /// Whether the application can be trusted with shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Health {
+    /// Its claims arrive in time.
     Speaking,
-    /// Every promise has ended, but no leader could take its shards. They are kept for when it wakes.
+    /// It is silent, but no leader could move its shards. They are kept in case it wakes.
     Stalled,
-    /// Every promise has ended, and the leader is told so.
+    /// It is silent, and that is reported to the leader.
     Silent,
     /// It has ended, or another has taken its place.
     Gone,
@@ -95,6 +121,7 @@ enum Health {
 
 struct Session<'a> {
     membership: &'a Membership,
+    /// The id of this holder, by which an application that connects again knows whether its shards still hold.
     id: String,
     application: String,
     stall_timeout: Duration,
@@ -106,11 +133,14 @@ struct Session<'a> {
     health: Health,
     /// What is known of the application's last failure.
     failure: Option<Failure>,
-    /// What the application says of itself.
+    /// Why the application is unfit to hold shards, if it says so or has ended.
     unfit: Option<String>,
     has_left: bool,
-    /// The latest claim's number, and when it was read if it has no answer yet.
-    claim: (u64, Option<Instant>),
+    /// The line number of the latest claim.
+    last_claim: u64,
+    /// When that claim was read, if it has no answer yet.
+    unanswered_since: Option<Instant>,
+    /// The number of the last answer.
     answers: u64,
     answered_at: Instant,
     /// What the last answer on this connection said.
@@ -136,7 +166,8 @@ impl<'a> Session<'a> {
             failure: None,
             unfit: None,
             has_left: false,
-            claim: (0, None),
+            last_claim: 0,
+            unanswered_since: None,
             answers: 0,
             answered_at: Instant::now(),
             told: None,
@@ -149,14 +180,18 @@ impl<'a> Session<'a> {
         self.membership.joined.get()
     }
 
-    fn greet(&mut self, Greeted { connection, hello, .. }: Greeted, mode: Mode) {
+    /// Takes a further connection of this session's application, and refuses that of any other.
+    fn greet(&mut self, greeted: Greeted, mode: Mode) {
+        let Greeted { connection, hello, .. } = greeted;
         if hello.application == self.application && !hello.is_of_worker() && self.health != Health::Gone {
-            return if hello.is_for_objects() {
-                self.connect_objects(connection, (&hello).into())
+            if hello.is_for_objects() {
+                self.connect_objects(connection, (&hello).into());
             } else {
-                self.connect(connection)
-            };
+                self.connect(connection);
+            }
+            return;
         }
+
         if mode == Mode::Sidecar && self.health == Health::Silent && hello.channel.is_none() {
             self.abandon("another application has taken the place of a silent one");
         }
@@ -188,20 +223,25 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// The end of a connection proves nothing, so it releases nothing.
+    /// Gives up the connection. That releases no shard, because the application may still be serving.
     fn disconnect(&mut self) -> Option<Connection> {
-        (self.claim.1, self.told) = (None, None);
+        self.unanswered_since = None;
+        self.told = None;
         self.reservations.stop_waiting();
         self.connection.take()
     }
 
     fn send(&mut self, reply: Reply) {
-        if self.connection.as_ref().is_some_and(|connection| !connection.send(reply)) {
+        if let Some(connection) = &self.connection
+            && !connection.send(reply)
+        {
             self.disconnect();
         }
     }
 
-    /// Hands everything over at once. Reservations stay until the membership has ended, so that their slots linger.
+    /// Hands all shards over at once and leaves, because the application is gone.
+    ///
+    /// Reservations stay until the membership has ended, so that their slots are not given to others at once.
     fn abandon(&mut self, why: &str) {
         if self.assignments.len() > 0 {
             tracing::error!(shards = self.assignments.len(), "{why}; its shards are handed over without a flush");
@@ -214,12 +254,14 @@ impl<'a> Session<'a> {
         self.membership.leaving.set(()).ok();
     }
 
-    /// The application has failed. The leader learns what it was loading, since one of those shards may be the cause.
+    /// Notes that the application has failed, and what it was loading. The leader is told, since one of those shards
+    /// may be the cause.
     fn give_up(&mut self, health: Health) {
         let before = std::mem::replace(&mut self.health, health);
         if matches!(before, Health::Speaking | Health::Stalled) && self.shards().is_some() {
-            let since = if health == Health::Silent { self.answered_at } else { Instant::now() }.into_std();
-            self.failure = Some(Failure { loading: self.assignments.loading().map(ShardId).collect(), since });
+            let since = if health == Health::Silent { self.answered_at } else { Instant::now() };
+            let loading = self.assignments.loading().map(ShardId).collect();
+            self.failure = Some(Failure { loading, since: since.into_std() });
         }
     }
 
@@ -229,86 +271,125 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Acts on what [`Connection::receive`] has returned.
     fn read(&mut self, line: Option<Result<Request, String>>) {
-        let reply = match (line, self.shards()) {
-            (None, _) => return drop(self.disconnect()),
-            (Some(Err(why)), _) => return self.refuse_line(why),
-            (Some(Ok(Request::Hello(_))), _) => return self.refuse_line("type: only the first line is a hello".into()),
-            (Some(Ok(Request::Claim(claim))), _) => return self.hear(*claim),
-            (Some(Ok(Request::Settle(settle))), _) => return self.reservations.settle(settle),
-            (Some(Ok(Request::Other(Numbered { line }))), _) => {
-                Some(Reply::refusal(line, "INVALID_FIELD", "type: this holder does not know it"))
+        match line {
+            Some(Ok(request)) => self.serve(request),
+            Some(Err(why)) => self.refuse_line(why),
+            None => drop(self.disconnect()),
+        }
+    }
+
+    fn serve(&mut self, request: Request) {
+        match (request, self.shards()) {
+            (Request::Hello(_), _) => self.refuse_line("type: only the first line is a hello".into()),
+            (Request::Claim(claim), _) => self.hear(*claim),
+            (Request::Settle(settle), _) => self.reservations.settle(settle),
+            (Request::Other(Numbered { line }), _) => {
+                self.send(Reply::refusal(line, "INVALID_FIELD", "type: this holder does not know it"));
             }
-            (Some(Ok(Request::Locate(locate))), Some(shards)) => Some(self.locate(shards, &locate)),
-            (Some(Ok(Request::Reserve(reserve))), Some(shards)) => self.reservations.reserve(shards.quotas(), reserve),
-            (Some(Ok(Request::Metrics(Numbered { line }))), Some(shards)) => {
-                Some(Reply::Metrics { to: line, text: shards.metrics() })
+            (Request::Locate(locate), Some(shards)) => {
+                let location = self.locate(shards, &locate);
+                self.send(location);
             }
-            (Some(Ok(Request::Reserve(reserve))), None) => Some(not_joined(reserve.line)),
-            (Some(Ok(Request::Locate(Locate { line, .. }) | Request::Metrics(Numbered { line }))), None) => {
-                Some(not_joined(line))
+            (Request::Reserve(reserve), Some(shards)) => {
+                if let Some(refusal) = self.reservations.reserve(shards.quotas(), reserve) {
+                    self.send(refusal);
+                }
             }
-        };
-        reply.into_iter().for_each(|reply| self.send(reply));
+            (Request::Metrics(Numbered { line }), Some(shards)) => {
+                self.send(Reply::Metrics { to: line, text: shards.metrics() });
+            }
+            (Request::Reserve(reserve), None) => self.send(not_joined(reserve.line)),
+            (Request::Locate(Locate { line, .. }) | Request::Metrics(Numbered { line }), None) => {
+                self.send(not_joined(line));
+            }
+        }
     }
 
     fn refuse_line(&mut self, why: String) {
         tracing::warn!(why, "a line of the application is refused; its shards stay");
-        self.disconnect().map(|connection| tokio::spawn(connection.refuse("BAD_LINE", why)));
+        if let Some(connection) = self.disconnect() {
+            tokio::spawn(connection.refuse("BAD_LINE", why));
+        }
     }
 
+    /// Applies a claim. [`act`](Self::act) answers it.
     fn hear(&mut self, claim: Claim) {
         if claim.seen > self.answers {
             return self.refuse_line(format!("seen: {} was not sent; the last answer is {}", claim.seen, self.answers));
         }
-        // E3: a late or doubled claim changes nothing.
-        if claim.line <= self.claim.0 && self.answers > 0 {
+        // A late or repeated claim changes nothing.
+        if claim.line <= self.last_claim && self.answers > 0 {
             return;
         }
+
         if self.is_silent() {
             tracing::info!("the application speaks again");
         }
-        (self.health, self.claim) = (Health::Speaking, (claim.line, Some(Instant::now())));
+        self.health = Health::Speaking;
+        self.last_claim = claim.line;
+        self.unanswered_since = Some(Instant::now());
+
         self.assignments.hear(&claim);
         self.reservations.hear(&claim);
-        self.membership.objects.get().into_iter().for_each(Objects::note_claim);
+        if let Some(objects) = self.membership.objects.get() {
+            objects.note_claim();
+        }
         if claim.have.is_empty() {
             self.membership.holds_nothing.set(()).ok();
         }
         if claim.leave {
             self.membership.leaving.set(()).ok();
         }
-        if let Some(membership) = self.shards().filter(|_| !claim.kinds.is_empty()).map(ShardsExt::membership) {
-            claim.kinds.iter().for_each(|kind| membership.declare(kind));
-        }
-        if let Some((shards, text)) = self.shards().zip(claim.metrics) {
-            shards.note_metrics(text);
+
+        if let Some(shards) = self.shards() {
+            if !claim.kinds.is_empty() {
+                let membership = shards.membership();
+                for kind in &claim.kinds {
+                    membership.declare(kind);
+                }
+            }
+            if let Some(text) = claim.metrics {
+                shards.note_metrics(text);
+            }
         }
         self.unfit = claim.unfit;
     }
 
-    fn locate(&self, shards: &Shards<Relay>, &Locate { line, shard }: &Locate) -> Reply {
-        // Entering would count a call.
+    /// Says why the application cannot serve a shard now, and who owns it.
+    fn locate(&self, shards: &Shards<Relay>, request: &Locate) -> Reply {
+        let Locate { line, shard } = *request;
+        // Trying to enter gives the reason. A shard that is owned here is not entered, because that would count as a
+        // call.
         let refusal = if self.assignments.owns(shard) { None } else { shards.enter_shard(shard).err() };
         let (reason, message) = match &refusal {
             Some(not_mine) => (not_mine.reason(), not_mine.to_string()),
             None => ("HANDOFF_IN_PROGRESS", format!("shard {shard} is loading here; try again")),
         };
+
         let parked = refusal.as_ref().is_some_and(NotMine::is_parked);
-        let (owner, revision) = (shards.owner_of_shard(shard).map(Into::into), refusal.and_then(|it| it.revision()));
+        let owner = shards.owner_of_shard(shard).map(Into::into);
+        let revision = refusal.and_then(|it| it.revision());
         Reply::Location { to: line, reason, message, owner, revision, parked }
     }
 
-    /// Does what is due. Returns when to look again.
+    /// Does what is due, such as answering the latest claim. Returns when it must be called again.
     fn act(&mut self) -> Instant {
         let now = Instant::now();
         self.assignments.expire(now);
         self.watch_silence(now);
-        if let Some(shards) = self.shards().filter(|_| self.is_silent()) {
+        if self.is_silent()
+            && let Some(shards) = self.shards()
+        {
             self.reservations.expire(shards.quotas(), now - self.silent_at);
         }
+
         self.report_fitness();
-        self.shards().inspect(|shards| shards.note_heartbeat(self.claim.0, self.stall_timeout));
+        if let Some(shards) = self.shards() {
+            shards.note_heartbeat(self.last_claim, self.stall_timeout);
+        }
+
         let status = Status {
             member: self.shards().map(Shards::id),
             shard_count: self.shards().map(Shards::shard_count),
@@ -319,7 +400,7 @@ impl<'a> Session<'a> {
         };
         let has_news =
             self.told.as_ref() != Some(&status) || (self.assignments.has_changed() && self.shards().is_some());
-        match self.claim.1 {
+        match self.unanswered_since {
             Some(read) if has_news || now >= self.next_beat => self.answer(now, read, status),
             Some(_) => return self.next_beat.min(now + TICK),
             None => {}
@@ -331,13 +412,16 @@ impl<'a> Session<'a> {
         matches!(self.health, Health::Stalled | Health::Silent)
     }
 
-    /// W13: a silent application is reported only to a leader that grants. One that cannot store a move now would make it
-    /// after the outage, when the application may be well again.
+    /// Notices that the application has fallen silent, and gives its shards up.
+    ///
+    /// While no leader grants leases, the application only counts as stalled. A leader that cannot store a move now
+    /// would make it after the outage, when the application may be well again.
     fn watch_silence(&mut self, now: Instant) {
-        let falls_silent = self.health == Health::Speaking && self.claim.1.is_none() && now >= self.silent_at;
+        let falls_silent = self.health == Health::Speaking && self.unanswered_since.is_none() && now >= self.silent_at;
         if !falls_silent && self.health != Health::Stalled {
             return;
         }
+
         let shards = self.assignments.len();
         let has_no_leader = |it: &Shards<Relay>| !it.valid_for().is_zero() && !it.has_leader();
         if shards == 0 || !self.shards().is_some_and(has_no_leader) {
@@ -351,6 +435,7 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Tells the library whether the application is fit to hold shards.
     fn report_fitness(&self) {
         let silent = (self.health == Health::Silent).then_some("the application is silent");
         match (self.shards(), silent.or(self.unfit.as_deref())) {
@@ -363,26 +448,39 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Answers the latest claim. The application sent it before `read`, so it counts every time from no later than that.
+    /// Answers the latest claim, which was read at the time `read`.
+    ///
+    /// The application counts the promised time from before it sent the claim. So its deadline is before `read` plus
+    /// that.
     fn answer(&mut self, now: Instant, read: Instant, status: Status) {
-        (self.answers, self.answered_at) = (self.answers + 1, now);
-        let mut answer = Answer { answer: self.answers, to: self.claim.0, status, ..Answer::default() };
+        self.answers += 1;
+        self.answered_at = now;
+
+        let mut answer = Answer { answer: self.answers, to: self.last_claim, status, ..Answer::default() };
         if let Some(shards) = self.shards() {
             let left = shards.valid_for();
             let left = if self.is_debugging && !left.is_zero() { self.stall_timeout } else { left };
             self.assignments.tell(now, read, left, &mut answer);
         }
-        let valid = Duration::from_millis(answer.valid_ms);
         answer.lost_reservations = self.reservations.lost();
+
+        let valid = Duration::from_millis(answer.valid_ms);
         let beat = if valid.is_zero() { TICK } else { (valid / 12).clamp(SHORTEST_BEAT, LONGEST_BEAT) };
-        // Near the end of a lease `valid` is too short to expect the next claim within it.
+        self.next_beat = now + beat;
+        // Near the end of a lease, `valid` is too short to expect the next claim within it. So there is a minimum.
         self.silent_at = self.silent_at.max(read + valid).max(now + self.stall_timeout.min(LONGEST_BEAT));
-        (self.claim.1, self.told, self.next_beat) = (None, Some(answer.status.clone()), now + beat);
+
+        self.unanswered_since = None;
+        self.told = Some(answer.status.clone());
         self.send(Reply::Shards(Box::new(answer)));
     }
 }
 
 fn not_joined(line: u64) -> Reply {
-    let (message, retry_after_ms) = (NOT_JOINED.to_owned(), Some(millis(LONGEST_BEAT)));
-    Reply::Error { to: Some(line), code: "SHARDING_NOT_READY", message, retry_after_ms }
+    Reply::Error {
+        to: Some(line),
+        code: "SHARDING_NOT_READY",
+        message: NOT_JOINED.to_owned(),
+        retry_after_ms: Some(millis(LONGEST_BEAT)),
+    }
 }

@@ -1,12 +1,13 @@
-//! What the environment says of the application's supervisor.
+//! Reads from the environment how soon the application's supervisor will kill it after a stop signal.
 
 use std::time::Duration;
 
 /// pm2's default time between its stop signal and SIGKILL.
 const PM2_KILL_TIMEOUT_MS: u64 = 1600;
 
-/// How long after its stop signal the supervisor kills this process, if it says so. pm2 exports each of its options.
+/// How long after its stop signal the supervisor kills this process. Only pm2 tells, by exporting each of its options.
 pub(crate) fn kill_timeout() -> Option<Duration> {
+    // pm2 sets this variable in every process that it starts.
     std::env::var_os("pm_id")?;
     let number = |name| std::env::var(name).ok()?.parse().ok().filter(|ms| *ms > 0);
     let ms = number("kill_timeout").or_else(|| number("PM2_KILL_TIMEOUT"));

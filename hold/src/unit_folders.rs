@@ -1,6 +1,9 @@
-//! The identity folders of a unit of `shard-manager up`, which outlast a kill of that unit.
+//! The identity folders of a unit of `shard-manager up`. They let a restarted unit free the shards of a killed one at
+//! once.
 //!
-//! Each copy of the application gets a new folder, so no start waits for a lock. Its name tells the next unit to look at it.
+//! Each copy of the application gets a new folder, so no start waits for a lock. The folder's name has a hash of the
+//! unit's key, by which the next unit finds it. If its identity file proves that the executor has ended, that unit
+//! deregisters it.
 
 use crate::identity_folder::{self, IdentityFolder};
 use crate::{lock, predecessor};
@@ -33,7 +36,7 @@ pub struct UnitFolders {
 pub struct UnitFolder(IdentityFolder);
 
 impl UnitFolders {
-    /// `key` is what a restart of the unit has in common with it.
+    /// `key` identifies the unit, and must be the same after a restart.
     #[must_use]
     pub fn new(state_folder: Option<PathBuf>, key: String) -> Self {
         let mut parents = Vec::from_iter(state_folder.into_iter().chain([std::env::temp_dir()]));
@@ -45,21 +48,25 @@ impl UnitFolders {
     #[must_use]
     pub fn create(&self) -> Option<UnitFolder> {
         let name = lock::name(&self.key, &uuid::Uuid::new_v4().as_fields().0.to_string());
-        self.parents.iter().find_map(|parent| {
-            let created = UnitFolder::create(&parent.join(&name));
-            if let Err(error) = &created {
-                tracing::info!(folder = %parent.display(), %error, "cannot keep an identity file there; see --state-dir");
+        for parent in &self.parents {
+            match UnitFolder::create(&parent.join(&name)) {
+                Ok(folder) => return Some(folder),
+                Err(error) => {
+                    tracing::info!(folder = %parent.display(), %error, "cannot keep an identity file there; see --state-dir");
+                }
             }
-            created.ok()
-        })
+        }
+        None
     }
 
     /// Deregisters each earlier executor as crashed, once its end is proved. Only the folders that exist at the call count.
     pub fn deregister_predecessors<M: Manager>(&self, leader: M) -> impl Future<Output = ()> + use<M> {
-        let (prefix, parents) = (lock::name(&self.key, ""), self.parents.clone());
+        let prefix = lock::name(&self.key, "");
+        let parents = self.parents.clone();
         let entries = parents.iter().flat_map(|parent| identity_folder::entries(parent));
         let own = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()));
         let paths = Vec::from_iter(own.map(|entry| entry.path()));
+
         async move {
             let leader = &leader;
             let each = paths.into_iter().map(|path| async move {
@@ -67,8 +74,9 @@ impl UnitFolders {
                     sleep(RETRY_PAUSE).await;
                 }
             });
-            // What is left belongs to a unit that runs, or waits for its lease.
+            // A folder that is left after this belongs to a unit that still runs, or its executor's lease will lapse.
             timeout(PATIENCE, join_all(each)).await.ok();
+
             for parent in parents {
                 identity_folder::remove_stale(&parent).await;
             }
@@ -76,25 +84,28 @@ impl UnitFolders {
     }
 }
 
-/// Returns whether nothing more can be done for the folder at `path`.
+/// Makes one attempt to deregister the executor of the folder at `path`. Returns `false` if it should be tried again.
 async fn try_deregister(path: &Path, leader: &impl Manager) -> bool {
     let Some(folder) = IdentityFolder::lock(path) else { return false };
     let crash = match prove_end(&folder.identity_file()) {
         Ok(Proof::Ended(crash)) => crash,
         Ok(Proof::Alive) => return false,
         unproved @ (Ok(Proof::Missing) | Err(_)) => {
-            let (folder, error) = (path.display(), unproved.err().map(tracing::field::display));
+            let folder = path.display();
+            let error = unproved.err().map(tracing::field::display);
             tracing::info!(%folder, error, "nothing proves that an earlier executor has ended, so its lease applies");
             return true;
         }
     };
+
     let executor = crash.executor;
     match leader.deregister(crash).await {
         Ok(()) => tracing::info!(%executor, "an earlier executor has ended, and is deregistered"),
         Err(error) => {
             tracing::debug!(%executor, %error, "an earlier executor was not deregistered");
-            // After a final refusal, it is usually gone already.
-            if !matches!(error, CallError::Refused(refusal) if refusal.class() != Class::Retry) {
+            // A final refusal usually means that the executor is gone already.
+            let is_final = matches!(error, CallError::Refused(refusal) if refusal.class() != Class::Retry);
+            if !is_final {
                 return false;
             }
         }
@@ -105,17 +116,19 @@ async fn try_deregister(path: &Path, leader: &impl Manager) -> bool {
 
 impl UnitFolder {
     fn create(path: &Path) -> io::Result<Self> {
-        // The application gets the path in JSON, and may change its own folder.
+        // The path must be absolute and UTF-8: the application gets it in JSON, and may change its working directory.
         let path = std::path::absolute(path)?;
         path.to_str().ok_or_else(|| io::Error::other("its path is not UTF-8"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         let Some(folder) = IdentityFolder::lock(&path).map(Self) else {
             return fs::remove_dir(path).and(Err(io::Error::other("a folder there cannot be locked or made private")));
         };
+
         if Platform::current().is_local(&File::open(&path)?) == Some(false) {
             return Err(io::Error::other("its file system is not known to be local"));
         }
-        folder.prepare().map(|_| folder)
+        folder.prepare()?;
+        Ok(folder)
     }
 
     /// Makes the files that an executor needs, and returns the path of its identity file.
@@ -126,7 +139,8 @@ impl UnitFolder {
         let identity_file = self.0.identity_file();
         for path in [&identity_file, &predecessor::path(&identity_file), &alive_file(&identity_file)] {
             let mut file = File::options().append(true).create(true).mode(0o600).open(path)?;
-            // A zero reads as no record. It takes a block now, so that a full disk fails no join.
+            // A zero byte reads as "no record". Writing it allocates a block now, so that a full disk cannot fail a
+            // join.
             if file.metadata()?.len() == 0 {
                 file.write_all(&[0])?;
             }

@@ -7,12 +7,14 @@ use crate::options::worker_client;
 use crate::protocol::{FEATURES, Reply, VERSION};
 use leasehold_objects_storage::Error;
 
-/// Returns when the connection has ended.
-pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
+/// Serves one worker until its connection ends.
+pub(crate) async fn serve(greeted: Greeted) {
+    let Greeted { mut connection, hello, .. } = greeted;
     let mut asks = match worker_client(hello.options.into()).await {
         Ok(client) => Asks::new(client),
         Err(error) => return connection.refuse("INVALID_OPTION", error.to_string()).await,
     };
+
     let holder = uuid::Uuid::new_v4().to_string();
     let mut is_open =
         connection.send(Reply::Hello { version: VERSION, holder, grace_ms: 0, resumes: false, features: FEATURES });
@@ -21,10 +23,12 @@ pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
             biased;
             Some(()) = asks.forget_next() => continue,
             line = connection.receive_line(MAX_LINE) => match line {
-                Some(line) => line.map_or_else(|why| (None, Err(why)), |line| parse(&line)),
+                Some(Ok(line)) => parse(&line),
+                Some(Err(why)) => (None, Err(why)),
                 None => return,
             },
         };
+
         let begun = request.map_err(Error::InvalidField).and_then(|request| match request {
             Request::Ask(ask, _) => asks.begin(line.unwrap_or_default(), ask, None, Some(connection.replies())),
             Request::Abandon(line) => {
@@ -46,6 +50,7 @@ pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
             | Request::Peeked(..)
             | Request::Ran(..) => Err(Error::InvalidField("type: a worker holds no shards".to_owned())),
         });
+
         match (begun, line) {
             (Ok(()), _) => {}
             (Err(error), Some(line)) => is_open = connection.send(refusal(line, &error)),

@@ -1,7 +1,7 @@
 //! Runs the callback of one due alarm, and clears the alarm afterwards.
 //!
-//! The callback runs outside a turn, so that it can open its own. A short turn before it checks that the alarm is still set,
-//! and another after it clears the alarm, unless it was set again meanwhile.
+//! The callback runs outside a turn, so that it can open its own. A short turn before it checks that the alarm is still
+//! set, and another after it clears the alarm, unless it was set again meanwhile.
 
 use crate::Error;
 use crate::cache::{Cache, InUse};
@@ -20,7 +20,8 @@ tokio::task_local! {
     static IN_CALLBACK: ();
 }
 
-/// Whether the present task is an alarm's callback. A hand-over waits for that, as for a request that has entered the shard.
+/// Whether the present task is an alarm's callback. A hand-over waits for that, as for a request that has entered the
+/// shard.
 pub(crate) fn is_running() -> bool {
     IN_CALLBACK.try_with(|()| ()).is_ok()
 }
@@ -93,7 +94,8 @@ pub(crate) async fn run(
 async fn is_still_set(cache: &Arc<Cache>, object: &InUse, at: i64) -> Result<bool, Error> {
     let turn = object.take_turn(&cache.metrics.waiting).await?;
     if object.row().await?.alarm != Some(at) {
-        // Either a turn has just changed the alarm, or somebody has edited the row by hand. Loading it again settles that.
+        // Either a turn has just changed the alarm, or somebody has edited the row by hand. Loading it again settles
+        // that.
         object.unload(&turn);
     }
     object.is_alarm_set_again.store(false, Ordering::Relaxed);

@@ -1,7 +1,7 @@
 //! Paces messages, timers and alarms, so that those which block their thread leave half of the runtime to callers.
 //!
-//! A *routine* is the messages of one method, or the alarms of one kind. Its *cost* is how long its recent runs have blocked
-//! a thread. The *room* is a semaphore with [`PARTS`] permits for each thread of the runtime.
+//! A *routine* is the messages of one method, or the alarms of one kind. Its *cost* is how long its recent runs have
+//! blocked a thread. The *room* is a semaphore with [`PARTS`] permits for each thread of the runtime.
 //!
 //! Work takes permits before it joins its key's queue, and the higher the cost, the more. Slow work keeps them while it
 //! blocks, and then for as long again. That rest is the callers' half.

@@ -1,7 +1,8 @@
 //! Keeps objects in memory, within limits.
 //!
-//! An object stays for as long as somebody uses it. Afterwards it is *idle*, and the least recently used idle objects are
-//! evicted first. Objects are cached by shard and epoch, so a shard that returns to this process finds no stale rows.
+//! An object stays for as long as somebody uses it. Afterwards it is *idle*, and the least recently used idle objects
+//! are evicted first. Objects are cached by shard and epoch, so a shard that returns to this process finds no stale
+//! rows.
 
 use crate::background::Background;
 use crate::lock;

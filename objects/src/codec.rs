@@ -67,7 +67,8 @@ impl Codec {
         }
     }
 
-    /// What to store for the state `after`: its encoding, and the unknown fields of `row`. `row` was decoded to `before`.
+    /// What to store for the state `after`: its encoding, and the unknown fields of `row`. `row` was decoded to
+    /// `before`.
     pub fn next_row<T: State>(
         &self,
         id: &ObjectId,

@@ -1,4 +1,5 @@
-//! Connects to the database. A process does so before it joins the cluster, so that it takes no shard which it cannot serve.
+//! Connects to the database. A process does so before it joins the cluster, so that it takes no shard which it cannot
+//! serve.
 
 use crate::cache::Bounds;
 use crate::{Error, Store};

@@ -1,7 +1,7 @@
 //! Encodes and decodes states, arguments, results and entries, all by the same rules.
 //!
-//! Before a value is decoded, the kind's migration is applied to its text. Before a value is stored, it is decoded again as
-//! a check, and it gets back the stored fields that its type does not know. See `records` for those.
+//! Before a value is decoded, the kind's migration is applied to its text. Before a value is stored, it is decoded
+//! again as a check, and it gets back the stored fields that its type does not know. See `records` for those.
 
 use crate::kind_options::Migration;
 use crate::limits::{MAX_VALUE_BYTES, check_size};
@@ -75,7 +75,8 @@ impl<T> Format<'_, T> {
         loss.map_or(Ok(()), |why| Err(why.into()))
     }
 
-    /// Calls `then` with the fields of `stored` that `T` does not know, if there are any. `stored` was decoded to `before`.
+    /// Calls `then` with the fields of `stored` that `T` does not know, if there are any. `stored` was decoded to
+    /// `before`.
     pub fn with_unknown<R>(
         &self,
         stored: &Encoded,

@@ -1,4 +1,5 @@
-//! The tower layer that answers the calls of other processes. They arrive at a reserved path of the service's own server.
+//! The tower layer that answers the calls of other processes. They arrive at a reserved path of the service's own
+//! server.
 
 use bytes::Bytes;
 use futures::future::{self, BoxFuture, MapOk};

@@ -1,7 +1,7 @@
 //! One object in memory: its committed row, and the queue of its turns.
 //!
-//! A turn waits for a fair mutex, works on a copy of the row, and commits its changes. Memory shows a new row only once the
-//! database has stored it. If the outcome of a commit is unknown, the row is dropped and loaded again.
+//! A turn waits for a fair mutex, works on a copy of the row, and commits its changes. Memory shows a new row only once
+//! the database has stored it. If the outcome of a commit is unknown, the row is dropped and loaded again.
 
 use crate::codec::Codec;
 use crate::commit_flag::CommitFlag;
@@ -25,8 +25,8 @@ use tokio::time::Instant;
 const MAX_WAITING_TURNS: usize = 1024;
 /// A turn that has run this long is logged when another has to wait for it.
 const LONG_TURN: Duration = Duration::from_secs(10);
-/// When a load or a commit fails because the database is away, the turns that have waited for this part of `store_timeout`
-/// fail too. It is below 1, so that it includes turns which arrived just after that request began.
+/// When a load or a commit fails because the database is away, the turns that have waited for this part of
+/// `store_timeout` fail too. It is below 1, so that it includes turns which arrived just after that request began.
 const WAITED_ENOUGH: f64 = 0.9;
 
 /// The turn that has an object.
@@ -184,7 +184,8 @@ impl Object {
         }
     }
 
-    /// Fails if the lease is over. A turn must then fail even if it has changed nothing, since it may have read stale state.
+    /// Fails if the lease is over. A turn must then fail even if it has changed nothing, since it may have read stale
+    /// state.
     pub fn check_lease(&self) -> Result<(), Error> {
         if self.lease.valid_for().is_zero() { Err(self.outlasted("the lease")) } else { Ok(()) }
     }
@@ -237,7 +238,8 @@ impl Object {
             return Ok(row);
         }
 
-        // The wait for the lock counts towards the deadline. It ends in time, since the requests ahead have earlier ones.
+        // The wait for the lock counts towards the deadline. It ends in time, since the requests ahead have earlier
+        // ones.
         let deadline = self.storage.deadline();
         let _in_store = self.in_store.lock().await;
         if let Some(row) = cached() {
@@ -339,8 +341,8 @@ impl Object {
 
     /// Decodes the state in `row`, or gives the initial state if it has none.
     ///
-    /// A row that cannot be decoded is dropped from memory, so that a repair in the database takes effect at once. While a
-    /// turn runs, that is left to the turn.
+    /// A row that cannot be decoded is dropped from memory, so that a repair in the database takes effect at once.
+    /// While a turn runs, that is left to the turn.
     pub fn decode<T: State>(&self, codec: &Codec, row: &Row) -> Result<T, Error> {
         let decoded = row.state.as_ref().map_or_else(|| Ok(T::initial()), |state| codec.decode(state));
         if decoded.is_err()

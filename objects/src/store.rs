@@ -1,4 +1,5 @@
-//! The entry point to the objects of one process: it declares kinds, serves their methods, and keeps the cache in order.
+//! The entry point to the objects of one process: it declares kinds, serves their methods, and keeps the cache in
+//! order.
 
 use crate::cache::{Bounds, Cache};
 use crate::methods::Table;

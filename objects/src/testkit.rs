@@ -42,7 +42,8 @@ use tokio::time::{Instant, sleep};
 
 /// How long [`TestStore::advance`] waits for what is due at one time.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Expiring results takes a pass over all of them. So it is done only when the clock has advanced this far, and at the end.
+/// Expiring results takes a pass over all of them. So it is done only when the clock has advanced this far, and at the
+/// end.
 const AGEING_MS: i64 = 1000;
 
 /// A [`Store`] in memory, whose rows outlast moves, with a clock that the test moves.
@@ -117,8 +118,8 @@ impl TestStore {
         self.settle(|| self.attempts(Attempts::has_running)).await;
     }
 
-    /// Interrupts the running attempts of an object's tasks, as the stop of a process does. Their functions are dropped and
-    /// begin again at once, without using up a try. Returns how many there were.
+    /// Interrupts the running attempts of an object's tasks, as the stop of a process does. Their functions are dropped
+    /// and begin again at once, without using up a try. Returns how many there were.
     ///
     /// # Panics
     /// If one still blocks its thread after a minute.
@@ -180,7 +181,8 @@ impl TestStore {
         let is_due = || self.rows.waiting_messages().iter().any(|message| message.due <= cache.storage.now_ms());
         assert!(is_serving.load(Ordering::Relaxed) || !is_due(), "a message is due; call `Store::serve` first");
 
-        // The check is made twice, because another thread may pass work from one side to the other between its two halves.
+        // The check is made twice, because another thread may pass work from one side to the other between its two
+        // halves.
         until(|| (0..2).all(|_| !cache.calls.has_due_messages() && !is_busy())).await;
         // After a commit that the test has failed, a message merely waits for its next attempt.
         self.report_failure(!self.has_failed_commits.load(Ordering::Relaxed));

@@ -15,7 +15,8 @@ const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 /// If an object has more watchers, they get each change one after the other.
 pub(crate) const MAX_UNPACED: usize = 16;
 
-/// Wakes watchers one at a time, so that other tasks do not queue behind thousands of them. A slow watcher delays no other.
+/// Wakes watchers one at a time, so that other tasks do not queue behind thousands of them. A slow watcher delays no
+/// other.
 pub(crate) struct Pacer {
     /// The channel needs no bound, because each watcher is in it once at most.
     waiting: mpsc::UnboundedSender<oneshot::Sender<()>>,

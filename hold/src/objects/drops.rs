@@ -1,4 +1,7 @@
-//! Sees to it that the application drops its cache when the database has gone back (K12).
+//! Makes the application drop its cache when the database has lost commits, as after a restore.
+//!
+//! The holder sends `drop_cache`. If the application does not confirm that in time, the holder ends its assignments,
+//! which drops their rows too.
 
 use crate::protocol::Reply;
 use leasehold_objects_storage::AnyShards;
@@ -7,19 +10,23 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long the application has to confirm. A client of 0.1.2 never does.
+/// How long the application has to confirm, in [`SpeakingTime`]. A client of 0.1.2 never does.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// A longer gap between two claims is a stall.
 const LONGEST_GAP: Duration = Duration::from_secs(1);
 
-/// How long the application has been sending claims, and when it last did. A stall must not cost it its shards (W13).
+/// A clock that runs only while the application sends claims, so that a stalled one does not lose its shards here.
+///
+/// It has the total time, and the moment of the last claim.
 #[derive(Clone, Default)]
 pub(super) struct SpeakingTime(watch::Sender<(Duration, Option<Instant>)>);
 
 impl SpeakingTime {
     pub fn note_claim(&self) {
-        self.0.send_modify(|(total, last)| {
-            *total += last.replace(Instant::now()).map_or(Duration::ZERO, |last| last.elapsed().min(LONGEST_GAP));
+        self.0.send_modify(|(total, last_claim)| {
+            if let Some(previous) = last_claim.replace(Instant::now()) {
+                *total += previous.elapsed().min(LONGEST_GAP);
+            }
         });
     }
 }
@@ -29,12 +36,12 @@ pub(super) struct CacheDrop {
     number: u64,
     /// In [`SpeakingTime`].
     deadline: Duration,
-    /// The assignments of which it may have stale rows.
+    /// The assignments of which the application may have stale rows.
     leases: Vec<Lease>,
 }
 
 impl CacheDrop {
-    /// It replaces an `earlier` one, and keeps that deadline.
+    /// A request with this `number`. If an `earlier` one is still unconfirmed, it replaces that and keeps its deadline.
     pub fn new(number: u64, shards: &AnyShards, speaking: &SpeakingTime, earlier: Option<Self>) -> Self {
         let deadline = earlier.map_or_else(|| speaking.0.borrow().0 + PATIENCE, |earlier| earlier.deadline);
         Self { number, deadline, leases: (0..shards.shard_count()).filter_map(|shard| shards.lease(shard)).collect() }
@@ -48,17 +55,22 @@ impl CacheDrop {
         self.number == number
     }
 
+    /// Resolves once the deadline has passed.
     pub fn overdue(&self, speaking: &SpeakingTime) -> impl Future<Output = ()> + use<> {
-        let (mut speaking, deadline) = (speaking.0.subscribe(), self.deadline);
+        let mut speaking = speaking.0.subscribe();
+        let deadline = self.deadline;
         async move { drop(speaking.wait_for(|(total, _)| *total >= deadline).await) }
     }
 
-    /// Ends the assignments, since no client keeps a row beyond those. The manager assigns them again, under new epochs.
+    /// Ends the assignments, because no client keeps a row beyond its assignment. The manager then gives out new
+    /// epochs.
     pub fn enforce(self) {
         tracing::warn!(
             shards = self.leases.len(),
             "the application has not dropped its cache, so its shards get new epochs; upgrade its package"
         );
-        self.leases.iter().for_each(|lease| lease.fenced(lease.epoch()));
+        for lease in &self.leases {
+            lease.fenced(lease.epoch());
+        }
     }
 }

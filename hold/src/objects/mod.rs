@@ -1,5 +1,6 @@
-//! The storage side of the application's objects. It has a thread and a connection of its own, so that neither a slow store
-//! nor a large state delays a claim.
+//! Loads and commits the application's objects. The application keeps their cache, and runs their methods.
+//!
+//! This work has a thread and a connection of its own, so that neither a slow store nor a large state delays a claim.
 
 mod drops;
 mod order;
@@ -20,10 +21,10 @@ use server::{Arrival, Server};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
 
-/// Connections that wait for the thread. It keeps only the newest.
+/// The most connections that wait for the thread. Each replaces the one before it.
 const MAX_ARRIVING: usize = 4;
 
-/// Ends its tasks when it is dropped, without waiting for them.
+/// The thread for objects, with its own runtime. Dropping it ends its tasks without waiting for them.
 struct Thread(Option<Runtime>);
 
 impl Thread {
@@ -42,11 +43,13 @@ impl Thread {
 
 impl Drop for Thread {
     fn drop(&mut self) {
-        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
-/// The store, before the holder has joined.
+/// The store once it is reached, before the holder has joined.
 pub(crate) struct Connected {
     database: Database,
     thread: Thread,
@@ -56,30 +59,38 @@ impl Connected {
     pub(crate) async fn to(store: Settings, cluster: Option<Reach>) -> Result<Self, Error> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("objects").enable_all().build();
         let thread = Thread(Some(runtime.map_err(|error| Error::Failed(format!("no thread for the store: {error}")))?));
+
         let connect = async move {
             let database = store.connect().await?;
-            refuse_other_store(&database, cluster, None).await.map(|()| database)
+            refuse_other_store(&database, cluster, None).await?;
+            Ok(database)
         };
         Ok(Self { database: thread.run(connect).await?, thread })
     }
 
+    /// Begins to serve the objects of `shards`.
     pub(crate) async fn start(self, shards: AnyShards, strict_idempotency: bool) -> Result<Objects, Error> {
-        let (Self { database, thread }, (connections, arriving)) = (self, mpsc::channel(MAX_ARRIVING));
+        let Self { database, thread } = self;
+        let (connections, arriving) = mpsc::channel(MAX_ARRIVING);
         let start = async move {
-            // There may have been no leader to ask before.
+            // The store is checked again, because there may have been no leader to ask before the join.
             refuse_other_store(&database, shards.reach(), Some(shards.executor())).await?;
-            let (storage, speaking) = (database.start(&shards).await?, SpeakingTime::default());
-            let (restores, calls) = (storage.restores(), Calls::start(&storage, &shards));
+
+            let storage = database.start(&shards).await?;
+            let speaking = SpeakingTime::default();
+            let restores = storage.restores();
+            let calls = Calls::start(&storage, &shards);
             calls.set_strict_idempotency(strict_idempotency);
             tokio::spawn(Server::new(storage, calls, shards, speaking.clone()).run(arriving));
             Ok((restores, speaking))
         };
+
         let (restores, speaking) = thread.run(start).await?;
         Ok(Objects { connections, restores, speaking, _thread: thread })
     }
 }
 
-/// Serves until it is dropped.
+/// The session's handle to the thread for objects, which serves until this is dropped.
 pub(crate) struct Objects {
     connections: mpsc::Sender<Arrival>,
     restores: watch::Receiver<u64>,
@@ -94,7 +105,8 @@ impl Objects {
 
     /// The number of the latest `drop_cache`. An application that wakes from a stall must hear of it before it serves.
     pub(crate) fn last_drop(&self) -> Option<u64> {
-        Some(*self.restores.borrow()).filter(|number| *number > 0)
+        let number = *self.restores.borrow();
+        if number > 0 { Some(number) } else { None }
     }
 
     /// Moves a connection to the thread, which answers with `hello`. If that fails, the application connects again.

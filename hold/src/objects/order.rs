@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 #[derive(Default)]
 pub(super) struct Order {
-    /// For each object with requests under way: what closes when the last of them has ended.
+    /// For each object with requests under way: a channel that closes when the last of them has ended.
     last: HashMap<ObjectId, oneshot::Receiver<()>>,
     requests: JoinSet<ObjectId>,
 }
@@ -23,7 +23,10 @@ impl Order {
         let (running, ended) = oneshot::channel();
         let earlier = self.last.insert(id.clone(), ended);
         self.requests.spawn(async move {
-            futures::future::OptionFuture::from(earlier).await;
+            if let Some(earlier) = earlier {
+                // Nothing is ever sent. The wait ends when the earlier request drops its sender.
+                earlier.await.ok();
+            }
             request.await;
             drop(running);
             id

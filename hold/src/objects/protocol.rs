@@ -1,4 +1,4 @@
-//! The application's lines on the connection for objects.
+//! Parses the application's lines on the connection for objects. docs/reference/holder.md describes each field.
 
 use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bytes of one line without its end. A state and a result fit, however they are escaped.
+/// The most bytes in one line, without its newline. A state and a result fit, however they are escaped.
 pub(crate) const MAX_LINE: usize = 32 << 20;
 
 /// A line of the application.
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// A call of the store, under an epoch.
+    /// A request to the database for one object, with the epoch under which the application has its shard.
     Call(ObjectId, u64, Call),
     Alarms {
         kind: Arc<str>,
@@ -34,7 +34,7 @@ pub(crate) enum Request {
     },
     /// Confirms the `drop_cache` with this number.
     CacheDropped(u64),
-    /// For the owner of an object, wherever that is. With the number of the attempt that asks.
+    /// A request for the owner of an object, wherever that is. If a task's attempt asks, this has its number.
     Ask(Ask, Option<u64>),
     /// Takes back the `Ask` of this line, if it only reads.
     Abandon(u64),
@@ -58,12 +58,12 @@ pub(crate) enum Request {
         args: Arc<str>,
         trace: Option<Arc<str>>,
     },
-    /// Items for the output of that attempt.
+    /// Items for the output of the attempt with this number.
     Emit {
         attempt: u64,
         items: Vec<Arc<str>>,
     },
-    /// How the function of that attempt has ended.
+    /// How the function of the attempt with this number has ended.
     AttemptDone {
         attempt: u64,
         ended: Result<Arc<str>, Error>,
@@ -92,7 +92,7 @@ pub(crate) enum Call {
     Entries(Range, Changes),
     /// Carries out the operation with this number.
     Operate(u64),
-    /// With the runs that it completes, and their outcomes.
+    /// A commit, with its entries and messages, and the runs that it completes.
     Commit(Commit, Draft, Vec<Completed>),
 }
 
@@ -107,6 +107,7 @@ struct ChangedEntries {
     changes: ChangeList,
 }
 
+/// A run whose outcome a commit stores.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Completed {
     pub run: u64,
@@ -238,7 +239,7 @@ fn required<T>(field: &str, value: Option<T>) -> Result<T, String> {
     value.ok_or_else(|| format!("{field}: it is missing"))
 }
 
-/// Reads a line and its number. What is wrong with a line that has a number fails only that request.
+/// Parses a line, and also returns its number if it has one. With a number, an error fails only that request.
 pub(crate) fn parse(line: &[u8]) -> (Option<u64>, Result<Request, String>) {
     match read::<Fields>(line) {
         Ok(fields) => (fields.line, fields.request()),
@@ -248,10 +249,15 @@ pub(crate) fn parse(line: &[u8]) -> (Option<u64>, Result<Request, String>) {
 
 impl Fields {
     fn request(mut self) -> Result<Request, String> {
+        // These results are unwrapped only by the types that need them, so that no other type fails for a missing
+        // field.
         let id = required("key", self.key.clone()).map(|key| ObjectId { kind: self.kind.clone(), key });
-        let (line, epoch) = (required("line", self.line), required("epoch", self.epoch));
+        let line = required("line", self.line);
+        let epoch = required("epoch", self.epoch);
         let timeout = line.clone().and(required("timeout_ms", self.timeout_ms)).map(Duration::from_millis);
         let ask = move |ask| Ok(Request::Ask(ask, self.attempt));
+
+        // The requests to the database give a `Call`. All others return at once.
         let call = match self.r#type {
             Type::Alarms => return Ok(Request::Alarms { kind: self.kind, max: required("max", self.max)? }),
             Type::AlarmDone => {
@@ -266,30 +272,35 @@ impl Fields {
             Type::Follow => return ask(Ask::Query(id?, self.follow()?, timeout?)),
             Type::Abandon => return Ok(Request::Abandon(required("request", self.request)?)),
             Type::Serve => {
-                return line.and(Ok(Request::Serve {
-                    proof: required("proof", self.proof)?,
-                    body: required("body", self.body)?,
-                }));
+                let proof = required("proof", self.proof)?;
+                let body = required("body", self.body)?;
+                line?;
+                return Ok(Request::Serve { proof, body });
             }
             Type::Ran => return Ok(Request::Ran(required("run", self.run)?, self.began, self.ended()?)),
             Type::Keys => return ask(self.keys(timeout?)?),
             Type::Task => return Ok(Request::Task(self.task()?)),
             Type::AttemptCall => {
-                let (method, args) = (required("method", self.method)?, required("args", self.args)?);
+                let method = required("method", self.method)?;
+                let args = required("args", self.args)?;
                 let attempt = required("attempt", self.attempt)?;
-                return line.and(Ok(Request::AttemptCall { attempt, method, args, trace: self.trace }));
+                line?;
+                return Ok(Request::AttemptCall { attempt, method, args, trace: self.trace });
             }
             Type::Emit => {
-                let (attempt, items) = (required("attempt", self.attempt)?, required("items", self.items)?);
+                let attempt = required("attempt", self.attempt)?;
+                let items = required("items", self.items)?;
                 return Ok(Request::Emit { attempt, items });
             }
             Type::AttemptDone => {
-                let (attempt, has_lost_slots) = (required("attempt", self.attempt)?, self.lost_slots);
+                let attempt = required("attempt", self.attempt)?;
+                let has_lost_slots = self.lost_slots;
                 return Ok(Request::AttemptDone { attempt, ended: self.ended()?, has_lost_slots });
             }
             Type::TimeUsed => return Ok(Request::TimeUsed { attempts: self.attempt_ms, runs: self.run_ms }),
             Type::Entries => {
-                let (range, changed) = (self.range(), self.changes.unwrap_or_default());
+                let range = self.range();
+                let changed = self.changes.unwrap_or_default();
                 let changed = range.checked().and_then(|span| changes(&span.of, changed));
                 Call::Entries(range, changed.map_err(|why| why.to_string())?)
             }
@@ -304,17 +315,27 @@ impl Fields {
                 Call::Commit(self.commit(id.clone()?)?, draft, runs)
             }
         };
-        line.and(Ok(Request::Call(id?, epoch?, call)))
+
+        let request = Request::Call(id?, epoch?, call);
+        line?;
+        Ok(request)
     }
 
     fn call(self, to: ObjectId, timeout: Duration) -> Result<Ask, String> {
-        let (method, args) = (required("method", self.method)?, required("args", self.args)?);
-        let (idempotency_key, holds, trace) = (self.idempotency_key, self.holds.unwrap_or(false), self.trace);
-        Ok(Ask::Call(MethodCall { to, method, args, idempotency_key, timeout, holds, trace }))
+        Ok(Ask::Call(MethodCall {
+            to,
+            method: required("method", self.method)?,
+            args: required("args", self.args)?,
+            idempotency_key: self.idempotency_key,
+            timeout,
+            holds: self.holds.unwrap_or(false),
+            trace: self.trace,
+        }))
     }
 
     fn follow(self) -> Result<Query, String> {
-        let (cursor, wait) = (self.cursor, self.wait.unwrap_or(false));
+        let cursor = self.cursor;
+        let wait = self.wait.unwrap_or(false);
         Ok(match self.output {
             Some(task) => Query::Output(OutputRead { task, definition: self.task, cursor, wait }),
             None => Query::Follow(Follow { log: required("log", self.log)?, cursor, last: self.last, wait }),
@@ -325,6 +346,8 @@ impl Fields {
         ErrorReport::new(self.error.as_deref().unwrap_or_default(), &self.causes, self.traceback.as_deref())
     }
 
+    /// The outcome of a run or an attempt, or the error that has kept it from having one. The outer error is a bad
+    /// line.
     fn ended(self) -> Result<Result<Arc<str>, Error>, String> {
         Ok(match self.outcome {
             Some(outcome) => Ok(outcome),
@@ -368,25 +391,33 @@ impl Fields {
     }
 
     fn draft(&mut self) -> Result<Draft, Error> {
-        let entries = self.entries.take().into_iter().flatten().map(|it| {
-            let of = entries::collection(it.log, it.map)?;
-            let changes = changes(&of, it.changes)?;
+        let mut entries = Vec::new();
+        for changed in self.entries.take().unwrap_or_default() {
+            let of = entries::collection(changed.log, changed.map)?;
+            let changes = changes(&of, changed.changes)?;
             let highest = changes.last_key_value().and_then(|(place, _)| place.as_number()).unwrap_or(0);
-            if !(highest..=i64::MAX.cast_unsigned()).contains(&it.last) {
-                return Err(Error::InvalidField(format!("last: {}; expected {highest} or more", it.last)));
+            if !(highest..=i64::MAX.cast_unsigned()).contains(&changed.last) {
+                return Err(Error::InvalidField(format!("last: {}; expected {highest} or more", changed.last)));
             }
-            Ok(EntryChanges { of, last: it.last, changes })
-        });
-        let (sends, cancels) = (self.sends.take().unwrap_or_default(), self.cancels.take().unwrap_or_default());
-        let outputs = self.outputs.take().unwrap_or_default();
-        Ok(Draft { entries: entries.collect::<Result<_, _>>()?, sends, cancels, outputs })
+            entries.push(EntryChanges { of, last: changed.last, changes });
+        }
+
+        Ok(Draft {
+            entries,
+            sends: self.sends.take().unwrap_or_default(),
+            cancels: self.cancels.take().unwrap_or_default(),
+            outputs: self.outputs.take().unwrap_or_default(),
+        })
     }
 
     fn state(&mut self) -> Result<Option<Encoded>, String> {
         let bytes = self.bytes.take().map(|it| BASE64_STANDARD.decode(it)).transpose();
-        match (self.json.take(), bytes.map_err(|why| format!("bytes: it is not Base64: {why}"))?) {
+        let bytes = bytes.map_err(|why| format!("bytes: it is not Base64: {why}"))?;
+        match (self.json.take(), bytes) {
             (Some(_), Some(_)) => Err("bytes: a state is json or bytes, not both".to_owned()),
-            (json, bytes) => Ok(json.map(Encoded::Json).or_else(|| Some(Encoded::Bytes(bytes?.into())))),
+            (Some(json), None) => Ok(Some(Encoded::Json(json))),
+            (None, Some(bytes)) => Ok(Some(Encoded::Bytes(bytes.into()))),
+            (None, None) => Ok(None),
         }
     }
 
@@ -401,10 +432,12 @@ impl Fields {
             (key, result) => Some((required("idempotency_key", key)?, required("result", result)?)),
         };
         let base = self.base.map(|it| it.parse()).transpose().map_err(|why| format!("base: {why}"))?;
-        match required("version", self.version)? {
-            version if version >= i64::MAX.cast_unsigned() => Err(format!("version: {version} is too large")),
-            version => Ok(Commit { id, version, base, change, result, effects: None }),
+
+        let version = required("version", self.version)?;
+        if version >= i64::MAX.cast_unsigned() {
+            return Err(format!("version: {version} is too large"));
         }
+        Ok(Commit { id, version, base, change, result, effects: None })
     }
 }
 
@@ -413,7 +446,8 @@ fn changes(of: &Collection, list: ChangeList) -> Result<Changes, Error> {
 }
 
 /// The answer to a `load`.
-pub(super) fn object(to: u64, Row { version, state, alarm, logs, stamp }: Row) -> Reply {
+pub(super) fn object(to: u64, row: Row) -> Reply {
+    let Row { version, state, alarm, logs, stamp } = row;
     let (json, bytes) = match state {
         Some(Encoded::Json(json)) => (Some(json), None),
         Some(Encoded::Bytes(bytes)) => (None, Some(BASE64_STANDARD.encode(bytes))),

@@ -7,7 +7,7 @@ use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
 use tokio::sync::mpsc;
 
-/// Which lines the application has said that it takes. A client of 0.1.2 takes none.
+/// Which kinds of line the application has said in its `hello` that it takes. A client of 0.1.2 takes none.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Takes {
     runs: bool,
@@ -29,6 +29,7 @@ impl From<&Hello> for Takes {
     }
 }
 
+/// The [`Runner`] of a holder: it sends each piece of work to the application as a line.
 pub(super) struct Lines {
     pub replies: mpsc::WeakSender<Reply>,
     pub takes: Takes,
@@ -36,13 +37,16 @@ pub(super) struct Lines {
 
 impl Lines {
     fn send(&self, line: Reply) -> Result<(), Error> {
-        let unread = || Error::Unreachable("the owner's application does not read its calls".to_owned());
-        send(Some(&self.replies), line).then_some(()).ok_or_else(unread)
+        if !send(Some(&self.replies), line) {
+            return Err(Error::Unreachable("the owner's application does not read its calls".to_owned()));
+        }
+        Ok(())
     }
 }
 
 impl Runner for Lines {
-    /// An application that runs none never will, so its callers are refused at once.
+    /// Always `true`, so that no call waits. If the application runs no methods, it never will, and `run` refuses at
+    /// once.
     fn takes_runs(&self) -> bool {
         true
     }
@@ -51,28 +55,27 @@ impl Runner for Lines {
         self.takes.stopwatches
     }
 
-    fn operate(&self, number: u64, lease: &Lease, ObjectId { kind, key }: &ObjectId) -> Result<(), Error> {
+    fn operate(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
         if !self.takes.operations {
             return Err(Error::UnknownMethod(
                 "the owner's package takes no operator's commands; upgrade it".to_owned(),
             ));
         }
-        self.send(Reply::Operation { run: number, kind: kind.clone(), key: key.clone(), epoch: lease.epoch() })
+        self.send(Reply::Operation { run: number, kind: id.kind.clone(), key: id.key.clone(), epoch: lease.epoch() })
     }
 
-    fn run(
-        &self,
-        Run { number, lease, object, method, args, keep, is_message, due, holds, trace, successors, stopwatch }: Run,
-    ) -> Result<(), Error> {
+    fn run(&self, run: Run) -> Result<(), Error> {
         if !self.takes.runs {
             return Err(Error::UnknownMethod("the owner's package runs no methods; upgrade it".to_owned()));
         }
-        let (kind, key, epoch) = (object.kind, object.key, lease.epoch());
+
+        let Run { number, lease, object, method, args, keep, is_message, due, holds, trace, successors, stopwatch } =
+            run;
         let line = RunLine {
             run: number,
-            kind,
-            key,
-            epoch,
+            kind: object.kind,
+            key: object.key,
+            epoch: lease.epoch(),
             method,
             args,
             keep,
@@ -86,25 +89,22 @@ impl Runner for Lines {
         self.send(Reply::Run(Box::new(line)))
     }
 
-    fn peek(&self, number: u64, lease: &Lease, ObjectId { kind, key }: &ObjectId) -> Result<(), Error> {
+    fn peek(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
         if !self.takes.peeks {
             return Err(Error::UnknownMethod("the owner's package does not read from memory".to_owned()));
         }
-        self.send(Reply::Peek { run: number, kind: kind.clone(), key: key.clone(), epoch: lease.epoch() })
+        self.send(Reply::Peek { run: number, kind: id.kind.clone(), key: id.key.clone(), epoch: lease.epoch() })
     }
 
-    fn attempt(
-        &self,
-        Attempt { number, object, task, args, id, name, count, trace, .. }: Attempt,
-    ) -> Result<(), Error> {
-        let (ObjectId { kind, key }, id) = (object, id.to_string());
+    fn attempt(&self, attempt: Attempt) -> Result<(), Error> {
+        let Attempt { number, object, task, args, id, name, count, trace, .. } = attempt;
         self.send(Reply::Attempt(Box::new(AttemptLine {
             attempt: number,
-            kind,
-            key,
+            kind: object.kind,
+            key: object.key,
             task,
             args,
-            id,
+            id: id.to_string(),
             name,
             count,
             trace,

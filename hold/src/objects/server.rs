@@ -1,4 +1,8 @@
-//! Serves the application's connection for objects. Requests outlive their connection, and alarms and tasks do not.
+//! Serves the application's connection for objects.
+//!
+//! The application sends loads, commits and calls. The holder sends it the alarms, runs and attempts that it must carry
+//! out. When the connection ends, its requests to the database still run to their end. Its alarms and tasks end with
+//! it.
 
 use super::drops::{CacheDrop, SpeakingTime};
 use super::order::Order;
@@ -25,7 +29,7 @@ const MAX_KINDS: usize = 1024;
 /// A connection that has said its hello.
 pub(super) struct Arrival {
     pub stream: UnixStream,
-    /// The answer to that.
+    /// The holder's answer to that hello.
     pub hello: Reply,
     pub takes: Takes,
 }
@@ -47,20 +51,17 @@ pub(super) struct Server {
 struct Alarms {
     kinds: HashSet<Arc<str>>,
     schedules: JoinSet<()>,
-    /// It needs no bound of its own: each kind has its `max`.
-    due: (mpsc::UnboundedSender<Due>, mpsc::UnboundedReceiver<Due>),
-    /// By object and epoch. Those that end with the connection count as running in a crash.
+    /// The schedules send due alarms through this channel. It needs no bound, because each kind has its `max`.
+    due_sender: mpsc::UnboundedSender<Due>,
+    due: mpsc::UnboundedReceiver<Due>,
+    /// The alarms that the application runs, by object and epoch. If the connection ends, they count as having crashed.
     unanswered: HashMap<(ObjectId, u64), Due>,
 }
 
 impl Alarms {
     fn new() -> Self {
-        Self {
-            kinds: HashSet::new(),
-            schedules: JoinSet::new(),
-            due: mpsc::unbounded_channel(),
-            unanswered: HashMap::new(),
-        }
+        let (due_sender, due) = mpsc::unbounded_channel();
+        Self { kinds: HashSet::new(), schedules: JoinSet::new(), due_sender, due, unanswered: HashMap::new() }
     }
 
     fn subscribe(&mut self, storage: &Arc<Storage>, kind: Arc<str>, max: u32) -> Result<(), Error> {
@@ -68,7 +69,7 @@ impl Alarms {
             return Err(Error::InvalidField(format!("kind: at most {MAX_KINDS} kinds may have alarms")));
         }
         if !self.kinds.contains(&kind) {
-            let sender = self.due.0.clone();
+            let sender = self.due_sender.clone();
             self.schedules.spawn(storage.alarms(&kind, max, move |due| drop(sender.send(due)))?);
             self.kinds.insert(kind);
         }
@@ -105,10 +106,14 @@ impl Server {
                     None => return,
                 },
                 Ok(()) = restores.changed() => self.ask_to_drop_cache(*restores.borrow()),
-                Some(()) = overdue => self.cache_drop.take().into_iter().for_each(CacheDrop::enforce),
+                Some(()) = overdue => {
+                    if let Some(cache_drop) = self.cache_drop.take() {
+                        cache_drop.enforce();
+                    }
+                }
                 Some(()) = self.order.forget_next() => {}
                 Some(()) = self.asks.forget_next() => {}
-                Some(due) = self.alarms.due.1.recv() => self.offer(due),
+                Some(due) = self.alarms.due.recv() => self.offer(due),
                 Some(line) = line => match line {
                     Some(Ok(line)) => self.read(&line),
                     Some(Err(why)) => self.refuse(None, &Error::InvalidField(why)),
@@ -118,13 +123,15 @@ impl Server {
         }
     }
 
-    /// No further line of the previous connection is read, so none overtakes a line of this one.
-    fn connect(&mut self, Arrival { stream, hello, takes }: Arrival) {
+    /// Replaces the connection. No further line of the previous one is read, so none can overtake a line of this one.
+    fn connect(&mut self, arrival: Arrival) {
+        let Arrival { stream, hello, takes } = arrival;
         self.disconnect();
         match tokio::net::UnixStream::from_std(stream) {
             Ok(stream) => self.connection = Some(Connection::new(stream)),
             Err(error) => tracing::warn!(%error, "a connection for objects is closed"),
         }
+
         self.takes = takes;
         self.send(hello);
         self.send_cache_drop();
@@ -153,29 +160,45 @@ impl Server {
     }
 
     fn send(&mut self, reply: Reply) {
-        if self.connection.as_ref().is_some_and(|connection| !connection.send(reply)) {
+        if let Some(connection) = &self.connection
+            && !connection.send(reply)
+        {
             self.disconnect();
         }
     }
 
+    /// Refuses one request. A line without a number cannot be answered, so the whole connection is refused.
     fn refuse(&mut self, line: Option<u64>, error: &Error) {
         if let Some(line) = line {
             return self.send(refusal(line, error));
         }
         tracing::warn!(%error, "a line of the application is refused");
-        self.disconnect().map(|connection| tokio::spawn(connection.refuse("BAD_LINE", error.to_string())));
+        if let Some(connection) = self.disconnect() {
+            tokio::spawn(connection.refuse("BAD_LINE", error.to_string()));
+        }
     }
 
+    /// Asks the application to run a due alarm.
     fn offer(&mut self, due: Due) {
-        let (ObjectId { kind, key }, epoch, alarm) = (due.id.clone(), due.lease.epoch(), due.at);
+        let ObjectId { kind, key } = due.id.clone();
+        let epoch = due.lease.epoch();
+        let alarm = due.at;
         self.alarms.unanswered.insert((due.id.clone(), epoch), due);
         self.send(Reply::Alarm { kind, key, epoch, alarm });
     }
 
     fn read(&mut self, line: &[u8]) {
         let (line, request) = protocol::parse(line);
+        let begun = request.map_err(Error::InvalidField).and_then(|request| self.serve(line, request));
+        if let Err(error) = begun {
+            self.refuse(line, &error);
+        }
+    }
+
+    /// Carries out or begins the `request` in the line with this number.
+    fn serve(&mut self, line: Option<u64>, request: Request) -> Result<(), Error> {
         let to = line.unwrap_or_default();
-        let begun = request.map_err(Error::InvalidField).and_then(|request| match request {
+        match request {
             Request::Call(id, epoch, call) => self.begin(to, id, epoch, call),
             Request::Alarms { kind, max } => self.alarms.subscribe(&self.storage, kind, max),
             Request::CacheDropped(number) => {
@@ -188,7 +211,8 @@ impl Server {
                 Ok(())
             }
             Request::Serve { proof, body } => {
-                let (calls, replies) = (Arc::clone(&self.calls), self.replies());
+                let calls = Arc::clone(&self.calls);
+                let replies = self.replies();
                 self.asks.spawn(async move {
                     let (status, body) = calls.serve(&proof, body.as_bytes()).await;
                     send(replies.as_ref(), Reply::Served { to, status: status.as_u16(), body });
@@ -208,13 +232,14 @@ impl Server {
             }
             Request::Task(definition) => self.calls.tasks().define(definition),
             Request::AttemptCall { attempt, method, args, trace } => {
-                let (calls, replies) = (Arc::clone(&self.calls), self.replies());
+                let calls = Arc::clone(&self.calls);
+                let replies = self.replies();
                 self.asks.spawn(async move {
-                    let outcome = calls.tasks().call(attempt, method, args, trace).await;
-                    send(
-                        replies.as_ref(),
-                        outcome.map_or_else(|error| refusal(to, &error), |outcome| Reply::Outcome { to, outcome }),
-                    );
+                    let reply = match calls.tasks().call(attempt, method, args, trace).await {
+                        Ok(outcome) => Reply::Outcome { to, outcome },
+                        Err(error) => refusal(to, &error),
+                    };
+                    send(replies.as_ref(), reply);
                 })
             }
             Request::Emit { attempt, items } => self.emit(line, attempt, items),
@@ -223,20 +248,23 @@ impl Server {
                 Ok(())
             }
             Request::AttemptDone { attempt, ended, has_lost_slots } => {
-                self.calls.tasks().stopwatch(attempt).filter(|_| has_lost_slots).inspect(|it| it.note_disruption());
+                if has_lost_slots && let Some(stopwatch) = self.calls.tasks().stopwatch(attempt) {
+                    stopwatch.note_disruption();
+                }
                 self.calls.tasks().ended(attempt, ended);
                 Ok(())
             }
             Request::Unknown => Ok(()),
             Request::AlarmDone { id, epoch, error, finished } => {
                 if let Some(due) = self.alarms.unanswered.remove(&(id, epoch)) {
+                    // If the client does not say, the callback counts as finished unless a hand-over may have cut it
+                    // off.
                     let is_finished = finished.unwrap_or_else(|| due.lease.ending().now_or_never().is_none());
                     tokio::spawn(due.end(if is_finished { Ending::Finished } else { Ending::Unfinished }, error));
                 }
                 Ok(())
             }
-        });
-        begun.unwrap_or_else(|error| self.refuse(line, &error));
+        }
     }
 
     fn ask(&mut self, to: u64, ask: Ask, attempt: Option<u64>) -> Result<(), Error> {
@@ -244,6 +272,7 @@ impl Server {
         self.asks.begin(to, ask, stopwatch, self.replies())
     }
 
+    /// Adds items to an attempt's output. A line with a number is answered once the output's buffer has room again.
     fn emit(&mut self, line: Option<u64>, attempt: u64, items: Vec<Arc<str>>) -> Result<(), Error> {
         let (to, room) = match (line, self.calls.tasks().emit(attempt, items)) {
             (Some(to), room) => (to, room?),
@@ -259,12 +288,19 @@ impl Server {
     }
 
     fn count_time(&self, attempts: Vec<(u64, u64)>, runs: Vec<(u64, u64)>) {
-        let attempts =
-            attempts.into_iter().filter_map(|(number, ms)| Some((self.calls.tasks().stopwatch(number)?, ms)));
-        let runs = runs.into_iter().filter_map(|(number, ms)| Some((self.calls.stopwatch_of_run(number)?, ms)));
-        attempts.chain(runs).for_each(|(stopwatch, ms)| stopwatch.add(Duration::from_millis(ms)));
+        for (number, ms) in attempts {
+            if let Some(stopwatch) = self.calls.tasks().stopwatch(number) {
+                stopwatch.add(Duration::from_millis(ms));
+            }
+        }
+        for (number, ms) in runs {
+            if let Some(stopwatch) = self.calls.stopwatch_of_run(number) {
+                stopwatch.add(Duration::from_millis(ms));
+            }
+        }
     }
 
+    /// Queues a request to the database behind the object's earlier ones.
     fn begin(&mut self, to: u64, id: ObjectId, epoch: u64, call: Call) -> Result<(), Error> {
         if self.order.len() >= MAX_REQUESTS {
             return Err(Error::Overloaded(format!("{MAX_REQUESTS} requests wait for the database; try again")));
@@ -272,20 +308,29 @@ impl Server {
         let shard = self.shards.shard_of(&id.key);
         let not_held = || Error::TurnCancelled(format!("this holder does not have shard {shard} at epoch {epoch}"));
         let lease = self.shards.lease(shard).filter(|lease| lease.epoch() == epoch).ok_or_else(not_held)?;
-        let ends = if let (Call::Commit(.., runs), true) = (&call, self.takes.ends_at_commit) {
+
+        let ending_runs = if self.takes.ends_at_commit
+            && let Call::Commit(.., runs) = &call
+        {
             runs.clone()
         } else {
             Vec::new()
         };
         let calls = Arc::clone(&self.calls);
-        let (answer, replies) = (self.answer(lease, to, id.clone(), call)?, self.replies());
+        let answer = self.answer(lease, to, id.clone(), call)?;
+        let replies = self.replies();
+
         self.order.run(id, async move {
             let reply = answer.await.unwrap_or_else(|error| refusal(to, &error));
             let is_committed = matches!(reply, Reply::Committed { .. });
-            // An application that gets no answer takes a commit's outcome for unknown.
-            if send(replies.as_ref(), reply) && is_committed {
-                // Their answers follow on the same connection, so the application's cache has the commit by then.
-                ends.into_iter().for_each(|it| calls.ran_since(it.began, it.run, Ok(it.outcome)));
+            // If the reply is lost, the application treats the commit's outcome as unknown.
+            let is_sent = send(replies.as_ref(), reply);
+            if is_sent && is_committed {
+                // The runs can end without waiting for their `ran` lines. Their answers pass through this connection
+                // after the reply, so the application's cache has the commit before any caller hears of it.
+                for completed in ending_runs {
+                    calls.ran_since(completed.began, completed.run, Ok(completed.outcome));
+                }
             }
         });
         Ok(())
@@ -295,7 +340,7 @@ impl Server {
         self.connection.as_ref().map(Connection::replies)
     }
 
-    /// The deadline counts from this call, so it includes the wait for the object's earlier requests.
+    /// The future that carries out `call`. Its deadline counts from now, so it includes the wait for earlier requests.
     fn answer(
         &self,
         lease: Lease,
@@ -303,7 +348,8 @@ impl Server {
         id: ObjectId,
         call: Call,
     ) -> Result<BoxFuture<'static, Result<Reply, Error>>, Error> {
-        let (storage, deadline) = (Arc::clone(&self.storage), self.storage.deadline());
+        let storage = Arc::clone(&self.storage);
+        let deadline = self.storage.deadline();
         Ok(match call {
             Call::Load => async move { Ok(protocol::object(to, storage.load(&lease, &id, deadline).await?)) }.boxed(),
             Call::Result(key) => {
@@ -320,7 +366,8 @@ impl Server {
             }
             Call::Commit(commit, draft, runs) => {
                 let runs = runs.into_iter().map(|it| (it.run, it.outcome)).collect();
-                let (commit, calls) = (self.calls.prepare(commit, draft, runs)?, Arc::clone(&self.calls));
+                let commit = self.calls.prepare(commit, draft, runs)?;
+                let calls = Arc::clone(&self.calls);
                 async move {
                     let stamp = calls.commit(&lease, &commit, deadline).await?.map(|it| it.to_string());
                     Ok(Reply::Committed { to, version: commit.version_after(), stamp })

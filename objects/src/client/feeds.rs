@@ -1,6 +1,7 @@
 //! Lets the followers of a log, or the watchers of a state, share their requests to its owner.
 //!
-//! A process may have thousands of readers of one object. They all use one *feed*, which asks the owner on their behalf.
+//! A process may have thousands of readers of one object. They all use one *feed*, which asks the owner on their
+//! behalf.
 
 use crate::watch::{MAX_UNPACED, Pacer};
 use crate::{Error, lock};

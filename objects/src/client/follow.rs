@@ -1,8 +1,8 @@
 //! Follows a log, or the output of a task, from any process.
 //!
-//! A follower asks the owner for the page of entries after its cursor, again and again. Followers that have come equally far
-//! share one request and its decoded entries. The last pages are kept for those that are a little behind. A follower that
-//! is further behind makes requests of its own.
+//! A follower asks the owner for the page of entries after its cursor, again and again. Followers that have come
+//! equally far share one request and its decoded entries. The last pages are kept for those that are a little behind. A
+//! follower that is further behind makes requests of its own.
 
 use super::feeds::{Asker, Feeds, spawn, unexpected};
 use crate::page::Named;

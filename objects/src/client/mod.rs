@@ -1,6 +1,7 @@
 //! Calls and reads any object of the cluster, from an executor or a worker.
 //!
-//! `leasehold-objects-calls` finds the owner and repeats requests. This module adds the types of states, arguments and entries.
+//! `leasehold-objects-calls` finds the owner and repeats requests. This module adds the types of states, arguments and
+//! entries.
 
 mod call;
 mod compat;
@@ -72,8 +73,8 @@ impl Client {
         Self { calls, shards, feeds: Arc::new(Feeds::start()) }
     }
 
-    /// A client for a process that holds no shards. It does not join the cluster, and does not wait for a manager here. Each
-    /// call waits for one, until its timeout.
+    /// A client for a process that holds no shards. It does not join the cluster, and does not wait for a manager here.
+    /// Each call waits for one, until its timeout.
     ///
     /// `cluster` only says how to reach the cluster. Its other options are ignored.
     ///

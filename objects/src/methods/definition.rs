@@ -89,7 +89,8 @@ impl<T, A, R> Method<T, A, R> {
         self.name
     }
 
-    /// Checks that the method is of the kind of `object`. The compiler cannot, because two kinds may have one type of state.
+    /// Checks that the method is of the kind of `object`. The compiler cannot, because two kinds may have one type of
+    /// state.
     pub(crate) fn check_kind(&self, field: &str, object: &ObjectId) -> Result<(), Error> {
         if self.kind.name == &*object.kind {
             return Ok(());

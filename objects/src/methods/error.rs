@@ -70,7 +70,8 @@ impl MethodError {
         error
     }
 
-    /// Converts an [`Error`] that a method has returned. A transient one stays a refusal, which is not stored as the outcome.
+    /// Converts an [`Error`] that a method has returned. A transient one stays a refusal, which is not stored as the
+    /// outcome.
     fn of_library(error: &Error) -> Self {
         use Error::{BacklogFull, BadSecret, InvalidField, InvalidState, OutcomeUnknown, Overloaded};
         use Error::{StoreUnavailable, TurnCancelled, UnknownMethod, Unreachable, VersionConflict};
@@ -120,8 +121,8 @@ impl<E: std::error::Error + 'static> From<E> for MethodError {
 
 /// Turns an `anyhow::Error` or a `Box<dyn Error + Send + Sync>` into a [`MethodError`], which `?` alone cannot.
 pub trait OrFail<T> {
-    /// The error gets the name `Error`, and its message has the chain of causes. If one of those is an error of Leasehold,
-    /// such as a rejection or an exhausted quota, the result is that of `?` on that error.
+    /// The error gets the name `Error`, and its message has the chain of causes. If one of those is an error of
+    /// Leasehold, such as a rejection or an exhausted quota, the result is that of `?` on that error.
     ///
     /// # Errors
     /// `self` is an error.

@@ -12,7 +12,8 @@ pub(crate) fn text(ended: Result<&str, &Error>) -> Arc<str> {
     }
 }
 
-/// The outcome of a failed task or message. No caller reads it, so it has the causes and the location, for the operator.
+/// The outcome of a failed task or message. No caller reads it, so it has the causes and the location, for the
+/// operator.
 pub(crate) fn with_evidence(error: &MethodError) -> Arc<str> {
     let raised = &error.0;
     failed(&raised.error, raised.causes.clone(), raised.location.map(|it| format!("at {it}")))

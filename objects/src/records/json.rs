@@ -128,7 +128,8 @@ impl<'a> Index<usize> for Tree<'a> {
 
 /// Splits a record, or a list that may contain records, into its keys and values. `None` for any other value.
 ///
-/// An object with a key that no `String` can hold also gives `None`. Only an unknown field can have one, and it stays whole.
+/// An object with a key that no `String` can hold also gives `None`. Only an unknown field can have one, and it stays
+/// whole.
 fn split(text: &str) -> Option<(Form, Vec<(String, &str)>)> {
     if text.starts_with('{') {
         Some((Form::Record, serde_json::Deserializer::from_str(text).deserialize_map(Entries).ok()?))
@@ -165,12 +166,13 @@ pub(super) fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// A hash of JSON that ignores the order within objects and arrays, because each copy of a `HashMap` or `HashSet` has its own.
+/// A hash of JSON that ignores the order within objects and arrays, because each copy of a `HashMap` or `HashSet` has
+/// its own.
 ///
 /// A container's hash is the sum of the hashes of its members, which does not depend on their order.
 pub(crate) fn fingerprint(text: &str) -> u64 {
-    // `sum` covers the finished members of the innermost container, and `member` the one that is being read. `outer` has
-    // both for each container around it. The text from `start` on is not hashed yet.
+    // `sum` covers the finished members of the innermost container, and `member` the one that is being read. `outer`
+    // has both for each container around it. The text from `start` on is not hashed yet.
     let mut outer = Vec::new();
     let mut sum = 0_u64;
     let mut member = DefaultHasher::new();

@@ -1,7 +1,7 @@
 //! Keeps the fields of a stored row that its serde type does not know.
 //!
-//! After a rollback, a row may have fields that only the newer release declares. Decoding drops them, so the next commit
-//! would lose them. This module *carries* them from the old row into the new one:
+//! After a rollback, a row may have fields that only the newer release declares. Decoding drops them, so the next
+//! commit would lose them. This module *carries* them from the old row into the new one:
 //!
 //! 1. [`unknown`] compares the row with the state that was decoded from it, and finds the fields that only the row has.
 //! 2. [`pairing`] finds out what the turn has made of each *record*: each JSON object in the state.

@@ -1,8 +1,8 @@
 //! Finds the Rust type of each record in a state. JSON does not show it: two variants may have the same fields.
 //!
 //! [`Outliner`] is a serde serializer that ignores scalars, and only notes the names of types, variants and fields. The
-//! resulting [`Outline`] keeps unknown fields out of a record of another type. It also shows if a value would be read back
-//! as something else.
+//! resulting [`Outline`] keeps unknown fields out of a record of another type. It also shows if a value would be read
+//! back as something else.
 
 use super::json::hash;
 use serde::ser::{self, Serialize, Serializer};
@@ -35,8 +35,8 @@ impl Outline {
     pub(crate) fn of<T: Serialize>(value: &T) -> Option<Self> {
         let mut outline = value.serialize(Outliner).ok().flatten()?;
 
-        // Serde gives each struct variant of an untagged enum the enum's name. At the root, the value's own type is known,
-        // so its discriminant can tell the variants apart.
+        // Serde gives each struct variant of an untagged enum the enum's name. At the root, the value's own type is
+        // known, so its discriminant can tell the variants apart.
         let type_name = std::any::type_name::<T>().split('<').next().and_then(|path| path.rsplit("::").next());
         if type_name == Some(outline.name) {
             outline.label = hash((outline.label, std::mem::discriminant(value)));
@@ -77,7 +77,8 @@ impl Outline {
             if written == NOT_FINITE {
                 return Some(format!("{NOT_FINITE} would be read back as None"));
             }
-            // A record of this type has vanished. It was misread if one of another type has appeared under the same tags.
+            // A record of this type has vanished. It was misread if one of another type has appeared under the same
+            // tags.
             let appeared = counts.range((tags, 0)..=(tags, u64::MAX)).find(|(_, (_, surplus))| *surplus < 0);
             if let Some((_, (read, _))) = appeared {
                 return Some(format!("a {written} would be read back as another variant, {read}; give its enum a tag"));
@@ -88,9 +89,9 @@ impl Outline {
 
     /// Adds `step` to the count of each record in this outline.
     ///
-    /// Serde never misreads a tagged variant. If a tag differs after reading, the type has changed it on purpose, and may
-    /// have changed everything below it. So the variants of a tagged enum count as one type, and their parts are counted
-    /// separately for each tag.
+    /// Serde never misreads a tagged variant. If a tag differs after reading, the type has changed it on purpose, and
+    /// may have changed everything below it. So the variants of a tagged enum count as one type, and their parts are
+    /// counted separately for each tag.
     fn count(&self, tags: u64, step: i64, counts: &mut Counts) {
         if !self.name.is_empty() {
             let (_, surplus) = counts.entry((tags, self.family.unwrap_or(self.label))).or_insert((self.name, 0));

@@ -68,8 +68,8 @@ impl<'a> Pairing<'a> {
         let around = std::iter::successors(Some(record), |node| self.before[*node].parent);
         let mut gone = Vec::from_iter(around.take_while(|node| self.successor(*node).is_none()));
 
-        // If new records have ids, and none has the id of this node, the node was removed. The containers around it then
-        // do not matter.
+        // If new records have ids, and none has the id of this node, the node was removed. The containers around it
+        // then do not matter.
         let is_removed = |node: &usize| self.before.id(*node).is_some_and(|id| !self.added_ids.contains(id));
         if !self.added_ids.is_empty()
             && let Some(at) = gone.iter().position(is_removed)
@@ -77,7 +77,8 @@ impl<'a> Pairing<'a> {
             gone.truncate(at + 1);
         }
 
-        // A copy has the same content, which is the first trait. Or it has the same id or strings, which no other record had.
+        // A copy has the same content, which is the first trait. Or it has the same id or strings, which no other
+        // record had.
         let has_copy = |node: &usize| {
             let mut found = traits(self.before, *node).into_iter().enumerate();
             found.any(|(at, shared)| self.added.contains(&shared) && (at == 0 || self.counts.get(&shared) == Some(&1)))
@@ -188,7 +189,8 @@ impl<'a> Pairing<'a> {
         }
     }
 
-    /// Marks an unpaired item as replaced if a new item is in the same gap between paired ones, unless their ids differ.
+    /// Marks an unpaired item as replaced if a new item is in the same gap between paired ones, unless their ids
+    /// differ.
     fn find_replaced_items(&mut self, old: &[usize], new: &[usize]) {
         let mut taken = BTreeMap::<_, BTreeSet<_>>::new();
         for (item, place) in places(new, |item| (!self.is_new[item]).then_some(item)) {
@@ -205,7 +207,8 @@ impl<'a> Pairing<'a> {
         }
     }
 
-    /// Groups the items of both lists by their type and `key_of`. A group has their positions in `old`, and those in `new`.
+    /// Groups the items of both lists by their type and `key_of`. A group has their positions in `old`, and those in
+    /// `new`.
     fn groups(
         &self,
         old: &[usize],
@@ -230,8 +233,8 @@ pub(super) fn ids_differ(one: Option<&str>, other: Option<&str>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
-/// A gap in a list, named by the paired item beside it: whether that is on its left, and that item's index after the turn.
-/// The index is `None` at the end of the list.
+/// A gap in a list, named by the paired item beside it: whether that is on its left, and that item's index after the
+/// turn. The index is `None` at the end of the list.
 type Place = (bool, Option<usize>);
 
 /// Each unpaired item with its gap, once as seen from the left and once from the right.
@@ -252,8 +255,8 @@ fn places(items: &[usize], staying: impl Fn(usize) -> Option<usize>) -> Vec<(usi
     found
 }
 
-/// Hashes by which a copy of a record can be recognised. The first is of its content. The second is of its id, or else of
-/// its strings, if it has any.
+/// Hashes by which a copy of a record can be recognised. The first is of its content. The second is of its id, or else
+/// of its strings, if it has any.
 fn traits(tree: &Tree, record: usize) -> Vec<u64> {
     let Node { form, label, text, parts, .. } = &tree[record];
     if *form != Form::Record {

@@ -1,4 +1,5 @@
-//! Finds the fields that decoding has dropped, by comparing a row with the encoding of the state that was decoded from it.
+//! Finds the fields that decoding has dropped, by comparing a row with the encoding of the state that was decoded from
+//! it.
 
 use super::json::{Form, Tree, fingerprint, hash};
 use std::collections::{BTreeMap, HashMap};

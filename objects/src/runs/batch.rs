@@ -1,9 +1,10 @@
-//! Lets several calls and messages of one object share a commit, so that a busy key is not limited to one call per write.
+//! Lets several calls and messages of one object share a commit, so that a busy key is not limited to one call per
+//! write.
 //!
-//! A *run* is one call or message. A *plain* method is one that is not async. Runs of plain methods that arrive one after
-//! another join a *batch*, which has one place in the object's queue. When its turn comes, each method runs on the state
-//! that the one before it has left. Their changes are stored in one commit, and only then are they answered. If the
-//! database refuses a shared commit, its runs are repeated one by one, so that only the faulty one fails.
+//! A *run* is one call or message. A *plain* method is one that is not async. Runs of plain methods that arrive one
+//! after another join a *batch*, which has one place in the object's queue. When its turn comes, each method runs on
+//! the state that the one before it has left. Their changes are stored in one commit, and only then are they answered.
+//! If the database refuses a shared commit, its runs are repeated one by one, so that only the faulty one fails.
 //!
 //! A message brings its *successors*: the next messages from the same sender. They join its commit if they can. If not,
 //! they are dropped here, and get a delivery of their own later.
@@ -64,8 +65,8 @@ impl Batch {
         let batch = Arc::new(Self { queue: queue.into(), emptied: Notify::new() });
         *last = Arc::downgrade(&batch);
 
-        // The wait is polled once here, which takes its place in the queue. If the new task did that, a later batch could
-        // overtake it.
+        // The wait is polled once here, which takes its place in the queue. If the new task did that, a later batch
+        // could overtake it.
         let waiter = Arc::clone(&own);
         let mut queued = async move { waiter.wait_for_turn().await }.boxed();
         let turn = tokio::task::unconstrained(&mut queued).now_or_never();
@@ -103,7 +104,8 @@ impl Batch {
         queue.waiting.pop_front()
     }
 
-    /// Puts `runs` back at the front of the batch, in their order, and drops successors. Returns how many were put back.
+    /// Puts `runs` back at the front of the batch, in their order, and drops successors. Returns how many were put
+    /// back.
     fn put_back(&self, runs: impl IntoIterator<Item = Pending, IntoIter: DoubleEndedIterator>) -> usize {
         let waiting = &mut lock(&self.queue).waiting;
         let before = waiting.len();
@@ -277,7 +279,8 @@ impl Serving {
         group
     }
 
-    /// Commits `group`, and answers its runs only once that is durable. Returns how many runs must be repeated one by one.
+    /// Commits `group`, and answers its runs only once that is durable. Returns how many runs must be repeated one by
+    /// one.
     async fn commit(&self, turn: &TurnGuard, row: &Row, group: Group) -> usize {
         let Group { runs, changes, outcomes } = group;
         let spans = if outcomes.is_empty() {

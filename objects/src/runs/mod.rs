@@ -1,7 +1,7 @@
 //! Takes calls and messages into the queues of their keys, and answers each of them once.
 //!
-//! A *run* is one call or message, and has a number. A call joins a [`Batch`] at once. A message first waits for a [`Pass`],
-//! so that background work leaves time for callers.
+//! A *run* is one call or message, and has a number. A call joins a [`Batch`] at once. A message first waits for a
+//! [`Pass`], so that background work leaves time for callers.
 
 mod batch;
 mod pending;
@@ -79,7 +79,8 @@ impl Queues {
         let waiting = object.count_waiting(&cache.metrics.waiting)?;
         let pending = Pending::new(run, served, bound, waiting, pass);
 
-        // The lock is taken before the run is queued, so that its answer cannot remove it from `open` before it is there.
+        // The lock is taken before the run is queued, so that its answer cannot remove it from `open` before it is
+        // there.
         let mut open = lock(&shared.open);
         open.insert(run.number, Batch::join(shared, object, pending));
         Ok(())

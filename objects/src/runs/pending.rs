@@ -22,7 +22,8 @@ pub(super) struct Pending {
     pub trace: RunTrace,
     /// When its last attempt began.
     pub began: Option<Instant>,
-    /// The method with its decoded arguments, for the first attempt. That consumes them, so a later one decodes them again.
+    /// The method with its decoded arguments, for the first attempt. That consumes them, so a later one decodes them
+    /// again.
     bound: Option<Bound>,
     /// Counts the run as waiting, until its first attempt.
     waiting: Option<Waiting>,
@@ -148,8 +149,8 @@ impl Pending {
 
     /// The run's number and outcome, if its commit must store them.
     ///
-    /// A call that changed nothing can simply run again, so its outcome is stored only if the run asks for that. A message
-    /// that succeeds always needs its commit, which consumes it.
+    /// A call that changed nothing can simply run again, so its outcome is stored only if the run asks for that. A
+    /// message that succeeds always needs its commit, which consumes it.
     pub fn to_store(&self, ended: &Ended, has_changed: bool) -> Option<(u64, Arc<str>)> {
         let must = has_changed || self.run.keep || (self.run.is_message && ended.failure.is_none());
         match &ended.outcome {

@@ -1,4 +1,5 @@
-//! Runs the attempts of tasks: calls the task's function, drops it if the attempt must stop, and reports how it has ended.
+//! Runs the attempts of tasks: calls the task's function, drops it if the attempt must stop, and reports how it has
+//! ended.
 
 use super::{Task, TaskDefinition};
 use crate::cache::Cache;

@@ -138,8 +138,8 @@ impl<T, A, R> TaskDefinition<T, A, R> {
         self.signature.name()
     }
 
-    /// The definition for `leasehold-objects-calls`. Fails if an option is out of range, or if `then` or `on_failure` is
-    /// not among the served `methods` of the task's kind.
+    /// The definition for `leasehold-objects-calls`. Fails if an option is out of range, or if `then` or `on_failure`
+    /// is not among the served `methods` of the task's kind.
     pub(crate) fn checked(&self, methods: &Table) -> Result<calls::TaskDefinition, Error> {
         let own = self.kind().name();
         let served = |field: &str, (kind, name): MethodName| {

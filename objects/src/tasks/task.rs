@@ -24,7 +24,8 @@ impl<T> Task<T> {
         Self { calls, id: attempt.id.to_string().into(), attempt, state: PhantomData }
     }
 
-    /// The task's id. It is the same in every attempt, so it can be the idempotency key of a request to another service.
+    /// The task's id. It is the same in every attempt, so it can be the idempotency key of a request to another
+    /// service.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id

@@ -26,7 +26,8 @@ pub(crate) struct Draft {
     sends: Vec<Outgoing>,
     /// The timers and tasks that have a name. `None` stands for a cancel.
     timers: BTreeMap<Arc<str>, Option<Outgoing>>,
-    /// Every name that was cancelled, even if it was set again later. Only a cancel stops the `then` of an earlier task.
+    /// Every name that was cancelled, even if it was set again later. Only a cancel stops the `then` of an earlier
+    /// task.
     cancelled: BTreeSet<Arc<str>>,
     outputs: Vec<NewOutput>,
     /// How many changes count towards [`MAX_ENTRY_CHANGES`].
@@ -78,8 +79,8 @@ impl Draft {
         Ok(())
     }
 
-    /// Adds a task and its output. The output stays even if the task is cancelled in this commit, so that its readers learn
-    /// of the cancel.
+    /// Adds a task and its output. The output stays even if the task is cancelled in this commit, so that its readers
+    /// learn of the cancel.
     pub fn start_with_output(&mut self, task: Outgoing, output: NewOutput) -> Result<(), TooMuch> {
         // An output counts as two changes of entries.
         self.make_room(2, 0, self.bytes)?;

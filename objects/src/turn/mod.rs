@@ -1,7 +1,8 @@
 //! A turn: one block or method that has an object to itself.
 //!
 //! The turn works on a decoded copy of the state, and collects its other effects in a draft. At its end, the state is
-//! encoded and compared with how it began. So a turn that fails leaves no trace, and one that changes nothing writes nothing.
+//! encoded and compared with how it began. So a turn that fails leaves no trace, and one that changes nothing writes
+//! nothing.
 
 mod changes;
 mod draft;
@@ -242,8 +243,8 @@ impl<T: State> Turn<T> {
         let Base { object, kind, row, .. } = &base;
         let state = object.decode::<T>(&kind.codec, row).inspect_err(|_| object.drop_row())?;
 
-        // The state is encoded again, because the row's text cannot be compared: another program may have written it, and
-        // the order of a map differs from copy to copy.
+        // The state is encoded again, because the row's text cannot be compared: another program may have written it,
+        // and the order of a map differs from copy to copy.
         let before = base.encode(&state)?;
         if row.state.is_none() {
             kind.codec.check_initial(&object.id, &before);

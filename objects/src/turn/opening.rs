@@ -30,7 +30,8 @@ pub(crate) struct Current<'a> {
 impl<'a> Current<'a> {
     /// Waits for the turn, and loads the object. `once` is the turn's idempotency key, if it has one.
     ///
-    /// The request does not enter the shard yet. So if a hand-over refuses it, it counts as not run and can be repeated.
+    /// The request does not enter the shard yet. So if a hand-over refuses it, it counts as not run and can be
+    /// repeated.
     pub async fn wait(
         shards: &'a AnyShards,
         kind: &'a Arc<Declared>,
@@ -102,8 +103,8 @@ impl<'a> Current<'a> {
 
 /// Awaits `work`, which must change nothing, for as long as the shard is served here.
 ///
-/// When a hand-over begins, the request is refused at once, so that it can be repeated at the next owner. A request that has
-/// already entered the shard must not be repeated, so it may wait for half the grace.
+/// When a hand-over begins, the request is refused at once, so that it can be repeated at the next owner. A request
+/// that has already entered the shard must not be repeated, so it may wait for half the grace.
 pub(crate) async fn while_served<T>(
     shards: &AnyShards,
     lease: &Lease,

@@ -1,7 +1,8 @@
 //! Keeps the unknown fields of an entry that a turn reads and puts back.
 //!
-//! A stored entry may have fields that the turn's type does not declare, as after a rollback. Decoding drops them. So the
-//! turn remembers the *origin* of such an entry, its stored text, and adds the fields again when it is put in the same place.
+//! A stored entry may have fields that the turn's type does not declare, as after a rollback. Decoding drops them. So
+//! the turn remembers the *origin* of such an entry, its stored text, and adds the fields again when it is put in the
+//! same place.
 
 use crate::format::{Encoding, Format, json};
 use crate::page::Named;
@@ -22,8 +23,8 @@ type TypeName = &'static str;
 pub(super) struct Origins {
     /// For each entry with unknown fields: its stored text, and the encoding of the value that this was decoded to.
     read: BTreeMap<Location, BTreeMap<TypeName, (Encoded, Encoding)>>,
-    /// The same entries by the fingerprint of their known fields: where each was read, and which fields are unknown. This
-    /// recognises a copy that is put elsewhere, so that its loss of those fields can be reported.
+    /// The same entries by the fingerprint of their known fields: where each was read, and which fields are unknown.
+    /// This recognises a copy that is put elsewhere, so that its loss of those fields can be reported.
     contents: BTreeMap<(TypeName, u64), (Location, Lost)>,
     /// The places that the turn has deleted. What is put there afterwards is a new entry, even if it looks like a copy.
     deleted: BTreeSet<Location>,

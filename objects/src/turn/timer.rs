@@ -34,8 +34,8 @@ impl Timer {
         Self { time: Time::After(delay), name: None }
     }
 
-    /// Names the timer. It then replaces the object's timer or task of that name, and [`Turn::cancel`](crate::Turn::cancel)
-    /// can remove it. A name has 1 to 256 bytes and no NUL character.
+    /// Names the timer. It then replaces the object's timer or task of that name, and
+    /// [`Turn::cancel`](crate::Turn::cancel) can remove it. A name has 1 to 256 bytes and no NUL character.
     pub fn name(self, name: impl AsRef<str>) -> Self {
         Self { name: Some(name.as_ref().into()), ..self }
     }

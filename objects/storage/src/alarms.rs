@@ -60,7 +60,8 @@ struct Reading {
 }
 
 impl Reading {
-    /// The shard's number, and how many rows to read so that `wanted` alarms are left beside the running and marked ones.
+    /// The shard's number, and how many rows to read so that `wanted` alarms are left beside the running and marked
+    /// ones.
     fn limit(&self, wanted: usize) -> (u32, u32) {
         let rows = self.running.len() + self.marks.count_marked() + wanted;
         (self.marks.lease().shard(), u32::try_from(rows).unwrap_or(u32::MAX))
@@ -228,7 +229,8 @@ impl Schedule {
         Ok(due)
     }
 
-    /// Reports the alarms that have failed before, so that a new owner shows them without waiting for their next failure.
+    /// Reports the alarms that have failed before, so that a new owner shows them without waiting for their next
+    /// failure.
     fn note_failing(&self, storage: &Storage, leases: &[Lease], alarms: &[Alarm]) {
         for alarm in alarms.iter().filter(|alarm| alarm.failures > 0) {
             if let Some(lease) = leases.iter().find(|lease| lease.shard() == alarm.shard) {

@@ -144,7 +144,8 @@ impl<C: Call> Batches<C> {
         Self(partitions::stores(store).iter().map(start).collect())
     }
 
-    /// Sends `call` to the partition of `shard`, and awaits its answer. It is not sent after the deadline or the lease's end.
+    /// Sends `call` to the partition of `shard`, and awaits its answer. It is not sent after the deadline or the
+    /// lease's end.
     pub async fn call(
         &self,
         shard: u32,
@@ -218,7 +219,8 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
             };
 
             match answers {
-                // One call may have failed them all, by a value that the database refuses or by a lock. Halving finds it.
+                // One call may have failed them all, by a value that the database refuses or by a lock. Halving finds
+                // it.
                 _ if may_be_one_call && part.len() > 1 => {
                     let second_half = part.split_off(part.len() / 2);
                     parts.push(second_half);

@@ -1,4 +1,5 @@
-//! Connects to the database. A process does so before it joins the cluster, so that it takes no shard which it cannot serve.
+//! Connects to the database. A process does so before it joins the cluster, so that it takes no shard which it cannot
+//! serve.
 
 use crate::{AnyShards, Error, Storage, limits};
 use futures::FutureExt;
@@ -94,7 +95,8 @@ pub struct Database {
 }
 
 impl Database {
-    /// A database for a test. It is not checked for restores, because those checks would use up the faults that a test plans.
+    /// A database for a test. It is not checked for restores, because those checks would use up the faults that a test
+    /// plans.
     #[must_use]
     pub fn for_test(store: Arc<dyn ObjectStore>) -> Self {
         Self { store, settings: Settings::new(String::new()), looks_for_restores: false }

@@ -169,8 +169,8 @@ impl Storage {
         Ok(Request::new(self, lease, id, 0, self.deadline())?.page(span, values).await?.0)
     }
 
-    /// A page of the entries of `range`, as they are after `changes`. It may have fewer than the limit, but is empty only if
-    /// none are left.
+    /// A page of the entries of `range`, as they are after `changes`. It may have fewer than the limit, but is empty
+    /// only if none are left.
     pub async fn entries(
         self: &Arc<Self>,
         object: (&Lease, &ObjectId),

@@ -1,7 +1,8 @@
 //! Shows the alarms that keep failing in `status`, and carries out an operator's retry.
 //!
-//! The database has no index of failing alarms. An owner learns of one when it fails, or when a read of due alarms returns
-//! it. From then on the owner reads that row regularly, so the problem disappears with the alarm, whoever clears that.
+//! The database has no index of failing alarms. An owner learns of one when it fails, or when a read of due alarms
+//! returns it. From then on the owner reads that row regularly, so the problem disappears with the alarm, whoever
+//! clears that.
 
 use crate::problems::{self, Shown};
 use crate::{Change, Commit, Error, Evidence, ObjectId, Storage, lock};

@@ -1,7 +1,7 @@
 //! Makes a message take effect once when its row is in another partition than its receiver.
 //!
-//! Within one partition, the receiver's commit deletes the message's row. Across partitions, no transaction can do that. So
-//! the commit stores the message's id in the receiver's *inbox* instead, and the row is deleted afterwards.
+//! Within one partition, the receiver's commit deletes the message's row. Across partitions, no transaction can do
+//! that. So the commit stores the message's id in the receiver's *inbox* instead, and the row is deleted afterwards.
 //!
 //! | Step | If the process crashes or the shard moves after it |
 //! | --- | --- |
@@ -156,7 +156,8 @@ impl Inbox {
 impl Storage {
     /// Reads a message to `receiver`, and up to `successors` messages that follow it from the same sender.
     ///
-    /// `message` is the sender's shard and the message's id. The result is empty if it has taken effect, or is cancelled.
+    /// `message` is the sender's shard and the message's id. The result is empty if it has taken effect, or is
+    /// cancelled.
     ///
     /// # Errors
     /// The sender must deliver the message again. That also holds for [`acknowledge`](Self::acknowledge).
@@ -241,7 +242,8 @@ impl Storage {
 
     /// Sweeps one page of ids. Returns its last id if the page is full, so that more may follow.
     ///
-    /// `silent` collects the senders' partitions that have not answered. The rest of the sweep does not wait for them again.
+    /// `silent` collects the senders' partitions that have not answered. The rest of the sweep does not wait for them
+    /// again.
     async fn sweep_page(
         self: &Arc<Self>,
         partition: &Partition,
@@ -264,8 +266,8 @@ impl Storage {
             if is_gone.is_err() {
                 silent.insert(self.partition_of(message.sender_shard));
             }
-            // The fence is read after the pin. A commit that got no answer retires its fence before it drops its pin, so
-            // a fence that is found here shuts that commit out.
+            // The fence is read after the pin. A commit that got no answer retires its fence before it drops its pin,
+            // so a fence that is found here shuts that commit out.
             if is_gone == Ok(true)
                 && !self.inbox.is_pinned(message)
                 && let Some(fence) = self.served(message.shard).and_then(|lease| self.shard(&lease).fence())

@@ -1,10 +1,11 @@
 //! Loads and commits objects, so that only the present owner of a shard can change them.
 //!
-//! `leasehold-objects` and the holder (`shard-executor hold`) share this crate. It caches nothing, and is not a public API.
+//! `leasehold-objects` and the holder (`shard-executor hold`) share this crate. It caches nothing, and is not a public
+//! API.
 //!
-//! The database has a *record* of each shard. An owner *acquires* the shard by writing its *fence* there: its epoch, and a
-//! *generation* that rises with each acquisition. Every read and write carries the fence, and the database refuses one
-//! whose fence is outdated. A commit's *base* identifies the row on which its turn began.
+//! The database has a *record* of each shard. An owner *acquires* the shard by writing its *fence* there: its epoch,
+//! and a *generation* that rises with each acquisition. Every read and write carries the fence, and the database
+//! refuses one whose fence is outdated. A commit's *base* identifies the row on which its turn began.
 //!
 //! ```text
 //! load, commit ─▶ request ─ waits for ─▶ shard (one task acquires its fence)
@@ -198,8 +199,8 @@ impl Storage {
         (&self.store, &self.namespace)
     }
 
-    /// Has `observer` called with each shard whose messages and timers must be read, as when the shard was acquired or the
-    /// database has lost commits.
+    /// Has `observer` called with each shard whose messages and timers must be read, as when the shard was acquired or
+    /// the database has lost commits.
     ///
     /// # Panics
     /// At the second call.
@@ -218,7 +219,8 @@ impl Storage {
         Instant::now() + self.timeout
     }
 
-    /// Reads an object. A write that has already returned, or one of an earlier owner, cannot change the row afterwards.
+    /// Reads an object. A write that has already returned, or one of an earlier owner, cannot change the row
+    /// afterwards.
     ///
     /// # Errors
     /// Every method that takes a lease fails with [`Error::TurnCancelled`] if that lease is over.

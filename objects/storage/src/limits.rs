@@ -1,4 +1,5 @@
-//! The limits of what may be stored, and their checks. Names and keys together must fit into one entry of a PostgreSQL index.
+//! The limits of what may be stored, and their checks. Names and keys together must fit into one entry of a PostgreSQL
+//! index.
 
 use crate::Error;
 use leasehold_persistence::objects::effects::Effects;

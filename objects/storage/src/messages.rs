@@ -1,4 +1,5 @@
-//! Reads and changes the rows of single messages, in batches. A *note* is a small change, such as a new count of crash marks.
+//! Reads and changes the rows of single messages, in batches. A *note* is a small change, such as a new count of crash
+//! marks.
 
 use crate::batches::{Answers, Batches, Call};
 use crate::limits::MAX_VALUE_BYTES;

@@ -74,7 +74,8 @@ impl StorageMetrics {
         metrics
     }
 
-    /// Starts the alarm gauges of `kind` at 0, so that an alert can tell "none" from "unknown". Returns the backlog's gauge.
+    /// Starts the alarm gauges of `kind` at 0, so that an alert can tell "none" from "unknown". Returns the backlog's
+    /// gauge.
     pub fn add_alarms(&self, kind: &Arc<str>) -> Gauge {
         let families = [&self.alarm_backlog, &self.alarms_slow, &self.alarms_stopped];
         let [backlog, ..] = families.map(|family| family.get_or_create(&[("kind", kind.clone())]).clone());

@@ -1,7 +1,7 @@
 //! Spreads shards over the partitions of the database, and keeps a failing partition from holding up the others.
 //!
-//! A partition is *away* while the regular checks of its shards fail or hang. A database without partitions is treated as
-//! a single partition that is never away.
+//! A partition is *away* while the regular checks of its shards fail or hang. A database without partitions is treated
+//! as a single partition that is never away.
 
 use crate::restores::Checks;
 use crate::{Storage, StoreError};

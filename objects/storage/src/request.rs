@@ -1,7 +1,7 @@
 //! One load or commit of an object, which is tried again until its deadline.
 //!
-//! Each attempt waits for the shard's fence, and goes to the database in a batch. The table in the crate's documentation
-//! says what follows each kind of failure.
+//! Each attempt waits for the shard's fence, and goes to the database in a batch. The table in the crate's
+//! documentation says what follows each kind of failure.
 
 use super::Storage;
 use super::shard::{self, Shard};
@@ -22,7 +22,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// The limit for the total size of all requests under way. Each counts as [`SMALL_BYTES`] at least.
 pub(super) const MAX_BYTES: usize = 256 << 20;
-/// The most bytes that a first read returns, which bounds the memory of a batch. A larger value is read again, with its size.
+/// The most bytes that a first read returns, which bounds the memory of a batch. A larger value is read again, with its
+/// size.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
 
 /// The rows of each sort that one statement erases.
@@ -76,7 +77,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Reads a page of entries, and says whether more may follow. With `values`, the page ends where it would get too large.
+    /// Reads a page of entries, and says whether more may follow. With `values`, the page ends where it would get too
+    /// large.
     pub async fn page(&mut self, span: &Span, values: bool) -> Result<(Page, bool), Error> {
         let mut max_bytes = if values { SMALL_BYTES } else { 0 };
         loop {
@@ -213,7 +215,8 @@ impl<'a> Request<'a> {
         if let Some(effects) = &commit.effects {
             let is_stored = self.read(Wanted::Outcome(effects.receipt_id())).await.ok()?.state.is_some();
             if is_stored && effects.receipt_outcome.is_some() {
-                // The receipt is a call's outcome, which another attempt of that call may have stored. So check the row too.
+                // The receipt is a call's outcome, which another attempt of that call may have stored. So check the row
+                // too.
                 let is_applied = self.looks_applied(commit).await? && !self.shard.has_forked_since(generation);
                 return if is_applied { Some(true) } else { None };
             }

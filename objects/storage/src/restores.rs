@@ -1,12 +1,12 @@
 //! Notices that the database has *gone back*: it was restored from a backup, or a failover has lost commits.
 //!
-//! The cached objects are then newer than their rows, and must be dropped. To notice that, each shard's record has a count
-//! of writes, and the owner keeps the same count in memory. Each batch of writes raises the count of one of its shards,
-//! and so does each new generation. The database refuses reads and writes if the record's count is below the owner's. The
-//! owner then acquires the shard again, and sees the lower count in the answer.
+//! The cached objects are then newer than their rows, and must be dropped. To notice that, each shard's record has a
+//! count of writes, and the owner keeps the same count in memory. Each batch of writes raises the count of one of its
+//! shards, and so does each new generation. The database refuses reads and writes if the record's count is below the
+//! owner's. The owner then acquires the shard again, and sees the lower count in the answer.
 //!
-//! A batch counts in one record only, so that few rows change. A loss in any record therefore concerns all shards of its
-//! partition. A regular *check* reads each record, so that an idle process notices a loss too. The checks also show
+//! A batch counts in one record only, so that few rows change. A loss in any record therefore concerns all shards of
+//! its partition. A regular *check* reads each record, so that an idle process notices a loss too. The checks also show
 //! whether a partition is away.
 
 use super::Storage;
@@ -36,8 +36,8 @@ pub(super) struct Checks {
     /// Whether a record was found with too low a count, so that a restore must be announced.
     is_noticed: AtomicBool,
     noticed: Notify,
-    /// Whether a write is counted in none of this process's records, as when the shard that counted it has left. Its loss
-    /// would go unnoticed, so the next check counts a new write.
+    /// Whether a write is counted in none of this process's records, as when the shard that counted it has left. Its
+    /// loss would go unnoticed, so the next check counts a new write.
     has_lost_a_count: AtomicBool,
 }
 

@@ -1,7 +1,8 @@
 //! Keeps one shard acquired in the database, for as long as this process has its lease.
 //!
 //! Reads and writes need the shard's fence. When a request can no longer trust the fence, as after a write without an
-//! answer, it *retires* the fence. One task then acquires the next generation, which shuts out all writes under the old one.
+//! answer, it *retires* the fence. One task then acquires the next generation, which shuts out all writes under the old
+//! one.
 
 use super::Storage;
 use super::marks::Histories;
@@ -56,7 +57,8 @@ pub(super) struct Shard {
     pub since_ms: i64,
     /// The kinds whose entries were read. Their commits may be built on more than the row.
     pub kinds_with_entries: Mutex<HashSet<Arc<str>>>,
-    /// The last generation that was acquired on a server which had never seen the generation before, as after a failover.
+    /// The last generation that was acquired on a server which had never seen the generation before, as after a
+    /// failover.
     forked_at: AtomicU64,
     /// The fence has generation 0 until the shard is first acquired.
     last: watch::Sender<Last>,
@@ -131,7 +133,8 @@ impl Shard {
         lock(&self.failure).clone().unwrap_or_else(|| "the database has not answered".to_owned())
     }
 
-    /// Gives up the fence `used`, unless it is replaced already. Once the next is acquired, no write under `used` can land.
+    /// Gives up the fence `used`, unless it is replaced already. Once the next is acquired, no write under `used` can
+    /// land.
     pub fn retire(&self, used: &Fence) {
         self.last.send_if_modified(|last| {
             if last.fence.generation != used.generation || last.is_retired {
@@ -174,7 +177,8 @@ impl Shard {
         }
     }
 
-    /// Writes `fence` into the shard's record. Returns the record's count of writes, or fails with the epoch of another owner.
+    /// Writes `fence` into the shard's record. Returns the record's count of writes, or fails with the epoch of another
+    /// owner.
     ///
     /// It tries for as long as the database is away, so that an outage moves no shard.
     async fn acquire(&self, storage: &Storage, fence: &Fence) -> Result<u64, u64> {

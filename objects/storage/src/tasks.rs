@@ -71,10 +71,11 @@ impl Storage {
         }
     }
 
-    /// Changes a task's record by compare-and-swap. It tries for as long as the database is away, so the caller must bound it.
+    /// Changes a task's record by compare-and-swap. It tries for as long as the database is away, so the caller must
+    /// bound it.
     ///
-    /// Returns `false` if the task has another record, or is gone. That also happens if an earlier try has ended the task,
-    /// and its answer was lost.
+    /// Returns `false` if the task has another record, or is gone. That also happens if an earlier try has ended the
+    /// task, and its answer was lost.
     ///
     /// # Errors
     /// The database refuses a value.

@@ -83,8 +83,8 @@ impl Storage {
         Ok(is_held)
     }
 
-    /// Ends the pause of each failing message of `routine` that was sent from this process's shards. Returns whether there
-    /// was any.
+    /// Ends the pause of each failing message of `routine` that was sent from this process's shards. Returns whether
+    /// there was any.
     pub async fn retry_failing(&self, routine: &Routine, deadline: Instant) -> Result<bool, Error> {
         // The partitions that are away come last, because the first failure ends the retry.
         let mut shards = self.held();

@@ -1,9 +1,9 @@
 //! The circuit breaker: postpones a *routine* that crashes processes under many keys. A routine is the messages of one
 //! method, or the alarms of one kind.
 //!
-//! Crash marks stop one key after five crashes, which is too slow if every key crashes. So suspicious runs of a routine are
-//! recorded in the database before they begin, as *trials*. When trials of several keys have crashed, the routine is *held*.
-//! [`rules`] decides, [`stored`] shares the state among the executors, and [`holds`] serves the operator.
+//! Crash marks stop one key after five crashes, which is too slow if every key crashes. So suspicious runs of a routine
+//! are recorded in the database before they begin, as *trials*. When trials of several keys have crashed, the routine
+//! is *held*. [`rules`] decides, [`stored`] shares the state among the executors, and [`holds`] serves the operator.
 //!
 //! | When | Then |
 //! | --- | --- |
@@ -44,7 +44,8 @@ const UNUSABLE_FOR: Duration = Duration::from_secs(60);
 pub(super) struct Breakers {
     stored: Stored,
     routines: Mutex<HashMap<Routine, Arc<Local>>>,
-    /// Locked during the head start of a routine that has crashed before, so that no routine is blamed for another's crash.
+    /// Locked during the head start of a routine that has crashed before, so that no routine is blamed for another's
+    /// crash.
     alone: Arc<AsyncMutex<()>>,
     unusable_since: Mutex<Option<Instant>>,
     /// The tasks that show holds in `status`.
@@ -171,7 +172,8 @@ impl Admission {
                 Verdict::RunAsTrial => max_age = Duration::ZERO,
             }
 
-            // The work must run as a trial. It can begin one unless the previous trial has crashed or is in its head start.
+            // The work must run as a trial. It can begin one unless the previous trial has crashed or is in its head
+            // start.
             if self.has_crashed(breaker.running()).await.map_err(Refusal::Store)? {
                 storage.swap_breaker(routine, &known, |it| it.note_crash(now)).await.map_err(Refusal::Store)?;
             } else if !breaker.is_taken(now) {
@@ -219,7 +221,8 @@ impl Admission {
         Ok(epochs.iter().any(|(shard, epoch)| *shard == running.shard && *epoch > running.epoch))
     }
 
-    /// Spawns the task that stores the end of a recorded trial. It keeps `locks` until the trial or its head start is over.
+    /// Spawns the task that stores the end of a recorded trial. It keeps `locks` until the trial or its head start is
+    /// over.
     fn begin(&self, head_start: Duration, locks: [Option<OwnedMutexGuard<()>>; 2]) -> Trial {
         let own = self.clone();
         let release = self.lease.delay_release();

@@ -58,7 +58,8 @@ struct Hold {
     since: i64,
     /// The pause of the work that is held.
     held: Pause,
-    /// The pause of the work that fell due after `since`. `None` once such work has succeeded, and needs no more trials.
+    /// The pause of the work that fell due after `since`. `None` once such work has succeeded, and needs no more
+    /// trials.
     later: Option<Pause>,
 }
 

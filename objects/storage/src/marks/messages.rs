@@ -1,8 +1,9 @@
-//! Crash marks of messages. They are counted in the message's own row, and follow the same [`rules`] as those of alarms.
+//! Crash marks of messages. They are counted in the message's own row, and follow the same [`rules`] as those of
+//! alarms.
 //!
 //! Marking every message would cost a write each. But a message that has crashed an owner must have been due before the
-//! next owner took the receiver's shard. So a message is marked only if it was due by then, has marks already, or runs as
-//! a trial of the circuit breaker.
+//! next owner took the receiver's shard. So a message is marked only if it was due by then, has marks already, or runs
+//! as a trial of the circuit breaker.
 
 use super::rules::{self, Verdict};
 use crate::breaker::{Admission, Refusal, Trial};
@@ -13,7 +14,8 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-/// The stored mark of a running message. If it is dropped without [`end`](Self::end), the mark stays and counts as a crash.
+/// The stored mark of a running message. If it is dropped without [`end`](Self::end), the mark stays and counts as a
+/// crash.
 pub struct MessageMark {
     storage: Arc<Storage>,
     sender_shard: u32,
@@ -26,7 +28,8 @@ pub struct MessageMark {
 }
 
 impl Storage {
-    /// Waits until the circuit breaker of its method lets a message or a task run. Returns a trial if it must run as one.
+    /// Waits until the circuit breaker of its method lets a message or a task run. Returns a trial if it must run as
+    /// one.
     ///
     /// `marks` is its count of crash marks, or `None` if it cannot have crashed an earlier owner.
     ///

@@ -1,8 +1,8 @@
 //! Crash marks: finds the alarm or message that keeps crashing its process, and stops it.
 //!
 //! An alarm that crashes its process is still due afterwards, so it would crash one owner of its shard after another. A
-//! crashed process cannot report what it was running. So the owner stores a *mark* for the key before the run, and removes
-//! it after the run. A mark that the next owner finds means that the run was under way during a crash.
+//! crashed process cannot report what it was running. So the owner stores a *mark* for the key before the run, and
+//! removes it after the run. A mark that the next owner finds means that the run was under way during a crash.
 //!
 //! Two writes for every alarm would be too costly, so alarms are marked only after a crash:
 //!
@@ -145,7 +145,8 @@ impl Marks {
         self.history.borrow().count_marked()
     }
 
-    /// If an earlier owner has crashed, watches every key with a pending alarm. This must succeed before any alarm runs.
+    /// If an earlier owner has crashed, watches every key with a pending alarm. This must succeed before any alarm
+    /// runs.
     pub async fn watch_after_crash(&self) -> Result<(), Error> {
         let store = &self.storage.partition(self.lease().shard()).store;
         let namespace = &self.storage.namespace;
@@ -160,8 +161,8 @@ impl Marks {
         }
     }
 
-    /// Stores [`Entry::Begin`] unless it is there, so that the next owner can notice a crash. This must succeed before any
-    /// alarm runs.
+    /// Stores [`Entry::Begin`] unless it is there, so that the next owner can notice a crash. This must succeed before
+    /// any alarm runs.
     pub async fn open(&self) -> Result<(), Error> {
         if *self.history.borrow().opening() == Opening::Begin {
             self.write(Entry::Begin).await?;
@@ -239,7 +240,8 @@ fn scope(shard: &Shard, work: Work, kind: &Arc<str>) -> Result<Scope, Error> {
     Ok(Scope { fence, work, kind: kind.clone() })
 }
 
-/// Reads what earlier owners have left in each scope. If the tables cannot be used, the histories are empty and disabled.
+/// Reads what earlier owners have left in each scope. If the tables cannot be used, the histories are empty and
+/// disabled.
 async fn survey(storage: &Storage, scopes: &[Scope]) -> Result<Vec<History>, Error> {
     if scopes.is_empty() {
         return Ok(Vec::new());
@@ -282,7 +284,8 @@ impl Storage {
         Ok(())
     }
 
-    /// Stops watching up to `limit` keys whose alarms have not run long after they were due. Stopped keys keep their marks.
+    /// Stops watching up to `limit` keys whose alarms have not run long after they were due. Stopped keys keep their
+    /// marks.
     pub(super) async fn remove_expired_marks(&self, store: &dyn ObjectStore, limit: u32) -> Result<u64, Error> {
         if !self.marks.is_usable.load(Ordering::Relaxed) {
             return Ok(0);

@@ -1,4 +1,5 @@
-//! One run of an alarm: [`Marks::admit`] lets it begin, [`Run::mark`] stores its mark, and [`Run::end`] removes the mark.
+//! One run of an alarm: [`Marks::admit`] lets it begin, [`Run::mark`] stores its mark, and [`Run::end`] removes the
+//! mark.
 
 use super::Marks;
 use super::rules::{Ending, Verdict};
@@ -65,7 +66,8 @@ impl Run {
         self.marks.history.borrow().marks(&self.key)
     }
 
-    /// Waits for the circuit breaker, and stores a mark if the key is watched. The alarm must not run unless this succeeds.
+    /// Waits for the circuit breaker, and stores a mark if the key is watched. The alarm must not run unless this
+    /// succeeds.
     pub async fn mark(&mut self, due: i64) -> Result<(), Refusal> {
         let Marks { storage, history, work, kind, .. } = &self.marks;
         let (entry, crashes) = {
