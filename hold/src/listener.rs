@@ -80,7 +80,9 @@ impl Listener {
     fn remove_files(&self) {
         // What cannot be removed does no harm: the next holder takes it over.
         drop(fs::remove_file(&self.path));
-        if let (Mode::Child, Some(folder)) = (self.mode, self.path.parent()) {
+        if self.mode == Mode::Child
+            && let Some(folder) = self.path.parent()
+        {
             drop(fs::remove_file(self.identity_file()));
             drop(fs::remove_file(crate::predecessor::path(&self.identity_file())));
             drop(fs::remove_dir(folder));

@@ -10,7 +10,8 @@
 //! }
 //!
 //! # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let (cluster, hour) = (TestShards::new((), 1), Duration::from_secs(3600));
+//! let hour = Duration::from_secs(3600);
+//! let cluster = TestShards::new((), 1);
 //! cluster.assign(0).await?;
 //! let test = TestStore::start(&cluster.shards()).await;
 //! let carts = test.store().objects::<u32>("cart")?;

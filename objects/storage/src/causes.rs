@@ -33,7 +33,9 @@ pub(super) async fn report_clock(store: &dyn ObjectStore, report: &Reporter) {
         match store.now_ms().await {
             Ok(database_ms) => {
                 let problem = database_ms.and_then(|it| wrong_clock(asked..=unix_ms(SystemTime::now()), it));
-                if let (None, Some(Problem { what, advice, .. })) = (&shown, &problem) {
+                if shown.is_none()
+                    && let Some(Problem { what, advice, .. }) = &problem
+                {
                     tracing::warn!("{what} on this machine: {advice}");
                 }
                 shown = problem.map(report);
