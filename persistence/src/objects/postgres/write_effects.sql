@@ -12,7 +12,8 @@
 --   For each message or timer to send:
 --     $25 n; $26 id; $27 and $28 the receiver's kind and key; $29 method; $30 arguments; $31 due time in ms;
 --     $32 `nth`, its position among the commit's messages to that receiver, or 0 for a timer; $33 a timer's name;
---     $34 trace; $35 the largest backlog that its pair may have; $45 the position of its pair in $46, or NULL for a timer
+--     $34 trace; $35 the largest backlog that its pair may have;
+--     $45 the position of its pair in $46, or NULL for a timer
 --   For each name of timers to cancel or replace:
 --     $36 n; $37 the name; $50 whether the results of ended tasks stay
 --   For each outcome or receipt:
