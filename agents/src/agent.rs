@@ -329,7 +329,7 @@ impl Agent {
 
     /// The archiver, if this agent's entries are written straight to the archive layer.
     fn straight_archiver(&self) -> Option<&Archiver> {
-        self.around.archiver.as_ref().filter(|_| self.durability == Durability::Ephemeral)
+        if self.durability == Durability::Ephemeral { self.around.archiver.as_ref() } else { None }
     }
 
     /// Appends to the layer that the agent's type asks for, or to the primary layer if there is no archive.

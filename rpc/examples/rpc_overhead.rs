@@ -41,10 +41,13 @@ impl Manager for Ready {
 
 /// Calls per second of 64 callers, for two seconds.
 async fn rate<F: Future<Output = ()> + Send>(call: impl Fn(usize) -> F + Clone + Send + Sync + 'static) -> f64 {
-    let (done, start) = (Arc::new(AtomicU64::new(0)), Instant::now());
+    let done = Arc::new(AtomicU64::new(0));
+    let start = Instant::now();
+
     let callers: Vec<_> = (0..64)
         .map(|caller| {
-            let (call, done) = (call.clone(), Arc::clone(&done));
+            let call = call.clone();
+            let done = Arc::clone(&done);
             tokio::spawn(async move {
                 while start.elapsed() < Duration::from_secs(2) {
                     call(caller).await;
@@ -53,6 +56,7 @@ async fn rate<F: Future<Output = ()> + Send>(call: impl Fn(usize) -> F + Clone +
             })
         })
         .collect();
+
     for caller in callers {
         caller.await.unwrap();
     }
@@ -84,24 +88,31 @@ async fn main() {
     grant.set.shards = support::holdings(&shards);
     let mut renewal = support::renewal();
     renewal.claim.shards = support::holdings(&shards);
+
     let (bare_listener, bare_address) = support::listener().await;
     tokio::spawn(BareServer::new(&grant, &table()).serve(bare_listener, std::future::pending()));
     let (listener, address) = support::listener().await;
     let api: Arc<dyn Manager> = Arc::new(Ready(grant, Arc::new(table())));
     tokio::spawn(ManagerServer::new(api).serve(listener, std::future::pending()));
+
     let bare: Arc<Vec<_>> = Arc::new((0..64).map(|_| BareClient::dial(&bare_address)).collect());
     let ours: Arc<Vec<_>> = Arc::new((0..64).map(|_| ManagerClient::new(Dialer::tcp().dial(&address))).collect());
     let renewal = Arc::new(renewal);
+
     for _ in 0..3 {
-        let (clients, message) = (Arc::clone(&bare), Arc::clone(&renewal));
+        let clients = Arc::clone(&bare);
+        let message = Arc::clone(&renewal);
         let baseline = rate(move |at| {
-            let (clients, message) = (Arc::clone(&clients), Arc::clone(&message));
+            let clients = Arc::clone(&clients);
+            let message = Arc::clone(&message);
             async move { clients[at].renew(&message).await.unwrap() }
         })
         .await;
-        let (clients, message) = (Arc::clone(&ours), Arc::clone(&renewal));
+        let clients = Arc::clone(&ours);
+        let message = Arc::clone(&renewal);
         let value = rate(move |at| {
-            let (clients, message) = (Arc::clone(&clients), Arc::clone(&message));
+            let clients = Arc::clone(&clients);
+            let message = Arc::clone(&message);
             async move { clients[at].renew(Renewal::clone(&message)).await.map(drop).unwrap() }
         })
         .await;

@@ -101,7 +101,7 @@ impl PostgresClusterStore {
         } else {
             JoinSet::new()
         };
-        let store = Self::owning(server, cluster, (lock, title), write_connection, &runtime);
+        let store = Self::owning(server, cluster, lock, title, write_connection, &runtime);
         Ok(Self { _promotions: promotions, ..store })
     }
 
@@ -110,7 +110,8 @@ impl PostgresClusterStore {
     pub(crate) fn owning(
         server: Arc<Server>,
         cluster: &ClusterName,
-        (lock, title): (LockHandle, Title),
+        lock: LockHandle,
+        title: Title,
         connection: PgConnection,
         runtime: &Handle,
     ) -> Self {

@@ -339,7 +339,7 @@ impl PostgresElections {
             .await
             .map_err(|error| Error::Unavailable(format!("the first heartbeat failed: {error}")))?;
 
-        let store = PostgresClusterStore::owning(Arc::clone(server), cluster, (lock, title), writer, &self.storing);
+        let store = PostgresClusterStore::owning(Arc::clone(server), cluster, lock, title, writer, &self.storing);
         candidacy.won.get_or_init(|| (Arc::new(store), heartbeat));
         Ok(Some(observation::leading(&token, address.clone())))
     }
