@@ -116,8 +116,8 @@ pub struct Unreadable(pub String);
 /// One agent's state. Synchronous and bounded: a method computes for microseconds to milliseconds and does no I/O,
 /// reads no clock and draws no random numbers (what it needs of these comes in the payload).
 pub trait AgentState: Send + 'static {
-    /// What `method` with `payload` comes to. Changes nothing.
     /// Decides the outcome of `method` with `payload`, and changes nothing.
+    fn decide(&self, method: &str, payload: &Value) -> Decision;
 
     /// Applies a stored event to the state.
     ///

@@ -27,8 +27,8 @@ pub struct Busiest(Mutex<Windows>);
 
 #[derive(Debug, Default)]
 struct Windows {
-    /// When the current one began.
     /// When the current window began.
+    began: Option<Instant>,
     current: Window,
     /// The last complete window. It is shared, so that a scrape sorts it without the lock that calls take.
     complete: Arc<Window>,

@@ -3,7 +3,7 @@
 //! The writer may die after any row. So the rows are ordered such that the stored state is valid after *each* of them,
 //! and a successor can lead from it:
 //! 1. New and changed executors. Superseded ones come first, because a name may have only one executor that is not
-//! superseded.
+//!    superseded.
 //! 2. Shards, each in its final form. Their new owners are stored by now, and their former owners still are.
 //! 3. Removed executors, to which no shard refers any more.
 //!

@@ -49,7 +49,8 @@ impl Scope {
     pub(crate) fn record<S: Send + Sync + 'static>(&self, entry: Entry<S>) -> Entry<S> {
         let terms = &entry.lease().0;
         let mut entered = lock(&self.entered);
-        let row = entered.entry(place(&terms.member, terms.shard)).or_insert(Weak::<()>::new());
+        let no_entry = Weak::<()>::new();
+        let row = entered.entry(place(&terms.member, terms.shard)).or_insert(no_entry);
 
         // Share the request's earlier entry, if it is of the same lease.
         let earlier = upgrade::<S>(row);

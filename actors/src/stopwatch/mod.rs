@@ -125,8 +125,9 @@ impl Stopwatch {
         self.update(|state| state.lag = lag);
         self.start();
 
-        let _stop = Stop(self);
+        // The guard is dropped before the work, so that the work's destructors are not measured.
         let mut work = pin!(CURRENT.scope(self.clone(), work));
+        let _stop = Stop(self);
         std::future::poll_fn(|context| {
             self.update(|state| state.is_computing = true);
             let polled = work.as_mut().poll(context);

@@ -198,7 +198,9 @@ impl Server {
                 Err(error) if refused(&error) => {
                     tracing::warn!(%error, "our sessions stay in the pool; restart the pooler")
                 }
-                ended => drop(ended?),
+                ended => {
+                    ended?;
+                }
             }
         }
 

@@ -45,8 +45,8 @@ struct Filled {
     bin: Bin,
     load: f64,
     variance: f64,
-    /// No shard of it has more load.
     /// An upper bound on the load of any one of its shards.
+    greatest: f64,
     /// The load of each shard while they are sorted by it, and empty otherwise.
     loads: Vec<f64>,
     most_shards: usize,
