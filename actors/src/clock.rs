@@ -17,7 +17,7 @@ pub trait Clock: Send + Sync + 'static {
     /// The present instant.
     fn now(&self) -> Tick;
 
-    /// How long the machine has slept in all, as far as [`Clock::now`] has not counted it.
+    /// The total time that the machine has slept and that [`Clock::now`] has left out.
     fn slept(&self) -> Duration {
         Duration::ZERO
     }
@@ -70,7 +70,8 @@ pub struct DebuggingClock {
 }
 
 impl DebuggingClock {
-    /// If more time than this passes between two readings, the process is taken to have been stopped for the rest.
+    /// The most that the clock advances between two readings. If more time has passed, assume that a debugger had
+    /// stopped the process for the excess.
     const LONGEST_STEP: Duration = Duration::from_millis(250);
 
     /// Creates the clock, and a thread that reads it several times in each `LONGEST_STEP` until the clock is dropped.
@@ -125,7 +126,7 @@ impl WallClock {
 }
 
 impl VirtualClock {
-    /// Starts an hour after its origin, so that arithmetic below the start is not clipped.
+    /// Starts an hour after its origin, so that a test can subtract from the present time without reaching zero.
     #[must_use]
     pub fn start() -> Self {
         let hour = Duration::from_secs(3600);

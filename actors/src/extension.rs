@@ -1,7 +1,10 @@
 //! Traits that give the object crates and the holder more access to `leasehold-shards` than a service's API has.
 //!
-//! `leasehold-shards` implements these traits. They are declared in this crate, which it depends on, so that it exports
-//! only what a service needs.
+//! `leasehold-shards` implements these traits. They are declared here, in a crate that it depends on, so that its own
+//! exports stay limited to what a service needs.
+//!
+//! A *unit* is the `shard-manager up` or `dev` process that runs a service. The *holder* is a helper process that keeps
+//! the lease for an application in another language, and *delegates* the shards to that application.
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -110,7 +113,8 @@ pub trait Membership<L, R>: Send + Sync {
     /// The refusal to give a call to `shard` that has not run.
     fn refusal(&self, shard: u32) -> R;
 
-    /// The leases of the shards that are loaded, now and until the process has left. A lease may come twice.
+    /// The leases of the shards that are loaded, now and until the process has left. The stream may yield the same
+    /// lease twice.
     fn loaded(&self) -> BoxStream<'static, L>;
 
     /// The timeline of PostgreSQL on which this process was granted its lease, if the managers have one.
@@ -125,13 +129,13 @@ pub trait Membership<L, R>: Send + Sync {
     /// This process's registration, for as long as it waits for its unit to admit it.
     fn awaiting_admission(&self) -> Option<Owner>;
 
-    /// Tells the unit to warn that the service waits for a call before it listens.
+    /// Makes the unit warn that the service is waiting for one of its own calls before it has begun to listen.
     fn report_early_call(&self);
 
     /// Reports problems of the whole process, which it may have without any shard.
     fn reporter(&self) -> Reporter;
 
-    /// Waits until the process begins to leave. Returns for how long work that holds no shard may then go on.
+    /// Waits until the process begins to leave. Returns how much longer work that holds no shard may continue.
     fn leaving(&self) -> BoxFuture<'static, Duration>;
 
     /// Delays the return of `Shards::leave`, and keeps quotas usable, until the result is dropped. The shards are handed
@@ -165,11 +169,11 @@ impl<L, R> Clone for Box<dyn Membership<L, R>> {
 pub struct Health {
     /// The time that is left of the process's lease.
     pub valid_for: Duration,
-    /// Whether a leader grants, as far as the process knows. A testkit always has one.
+    /// Whether a leader is granting leases, as far as the process knows. Always `true` in a testkit.
     pub has_leader: bool,
     /// Whether the process that shards are delegated to hangs or has ended.
     pub has_failed: bool,
-    /// That process's last heartbeat. It changes about once a second, or more often.
+    /// The last heartbeat of the process that shards are delegated to. It changes about once a second, or more often.
     pub heartbeat: Option<u64>,
 }
 
@@ -187,16 +191,18 @@ pub trait ShardsExt<L, R> {
     /// These shards, without the type of the handler.
     fn membership(&self) -> Box<dyn Membership<L, R>>;
 
-    /// Whether a leader grants, as far as this process knows.
+    /// Whether a leader is granting leases, as far as this process knows.
     fn has_leader(&self) -> bool;
 
-    /// Like `Shards::failed`, and the leader also hears what is known of the failure.
+    /// Like `Shards::failed`, but also reports to the leader what is known of the failure.
     fn failed_with(&self, why: &str, failure: Option<Failure>);
 
-    /// Records the last heartbeat of the process that shards are delegated to. A unit gets it in place of this process's own.
+    /// Records the last heartbeat of the process that shards are delegated to. It is sent to the unit instead of this
+    /// process's own heartbeat.
     fn note_heartbeat(&self, number: u64, stall_timeout: Duration);
 
-    /// Records that process's metrics, as OpenMetrics text. A unit gets them before this process's own.
+    /// Records the metrics of the process that shards are delegated to, as OpenMetrics text. A unit gets that text
+    /// first, followed by this process's own metrics.
     fn note_metrics(&self, text: String);
 }
 
@@ -215,11 +221,11 @@ pub trait LeaseExt {
     #[must_use]
     fn report(&self, problem: Problem) -> impl OpenProblem + use<Self>;
 
-    /// After an orderly hand-over, the release of the shard waits for the result to be dropped, for half a second at most.
+    /// Delays the shard's release after an orderly hand-over until the result is dropped, but by at most half a second.
     #[must_use]
     fn delay_release(&self) -> impl Send + use<Self>;
 
-    /// Runs the service's `work`. While that blocks its thread, the unit gets no heartbeat from this process.
+    /// Runs the service's `work`. While the work blocks its thread, the unit gets no heartbeat from this process.
     fn watched<F: Future + Send>(&self, work: F) -> impl Future<Output = F::Output> + Send;
 
     /// Waits until a hand-over has used half its grace.
@@ -236,15 +242,17 @@ pub trait BuilderExt {
     #[must_use]
     fn program(self, program: String) -> Self;
 
-    /// Takes no shard until the unit at `socket` admits it. With `debugging`, its lease outlasts any breakpoint.
+    /// Makes the process take no shard until the unit at `socket` has admitted it. With `debugging`, the process's
+    /// lease outlasts any breakpoint.
     #[must_use]
     fn in_unit(self, socket: PathBuf, debugging: bool) -> Self;
 
-    /// Tells the unit, if there is one, that the server's process is joining. That holds until the result is dropped.
+    /// Tells the unit, if there is one, which process is joining: the one given to `served_by`. The announcement is
+    /// valid until the result is dropped.
     #[must_use]
     fn announce(&self) -> Option<UnixStream>;
 
-    /// How calls over HTTPS check other executors.
+    /// Sets the TLS settings with which calls over HTTPS verify other executors.
     #[must_use]
     fn service_tls(self, service_tls: ServiceTls) -> Self;
 

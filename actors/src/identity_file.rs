@@ -1,11 +1,13 @@
 //! A locked file with the process's id and lease key, for quick restarts.
 //!
 //! A process that gets the lock knows that the previous process has ended, and can deregister it instead of waiting for
-//! its lease. That proof holds only for the same file under the same kernel, so the record names both. A copy is ignored, and
-//! so is a file on a file system that is not known to be local.
+//! its lease. That proof holds only for the same file under the same kernel, so the record names both. A copy of the
+//! file is ignored. So is a file on a file system that is not known to be local.
 //!
-//! An application can outlive its holder, and a process can go on after it has left the cluster. So a unit makes a second
-//! file, the *alive file*, on which the application keeps a shared lock until it ends.
+//! A free lock does not prove that the application has ended. The application can outlive its *holder*, the helper
+//! process that keeps its lease, and a process can keep running after it has left the cluster. So a *unit*
+//! (`shard-manager up` or `dev`) makes a second file, the *alive file*. The application keeps a shared lock on that
+//! file until it ends.
 //!
 //! A process also loses a lock if it closes the descriptor. So the record names the processes too, and a free lock proves
 //! nothing while its process still runs.
@@ -30,16 +32,17 @@ const RECORD_BYTES: usize = 512;
 
 #[derive(Serialize, Deserialize)]
 struct Record {
-    /// Boot id, device and inode of the file that this was written to.
+    /// The *place* of the file that this record was written to: the boot id, and the file's device and inode.
     place: String,
     executor: ExecutorId,
     lease_key: [u8; 32],
     /// Whether a successor should wait for the lock.
     #[serde(default)]
     leaving: bool,
-    /// The place of the alive file, if the application has locked it. Releases before 0.1.5 do not.
+    /// The place of the alive file, if the application has locked it. Releases before 0.1.5 do not lock it.
     alive_place: Option<String>,
-    /// The process that has locked this file. Releases before 0.1.6 name no process, so their locks alone count.
+    /// The process that has locked this file. Releases before 0.1.6 name no process, so for their records a free lock
+    /// is proof enough.
     writer: Option<ProcessId>,
     /// The process that serves the shards, if it is known. Without a holder, that is the writer.
     application: Option<ProcessId>,
@@ -60,7 +63,8 @@ pub enum Proof {
     Ended(Deregistration),
     /// One of them may still run.
     Alive,
-    /// The locks were not taken, or not on these files under this kernel, or the files are not local.
+    /// Nothing can be proved. Either the locks were never taken, or they were taken on other files or under another
+    /// kernel, or the files are not local.
     Missing,
 }
 
@@ -79,7 +83,8 @@ pub struct IdentityFile {
 impl IdentityFile {
     /// Opens or creates the file, and locks it until this value is dropped.
     ///
-    /// `application` is the PID of the process that serves the shards. Unless it is this process, this one is its holder.
+    /// `application` is the PID of the process that serves the shards. If that is another process, this process is its
+    /// holder.
     ///
     /// # Errors
     /// It cannot be opened, is not private, has other content, or stays locked.
@@ -120,7 +125,7 @@ impl IdentityFile {
         Ok(Self { path: path.to_owned(), file, place, alive_place, writer, application, predecessor })
     }
 
-    /// Records `life`. There is no sync, because the record is void after a reboot.
+    /// Records `life`. The file is not synced to disk, because the record is ignored after a reboot anyway.
     pub fn record(&self, life: &Life) {
         self.write(&Record {
             place: self.place.clone(),
@@ -182,14 +187,16 @@ pub fn prove_end(identity_file: &Path) -> io::Result<Proof> {
 
 /// The executor in the `file` that this process has just locked, if the process that wrote it has ended.
 ///
-/// The recorded application does not count here. It may be replacing its holder, and a holder waits for it separately.
+/// The application in the record may still run, because it may be starting a replacement for its holder. That is not
+/// checked here: the holder waits for the application separately.
 fn find_predecessor(file: &File, place: &str, own: &ProcessId) -> io::Result<Option<Deregistration>> {
     let Some(record) = read(file)? else { return Ok(None) };
     if record.place != place {
         return Ok(None);
     }
 
-    // A process that joins again has unlocked the file itself, after its last callback.
+    // If the writer is this very process, it is joining again. Its earlier executor has ended, because the process
+    // unlocked the file only after that executor's last callback.
     if record.writer.as_ref().is_some_and(|writer| writer != own && writer.may_run_here()) {
         tracing::info!(executor = %record.executor, "an earlier executor's process still runs, so its lease applies");
         return Ok(None);
@@ -207,8 +214,8 @@ fn lock_alive_file(identity_file: &Path, is_holder: bool) -> io::Result<Option<S
     };
     let place = place_of(&opened)?;
 
-    // An application makes the alive file the standard input of its holder. A lock belongs to the open file, so it lasts
-    // until both processes have closed that.
+    // An application makes the alive file the standard input of its holder. A lock belongs to the open file, so it
+    // lasts until both processes have closed the file.
     let file = if is_holder { io::stdin().as_fd().try_clone_to_owned()?.into() } else { opened };
     if place_of(&file)? != place {
         return Ok(None);
@@ -219,7 +226,8 @@ fn lock_alive_file(identity_file: &Path, is_holder: bool) -> io::Result<Option<S
     Ok(Some(place))
 }
 
-/// Names a file under this kernel. Where a lock on the file proves nothing, the name is random, so that no two match.
+/// Identifies a file under this kernel. If a lock on the file would prove nothing, the result is random, so that it
+/// matches no record.
 fn place_of(file: &File) -> io::Result<String> {
     let platform = Platform::current();
     let metadata = file.metadata()?;

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 /// Whether the keys of objects and the names of agents may be labels.
 ///
-/// The setting is an environment variable, so that a unit's application and its holder inherit it. A misspelt value
-/// hides the keys.
+/// The setting is an environment variable, so that a unit's application and its holder inherit it. Any value that is
+/// not empty or a known spelling of "false" hides the keys, so a misspelling reveals nothing.
 #[must_use]
 pub fn shows_keys() -> bool {
     static SHOWS: LazyLock<bool> = LazyLock::new(|| {

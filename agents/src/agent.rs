@@ -118,7 +118,7 @@ impl Surroundings {
     }
 }
 
-/// What an agent tells its `AgentHost`.
+/// An agent's link to its `AgentHost`.
 pub struct Parent {
     /// Where it reports that storage has fenced it.
     pub fenced: Recipient<AgentFenced>,
@@ -128,10 +128,11 @@ pub struct Parent {
     pub has_succeeded: Rc<Cell<bool>>,
 }
 
-/// Who waits for the answer to a job.
+/// The caller that waits for the answer to a job.
 struct Caller {
     reply: ReplyTo,
-    /// A recovery only opens the agent, which proves nothing about its methods.
+    /// Whether the job is a recovery. A recovery only opens the agent, so its success does not show that the agent's
+    /// methods work.
     is_recovery: bool,
 }
 
@@ -144,7 +145,7 @@ pub struct Agent {
     around: Surroundings,
     parent: Parent,
     replies: HashMap<JobId, Caller>,
-    /// What is being asked outside.
+    /// The call to the type's decider that is under way, if there is one.
     consultation: Option<SpawnHandle>,
     quotas: CallQuotas,
 }

@@ -21,7 +21,8 @@ pub(super) struct Archiving {
     policy: Option<ArchivePolicy>,
     /// An index below which the primary layer is known to have no entries.
     primary_from: EntryIndex,
-    /// An end of the oplog, and when it was seen. All entries before that index are at least that old.
+    /// The oplog's next index at some earlier time, and that time. All entries below that index were written by then,
+    /// so this gives their minimum age.
     mark: Option<(EntryIndex, Tick)>,
     under_way: bool,
     /// After a failed move: the earliest time for the next one.

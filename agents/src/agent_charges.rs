@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 const MAX_ATTEMPTS: u32 = 3;
 /// How long charges are remembered: far longer than a router pauses between attempts.
 const KEPT: Duration = Duration::from_secs(60);
-/// The most invocations remembered besides those that have a job.
+/// The most invocations that are remembered. An invocation that still has an unanswered job is kept even beyond this.
 const MAX_KEPT: usize = 256;
 
 /// What the jobs of one invocation share.
@@ -46,7 +46,7 @@ struct Charged {
 }
 
 impl Charged {
-    /// Adds the charges to `refusal`. Routers repeat the result exactly when they would repeat `refusal`.
+    /// Adds the charges to `refusal`. The returned refusal is retried by routers if and only if the original would be.
     fn explain(&self, kind: &str, refusal: Refusal) -> Refusal {
         let amounts: Vec<_> = self.amounts.iter().map(|(name, amount)| format!("{amount} of quota {name}")).collect();
         let attempts = self.attempts;
@@ -60,7 +60,8 @@ impl Charged {
         } else if let Refusal::StoreUnavailable { why } = refusal {
             Refusal::StoreUnavailable { why: format!("{charges}; {why}") }
         } else if let Refusal::Overloaded { .. } | Refusal::QuotaExhausted(_) = refusal {
-            // This refusal has no text for the charges, and alone it would mean that nothing was used.
+            // These refusals have no text field for the charges, and a caller would conclude from them that nothing was
+            // used. So they are wrapped in a refusal that has one.
             let kind = kind.to_owned();
             let why = format!("{charges}; {}; then {refusal}", self.failure());
             let is_final = matches!(&refusal, Refusal::QuotaExhausted(exhausted) if !exhausted.waited);

@@ -18,8 +18,9 @@
 //! any ─ fenced ─▶ Fenced (for good)      any ─ stop ─▶ Stopped
 //! ```
 //!
-//! A method that uses quotas is in `Reserving` before it runs. A type that decides outside is in `Consulting` before it
-//! appends. A deletion goes from `Claiming` or `Idle` through `Deleting` back to `Dormant`.
+//! A method that uses quotas is in `Reserving` before it runs. If a `Decider` outside the agent decides the method, the
+//! agent is in `Consulting` while it waits for that decision. A deletion goes from `Claiming` or `Idle` through
+//! `Deleting` back to `Dormant`.
 
 mod archiving;
 mod deletion;
@@ -63,7 +64,8 @@ pub struct AgentCore {
     next: EntryIndex,
     /// Invocations since the newest snapshot.
     since_snapshot: u32,
-    /// Whether the first entry may stand at any index: after a deletion the indexes go on where the old life ended.
+    /// Whether the first entry of the replay may have any index. An agent that is deleted and created again does not
+    /// start at index 1, but continues after its last index.
     floating: bool,
     /// How many entries are read at a time.
     paging: Paging,
@@ -74,7 +76,8 @@ pub struct AgentCore {
     serial: u64,
     /// The attempts made so far at the store call of the present phase.
     attempts: u32,
-    /// The job whose index in the oplog was taken by another entry. A job is decided anew only once for that.
+    /// The job whose index in the oplog was taken by another entry. Such a job is decided again once. After a second
+    /// conflict, it is refused.
     conflicted: Option<JobId>,
     /// Whether the agent was deleted here, and no invocation has created it again.
     gone: bool,
@@ -86,7 +89,7 @@ pub struct AgentCore {
     costs: Option<Arc<MethodCosts>>,
     /// The job that last waited for a quota, and how often it has let other jobs pass.
     yields: (JobId, u32),
-    /// What its unfinished invocations have cost.
+    /// How much of capacity quotas its unfinished invocations have used.
     charges: Charges,
 }
 
@@ -352,7 +355,7 @@ impl AgentCore {
         if self.since_snapshot >= self.limits.snapshot_every {
             let snapshot = self.entry(&Body::Snapshot(self.state.snapshot()), None);
             if snapshot.body.len() > MAX_BODY {
-                // Tried again only after another `snapshot_every` invocations.
+                // The snapshot is tried again only after another `snapshot_every` invocations.
                 self.since_snapshot = 0;
                 out.push(Effect::SnapshotTooBig(snapshot.body.len()));
             } else {
@@ -425,7 +428,8 @@ impl AgentCore {
             && self.floating
             && entries.is_empty()
         {
-            // The oplog has no entries, because the agent was deleted. Its indexes go on from the claimed one.
+            // The oplog has no entries, because the agent was deleted. New entries continue at the next index that the
+            // claim returned.
             self.next = until;
         }
 
@@ -577,8 +581,8 @@ impl AgentCore {
     fn suspended(&mut self, answer: Result<(), Error>, out: &mut Vec<Effect>) {
         match answer {
             Err(Error::Fenced { recorded, .. }) => self.latch(recorded, None, out),
-            // If the mark was not written, the next owner recovers the agent needlessly, which is harmless. Jobs that
-            // have come meanwhile open the oplog again.
+            // If the agent was not marked as suspended, the next owner recovers the agent needlessly, which is
+            // harmless. Jobs that have come meanwhile open the oplog again.
             Ok(()) | Err(_) => self.phase = Phase::Dormant,
         }
         if !self.queue.is_empty() && self.closing == Some(Closing::Leaving) {

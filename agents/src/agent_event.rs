@@ -15,7 +15,7 @@ use std::time::Duration;
 pub struct AgentLimits {
     /// Invocations that may wait behind the running one.
     pub queue: usize,
-    /// A snapshot goes before the invocation that follows this many without one.
+    /// After this many stored invocations without a snapshot, the next append writes a snapshot first.
     pub snapshot_every: u32,
     /// Idempotency keys kept in memory; older ones are looked up in the store.
     pub recent_keys: usize,
@@ -33,7 +33,7 @@ pub struct ArchivePolicy {
     /// This many of the newest entries stay in the primary layer. Older ones move in batches of a quarter of this number,
     /// but of at most 256.
     pub after_entries: u32,
-    /// Entries that the agent has known for this long are moved, however few they are.
+    /// Entries of this age are moved, however few they are. The age counts from when the running agent first saw them.
     pub after_age: Duration,
 }
 
@@ -43,7 +43,7 @@ impl Default for AgentLimits {
     }
 }
 
-/// Which agent, and who writes for it.
+/// Identifies an agent, and the writer of its oplog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The agent.
@@ -141,7 +141,7 @@ pub enum Event {
     Suspended(Result<(), Error>),
     /// `Delete` came back.
     Deleted(Result<(), Error>),
-    /// `Reserve` came back. After `Consult`: the decider could not reserve a quota.
+    /// `Reserve` came back. An error can also answer `Consult`, if the decider could not reserve a quota.
     Reserved(Result<(), Refusal>),
     /// The attempt of `Consult` has used these amounts of capacities. Its outcome follows.
     Charged(BTreeMap<String, u64>),
@@ -192,16 +192,16 @@ pub enum Effect {
     Answer(JobId, Result<Reply, CallError>),
     /// Report that the store has fenced this writer, with the epoch that it has recorded.
     TellFenced(Option<ShardEpoch>),
-    /// Say that a replay ended, of so many entries.
+    /// Report that a replay has ended, and how many entries it applied.
     Replayed(u64),
-    /// Say that the store has lost acknowledged entries: `known` was to be the next index, `found` is.
+    /// Report that the store has lost acknowledged entries.
     EntriesLost {
         /// The next index, as the store had acknowledged it.
         known: EntryIndex,
         /// The next index as the store has it now.
         found: EntryIndex,
     },
-    /// Say that the state is too big (in bytes) to be kept as a snapshot.
+    /// Report that the state is too big for a snapshot. The value is its size in bytes.
     SnapshotTooBig(usize),
     /// End.
     Stop,
@@ -212,6 +212,6 @@ pub enum Effect {
 pub struct Moment {
     /// The present time, on the clock of the executor's lease.
     pub now: Tick,
-    /// Whether the fence still gives the admission that this agent runs under.
+    /// Whether the fence still admits this agent's shard at the epoch that the agent runs under.
     pub gate: Result<(), Closed>,
 }

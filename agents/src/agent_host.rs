@@ -103,7 +103,7 @@ struct Slot {
     state: SlotState,
     /// How many jobs the agent was given and has not answered.
     outstanding: usize,
-    /// Since when the agent has been at its present job.
+    /// When the agent began its present job.
     began: Option<Tick>,
     /// While the agent is idle: its key in [`AgentHost::idle`], and since when it has been idle.
     idle: Option<(u64, Tick)>,
@@ -115,22 +115,23 @@ struct Slot {
 pub struct AgentHost {
     parts: HostParts,
     slots: HashMap<AgentId, Slot>,
-    /// What the `LeaseHolder` said is held, by `Recover` and `Sweep`.
+    /// The shards that this executor holds, according to the `LeaseHolder`'s `Recover` and `Sweep` messages.
     held: BTreeMap<ShardId, ShardEpoch>,
-    /// The agents that the store has fenced, with their admission and the recorded epoch. They are not started again under
-    /// that admission, which would only repeat the error.
+    /// The agents that the store has fenced, each with the shard and epoch that it ran under, and the epoch that the
+    /// store has recorded. They are not started again under the same epoch, because they would only be fenced again.
     latched: BTreeMap<AgentId, (Admitted, ShardEpoch)>,
     failed: FailedAgents,
     sweeps: Vec<Sweeping>,
     /// Whether [`AgentHost::tell_cleared`] is scheduled.
     telling: bool,
-    /// The delay with which it is scheduled next time.
+    /// The delay before the next `tell_cleared` that is scheduled.
     gather: Duration,
     /// Recoveries under way.
     recoveries: usize,
     /// Limits how many agents all recoveries together open at a time.
     opening: Arc<Semaphore>,
-    /// The agents that were deleted during a recovery. It may have listed them before, and must not create them again.
+    /// The agents that were deleted during a recovery. The recovery may have listed them before their deletion, and
+    /// must not create them again.
     deleted: BTreeMap<AgentId, Admitted>,
     /// The instances that are at work, ordered by when they began.
     busy: BTreeSet<(Tick, u64)>,
@@ -219,7 +220,7 @@ impl AgentHost {
 
         match self.slots.get(agent) {
             None => self.start(agent, ask, ctx),
-            // The agent has ended, and the message that says why is check_parked on the way.
+            // The agent has ended, and the message that says why is still on the way.
             Some(slot) if !slot.addr.connected() => self.park(agent, ask),
             Some(slot) if slot.state == SlotState::Live && slot.admitted == ask.admitted => self.give(agent, ask),
             Some(_) => self.park(agent, ask),
@@ -231,7 +232,7 @@ impl AgentHost {
         let limit = self.parts.limits.agent.queue;
         let slot = self.slots.get_mut(agent).expect("the caller has just seen the slot");
 
-        // The shard came back under another epoch before this incarnation was told to go.
+        // A live incarnation here runs under another epoch: the shard has come back before its sweep arrived. Stop it.
         if slot.state == SlotState::Live {
             slot.addr.do_send(Stop { grace: Duration::ZERO });
             slot.state = SlotState::Stopping;
@@ -350,7 +351,7 @@ impl AgentHost {
         }
     }
 
-    /// Checks that a parked job may check_parked be given to an agent.
+    /// Checks that a parked job may still be given to an agent.
     fn check_parked(&self, ask: &Ask) -> Result<(), Refusal> {
         match ask.job.work {
             Work::Open => self.holds(ask.admitted),
@@ -471,7 +472,8 @@ impl Handler<AgentFenced> for AgentHost {
         slot.state = SlotState::Stopping;
         slot.addr.do_send(Stop { grace: Duration::ZERO });
 
-        // If the store has no writer recorded, or an older one because it lost data, this writer may claim the oplog again.
+        // Keep the agent stopped only if the store has recorded this epoch or a later one. If the store has no writer
+        // recorded, or an older one because it lost data, this writer may claim the oplog again.
         if let Some(recorded) = recorded.filter(|recorded| *recorded >= admitted.epoch) {
             if self.latched.len() >= self.parts.limits.agents {
                 self.latched.pop_first();

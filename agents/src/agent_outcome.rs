@@ -11,7 +11,7 @@ use std::time::Duration;
 pub const OPEN_ATTEMPTS: u32 = 8;
 /// How often an append, or opening for an invocation, is tried before the caller gets an error.
 ///
-/// It is low, because a caller can retry elsewhere, and learns nothing of the fault while it waits.
+/// The number is low so that the caller gets the error soon. It can then retry elsewhere.
 pub const APPEND_ATTEMPTS: u32 = 3;
 /// How often an unknown outcome is looked up before the caller is told that it is unknown: about 15 s of waiting.
 pub const READ_BACK_ATTEMPTS: u32 = 12;

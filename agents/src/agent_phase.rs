@@ -34,17 +34,17 @@ pub(super) struct Deletion {
     pub(super) doubt: Option<String>,
 }
 
-/// An invocation that is ready to run, but for its quotas.
+/// An invocation that can run as soon as its quotas are reserved.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Prepared {
     pub(super) job: Job,
     pub(super) payload: Value,
     pub(super) decision: Decision,
-    /// Failed attempts to ask outside.
+    /// How many calls to the decider have failed.
     pub(super) attempts: u32,
 }
 
-/// An invocation that is decided outside.
+/// An invocation that waits for the type's `Decider`.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Consulting {
     pub(super) job: Job,
@@ -53,7 +53,8 @@ pub(super) struct Consulting {
     pub(super) attempts: u32,
     /// Whether an attempt is under way. If not, the agent pauses before the next one.
     pub(super) asked: bool,
-    /// After a failed attempt: the earliest time of an answer, and the refusal for callers that leave before it.
+    /// Set after a failed attempt. The time is the earliest at which the next attempt can bring an answer. Callers that
+    /// stop waiting before then get the refusal.
     pub(super) unavailable: Option<(leasehold_model::Tick, leasehold_model::error::Refusal)>,
 }
 
@@ -62,7 +63,7 @@ pub(super) enum Phase {
     /// Nothing is known of the oplog.
     Dormant,
     Claiming,
-    /// The oplog is read until this index is the next one, or with `None` until its end.
+    /// The entries below this index are being replayed. With `None`, the replay runs to the oplog's end.
     Replaying(Option<EntryIndex>),
     Idle,
     /// The job's idempotency key is being looked up in the store.
@@ -80,7 +81,8 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// Whether the agent's state is known, also while it is at work.
+    /// Whether the oplog has been replayed, so that the agent's state is known. The agent may be idle or running an
+    /// invocation.
     pub(super) const fn is_open(&self) -> bool {
         matches!(
             self,

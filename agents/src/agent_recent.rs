@@ -11,7 +11,7 @@ use std::collections::{HashMap, VecDeque};
 #[derive(Debug)]
 pub(super) struct KeyUse {
     method: String,
-    /// `None` if the entry has no hash: then any call under its key is a replay.
+    /// The hash of the call's payload. If the entry has none, every later call with this key gets the stored answer.
     payload: Option<PayloadHash>,
     answer: Vec<u8>,
 }
@@ -22,7 +22,8 @@ impl KeyUse {
         Self { method, payload: payload_hash(entry), answer }
     }
 
-    /// Answers `work`, which has the same key: a replay for the same method and payload, a refusal for any other.
+    /// Answers `work`, which has the same key. It gets the stored answer if its method and payload are the same too,
+    /// and is refused otherwise.
     pub(super) fn answer(&self, work: &Work) -> Result<Reply, CallError> {
         if let (Some(hash), Work::Invoke { method, payload, key: Some(key) }) = (self.payload, work) {
             let same_method = *method == self.method;

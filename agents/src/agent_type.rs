@@ -1,9 +1,10 @@
-//! What an agent type is: a deterministic, event-sourced state machine. Public API of the library: whoever embeds an
-//! executor implements [`AgentType`] and [`AgentState`].
+//! What an agent type is: a deterministic, event-sourced state machine. This module is public API: a program that
+//! embeds an executor implements [`AgentType`] and [`AgentState`].
 //!
-//! An invocation is *decided* against the present state, what it decides is appended to the agent's oplog, and only
-//! then are its events *applied* and the caller answered. Recovery restores the newest snapshot and applies the events
-//! after it. So `decide` must not change anything, and `apply` must give the same state each time it sees the same events.
+//! An invocation has three steps. First it is *decided* against the present state. Then the resulting events are
+//! appended to the agent's oplog. Only then are the events *applied* to the state, and the caller is answered. Recovery
+//! restores the newest snapshot and applies the events after it. So `decide` must not change anything, and `apply` must
+//! give the same state each time it sees the same events.
 
 use crate::quotas::{Attempt, MethodCosts};
 use async_trait::async_trait;
@@ -43,7 +44,7 @@ pub struct Question {
     pub method: String,
     /// Its argument.
     pub payload: Value,
-    /// What the agent's state said in [`Decision::Outside`].
+    /// The value that `AgentState::decide` returned in [`Decision::Outside`].
     pub state: Value,
     /// The invocation's idempotency key, the same in every attempt.
     pub idempotency_key: Option<String>,
@@ -66,7 +67,8 @@ impl Admission {
         Self { stands: Arc::new(stands), attempt: None }
     }
 
-    /// Whether it stands now: the lease is live, the shard is held at the same epoch, and no reserved slot is lost.
+    /// Whether the admission is still valid: the lease is live, the shard is held at the same epoch, and no reserved
+    /// slot of a concurrency quota is lost.
     #[must_use]
     pub fn stands(&self) -> bool {
         (self.stands)() && self.attempt.as_ref().is_none_or(|attempt| attempt.stands())
@@ -90,15 +92,19 @@ pub enum Undecided {
     Unusable(String),
 }
 
-/// Decides for a type of agents, outside of the executor's threads. It is asked at least once for each invocation (again after
-/// a failure, a crash or a move of the shard), for one invocation of an agent at a time; what it decides is stored exactly once.
+/// Decides the invocations of one agent type asynchronously, for example by calling an application.
 ///
-/// Dropping the returned future must break the call off: the shard was lost. The decider bounds its own time.
+/// A decider can be asked several times for one invocation: again after a failure, a crash or a move of the shard. Its
+/// decision is stored only once. For each agent, it is asked about one invocation at a time.
+///
+/// The returned future is dropped when the shard is lost, and that must cancel the call. The executor sets no timeout,
+/// so the decider must limit its own time.
 #[async_trait]
 pub trait Decider: Send + Sync + 'static {
     /// Decides the invocation. The decision may be anything but [`Decision::Outside`].
     ///
-    /// After any wait, check `admission` again before calling out, and return [`Undecided::Away`] if it does not stand.
+    /// After any wait, check `admission` again before calling out, and return [`Undecided::Away`] if it is not valid
+    /// any more.
     ///
     /// # Errors
     /// Why there is no decision, and whether asking again may help.
@@ -113,8 +119,10 @@ pub const MAX_EVENTS: usize = 4096;
 #[error("{0}")]
 pub struct Unreadable(pub String);
 
-/// One agent's state. Synchronous and bounded: a method computes for microseconds to milliseconds and does no I/O,
-/// reads no clock and draws no random numbers (what it needs of these comes in the payload).
+/// One agent's state.
+///
+/// Its methods are synchronous, and should compute for milliseconds at most. They do no I/O, read no clock and draw no
+/// random numbers. If a method needs the time or a random number, the caller passes it in the payload.
 pub trait AgentState: Send + 'static {
     /// Decides the outcome of `method` with `payload`, and changes nothing.
     fn decide(&self, method: &str, payload: &Value) -> Decision;
@@ -125,7 +133,7 @@ pub trait AgentState: Send + 'static {
     /// When the event is not one of this type's.
     fn apply(&mut self, event: &Value) -> Result<(), Unreadable>;
 
-    /// The whole state; at most 1 MiB, or it is not stored and recovery replays from an older one.
+    /// Encodes the whole state. A snapshot above 1 MiB is not stored, and recovery then replays from an older snapshot.
     fn snapshot(&self) -> Vec<u8>;
 
     /// Replaces the state by what [`AgentState::snapshot`] gave.
@@ -148,19 +156,23 @@ pub trait AgentType: Send + Sync + 'static {
         Durability::Durable
     }
 
-    /// Who decides where [`AgentState::decide`] answers [`Decision::Outside`]. Recovery never asks it.
+    /// The decider that is asked whenever [`AgentState::decide`] returns [`Decision::Outside`]. A recovery never calls
+    /// it.
     fn decider(&self) -> Option<Arc<dyn Decider>> {
         None
     }
 }
 
-/// Where an agent's entries are written. Nothing that was acknowledged is lost either way, and both are fenced alike.
+/// Where an agent's entries are written. With both choices, acknowledged entries are never lost, and stale writers are
+/// fenced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Durability {
-    /// Into the primary layer: a row of the oplogs' store. Older ones move to the archive layer, if there is one.
+    /// Each entry is written to the primary layer, as a row in the oplog store. Older entries move to the archive
+    /// layer, if there is one.
     #[default]
     Durable,
-    /// Straight to the archive layer, each append as a chunk of its own: for agents that write seldom, or live shortly.
+    /// Each append is written straight to the archive layer, as a chunk of its own. This suits agents that write seldom
+    /// or are short-lived.
     Ephemeral,
 }
 

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 /// How many moves an executor runs at a time. Each takes part of a core and of the store's capacity.
 const MOVES: usize = 2;
 
-/// How long one move may take, the object's way into blob storage included.
+/// How long one move may take, including the upload to blob storage.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the sweep of one shard may take.
@@ -59,8 +59,8 @@ impl Archiver {
         moved.unwrap_or_else(|_| Err(late(MOVE_TIMEOUT)))
     }
 
-    /// Appends straight to the archive layer. A caller waits for this, so it is not limited like a move, and has the
-    /// caller's deadline.
+    /// Appends straight to the archive layer. A caller waits for this append, so it does not queue behind the moves. It
+    /// has no timeout of its own: the agent applies the deadline of a store call.
     pub(super) async fn append(&self, shard: ShardId, append: Append) -> Result<EntryIndex, Error> {
         self.archive.append_straight(shard, append).await
     }

@@ -66,7 +66,8 @@ impl Busiest {
     }
 }
 
-/// The Misra-Gries summary. Counts are exact for up to [`COUNTERS`] keys; with more, each is low by under 0.1 % of all calls.
+/// The Misra-Gries summary. Counts are exact for up to [`COUNTERS`] keys; with more keys, each count may be too low, by
+/// less than 0.1 % of all calls.
 fn count<K: Clone + Eq + Hash>(counts: &mut HashMap<K, u32>, key: &K) {
     if let Some(calls) = counts.get_mut(key) {
         *calls = calls.saturating_add(1);

@@ -114,7 +114,7 @@ pub struct ExecutorFront {
     pub pulse: Arc<Pulse>,
     /// The executor's metrics.
     pub metrics: ExecutorMetrics,
-    /// Quota reservations that gateways make as version 0.1.0 does.
+    /// The quota reservations that gateways make at this executor, which is the protocol of version 0.1.0.
     pub reservations: Reservations,
 }
 
@@ -141,7 +141,8 @@ impl ExecutorFront {
 
     fn admitted(&self, agent: &AgentId) -> Result<Admitted, Refusal> {
         let admitted = self.owns(agent)?;
-        // Only the owner refuses an unknown type, which is final. During a rollout, another executor may not know it yet.
+        // Check the type only after the ownership. Callers do not retry this refusal, so it must come from the owner:
+        // during a rollout, other executors may not know the type yet.
         let kind = agent.kind();
         match self.types.find(kind) {
             Some(_) => Ok(admitted),

@@ -31,7 +31,8 @@ impl HostLink {
     }
 }
 
-// Each message is sent through a fresh clone. A clone queues at once even when the mailbox is full, which keeps the order.
+// Each message is sent through a fresh clone. In actix, a fresh clone queues its first message at once, even if the
+// mailbox is full. So the messages stay in order.
 impl ShardHost for HostLink {
     fn recover(&self, gained: Recover) -> HostWork {
         Box::pin(self.recover.clone().send(gained).map_err(|_| HostGone))

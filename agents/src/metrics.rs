@@ -51,7 +51,7 @@ pub struct ExecutorMetrics {
     pub suspensions: Counter,
     /// Agents that ended by a panic in their type's code.
     pub agent_panics: Counter,
-    /// The same, under the name that all restarted actors share.
+    /// The same panics, counted in `leasehold_actor_restarts_total`, which all kinds of actor share.
     pub restarts: RestartCounter,
     /// Entries moved to the archive layer.
     pub archived_entries: Counter,
@@ -154,7 +154,7 @@ impl ExecutorMetrics {
         self.deletions.get_or_create(&Outcome { outcome }).inc();
     }
 
-    /// Counts one attempt to have something decided outside.
+    /// Counts one call to a decider.
     pub fn count_consultation(&self, answer: &Result<Decision, Undecided>) {
         let outcome = match answer {
             Ok(Decision::Reject(_)) => "rejected",

@@ -21,7 +21,7 @@ pub const MAX_BODY: usize = 1024 * 1024;
 
 const TAG_INVOCATION: u8 = 1;
 const TAG_SNAPSHOT: u8 = 2;
-/// Marks the second half of an entry id as a payload's hash. No serial number gets this far.
+/// Marks the second half of an entry id as a payload's hash. Serial numbers never get large enough to set this bit.
 const HASHED: u64 = 1 << 63;
 
 /// Identifies a written entry, so that a writer recognises its own after an append of unknown outcome.
@@ -35,7 +35,8 @@ impl EntryId {
         Self((u128::from(life) << 64 | u128::from(serial)).to_be_bytes())
     }
 
-    /// The id of an invocation with an idempotency key. Its first half mixes both numbers, and its second is the payload's hash.
+    /// The id of an invocation with an idempotency key. Its first half mixes `life` and `serial`, and its second half
+    /// is the payload's hash.
     ///
     /// The hash is stored in the id because readers of format 1 skip the id, and refuse bytes added anywhere else.
     pub(crate) fn keyed(life: u64, serial: u64, payload: PayloadHash) -> Self {
@@ -56,7 +57,7 @@ pub(crate) fn payload_hash(entry: &[u8]) -> Option<PayloadHash> {
 pub enum Body {
     /// An invocation that changed something.
     Invocation(Invoked),
-    /// The state before the entry after it.
+    /// The agent's state after all earlier entries.
     Snapshot(Vec<u8>),
 }
 
@@ -80,7 +81,7 @@ pub enum Error {
         /// The version it bears.
         found: u8,
     },
-    /// Shorter or longer than it says of itself.
+    /// A part is shorter or longer than its recorded length.
     #[error("{what} is cut short or overlong")]
     Length {
         /// Which part.
@@ -89,7 +90,7 @@ pub enum Error {
     /// The tag is unknown, or differs from the kind that the store has recorded.
     #[error("the tag is {found}, the store says {kind:?}")]
     Tag {
-        /// What stands there.
+        /// The tag in the entry.
         found: u8,
         /// What the store says.
         kind: EntryKind,
@@ -165,7 +166,8 @@ fn decode_invocation(mut rest: &[u8]) -> Result<Invoked, Error> {
     let answer = field(&mut rest, "the answer")?.to_vec();
 
     let count = number(&mut rest, "the number of events")?;
-    // An event takes at least its length's four bytes: a count beyond that is refused before anything is reserved.
+    // Each event takes at least four bytes, for its length. Reject a count that cannot fit into the remaining bytes,
+    // before memory is allocated for it.
     if count > rest.len() / 4 {
         return Err(Error::Length { what: "the list of events" });
     }

@@ -10,7 +10,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A failure this old, with nothing tried since, says nothing of how the store is now.
+/// If no call has failed for this long, the store does not count as failing any more. An older failure does not show
+/// how the store is now.
 pub const STALE_AFTER: Duration = Duration::from_secs(30);
 
 /// Calls of the store, as metrics and logs name them.
@@ -130,7 +131,7 @@ pub struct OplogHealth {
     account: Mutex<Account>,
     /// When the outage began, in nanoseconds of the lease's clock, or 0 while the store works.
     began: AtomicU64,
-    /// When a call of it last failed.
+    /// When a store call last failed.
     failed_at: AtomicU64,
 }
 

@@ -55,7 +55,8 @@ fn write_text(text: &str, out: &mut Vec<u8>) {
     out.extend(text.as_bytes());
 }
 
-/// The integer that `5.0`, `1e3` or `-0` stands for. From 2^53 on a float may have been rounded, and stands for none.
+/// The integer that `5.0`, `1e3` or `-0` stands for. Returns `None` from 2^53 on, because such a float may have been
+/// rounded.
 fn whole(number: &Number) -> Option<i64> {
     const EXACT: f64 = 9_007_199_254_740_992.0;
     number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < EXACT).map(|float| float as i64)

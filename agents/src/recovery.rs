@@ -21,9 +21,9 @@ const PAGE: u32 = 256;
 /// How often a page is asked for. The pause after an attempt is [`PAGE_PAUSE`] times the attempt's number.
 const PAGE_ATTEMPTS: u32 = 5;
 const PAGE_PAUSE: Duration = Duration::from_millis(200);
-/// A line of progress after so many agents.
+/// Progress is logged each time this many more agents have been recovered.
 const PROGRESS: u64 = 1000;
-/// Failures that are logged one by one.
+/// Only this many failures of one recovery are logged. The rest are just counted.
 const SHOWN_FAILURES: u64 = 20;
 
 /// How far a recovery has come.

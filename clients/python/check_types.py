@@ -1,6 +1,7 @@
 """What mypy says about a user's methods and tasks. `make lint` checks this file, and nothing runs it.
 
-Each `type: ignore` marks a mistake that mypy must find, since it reports an ignore that is not needed.
+Each `type: ignore` marks a mistake that mypy must find. If mypy misses the mistake, it reports the ignore as unused,
+and the check fails.
 """
 
 from collections.abc import AsyncGenerator

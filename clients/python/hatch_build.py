@@ -1,7 +1,7 @@
 """Puts shard-manager and shard-executor into the wheel, and tags it for the platforms on which they run.
 
-They come from the folder LEASEHOLD_BIN_DIR if that is set, and else from a release build of the checkout. The sdist
-has no Rust source, so its wheel is pure Python. LEASEHOLD_WHEEL_PLATFORM sets the platform tag.
+The programs come from the folder LEASEHOLD_BIN_DIR if that is set, and otherwise from a release build of the checkout.
+The sdist has no Rust source, so its wheel is pure Python. LEASEHOLD_WHEEL_PLATFORM sets the platform tag.
 """
 
 import os
@@ -87,7 +87,7 @@ def needs_strip(program: Path) -> bool:
 
 
 def platform_tag(programs: list[Path]) -> str:
-    """On Linux: the programs' processor, and the newest glibc that they need."""
+    """The wheel's platform tag. On Linux it names the programs' processor, and the glibc version that they need."""
     if sys.platform == "darwin":
         return f"macosx_{platform.mac_ver()[0].split('.')[0]}_0_{platform.machine()}"
 

@@ -1,6 +1,7 @@
 //! Logs the shards that an executor gains and loses.
 //!
-//! One change can affect thousands of shards. So they are collected into one line, and get their own only at debug level.
+//! One change can affect thousands of shards. So the shards of a change share one log line. Each shard gets a line of
+//! its own only at debug level.
 
 use crate::shard_log::ShardSummary;
 use leasehold_model::{ExecutorId, Revision, ShardEpoch, ShardId};

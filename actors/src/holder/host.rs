@@ -26,11 +26,14 @@ pub type HostWork = LocalBoxFuture<'static, Result<(), HostGone>>;
 /// lease holder's decisions. To keep that order, a host accepts the work in the call itself, not when the
 /// [`HostWork`] is first polled.
 ///
-/// A host reports a write that storage has refused by sending [`Fenced`](super::message::Fenced) to the lease holder. It
-/// refuses shards and reports its fitness by [`FromHost`](super::message::FromHost). An executor whose host sends that must be
-/// a follower (one that managers never dial), because a new leader waits only for followers' reports before it plans.
+/// A host reports a write that storage has refused by sending [`Fenced`](super::message::Fenced) to the lease holder.
+/// To refuse a shard, or to report whether it can serve at all, it sends [`FromHost`](super::message::FromHost).
+///
+/// Only a follower (an executor that managers never dial) may send `FromHost`. A new leader waits for the reports of
+/// followers before it places shards, but not for those of other executors.
 pub trait ShardHost: Send + 'static {
-    /// A lease has begun: the first one, or one after a lapse. The fence has its size and deadline already.
+    /// A lease has begun: the first one, or one after a lapse. The fence already knows the shard count and the lease's
+    /// deadline.
     fn lease_live(&self) {}
 
     /// Shards were assigned. The fence opens for them right after this call.
@@ -48,14 +51,17 @@ pub trait ShardHost: Send + 'static {
     /// What renewals report about the host at `now`.
     fn condition(&self, now: Tick) -> Condition;
 
-    /// Adds what the host knows to the progress that goes with this claim: the shards that it is loading and preparing, and
-    /// its load. A host that admits a shard as soon as the fence does has nothing to load.
+    /// Adds to the next report for the leader: which shards the host is loading or preparing, and its load. The first
+    /// argument lists the shards that the executor holds.
+    ///
+    /// A host that serves a shard as soon as the fence opens it reports no loading shards.
     fn add_progress(&self, _claimed: &Holdings, _progress: &mut Progress) {}
 
     /// A grant names the timeline of the leader's PostgreSQL server. Called before the shards of that grant are assigned.
     fn granted_on(&self, _timeline: Timeline) {}
 
-    /// What the leader said with a grant, after the shards of that grant were assigned. `None` from an older manager.
+    /// Passes on the advice that came with a grant. Called after the shards of that grant are assigned. The advice is
+    /// `None` if the manager is too old to give any.
     fn advise(&self, _advice: Option<&Advice>) {}
 
     /// A call to the leader failed, or witnesses had to extend the lease. The next [`advise`](Self::advise) means that a
@@ -67,7 +73,8 @@ pub trait ShardHost: Send + 'static {
         Problems::default()
     }
 
-    /// An operator has retried the problems with these numbers. Each grant repeats them until the host withdraws them.
+    /// An operator has retried the problems with these numbers. Each grant repeats a number until the host stops
+    /// reporting that problem.
     fn retry(&self, _numbers: &[u64]) {}
 
     /// The process is on its way out: every shard that is left is being closed.

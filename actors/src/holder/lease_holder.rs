@@ -73,7 +73,7 @@ pub struct Shutdown;
 #[rtype(result = "()")]
 pub struct Crash;
 
-/// Tells when and how a `LeaseHolder` has ended.
+/// Lets other code learn when and how a `LeaseHolder` has ended.
 #[derive(Debug, Clone)]
 pub struct ExitWatch(watch::Receiver<Option<Exit>>);
 
@@ -89,7 +89,7 @@ impl ExitWatch {
 pub struct HolderParts {
     /// The timing of calls, drains and stops.
     pub settings: Settings,
-    /// Who registers.
+    /// How the executor describes itself when it registers.
     pub identity: Identity,
     /// Makes a fresh life whenever one is needed: [`crate::lease_key::fresh`] in production.
     pub mint: Box<dyn FnMut() -> Life + Send>,
@@ -328,7 +328,8 @@ impl LeaseHolder {
             }
         }
 
-        // A sweep may clear its shards one by one. To save log lines, those wait for the next step of another kind.
+        // A sweep may clear its shards one by one. To save log lines, they are logged together at the next step that is
+        // not a `Cleared`.
         if !is_part_of_sweep {
             self.changes.flush();
         }
@@ -348,10 +349,12 @@ impl LeaseHolder {
             self.host.leaving();
         }
 
-        // An effect may close a shard. Whoever then finds the shard closed must also find the revision that closed it.
+        // An effect may close a shard. So publish the revision first: a call that finds the shard closed must also see
+        // the revision that closed it.
         self.keeper.know(self.core.applied());
 
-        // An effect may be a renewal, and that renewal confirms the allotments of this grant.
+        // An effect may send a renewal, which confirms this grant's quota allotments to the leader. So the quotas must
+        // apply the grant first.
         if let Some((attempt, grant)) = granted
             && let Some(receipt) = self.core.receipt(attempt, &grant)
         {
@@ -402,7 +405,8 @@ impl LeaseHolder {
             Effect::ArmFence(deadline) => self.keeper.arm(deadline),
             Effect::CloseFence => {
                 self.keeper.close_all();
-                // The step that noticed the lapse may also have brought the next lease. Then the quotas keep that one.
+                // The step that noticed the lapse may also have started a new lease. In that case the quotas must keep
+                // the new lease.
                 if self.core.deadline() <= self.clock.now() {
                     self.quotas.end_lease();
                 }
@@ -450,7 +454,7 @@ impl LeaseHolder {
         life
     }
 
-    /// Calls the manager. The lease counts from `attempt.noted`, which the core has read before anything is sent.
+    /// Calls the manager. The lease counts from `attempt.noted`, a time that the core took before the request is sent.
     fn call(&mut self, attempt: Attempt, request: Request, within: Duration, ctx: &mut Context<Self>) -> Option<Event> {
         let is_host_gone = !self.host.is_alive();
         let asks_for_lease = !matches!(request, Request::Deregister(_));

@@ -55,7 +55,7 @@ pub struct Recover {
 pub struct Fenced {
     /// The shard of the refused write.
     pub shard: ShardId,
-    /// The epoch this executor was told.
+    /// The epoch under which this executor holds the shard.
     pub held: ShardEpoch,
     /// The epoch that storage has recorded, if a record exists.
     pub recorded: Option<ShardEpoch>,
@@ -100,8 +100,11 @@ impl CurrentLife {
         Self { id: Arc::new(RwLock::new(life)), tunnel: Arc::default() }
     }
 
-    /// For an executor behind a tunnel, whose lives must be followers. The `LeaseHolder` registers each life's tunnel
-    /// secret and then sends it to the receiver. The channel closes when the lease holder ends.
+    /// Creates the value for an executor behind a tunnel. Such an executor must register as a follower, which managers
+    /// never dial.
+    ///
+    /// The `LeaseHolder` registers each life's tunnel secret, and then sends the secret to the returned receiver. The
+    /// channel closes when the lease holder ends.
     #[must_use]
     pub fn tunnelled() -> (Self, watch::Receiver<Option<TunnelLife>>) {
         let (sender, lives) = watch::channel(None);
@@ -112,13 +115,13 @@ impl CurrentLife {
         std::mem::take(&mut self.tunnel.lock().unwrap_or_else(abort_or_recover))
     }
 
-    /// Who this process is now.
+    /// The id of the current life.
     #[must_use]
     pub fn read(&self) -> ExecutorId {
         *self.id.read().unwrap_or_else(abort_or_recover)
     }
 
-    /// This process is `life` from now on.
+    /// Makes `life` the current life.
     pub fn begin(&self, life: ExecutorId) {
         *self.id.write().unwrap_or_else(abort_or_recover) = life;
     }

@@ -1,7 +1,7 @@
 //! Which `Leader` a handle talks to.
 //!
-//! A manager that runs alone replaces a failed leadership, and its handles must follow. A request to end must not be lost with
-//! the failed leader's mailbox, so it is kept here too.
+//! A manager that runs alone replaces a failed leadership, and its handles must then switch to the new `Leader`. A
+//! request to end the manager is kept here too, because it would otherwise be lost with the failed leader's mailbox.
 
 use super::leader::{Abandon, Leader, LeadershipEnd, Stop};
 use super::members::MembersReader;
@@ -48,7 +48,7 @@ impl CurrentLeader {
         Arc::clone(&self.state().access)
     }
 
-    /// Notes that the manager is to end, and returns the leadership that the caller must tell.
+    /// Notes that the manager is to end, and returns the leadership to which the caller must send that request.
     pub fn ask_to_end(&self, end: LeadershipEnd) -> Arc<LeaderAccess> {
         let mut state = self.state();
         state.wanted_end.get_or_insert(end);
@@ -60,7 +60,8 @@ impl CurrentLeader {
         self.state().wanted_end.clone()
     }
 
-    /// Makes the handles follow a new leadership. It ends at once if they asked for that while it was loading.
+    /// Makes the handles follow a new leadership. If a handle has asked to end the manager while that leadership was
+    /// loading, the leadership ends at once.
     pub fn replace(&self, access: LeaderAccess) {
         let mut state = self.state();
         match &state.wanted_end {

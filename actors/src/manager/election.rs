@@ -52,7 +52,8 @@ pub enum ElectionEnd {
 pub struct ElectionParts {
     /// The store in which managers are elected.
     pub elections: Arc<dyn Elections>,
-    /// Says whether this process may be a candidate. With `None`, it always may.
+    /// Says whether this process may be a candidate, and whether it must give up leading. With `None`, it is always a
+    /// candidate.
     pub mandate: Option<watch::Receiver<Mandate>>,
     /// The timing of the candidacy.
     pub election: election::Settings,
@@ -267,7 +268,7 @@ impl Election {
 
         let ttl = self.parts.election.ttl.as_duration();
         let stage = self.parts.stage.clone();
-        // The start is limited to the time of the election's lease.
+        // The start may take at most the TTL of the election's lease.
         let started = async move {
             let late = || StoreError::Unavailable(format!("the state was not loaded within {ttl:?}"));
             timeout(ttl, stage.start(parts)).await.unwrap_or_else(|_| Err(NotStarted::Store(late())))
@@ -309,19 +310,21 @@ impl Election {
         self.publish();
     }
 
-    /// Resigns, so that a standby can lead. This process stands again, unless too many of its leaderships have failed.
+    /// Resigns, so that a standby can lead. This process becomes a candidate again, unless too many of its leaderships
+    /// have failed.
     fn leadership_failed(&mut self, id: CandidacyId, failure: &Failure, ctx: &mut Context<Self>) {
         let counted =
             leadership::note_failure(failure, &mut self.failed_leaderships, &self.parts.manager, &self.parts.with);
         if let Err(why) = counted {
-            // The election is never restarted, so this aborts a binary.
+            // The election is never restarted, so in Leasehold's binaries this panic aborts the process.
             panic!("{why}");
         }
 
         self.term_ended(id, failure.to_string(), ctx);
     }
 
-    /// Checks that the `Leader` still reads its mailbox. One that is starting passes, because its start has its own limit.
+    /// Checks that the `Leader` still reads its mailbox. A leader that is still starting passes the check, because the
+    /// start has its own time limit.
     fn ask_leader(&mut self, id: CandidacyId, ctx: &mut Context<Self>) {
         let handle = self.term.as_ref().filter(|term| term.id == id).and_then(|term| term.handle.clone());
         let patience = self.parts.election.patience;
@@ -446,7 +449,7 @@ impl Actor for Election {
     }
 }
 
-/// Closes the gate and tells the process. This is not in `stopped`, which does not run after a panic.
+/// Closes the gate and publishes the election's end. This is not in `stopped`, which does not run after a panic.
 impl Drop for Election {
     fn drop(&mut self) {
         if let Some(term) = &self.term {

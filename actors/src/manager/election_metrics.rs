@@ -40,7 +40,8 @@ impl ElectionMetrics {
     pub fn register(registry: &mut Registry, clock: SharedClock) -> Self {
         let all = Self::default();
 
-        // A series that begins with its first failure shows no increase, so an alert would miss that failure.
+        // Create each series at zero. A series that first appears at 1 shows no increase, so an alert would miss the
+        // first failure.
         for call in Call::ALL {
             all.failures.get_or_create(&OfCall { call: call.as_str() }).inc_by(0);
         }

@@ -23,7 +23,8 @@ use tokio::time::timeout;
 #[rtype(result = "()")]
 pub struct Deliver(pub Push);
 
-/// Ask the executor to renew at once. A failed hint is not repeated: the next renewal does the same.
+/// Ask the executor to renew at once. A failed hint is not repeated, because the executor's next regular renewal has
+/// the same effect.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Hint(pub Push);
@@ -45,7 +46,7 @@ pub struct PushAnswered {
 
 /// What all sessions of a leader share. A cluster can have tens of thousands, so each keeps little of its own.
 pub(super) struct SessionContext {
-    /// How long an attempt may take. Pauses grow up to it.
+    /// How long one attempt may take. It is also the longest pause between two attempts.
     pub deadline: Duration,
     pub leader: Recipient<PushAnswered>,
     pub metrics: ManagerMetrics,
@@ -58,7 +59,7 @@ pub struct ExecutorSession {
     /// The newest set that the executor is not known to have applied.
     newest: Option<Box<Push>>,
     in_flight: bool,
-    /// A hint that waits for the one in flight.
+    /// A hint that is sent once the hint in flight has ended.
     next_hint: Option<Box<Push>>,
     hinting: bool,
     /// Pushes that failed in a row.
@@ -132,8 +133,8 @@ impl ExecutorSession {
             None => {}
         }
 
-        // The leader is told last, because it counts this message as a success of the session. `do_send` is bounded here,
-        // because each session has one push in flight.
+        // Send to the leader last: it counts this message as a success of the session, so nothing here may fail
+        // afterwards. `do_send` ignores the mailbox's capacity, but each session has only one push in flight.
         if let Ok(PushAnswer { claim, .. }) = answer {
             self.shared.leader.do_send(PushAnswered { executor, claim });
         }

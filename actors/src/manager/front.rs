@@ -126,7 +126,8 @@ impl ManagerFront {
         Self { witness: Some(Arc::new(witness)), ..self }
     }
 
-    /// Gives out `table` to those who accept a stale one, while this process has no table as a leader.
+    /// Sets the fallback for callers that accept a stale routing table. They get `table` whenever this process cannot
+    /// give out its own as the leader.
     #[must_use]
     pub fn with_table(self, table: KeptTable) -> Self {
         Self { table, ..self }
@@ -144,7 +145,8 @@ impl ManagerFront {
 }
 
 impl Leadership {
-    /// Turns a successful answer into an unknown outcome if the leadership has ended meanwhile, so that no late grant leaves.
+    /// Turns a successful answer into an unknown outcome if the leadership has ended meanwhile, so that no grant is
+    /// sent after the leadership's end.
     fn unless_ended<T>(&self, answer: Result<T, CallError>) -> Result<T, CallError> {
         match answer {
             Ok(_) if !self.gate.is_open() => {
@@ -188,7 +190,7 @@ impl Manager for ManagerFront {
     }
 
     async fn last_routing(&self) -> Result<LastRouting, CallError> {
-        // A leader whose store is on an earlier timeline refuses, and then the kept table is used too.
+        // Fall back to the kept table after any refusal. Even a leader refuses if its store is on an earlier timeline.
         let own = async { self.leadership()?.handle.last_routing().await };
         own.await.or_else(|refusal| self.table.get().ok_or(refusal))
     }

@@ -128,13 +128,13 @@ impl ManagerHandle {
         let _ = self.current.get().leader.send(AreYouThere).await;
     }
 
-    /// Waits until the leader wants a standby to take its place. `false` if it ends without that.
+    /// Waits until the leader wants a standby to take its place. Returns `false` if the leadership ends first.
     pub(super) async fn yields(&self) -> bool {
         let (election, told) = oneshot::channel();
         self.current.get().leader.send(AwaitYield(election)).await.is_ok() && told.await.is_ok()
     }
 
-    /// Lets the lease of `executor` run on as if it had renewed, for a process that stands at a breakpoint.
+    /// Extends the lease of `executor` as if it had renewed. This is for a process that is stopped at a breakpoint.
     pub async fn vouch_for(&self, executor: ExecutorId) {
         // An error means that the leader has stopped, and then no lease lapses.
         let _ = self.current.get().leader.send(Vouch(executor)).await;

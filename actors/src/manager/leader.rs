@@ -84,7 +84,7 @@ pub struct SetDraining {
     pub name: ExecutorName,
     /// Whether it is to leave.
     pub draining: bool,
-    /// Who asks, for the history.
+    /// The operator who asked. This is recorded in the history.
     pub by: Option<String>,
     /// Where the answer goes.
     pub reply: DoneReply,
@@ -133,7 +133,8 @@ pub struct Abandon(pub String);
 pub enum LeadershipEnd {
     /// It was asked to stop.
     Stopped,
-    /// The store belongs to somebody else, or nothing can be known about it.
+    /// The leadership could not go on: for example, another leader has taken over the store, or the outcome of a write
+    /// could not be learnt.
     Lost(String),
 }
 
@@ -178,7 +179,8 @@ pub struct Leader {
     timer: Option<SpawnHandle>,
     quota_gauges: Option<SpawnHandle>,
     metrics: ManagerMetrics,
-    /// Limits the warnings about failed passes, which are tried again every half second.
+    /// Limits the warnings about failed passes. A pass is one round of placing shards, and a failed one is tried again
+    /// every half second.
     failed_passes: Throttle,
 }
 
@@ -248,7 +250,8 @@ impl Leader {
         request
     }
 
-    /// Takes one step. Once `Persistence` has failed it decides nothing, and the leadership is about to stop it.
+    /// Gives the core `event`, and performs its effects. Does nothing once `Persistence` has failed, because this
+    /// leader is then about to be stopped.
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         if !self.persistence.connected() {
             return;
@@ -334,7 +337,7 @@ impl Leader {
         }
     }
 
-    /// Asks which executor is at `address`, and takes a step with the event that `answer` makes of that.
+    /// Asks which executor is at `address`, and steps the core with the event that `answer` builds from the result.
     fn inspect(
         &self,
         address: &Address,

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// How a leadership ended: for a reason, or by the failure of one of its actors.
 pub(super) type Outcome = Result<LeadershipEnd, Failure>;
 
-/// What leaderships are made of. Those of a manager that runs alone share one of these.
+/// What leaderships are made of. A manager that runs alone uses the same parts for all its leaderships.
 pub(super) struct LeadershipParts {
     settings: Settings,
     store: Arc<dyn StateStore>,
@@ -91,7 +91,7 @@ impl LeadershipParts {
         Ok(Started { access, outcome })
     }
 
-    /// The network side's way to the leadership that has `access`.
+    /// Makes the handle through which servers reach the leadership behind `access`.
     pub fn handle(&self, access: LeaderAccess) -> ManagerHandle {
         ManagerHandle::new(access, SharedHistory(self.history.subscribe()))
     }
@@ -112,7 +112,8 @@ async fn supervise(
         return Err(result.err().unwrap_or_else(|| Failure::stopped_without_reason(kind)));
     };
 
-    // The leadership was over in any case. `Persistence` may still finish its write.
+    // The leader has published a reason, so the leadership was ending anyway and is not replaced. `Persistence` may
+    // still finish its write.
     if let Err(failure) = result {
         failure.log_without_restart();
     }
@@ -124,7 +125,7 @@ async fn supervise(
     Ok(reason)
 }
 
-/// The outcome of a leadership, for any thread.
+/// Waits for the outcome of a leadership. It can be awaited on any thread.
 pub(super) async fn wait_for(outcome: JoinHandle<Outcome>) -> Outcome {
     outcome.await.unwrap_or_else(|_| Ok(leader_is_gone()))
 }
@@ -187,7 +188,8 @@ pub async fn start(
 
 /// The parent of the leaderships of a manager that has no standbys.
 ///
-/// It keeps the store open between them. The open store runs a load after the writes that are still under way.
+/// It keeps the store open between them. The open store finishes the writes under way before it runs a load, so the
+/// next leadership sees them.
 struct LoneManager {
     parts: LeadershipParts,
     failed: FailedLeaderships,
@@ -225,7 +227,7 @@ impl LoneManager {
         }
     }
 
-    /// Loads the store, with the patience that a leadership has for any other call of it.
+    /// Loads the store, and retries for at most `store_patience`.
     async fn reload(&self) -> Result<Arc<ClusterState>, String> {
         let patience = self.parts.settings.store_patience;
         retry(Instant::now() + patience, patience, || self.parts.load()).await
@@ -233,7 +235,8 @@ impl LoneManager {
 
     fn note_failure_or_panic(&mut self, failure: &Failure) {
         if let Err(why) = note_failure(failure, &mut self.failed, &self.parts.settings, &self.parts.with) {
-            // A library may have no hook that aborts. Its program learns of the end here.
+            // A program that embeds the manager may have no panic hook that aborts. So publish the end before the
+            // panic.
             self.end(LeadershipEnd::Lost(why.clone()));
             panic!("{why}");
         }

@@ -20,7 +20,8 @@ pub(super) struct LiveManagers(Mutex<Option<(Instant, Answer)>>);
 impl LiveManagers {
     /// Lists the live managers, from a read of the roster that began after this request.
     ///
-    /// An earlier read could lack the new unit that made the executor ask. Requests that wait together share one read.
+    /// The executor may be asking because a manager has just started, and an earlier read could lack that manager.
+    /// Requests that wait together share one read.
     pub(super) async fn list(&self, roster: &dyn Roster) -> Answer {
         let asked = Instant::now();
         let mut last = self.0.lock().await;

@@ -75,11 +75,13 @@ pub struct Settings {
     pub shard_count: ShardCount,
     /// The settings of the leader's core.
     pub leader: core::Settings,
-    /// The quotas of the configuration. A leader applies those that changed since they were last applied.
+    /// The quotas of the configuration. A leader applies only the definitions that have changed since a leader last
+    /// applied them.
     pub quotas: Definitions,
     /// The deadline of a push's attempt.
     pub push_deadline: Duration,
-    /// The most a store may take for one write or one confirmation, retries and look-ups included, before the leadership ends.
+    /// How long one write or one confirmation may take, including its retries and look-ups. After that, the leadership
+    /// ends.
     pub store_patience: Duration,
 }
 

@@ -20,7 +20,8 @@ pub(super) struct NotServed {
 }
 
 impl NotServed {
-    /// Counts a `gap` that ends `now`, except where it overlaps the last one.
+    /// Counts a `gap` in service that ends `now`. Any part that overlaps this executor's previous gap is not counted
+    /// again.
     pub(super) fn add(&self, executor: ExecutorName, now: Tick, gap: Duration) {
         let label = [("executor", String::from(executor))];
         let mut counted_until = self.counted_until.lock().unwrap_or_else(abort_or_recover);

@@ -14,7 +14,8 @@ const FRESH_FOR: Duration = Duration::from_secs(1);
 pub(super) struct OlderManagers(Mutex<Option<(Instant, Result<(), Refusal>)>>);
 
 impl OlderManagers {
-    /// Refuses as a manager of version 0.1.0 does while one is in the election. Gateways then reserve at executors.
+    /// While a manager of version 0.1.0 is in the election, returns the same refusal that such a manager would.
+    /// Gateways then reserve at executors.
     pub(super) async fn check(&self, roster: &dyn Roster) -> Result<(), Refusal> {
         let mut known = self.0.lock().await;
         if let Some((_, answer)) = known.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {

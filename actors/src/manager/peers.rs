@@ -47,7 +47,8 @@ impl Peers {
         join_all(checks).await.into_iter().flatten().collect()
     }
 
-    /// Asks `witness` until it answers. Gives up when no lease from before now can still be running.
+    /// Asks `witness` until it answers. Gives up after `ride_through`, because every lease that was granted before this
+    /// call has ended by then.
     pub(super) async fn first_answer(&self, witness: &Address) -> Result<PollAnswer, CallError> {
         let terms = &self.settings.terms;
         let end = Instant::now() + terms.ride_through.as_duration();

@@ -41,7 +41,7 @@ pub struct Commit {
     pub batch: BatchId,
     /// The commands, in the order in which they apply.
     pub commands: Vec<Command>,
-    /// Who is answered. Answers keep the order of the writes.
+    /// Where the answer goes. Answers keep the order of the writes.
     pub to: Recipient<CommitEnded>,
 }
 
@@ -59,7 +59,7 @@ pub struct CommitEnded {
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ConfirmLeadership {
-    /// Who is answered.
+    /// Where the answer goes.
     pub to: Recipient<Confirmed>,
 }
 
@@ -86,7 +86,8 @@ pub struct Persistence {
     idle: tokio::sync::watch::Sender<bool>,
     metrics: ManagerMetrics,
     clock: SharedClock,
-    /// Limits the warnings about refused writes. While a disk is full, a pass is tried every half second.
+    /// Limits the warnings about refused writes. While a disk is full, the leader tries to commit its placement every
+    /// half second.
     refusals: Throttle,
     /// Whether a compaction is under way.
     compacting: bool,
@@ -240,7 +241,8 @@ fn evidence(error: Error) -> String {
     }
 }
 
-/// Writes, and where the answer is unknown looks it up by the write's tag until it is known or `patience` is over.
+/// Writes to the store. If the outcome is unknown, looks it up by the write's tag, and repeats that until the outcome
+/// is known or `patience` has run out.
 async fn write_and_learn(store: Arc<dyn StateStore>, write: Transaction, patience: Duration) -> WriteEnd {
     let mut until = Instant::now() + patience;
     let unknown = match answered(&mut until, patience, store.commit(&write)).await.map(said) {
@@ -267,11 +269,11 @@ fn said(answer: Result<(), Error>) -> Said {
     }
 }
 
-/// If a timer fires this late, the process is taken to have been paused.
+/// If a timer fires this late, assume that the process was paused.
 const STOOD_STILL: Duration = Duration::from_secs(1);
 
 /// Awaits `answer` until `until`. If the process was paused past that time, the store has had no chance to answer, so
-/// `until` is moved once by `patience`.
+/// the wait is extended once: `until` is set to `patience` from now.
 async fn answered<F: Future>(until: &mut Instant, patience: Duration, answer: F) -> Option<F::Output> {
     let mut answer = std::pin::pin!(answer);
     if let Ok(answer) = timeout_at(*until, answer.as_mut()).await {
@@ -358,7 +360,8 @@ impl Handler<Quiesce> for Persistence {
     fn handle(&mut self, _: Quiesce, _: &mut Self::Context) -> Self::Result {
         let mut idle = self.idle.subscribe();
         Box::pin(async move {
-            // The sender lives in the actor: an error means that it is gone, and its writes with it.
+            // The actor owns the sender. An error means that the actor has stopped, and then it has no writes left to
+            // wait for.
             let _ = idle.wait_for(|idle| *idle).await;
         })
     }

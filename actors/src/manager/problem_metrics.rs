@@ -31,8 +31,8 @@ impl ProblemMetrics {
         metrics
     }
 
-    /// Shows exactly the `listed` problems. The series are not cleared first: one that was missing from a single scrape
-    /// would restart its alert's waiting time.
+    /// Shows exactly the `listed` problems. The series are not cleared first: a scrape in between would miss them,
+    /// which restarts the waiting time of their alerts.
     pub fn show(&self, listed: &[ProblemStatus]) {
         let mut counts = BTreeMap::new();
         for ProblemStatus { problem, .. } in listed {

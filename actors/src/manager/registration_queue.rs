@@ -1,4 +1,4 @@
-//! Sheds registrations before the `Leader` sees them, once it does not keep up.
+//! Sheds registrations before the `Leader` sees them, when the `Leader` cannot keep up.
 //!
 //! A long queue is fine while it moves: one commit stores many registrations, and a slow disk needs large groups. But once
 //! the oldest has waited for long, new ones are refused. They would time out, and the work done for them would be wasted.

@@ -15,7 +15,8 @@ type Queued = Vec<(Renewal, GrantReply)>;
 pub(super) struct RenewalQueue(Arc<Mutex<Queued>>);
 
 impl RenewalQueue {
-    /// Queues a renewal. `leader` is told after the runtime has run the other ready tasks, so that their renewals join it.
+    /// Queues a renewal. `leader` is woken only after the runtime has run the other ready tasks, so that their renewals
+    /// end up in the same batch.
     pub fn push(&self, leader: &Addr<Leader>, renewal: Renewal, reply: GrantReply) -> Result<(), Refusal> {
         let mut queued = self.lock();
         if queued.len() >= LEADER_MAILBOX {
@@ -53,7 +54,7 @@ impl Renewals {
     pub fn take(&mut self) -> Queued {
         let Some(queue) = self.0.take() else { return Queued::new() };
         let mut queued = queue.lock();
-        // The next batch is likely as large, and need not grow in steps.
+        // The next batch will probably be as large as this one, so allocate that much at once.
         let next = Queued::with_capacity(queued.len());
         std::mem::replace(&mut *queued, next)
     }

@@ -1,7 +1,8 @@
 //! Turns published states into routing updates, once for all watchers.
 //!
-//! There is one feed for each [`Pace`]. A feed is a task that runs while it has watchers, on the runtime of the first one. So a
-//! commit wakes at most two tasks, and costs nothing here without watchers. Every watch ends with the leadership.
+//! There is one feed for each [`Pace`]. A feed is a task that runs only while it has watchers, on the runtime of its
+//! first watcher. So a commit wakes at most two tasks, and none if there are no watchers. Every watch ends with the
+//! leadership.
 
 use super::members::MembersReader;
 use futures::{StreamExt, stream};
@@ -21,7 +22,8 @@ use tokio::time::{Instant, sleep};
 const COALESCE: Duration = Duration::from_millis(100);
 /// How many differences a watcher may be behind. Beyond that it gets the table again.
 const MAX_BEHIND: usize = 256;
-/// How long new watchers share one table. It is short, because a table carries the manager's clock.
+/// How long new watchers share one table. It is short, because a table carries the manager's time, which goes out of
+/// date.
 const TABLE_REUSE: Duration = Duration::from_millis(100);
 
 /// The feeds of one leadership.
@@ -140,7 +142,8 @@ async fn send_differences(
         {
             let mut head = lock(&head);
             *head = Head { published: after, table: None };
-            // An error means that no watcher has its table yet.
+            // An error means that no watcher has subscribed yet. The first one will get a table that includes this
+            // difference.
             let _ = watchers.send([Some(Update::Difference(difference).into()), failures]);
         }
         drop(before);

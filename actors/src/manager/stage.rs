@@ -31,7 +31,7 @@ struct Opening {
     reply: oneshot::Sender<Result<Unclaimed, NotStarted>>,
 }
 
-/// A leadership that was started; it ends if nobody takes it.
+/// A leadership that has started. Dropping this ends it, unless the election has taken it out first.
 struct Unclaimed(Option<RunningTerm>);
 
 impl Drop for Unclaimed {
@@ -43,13 +43,14 @@ impl Drop for Unclaimed {
 }
 
 impl Stage {
-    /// On the `LocalSet` of the election itself.
+    /// Runs the actors on the election's own `LocalSet`.
     #[must_use]
     pub const fn beside_the_election() -> Self {
         Self(None)
     }
 
-    /// On the current `LocalSet`, for as long as the election lives, whichever thread that runs on.
+    /// Runs the actors on the current `LocalSet`, even if the election runs on another thread. This works for as long
+    /// as the election lives.
     #[must_use]
     pub fn on_this_thread() -> Self {
         // A process has one leadership at a time.
@@ -62,7 +63,7 @@ impl Stage {
         Self(Some(openings))
     }
 
-    /// Loads the state and starts the actors. Dropped before it ends, it leaves nothing that runs.
+    /// Loads the state and starts the actors. If the future is dropped early, nothing is left running.
     pub(super) async fn start(self, parts: LeadershipParts) -> Result<RunningTerm, NotStarted> {
         let Some(openings) = self.0 else { return start_here(parts).await };
 
@@ -86,10 +87,10 @@ impl Opening {
         let Self { parts, mut reply } = self;
         let started = tokio::select! {
             started = start_here(parts) => started,
-            // Whoever asked has stopped waiting: the load is not wanted any more.
+            // The election has stopped waiting, so cancel the load.
             () = reply.closed() => return,
         };
-        // What nobody takes ends as it is dropped.
+        // If the election has stopped waiting, the `Unclaimed` is dropped, which ends the leadership.
         let _ = reply.send(started.map(|term| Unclaimed(Some(term))));
     }
 }

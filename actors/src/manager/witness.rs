@@ -40,7 +40,8 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// Starts the witness at `address`, on the granter's clock. Its port must be bound already, so that its predecessor is gone.
+    /// Starts the witness at `address`, on the granter's clock. Its port must be bound already, which proves that the
+    /// previous witness at this address has stopped.
     pub fn start(
         address: Address,
         clock: SharedClock,
@@ -94,7 +95,7 @@ impl Witness {
         self.with_core(|core, now| Ok(core.riding_through(now))).ok()?
     }
 
-    /// Reads the clock under the lock, so that answers and polls are in the order of their instants.
+    /// Reads the clock under the lock, so that the core never sees time go back from one request to the next.
     fn with_core<T>(
         &self,
         work: impl FnOnce(&mut witness::Witness, Tick) -> Result<T, Refusal>,

@@ -14,7 +14,7 @@ pub trait QuotasExt {
     #[must_use]
     fn new(clock: SharedClock) -> Self;
 
-    /// The limit of the resource `name`, if this process has heard of it.
+    /// The limit of the resource `name`, if this process knows that resource.
     fn limit(&self, name: &str) -> Option<Limit>;
 
     /// The error that a waiting reservation would get if its time ran out now. It changes nothing.
@@ -23,10 +23,11 @@ pub trait QuotasExt {
     /// Whether `amount` can never be reserved, because the capacity `name` is spent and does not renew.
     fn is_spent(&self, name: &str, amount: u64) -> bool;
 
-    /// Whether this process has heard of any resource.
+    /// Whether this process knows any resource.
     fn has_any(&self) -> bool;
 
-    /// For a task in another language: like [`Quotas::reserve`], but a budget that is spent refuses.
+    /// Like [`Quotas::reserve`], but fails if the budget is spent, and does not wait for it to renew. This is for tasks
+    /// of an application in another language.
     fn reserve_unless_spent(
         &self,
         name: &str,

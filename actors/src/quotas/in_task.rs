@@ -38,8 +38,8 @@ impl Quotas {
         }
     }
 
-    /// Waits without a time limit, but refuses once the budget is spent: it may not come back for a month, and the
-    /// task's timeout is paused.
+    /// Waits without a time limit, but fails once the budget is spent. A budget may not renew for a month, and the
+    /// task's timeout would not end the wait, because it is paused.
     pub(super) async fn wait_unless_spent(&self, name: &str, amount: u64) -> Result<Reservation, QuotaError> {
         let is_spent = || {
             let (state, now) = self.shared.lock();

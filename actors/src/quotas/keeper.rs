@@ -26,7 +26,8 @@ impl QuotaKeeper {
 
             accounts.hear(now, receipt, grant);
 
-            // Those who watch a slot are woken only if it is now lost earlier. Most grants only extend the lease.
+            // A slot is one unit of a concurrency limit. Wake the callers that wait for the loss of their slots only if
+            // this grant brings that loss forward. Most grants only extend the lease.
             let is_shortened = before.into_iter().any(|(name, ticket, until)| {
                 accounts.get(name.as_str()).is_some_and(|account| account.held_until(ticket) < until)
             });
@@ -61,8 +62,8 @@ impl QuotaKeeper {
         self.0.change_all(Accounts::final_report)
     }
 
-    /// Yields whenever an early renewal is due. It is also the timer that serves those who wait for a rate, so it must
-    /// be polled all the time.
+    /// Yields whenever an early renewal is due. The stream also drives the timer that serves callers who wait for a
+    /// rate limit, so it must be polled all the time.
     pub(crate) fn early_renewals(&self) -> impl Stream<Item = ()> + Send + use<> {
         futures::stream::unfold(Arc::clone(&self.0), |shared| async {
             renewal_due(&shared).await;

@@ -1,8 +1,8 @@
 //! The fast path of a reservation, which takes no lock.
 //!
-//! A *lane* holds a *loan* for one thread: some units that an account has set aside until a deadline. Threads therefore
-//! write to no common cache line. A reservation is one compare-and-swap on the lane, and so is its end. Whatever a lane
-//! cannot do is done under the accounts' lock.
+//! A *lane* holds a *loan* for one thread: some units that an account has lent to that thread until a deadline. Threads
+//! therefore write to no common cache line. A reservation is one compare-and-swap on the lane, and so is its end.
+//! Whatever a lane cannot do is done under the accounts' lock.
 
 use super::state::Shared;
 use leasehold_model::Tick;
@@ -56,13 +56,15 @@ impl Lane {
         taken.ok().map(|_| Ticket { generation, amount })
     }
 
-    /// Returns whether the lane could end the reservation. Units of one generation are interchangeable, so the ticket
-    /// need not come from the present loan.
+    /// Ends a reservation without the lock, and returns whether that was possible.
+    ///
+    /// The ticket may come from an earlier loan, as long as the account's generation is the same. The generation
+    /// changes only when the account's totals start over, or when a lease returns after its slots were lost.
     #[inline]
     pub(super) fn settle(&self, ticket: Ticket, used: u64) -> bool {
         let freed = match self.kind {
             Kind::Concurrency => ticket.amount,
-            // Tokens count as spent from the start.
+            // A rate's tokens count as spent once they are reserved. If all were used, there is nothing to record.
             Kind::Rate if used == ticket.amount => return true,
             Kind::Rate | Kind::Capacity if used > ticket.amount => return false,
             Kind::Rate | Kind::Capacity => ticket.amount - used,
@@ -111,7 +113,8 @@ impl Lanes {
     pub(super) fn reserve(&self, now: Tick, name: &str, amount: u64) -> Option<(&Arc<Lane>, Ticket)> {
         let mut entry = self.chain(name).get()?;
         loop {
-            // A name has a second entry if a replaced store gave it another kind.
+            // A name can have several entries: if the managers' store was replaced, the resource may have come back
+            // with another kind.
             if entry.name.as_str() == name
                 && let Some(lane) = entry.lanes[this_thread()].get()
                 && let Some(ticket) = lane.reserve(now, amount)

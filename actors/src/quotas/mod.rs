@@ -1,7 +1,10 @@
 //! Reserving from quotas in a process that holds a lease.
 //!
-//! The rules are in [`leasehold_model::quota::account`]. This module adds the lock around them, a fast path that needs no
-//! lock, and the waking of callers. The `LeaseHolder` carries reports and grants in its renewals.
+//! The rules are in [`leasehold_model::quota::account`]. This module adds the lock around them, a fast path that needs
+//! no lock, and the waking of callers. The `LeaseHolder` carries reports and grants in its renewals.
+//!
+//! A resource limits a rate, a capacity (a *budget* that is used up), or concurrency. A *slot* is one unit of a
+//! concurrency limit.
 
 mod extension;
 mod in_task;
@@ -34,7 +37,8 @@ use tokio::sync::oneshot;
 /// This process's access to the cluster's quotas. Cheap to clone.
 #[derive(Clone)]
 pub struct Quotas {
-    /// A copy of the clock in `shared`. The fast path reads this one, because the lock writes to that cache line.
+    /// A copy of the clock in `shared`. The fast path reads this one, because taking the lock writes to the cache line
+    /// of `shared`.
     clock: SharedClock,
     lanes: Arc<Lanes>,
     shared: Arc<Shared>,
@@ -78,10 +82,12 @@ impl Quotas {
         reserved.inspect_err(|error| self.count(error))
     }
 
-    /// Reserves only from what this process holds now. A refusal asks the manager for more, for later calls.
+    /// Reserves only from what this process holds now. After a refusal, the process asks the manager for more, so that
+    /// later calls can succeed.
     ///
-    /// A process holds nothing before it first asks, and never holds a rate whose burst is too small to split. To be
-    /// refused only at the cluster's limit, use [`reserve`](Self::reserve) with `when_exhausted = "reject"`.
+    /// This can be refused although the cluster has enough. A process holds nothing of a resource before it first asks
+    /// for it. It also never holds a part of a rate whose burst is too small to split between processes. To be refused
+    /// only at the cluster's limit, use [`reserve`](Self::reserve) with `when_exhausted = "reject"`.
     ///
     /// # Errors
     /// See [`QuotaError`].
@@ -150,7 +156,8 @@ impl fmt::Debug for Quotas {
     }
 }
 
-/// A place in line. Dropping it gives up the place, and returns what was served meanwhile.
+/// A place in line. Dropping it gives up the place. If the reservation was served meanwhile, its units go back to the
+/// account.
 struct Waiting<'a> {
     lane: &'a Arc<Lane>,
     id: WaitId,

@@ -32,8 +32,9 @@ impl Reservation {
 
     /// Ends the reservation with `amount` spent, and returns the rest. Slots are freed whatever `amount` is.
     ///
-    /// More than was reserved counts too. Of a capacity it is spent. Of a rate it is a debt: up to one burst of it, later
-    /// reservations in this process cost double, and beyond that they wait.
+    /// If `amount` is more than was reserved, the excess counts too. For a capacity, the excess is spent. For a rate,
+    /// it becomes a debt. While the debt is at most one burst, later reservations in this process cost double. While it
+    /// is larger, they wait.
     #[inline]
     pub fn used(mut self, amount: u64) {
         self.used = amount;
@@ -63,7 +64,7 @@ impl Reservation {
         self.lane.kind == Kind::Concurrency && self.ticket.amount > 0
     }
 
-    /// Whether the lease and the allotment that served it still stand. Check it before work that starts much later.
+    /// Whether the lease and the allotment that served it are still valid. Check it before work that starts much later.
     #[must_use]
     pub fn is_current(&self) -> bool {
         let (state, now) = self.lane.shared.lock();
@@ -101,7 +102,8 @@ impl Reservation {
         let mut lost = std::pin::pin!(self.lost());
 
         std::future::poll_fn(|context| {
-            // After a pause of the process, the work may be woken before any timer fires.
+            // After a pause of the process, the work may be woken before the timer of `lost` fires. So read the clock
+            // too.
             if self.is_lost() || lost.as_mut().poll(context).is_ready() {
                 return Err(QuotaError::NoLease { resource: self.resource().to_owned() }).into();
             }

@@ -20,7 +20,7 @@ pub(super) struct Shared {
     state: Mutex<State>,
     /// Wakes the keeper's timer when something is due before the time that it is set to.
     pub(super) timer: Notify,
-    /// Wakes those who watch their slots when the lease has changed.
+    /// Wakes the callers that wait in `Reservation::lost`, when their slots may be lost earlier than they expect.
     pub(super) lease_changed: Notify,
     pub(super) counters: Counters,
 }
@@ -33,7 +33,7 @@ pub(super) struct State {
     timer_at: Tick,
 }
 
-/// Who borrows from one account, and who waits for it.
+/// The loans that one account has made to lanes, and the callers that wait for its units.
 #[derive(Default)]
 pub(super) struct Users {
     loans: Vec<(Arc<Lane>, Loan)>,
@@ -64,7 +64,8 @@ fn due_at(account: &Account, may_renew: bool) -> Tick {
 }
 
 impl State {
-    /// Runs `change` on the account of `lane`, with that lane's loan repaid. Then answers waiting callers, and lends again.
+    /// Takes back the loan of `lane`, and runs `change` on its account. Then answers waiting callers, and gives the
+    /// lane a new loan if the account can make one.
     pub(super) fn change<T>(
         &mut self,
         now: Tick,
@@ -95,7 +96,8 @@ impl State {
         result
     }
 
-    /// Serves the waiters whose time has come. An account with waiters has no loans.
+    /// Serves the waiters whose time has come. No loan needs to be taken back first, because an account with waiters
+    /// has none.
     pub(super) fn advance(&mut self, now: Tick) {
         self.each_used(|account, users| {
             if account.advance_at() <= now {

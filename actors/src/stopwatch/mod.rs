@@ -6,8 +6,9 @@
 //! | waits for Leasehold: for an owner, the database or a quota | stands still |
 //! | waits for anything else | runs, unless other work keeps the runtime from waking it |
 //!
-//! A method that a task calls has a stopwatch too, whose time is added to the task's. So is the time that an application in
-//! another language reports. Quotas and objects find the stopwatch of their caller by [`Stopwatch::current`].
+//! A method that a task calls has a stopwatch too, whose time is added to the task's. The time that an application in
+//! another language reports for its own work is added too. Quotas and objects find the stopwatch of their caller by
+//! [`Stopwatch::current`].
 
 mod lag;
 
@@ -177,8 +178,8 @@ impl Stopwatch {
         self.0.changed.notified().await;
     }
 
-    /// Records that Leasehold has disrupted the work: the work has lost slots of a quota, one of its calls has waited until
-    /// its deadline, or a call or a read has found the database unavailable.
+    /// Records that Leasehold has disrupted the work. There are three causes. The work has lost slots of a quota. One
+    /// of its calls has waited until its deadline. Or a call or a read has found the database unavailable.
     pub fn note_disruption(&self) {
         self.update(|state| state.is_disrupted = true);
     }

@@ -16,7 +16,7 @@ const MAX_TEXT: usize = 1024;
 thread_local! {
     /// Whether this thread runs the code of an actor that is restarted after a panic.
     static IS_RESTARTABLE: Cell<bool> = const { Cell::new(false) };
-    /// The file, line and column of the last panic that the hook spared on this thread.
+    /// The file, line and column of the last panic on this thread for which `spares` returned `true`.
     static PLACE: Cell<Option<String>> = const { Cell::new(None) };
 }
 

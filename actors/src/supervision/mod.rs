@@ -30,7 +30,7 @@ pub enum Kind {
     Leader,
     /// Writes the leader's decisions to the store. Its parent is the leadership.
     Persistence,
-    /// Stands for leadership. Its parent is the process.
+    /// Campaigns to become the leader. Its parent is the process.
     Election,
     /// Renews an executor's lease. Its parent is the process.
     LeaseHolder,
@@ -45,7 +45,7 @@ pub enum Policy {
     ReplaceActor,
     /// A new leadership loads the store, unless there were too many [`FailedLeaderships`].
     ReplaceLeadership,
-    /// There is no restart. The gate or the fence that the actor guards closes, and a binary aborts.
+    /// There is no restart. The gate or the fence that the actor guards closes, and Leasehold's binaries abort.
     EndProcess,
 }
 
@@ -75,7 +75,8 @@ impl Kind {
     }
 }
 
-/// A context whose mailbox has `capacity` from the first message on. Set in `started`, the capacity would come too late.
+/// A context whose mailbox has `capacity` from the first message on. Setting it in `started` would be too late for
+/// messages that are sent before then.
 #[must_use]
 pub fn context_with_capacity<A: Actor<Context = Context<A>>>(capacity: usize) -> Context<A> {
     let mut context = Context::new();

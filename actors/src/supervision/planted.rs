@@ -1,6 +1,7 @@
 //! Makes a running actor panic, for tests and demos. Only builds with the feature `planted-panics` contain this module.
 //!
-//! Each supervised actor registers as a [`Target`] while it runs. A planted panic wakes the actor and strikes in its next poll.
+//! Each supervised actor registers as a [`Target`] while it runs. A planted panic wakes the actor and makes it panic in
+//! its next poll.
 
 use super::Kind;
 use futures::task::AtomicWaker;
@@ -124,7 +125,7 @@ fn plant_if_asked(folder: &Path, kind: Kind) -> io::Result<()> {
     // The file goes first, because the panic may end the process.
     fs::remove_file(&request)?;
     if !plant_in_oldest(|trigger| trigger.kind == kind) {
-        // The actor has stopped meanwhile, so the request stands.
+        // The actor has stopped meanwhile, so write the request again for the next one.
         fs::write(&request, "")?;
     }
     Ok(())

@@ -16,7 +16,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 const MAX_FAILED_LEADERSHIPS: usize = 3;
 const LEADERSHIP_WINDOW: Duration = Duration::from_secs(60);
 
-/// The failures in a row of one session or one agent. The parent drops it after a success.
+/// The failures in a row of one session or one agent. The parent drops the streak after a success, which resets the
+/// count.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Streak {
     failures: u32,

@@ -29,7 +29,7 @@ impl CallQuotas {
 }
 
 impl Agent {
-    /// Tells the core what an attempt has used of capacities.
+    /// Reports to the core how much one attempt has used of capacity quotas. Rates and concurrency limits are left out.
     pub(super) fn count_charges(&mut self, mut used: BTreeMap<String, u64>, ctx: &mut Context<Self>) {
         used.retain(|resource, _| self.around.quotas.kind(resource) == Some(Kind::Capacity));
         if !used.is_empty() {

@@ -6,7 +6,7 @@ use leasehold_persistence::oplog::Error;
 use leasehold_persistence::oplog::layers::Moved;
 
 impl AgentCore {
-    /// Begins a move if one is due, wherever the oplog is open and the agent is not about to end.
+    /// Begins a move if one is due, provided that the oplog is open and the agent is not about to end.
     pub(super) fn look_at_layers(&mut self, out: &mut Vec<Effect>) {
         let open = matches!(
             self.phase,
@@ -19,11 +19,13 @@ impl AgentCore {
 
     /// Handles the end of a move. If the store has fenced this writer, the agent stops for good.
     ///
-    /// While another store call is under way, that is left to the call: it is fenced too, and knows the outcome of its job.
+    /// If another store call is under way, the agent does not stop here. That call is fenced too, and only its answer
+    /// shows what became of its job.
     pub(super) fn archived(&mut self, phase: Phase, answer: Result<Moved, Error>, out: &mut Vec<Effect>) {
         self.archiving.ended(answer.as_ref().ok().copied(), self.moment.now);
 
-        // A fence without a recorded writer may only mean that the agent was deleted. Its own next call finds out.
+        // `Fenced` without a recorded writer may just mean that the agent was deleted. So ignore it here: the agent's
+        // next store call finds out.
         let Err(Error::Fenced { recorded: recorded @ Some(_), .. }) = answer else {
             self.phase = phase;
             return;

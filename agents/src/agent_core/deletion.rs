@@ -27,7 +27,8 @@ impl AgentCore {
         false
     }
 
-    /// Answers the jobs that must not create a deleted agent again: another deletion, and a recovery that had listed it.
+    /// Answers the jobs that must not create a deleted agent again: another deletion, and a recovery that listed the
+    /// agent before it was deleted.
     pub(super) fn stay_deleted(&mut self, out: &mut Vec<Effect>) {
         let begins_nothing = |job: &mut Job| matches!(job.work, Work::Open | Work::Delete);
         while self.gone

@@ -10,9 +10,10 @@ use leasehold_persistence::oplog::{Entry, EntryIndex, Error, NewEntry};
 impl AgentCore {
     /// Handles a caller's retry that finds the queue full. Returns whether `job` is dealt with.
     ///
-    /// A retry must not be refused, because its earlier attempt may have run. So it gets the remembered answer, or is queued
-    /// behind the running attempt, or is swapped with the queued attempt. In that last case, `job` becomes the earlier
-    /// attempt, and the caller refuses that.
+    /// A retry must not be refused, because its earlier attempt may have run. There are three cases. If the answer is
+    /// remembered, the retry gets it. If the earlier attempt is running, the retry is queued behind it. If the earlier
+    /// attempt is still queued, the two swap: the retry takes its place in the queue, and `job` becomes the earlier
+    /// attempt. The result is then `false`, so that the earlier attempt is refused.
     pub(super) fn answers_again(&mut self, job: &mut Job, out: &mut Vec<Effect>) -> bool {
         let Some(key) = job.work.key() else { return false };
 

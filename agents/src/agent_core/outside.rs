@@ -12,11 +12,12 @@ use leasehold_model::fence::Closed;
 use serde_json::Value;
 use std::time::Duration;
 
-/// The time that a caller must have left after a pause: to ask the application, and for the answer's way back.
+/// After a pause, another attempt is made only if the caller will still wait for this long. It covers the call to the
+/// application and the delivery of the answer.
 pub(crate) const TIME_TO_ANSWER: Duration = Duration::from_millis(100);
 
 impl AgentCore {
-    /// Builds the question for `job`. `state` is what the agent's type sends of its state.
+    /// Builds the question for `job`. `state` is the value that the agent's type returned in `Decision::Outside`.
     pub(super) fn question(&self, job: &Job, payload: Value, state: Value) -> Question {
         let Work::Invoke { method, key, .. } = &job.work else {
             unreachable!("only invocations are decided, this is {job:?}")
@@ -99,8 +100,8 @@ impl AgentCore {
         }
     }
 
-    /// While the application is unavailable, refuses the queued invocations whose callers leave before it can answer.
-    /// They would time out, and not know that nothing was done.
+    /// While the application is unavailable, refuses the queued invocations whose callers stop waiting before it can
+    /// answer. Otherwise those callers would time out, and not know that nothing was done.
     pub(super) fn refuse_who_cannot_wait(&mut self, out: &mut Vec<Effect>) {
         let Phase::Consulting(consulting) = &self.phase else { return };
         let Some((answer_by, refusal)) = &consulting.unavailable else { return };

@@ -5,7 +5,7 @@ use leasehold_persistence::oplog::Entry;
 /// The size in bytes that a page should not exceed, estimated from the entries of the previous page.
 const TARGET_BYTES: usize = 8 << 20;
 
-/// The most that a page grows after a success, and the factor by which it shrinks after a failure.
+/// A page grows by at most this factor after a successful read, and shrinks by this factor after a failed one.
 const STEP: u32 = 8;
 
 /// The size of a replay's next page.

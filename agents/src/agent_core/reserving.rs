@@ -11,8 +11,8 @@ use leasehold_model::error::Refusal;
 use leasehold_model::refusal::QuotaExhausted;
 use std::sync::Arc;
 
-/// How often a call that waits for a quota lets the agent's free calls pass. Each time, it may lose its place in the
-/// quota's queue.
+/// The most times that a call which waits for a quota lets the agent's free calls go first. Each time, it may lose its
+/// place in the quota's queue.
 const MAX_YIELDS: u32 = 8;
 
 impl AgentCore {
@@ -100,8 +100,8 @@ impl AgentCore {
 
     /// Interrupts the wait for a quota, and queues the free calls first.
     ///
-    /// Of the other calls, those whose time is up are refused: their callers would otherwise time out without knowing that
-    /// nothing was done. The first that is left waits for the quota again.
+    /// Of the other calls, those whose time is up are refused: their callers would otherwise time out without knowing
+    /// that nothing was done. The rest are queued behind the free calls, and wait for the quota again in their turn.
     fn interrupt_wait(&mut self, job: Job, refusal: &Refusal, out: &mut Vec<Effect>) {
         self.phase = Phase::Idle;
         let (free, limited): (Vec<_>, Vec<_>) =

@@ -14,12 +14,15 @@ use leasehold_model::{AgentId, Tick};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// How many agents may still be leaving memory after others have taken their places.
+/// The most agents that may be leaving memory at once. They do not count against the limit on agents, so memory can
+/// hold this many more.
 pub(super) const MAX_LEAVING: usize = 64;
-/// How often idle agents are looked at: a quarter of [`HostLimits::idle_after`], within these bounds.
+/// The shortest and the longest interval between checks for idle agents. Within them, the interval is a quarter of
+/// [`HostLimits::idle_after`].
 const LOOK_AT_IDLE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
-/// How often the oldest of [`AgentHost::aging`] is looked at: a quarter of the archive's age, within these bounds.
+/// The shortest and the longest interval between checks of [`AgentHost::aging`]. Within them, the interval is a quarter
+/// of the age at which entries are archived.
 const LOOK_AT_AGING: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 
 /// Entries of suspended agents, which the host archives once they are old.
@@ -56,7 +59,8 @@ pub struct ListAgents {
 }
 
 impl AgentHost {
-    /// Makes sure that one more agent fits, by suspending the one that has been idle longest. A recovery suspends nobody.
+    /// Makes sure that one more agent fits, by suspending the one that has been idle longest. A recovery suspends no
+    /// agent, and is refused if memory is full.
     pub(super) fn make_room(&mut self, is_recovery: bool) -> Result<(), Refusal> {
         let limit = self.parts.limits.agents;
         let used = self.slots.len().saturating_sub(self.leaving);
@@ -147,7 +151,7 @@ impl AgentHost {
         });
     }
 
-    /// The status of `agent` for a list. `running` is its mark in the store.
+    /// The status of `agent` for a list. `running` says whether the store has marked it as running.
     fn listed(&self, agent: AgentId, running: bool) -> ListedAgent {
         let standing = match self.slots.get(&agent) {
             Some(slot) if slot.outstanding > 0 => AgentStanding::Working,

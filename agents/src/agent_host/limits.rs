@@ -48,11 +48,13 @@ impl Default for HostQueue {
 pub struct HostLimits {
     /// Agents in memory.
     pub agents: usize,
-    /// Agents recovered at a time. Their claims share commits, so this bounds how many are recovered for each sync of the disk.
+    /// The most agents that are recovered at once. Each recovery first claims its oplog with a write. Concurrent claims
+    /// are committed together, so this also limits the recoveries per disk sync.
     pub recoveries: usize,
     /// Deadline of one call of the oplog store.
     pub store_timeout: Duration,
-    /// After so long without work an agent is suspended; `None`: only when memory is short.
+    /// An agent is suspended after this long without work. With `None`, agents are suspended only to make room for
+    /// others.
     pub idle_after: Option<Duration>,
     /// How often the archive of the held shards is searched for objects that no oplog needs.
     pub sweep_archive_every: Duration,

@@ -1,7 +1,7 @@
 //! The `AgentHost` as the parent of its agents: it starts each one under supervision, and pauses one that keeps failing.
 //!
-//! An agent has no timers, so a failed one is restarted by its next call. Each agent has a streak of its own: one that fails
-//! never delays another, and never ends the host.
+//! An agent has no timers, so a failed one is restarted by its next call. Failures are counted for each agent
+//! separately, so a failing agent never delays another, and never ends the host.
 
 use super::{AgentHost, Slot, SlotState};
 use crate::agent::{Agent, Parent};
@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-/// The agents that have failed since their last successful call. At most as many are kept as agents fit into memory.
+/// The agents that have failed since their last successful call. At most `HostLimits::agents` are kept.
 #[derive(Default)]
 pub(super) struct FailedAgents {
     agents: BTreeMap<AgentId, FailedAgent>,
@@ -38,7 +38,8 @@ struct FailedAgent {
 impl FailedAgents {
     /// Refuses to start `agent` during its pause.
     ///
-    /// A deletion passes. It replays nothing, so it is the way to remove an agent that panics in every replay.
+    /// A deletion is allowed even then. It replays nothing, so it is the way to remove an agent that panics in every
+    /// replay.
     pub fn check_pause(&self, agent: &AgentId, work: &Work, now: Tick) -> Result<(), Refusal> {
         let Some(failed) = self.agents.get(agent) else { return Ok(()) };
         if now >= failed.paused_until || *work == Work::Delete {
@@ -105,7 +106,8 @@ impl AgentHost {
         }
     }
 
-    /// What builds an agent. It calls the code of the agent's type, so it must run in the agent's task and not in the host.
+    /// Returns a function that builds the agent. That function calls code of the agent's type, which may panic. So it
+    /// must run in the agent's task, and not in the host.
     fn builder(&self, identity: Identity, kind: Arc<dyn AgentType>, parent: Parent) -> impl FnOnce() -> Agent + use<> {
         let types = self.parts.types.clone();
         let around = self.parts.around.clone();

@@ -5,7 +5,8 @@ use crate::agent_type::{Admission, Decision, MAX_EVENTS};
 use leasehold_model::quota::MAX_AMOUNT;
 use serde_json::{Map, Value};
 
-/// The decision in `body`, an answer with status 200 to a question about `state`. What it used is reported to `admission`.
+/// Parses `body`, which the application has sent with status 200. `state` is the agent's state that the question
+/// carried. The quotas that the answer reports as used are passed to `admission`.
 pub(super) fn decision(body: &[u8], state: Value, admission: &Admission) -> Result<Decision, String> {
     let body: Value = serde_json::from_slice(body).map_err(|error| format!("the body is no JSON: {error}"))?;
     let Value::Object(mut fields) = body else {
@@ -35,8 +36,8 @@ pub(super) fn decision(body: &[u8], state: Value, admission: &Admission) -> Resu
     Ok(Decision::Append { events, answer })
 }
 
-/// Reports the `used` of an answer whose status is not 200. Such a body can be anything, such as another server's
-/// error, so what cannot be read is no fault: it counts as used in full.
+/// Reports the `used` of an answer whose status is not 200. Such a body can be anything, such as a proxy's error page.
+/// So an unreadable body is not an error. Everything that was reserved then counts as used.
 pub(super) fn report_failed_use(body: &[u8], admission: &Admission) {
     if let Some(used) = serde_json::from_slice(body).ok().and_then(|mut fields: Map<_, _>| fields.remove("used")) {
         drop(report_use(used, admission));

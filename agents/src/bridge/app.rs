@@ -66,7 +66,7 @@ impl App {
 impl Decider for App {
     async fn decide(&self, question: Question, admission: Admission) -> Result<Decision, Undecided> {
         let inner = Arc::clone(&self.0);
-        // Nothing is used until the request leaves.
+        // The reserved quotas count as unused until the request is sent.
         admission.set_spent(false);
 
         // The call runs on the runtime's workers, not on the actors' thread. Dropping the set cancels it.
@@ -79,7 +79,8 @@ impl Decider for App {
                 admission.set_spent(connection.connection_metadata().is_some());
                 Err(Undecided::Away(format!("no answer within {}", humantime::format_duration(within))))
             });
-            // Without an admission the application was not asked, so the failure says nothing about it.
+            // If the admission has ended, the application may not have been asked at all. A failure then does not show
+            // that it is down.
             if admission.stands() {
                 inner.note(&decided);
             }

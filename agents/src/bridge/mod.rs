@@ -33,9 +33,9 @@ pub const STATE_MOST: usize = 512 * 1024;
 /// How one application is called.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeSettings {
-    /// How long one attempt may take (10 s), waiting for a free place included.
+    /// How long one attempt may take (10 s), including the wait until fewer than `calls` are under way.
     pub timeout: Duration,
-    /// Calls under way at once (64).
+    /// The most calls that may be under way at once. The default is 64.
     pub calls: usize,
     /// The authority that signs the application's certificate, in PEM, if the system does not trust it. Only for `https://`.
     pub ca_file: Option<PathBuf>,

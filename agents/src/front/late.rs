@@ -1,7 +1,8 @@
 //! Answers that come after their caller's attempt has ended.
 //!
-//! A router ends a slow attempt and asks again under the same idempotency key. Normally the agent answers that. A stopping
-//! executor admits nothing, and may have no successor to ask. So it keeps the answer here, and waits for the repeat.
+//! A router ends a slow attempt and asks again under the same idempotency key. Normally the agent answers the repeat.
+//! But a stopping executor admits no calls, and there may be no next owner for the router to ask. So the executor keeps
+//! the first attempt's answer here, and gives it to the repeat.
 
 use futures::FutureExt;
 use leasehold_model::error::CallError;
@@ -16,7 +17,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// How long an answer waits for its caller: twice a router's longest pause.
 const KEPT: Duration = Duration::from_secs(1);
-/// Calls that are followed at once. The repeat of a further one is refused like any call.
+/// The most calls whose late answers are awaited or kept at once. Beyond that, an answer is not kept, and a stopping
+/// executor refuses the repeat like any other call.
 const MAX_CALLS: usize = 4096;
 
 type Answer = Result<InvocationAnswer, CallError>;
@@ -35,7 +37,7 @@ impl CallId {
 
 #[derive(Debug, Default)]
 struct Call {
-    /// Its ended attempts that are still followed.
+    /// How many of the call's ended attempts still have a `follow` task, which awaits or keeps their answer.
     attempts: usize,
     answer: Option<Answer>,
     collected: bool,
@@ -67,7 +69,7 @@ impl LateAnswers {
     /// Gives the callers a moment to collect their answers.
     pub(super) async fn collected(&self) {
         let mut calls = self.0.subscribe();
-        // A caller that does not come in time has left.
+        // After the timeout, assume that the remaining callers have given up.
         drop(timeout(KEPT, calls.wait_for(|calls| calls.values().all(|call| call.collected)).map(drop)).await);
     }
 

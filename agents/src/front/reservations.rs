@@ -1,4 +1,4 @@
-//! Answers quota reservations that gateways send as invocations, as those of version 0.1.0 do.
+//! Answers quota reservations that gateways send as invocations, which is the protocol of version 0.1.0.
 
 use super::{ExecutorFront, MAX_WAIT};
 use crate::quotas::Opening;

@@ -24,7 +24,8 @@ pub(crate) struct Attempt {
     held: Mutex<Option<Held>>,
     /// What was used of it, once it is settled.
     used: Mutex<BTreeMap<String, u64>>,
-    /// For each quota of which the decider took a slot: resolves when such slots are lost.
+    /// One future for each concurrency quota from which the decider has reserved slots. It resolves when those slots
+    /// are lost.
     losses: Mutex<BTreeMap<String, BoxFuture<'static, ()>>>,
     losses_changed: AtomicWaker,
     /// The decider's last reservation that failed.
@@ -103,7 +104,8 @@ impl Attempt {
     }
 }
 
-/// With `?` on [`Admission::reserve`] the caller gets the quota's own error, such as `QUOTA_EXHAUSTED`.
+/// Lets a decider use `?` on [`Admission::reserve`]. The agent's caller then gets the quota's own error, such as
+/// `QUOTA_EXHAUSTED`.
 impl From<QuotaError> for Undecided {
     fn from(error: QuotaError) -> Self {
         if error.retry_after().is_some() { Self::Away(error.to_string()) } else { Self::Unusable(error.to_string()) }
@@ -111,7 +113,8 @@ impl From<QuotaError> for Undecided {
 }
 
 impl Admission {
-    /// Reserves `amount` of a quota. A decider that has taken a slot is dropped when the executor's lease ends.
+    /// Reserves `amount` of a quota. If the decider reserves a slot of a concurrency quota, its future is dropped when
+    /// that slot is lost with the executor's lease.
     ///
     /// Reserve before any side effect, and pass errors on with `?`. The wait ends with the caller's attempt, after
     /// about two seconds. The router then repeats the call, which keeps its place in the queue.

@@ -47,8 +47,8 @@ impl MethodCosts {
         self.0.get(method).or_else(|| self.0.get(OTHER_METHODS)).filter(|costs| !costs.is_empty())
     }
 
-    /// Refuses an unlisted method whose name is almost that of a limited one. An application's methods cannot be
-    /// checked at start, so this is where a typing error in them shows.
+    /// Refuses an unlisted method whose name is almost that of a limited one. The methods of a bridged application are
+    /// unknown when the executor starts, so a typing error in `agents.uses` can only be found here, at the first call.
     pub(crate) fn check_spelling(&self, kind: &str, method: &str) -> Result<(), InvalidValue> {
         if self.0.contains_key(method) {
             return Ok(());

@@ -26,7 +26,7 @@ impl Held {
         self.0.iter().map(|(held, _)| (held.resource().to_owned(), held.amount())).collect()
     }
 
-    /// What is used so far, without the quotas of which nothing is.
+    /// The amount used so far, by quota. Unused quotas are left out.
     pub(super) fn used(&self) -> BTreeMap<String, u64> {
         let used = self.0.iter().filter(|(_, used)| *used > 0);
         used.map(|(held, used)| (held.resource().to_owned(), *used)).collect()

@@ -63,7 +63,7 @@ struct Waiter {
     waits_for: Arc<AtomicUsize>,
 }
 
-/// Who waits, and for what.
+/// The name of the waiting caller, and the costs that it waits for.
 type PlaceKey = (String, Costs);
 /// A waiter that is kept between two attempts. It is `None` once the next attempt has taken it.
 type Place = Arc<Mutex<Option<Waiter>>>;
@@ -90,7 +90,7 @@ impl Reserver {
         Self::new(Quotas::new(Arc::clone(&clock)), clock)
     }
 
-    /// What the quota `name` limits, if this process has heard of it.
+    /// What the quota `name` limits, if this process knows that quota.
     pub(crate) fn kind(&self, name: &str) -> Option<Kind> {
         self.quotas.limit(name).map(Limit::kind)
     }
@@ -107,7 +107,8 @@ impl Reserver {
         let place = lock(&self.places).remove(&key);
         let mut waiter = place.and_then(|place| lock(&place).take()).unwrap_or_else(|| self.waiter(&key.1));
 
-        // The wait ends with an error of the quota, or with none at the deadline. Only in that last case may the caller return.
+        // The wait can fail in three ways: the quota returns an error, the deadline's sender is dropped, or the
+        // deadline comes. Only after the deadline is the caller expected to try again, so only then is its place kept.
         let (error, waited, may_return) = loop {
             let left = deadline.borrow_and_update().since(self.clock.now());
             tokio::select! {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counter;
 
-/// The furthest from zero that a counter goes: JSON numbers are exact up to here everywhere.
+/// The furthest from zero that a counter goes. This is 2^53 - 1, up to which every JSON parser keeps integers exact.
 const LIMIT: i64 = 9_007_199_254_740_991;
 
 #[derive(Debug, Default)]

@@ -13,7 +13,8 @@ pub struct Kv;
 const MAX_KEY: usize = 256;
 /// The longest value, in bytes of JSON.
 const MAX_VALUE: usize = 64 * 1024;
-/// All keys and values of one agent together, in bytes (32 for each pair included): its snapshot stays below 1 MiB.
+/// The most bytes in one agent, counting each pair as the lengths of its key and value plus `BYTES_PER_PAIR`. The limit
+/// is meant to keep the agent's snapshot below 1 MiB.
 const MAX_BYTES: usize = 384 * 1024;
 const BYTES_PER_PAIR: usize = 32;
 /// The most keys in one answer of `list`.

@@ -39,7 +39,7 @@ fn read<T: DeserializeOwned>(payload: &Value) -> Result<T, Decision> {
     let empty = Value::Object(serde_json::Map::new());
     let payload = if payload.is_null() { &empty } else { payload };
     if !payload.is_object() {
-        // Deserializing would take the items of an array for the fields, in their order.
+        // Without this check, serde would accept an array, and read its items as the fields in order.
         return Err(Decision::Reject("payload: expected an object, such as {}".to_owned()));
     }
 

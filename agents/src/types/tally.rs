@@ -11,17 +11,18 @@ pub struct Tally;
 
 /// The longest word, in bytes.
 const MAX_WORD: usize = 256;
-/// All words of one tally together, in bytes (32 for each word included): its snapshot stays well below 1 MiB.
+/// The most bytes in one tally, counting each word as its length plus `BYTES_PER_WORD`. The limit is meant to keep the
+/// tally's snapshot below 1 MiB.
 const MAX_BYTES: usize = 512 * 1024;
 const BYTES_PER_WORD: usize = 32;
 /// The most words in one `add_many` or one answer of `top`.
 const MAX_MANY: usize = 1000;
-/// The most that a count can be: JSON numbers are exact up to here everywhere.
+/// The most that a count can be. This is 2^53 - 1, up to which every JSON parser keeps integers exact.
 const MAX_COUNT: u64 = 9_007_199_254_740_991;
 
 #[derive(Debug)]
 struct State {
-    /// The word that an `add` without one means: the agent's own key.
+    /// The agent's own key. `add` and `get` use it as the word if the payload names none.
     own: String,
     counts: BTreeMap<String, u64>,
     total: u64,
@@ -102,7 +103,7 @@ impl State {
         Ok(Decision::Append { events: vec![json!({ "add": added })], answer })
     }
 
-    /// Whether `added` keeps every bound.
+    /// Rejects `added` if it would break a limit on words, counts or size.
     fn check(&self, added: &BTreeMap<String, u64>) -> Result<(), Decision> {
         let reject = |why: String| Err(Decision::Reject(why));
         let mut total = self.total;

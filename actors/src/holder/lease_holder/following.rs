@@ -67,7 +67,7 @@ impl LeaseHolder {
             }
             holder.stream = None;
 
-            // A stream that never opened says nothing about who leads, and must not speed up renewals.
+            // A stream that never opened is no sign that the leader has changed, and must not speed up renewals.
             if has_delivered {
                 holder.step(Event::StreamEnded, ctx);
             }

@@ -22,13 +22,15 @@ pub(super) struct Lapse {
     pub at: Tick,
     /// The shards that were held at the lapse. They are kept here because they leave the claim once they are swept.
     pub shards: Holdings,
-    /// Whether a call has reported the lapse. The grant that ends a lapse may answer an earlier call, which did not.
+    /// Whether a call has reported the lapse. The grant that ends a lapse may answer a call that was sent before the
+    /// lapse, and so did not report it.
     pub told: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
-    /// Whether an early renewal has been asked for already. With this flag, many shards that load together cost one step.
+    /// Whether an early renewal has been asked for already. Shards that finish loading together then cause only one
+    /// step of the core.
     is_renewal_due: bool,
     /// The last lapse. It is kept until there is a lease again and the leader has been told.
     pub lapse: Option<Lapse>,
@@ -76,8 +78,8 @@ impl LeaseHolder {
         open.retain(|shard| !progress.failed && !progress.loading.contains_key(shard));
     }
 
-    /// How this process ends, for its deregistration. It has crashed if its application has failed, which the leader may not
-    /// have heard yet.
+    /// How this process ends, for its deregistration. If its application has failed, the end counts as a crash. The
+    /// leader may not know of that failure yet.
     pub(super) fn ending(&self) -> Ending {
         let mut progress = Progress::default();
         self.host.add_progress(&Holdings::default(), &mut progress);

@@ -18,7 +18,8 @@ impl ManagerFront {
 
         let cause = match status {
             Ok(mut status) => {
-                // An extension lasts some seconds after its executor is back with the leader, so a healthy status omits it.
+                // An extension stays valid for some seconds after its executor has reached the leader again. So
+                // executors that ride through are listed only if the status has other troubles.
                 let riding = if status.troubles.is_empty() { None } else { riding };
                 for trouble in missing {
                     status.add_trouble(trouble);
@@ -51,7 +52,8 @@ impl ManagerFront {
         Err(Refusal::StoreUnavailable { why: known.join("; ") }.into())
     }
 
-    /// Whether `leader` is another process, and no executor has had to ride through.
+    /// Whether `leader` appears to be granting leases: it is another process, and no executor rides through on this
+    /// witness.
     fn is_granting(&self, leader: &Address) -> bool {
         // The last leader that this process saw may be its own former leadership.
         self.witness.as_ref().is_none_or(|own| own.address != *leader && own.riding_through().is_none())
@@ -78,7 +80,7 @@ impl ManagerFront {
         let Some(roster) = &self.roster else { return status };
         let mut status = match status {
             Ok(status) => status,
-            // Another leader still grants, so its view of the store counts, and this process does not probe the store.
+            // Another process leads and still grants. Send the caller there, and do not probe the store from here.
             Err(CallError::Refused(Refusal::NotLeader { leader: Some(leader) })) if self.is_granting(&leader) => {
                 return Err(Refusal::NotLeader { leader: Some(leader) }.into());
             }

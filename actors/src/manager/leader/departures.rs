@@ -12,7 +12,7 @@ use leasehold_model::{ExecutorId, ExecutorName};
 pub struct DrainLife {
     /// The registration's id.
     pub id: ExecutorId,
-    /// Who asks, for the history.
+    /// The operator who asked. This is recorded in the history.
     pub by: Option<String>,
     /// Where the answer goes.
     pub reply: DoneReply,

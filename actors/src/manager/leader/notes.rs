@@ -4,7 +4,8 @@ use super::Leader;
 use leasehold_model::ExecutorId;
 use leasehold_model::leader::{Finding, Note};
 
-/// The warning after a standstill. Its field `in_full` counts the executors that were heard since the previous one.
+/// The warning after this manager was paused. Its field `in_full` counts the executors that got a whole new lease,
+/// because they had contacted the leader since the previous pause.
 const STOOD_STILL: &str = "this manager stood still for more than half a lease (stopped, paused or starved of memory or CPU): \
     no lease ended meanwhile, and those of executors it had heard are taken as running in full from now";
 const NOT_FOUND: &str = "this executor renews its lease, but does not answer at its address: callers will not reach it; \

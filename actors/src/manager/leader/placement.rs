@@ -11,7 +11,7 @@ use leasehold_model::steering::Steer;
 pub struct SteerPlacement {
     /// The change that is asked for.
     pub steer: Steer,
-    /// Who asks, for the history.
+    /// The operator who asked. This is recorded in the history.
     pub by: Option<String>,
     /// Where the answer goes.
     pub reply: DoneReply,

@@ -51,8 +51,9 @@ impl Leader {
 
         ctx.spawn(self.polling.ask(poll, within).into_actor(self).map(move |answer, actor, ctx| match answer {
             Ok(mut answer) => {
-// If this machine has slept during the poll, the answer is older than the leader's clock shows. The reported
-// silences are shortened for that, so that no lease is ended early.
+// If this machine has slept during the poll, the answer is older than the leader's clock shows. A *silence* is how long
+// the witness has not extended an executor's lease. Shorten each to allow for the sleep, so that no lease is ended
+// early.
                 let slept = actor.clock.slept().saturating_sub(slept_before);
                 let spans = answer.silences.iter_mut().map(|it| &mut it.span).chain(&mut answer.silence_towards_unknown);
                 for span in spans {

@@ -16,7 +16,8 @@ const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 #[rtype(result = "()")]
 pub struct ChangeQuota(pub QuotaChange, pub DoneReply);
 
-/// A caller opens, extends or closes a reservation. It leaves the line by dropping the receiver.
+/// A caller opens, extends or closes a reservation. A caller that waits can leave the queue by dropping the reply's
+/// receiver.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Reserve(pub ReservationRequest, pub ReservationReply);
@@ -28,7 +29,8 @@ type ReservationReply = oneshot::Sender<Result<ReservationState, CallError>>;
 #[rtype(result = "()")]
 struct Withdraw(RequestId, ResourceName);
 
-/// Asks for one resource with the executors that hold its units, or for all resources without those.
+/// Asks for the status of quotas. With a name, the answer is that resource and the executors that hold its units. With
+/// `None`, it is all resources, but no executors.
 #[derive(Debug, Message)]
 #[rtype(result = "Result<Vec<ResourceStatus>, Refusal>")]
 pub struct AskQuotas(pub Option<ResourceName>);

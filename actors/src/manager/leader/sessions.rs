@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 const SESSION_MAILBOX: usize = 64;
 /// The pause between two groups of sessions.
 const GROUP_SPACING: Duration = Duration::from_millis(1);
-/// The most groups that waiting sessions start in.
+/// Waiting sessions start in at most this many groups. If more sessions wait, the groups get larger.
 const MAX_GROUPS: usize = 250;
 
 /// To the `Leader`: the session with an executor has failed.
@@ -52,7 +52,8 @@ pub(super) struct Sessions {
     /// How many sessions start together. It is 0 while no group is scheduled.
     group: usize,
     context: Option<Arc<SessionContext>>,
-    /// The failures in a row of each session that has failed since its executor last answered a push.
+    /// For each executor, how often its session has failed in a row. The entry is removed when the executor answers a
+    /// push.
     streaks: BTreeMap<ExecutorId, Streak>,
     failure_log: Throttle,
 }

@@ -2,8 +2,10 @@
 //!
 //! A stored executor or gateway is *unproven* until it has contacted this leader, or is named in the routing table that
 //! this manager kept as a standby. The leader dials no unproven executor, and gives out no routing table while any
-//! member is unproven. Running gateways keep their tables. So every table names only members of this cluster, and a
-//! standby that has kept one can lead without waiting for anybody.
+//! member is unproven. Running gateways keep their tables.
+//!
+//! As a result, every table that is given out names only members of this cluster. A standby that has kept such a table
+//! can therefore lead without waiting for those members to contact it.
 
 use super::Leader;
 use crate::manager::KeptTable;
@@ -56,7 +58,8 @@ impl Unproven {
         self.executors.contains_key(&executor)
     }
 
-    /// Forgets the members that `state` lacks, and the executors at whose address another has registered since `before`.
+    /// Stops waiting for members that cannot prove themselves any more. A member is forgotten if `state` lacks it. An
+    /// executor without a tunnel is also forgotten if another one has registered at its address since `before`.
     pub fn follow(&mut self, before: &ClusterState, state: &ClusterState, changes: &Changes) {
         let newcomers = || changes.executors.iter().filter(|(id, _)| before.executor(**id).is_none());
         let is_taken = |id: &ExecutorId, address: &Address| {

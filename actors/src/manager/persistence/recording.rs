@@ -21,7 +21,8 @@ pub enum Record {
     LastWords(BTreeMap<ExecutorId, LastWord>),
     /// Who asked to drain a registered executor.
     DrainAsked(ExecutorId, Option<String>),
-    /// An executor serves what it was granted up to `applied`, except the shards that it is `loading`.
+    /// An executor serves all shards that it was granted up to the revision `applied`, except the shards that it is
+    /// `loading`.
     Served {
         /// The executor.
         executor: ExecutorId,
@@ -29,7 +30,7 @@ pub enum Record {
         applied: Revision,
         /// The shards that it still loads, in ascending order.
         loading: Vec<ShardId>,
-        /// When the leader heard it.
+        /// When the leader received this report.
         at: Tick,
     },
 }
@@ -39,7 +40,8 @@ impl Persistence {
         self.recorded.send_modify(|recorded| recorded.history = self.recorder.history().clone());
     }
 
-    /// Reads what earlier leaders stored, page by page, between the revisions `after` and `upto`. No lease waits for it.
+    /// Reads what earlier leaders stored, page by page, between the revisions `after` and `upto`. This runs in the
+    /// background, and delays no grant.
     pub(super) fn load_history(&mut self, after: Revision, upto: Revision, ctx: &mut Context<Self>) {
         if after >= upto {
             return self.recorded.send_modify(|recorded| recorded.is_loaded = true);

@@ -28,8 +28,8 @@ class Handler(ABC, Generic[S]):
     def on_assigned(self, lease: Lease) -> Awaitable[S] | S:
         """The shard is yours: record the epoch in your storage, then load and return the state.
 
-        It is cancelled if the shard moves or is lost. An exception refuses the shard with its text. Raise `Fenced` if
-        storage has recorded a higher epoch.
+        It is cancelled if the shard moves or is lost. If it raises, the shard is refused, with the exception's text as
+        the reason. Raise `Fenced` if storage has recorded a higher epoch.
         """
 
     @abstractmethod
@@ -37,7 +37,7 @@ class Handler(ABC, Generic[S]):
         """The shard is gone and may have another owner: stop its work, and do not flush. Calls may still run."""
 
     def on_revoked(self, lease: Lease, state: S) -> Awaitable[None] | None:
-        """The shard is about to move: flush. No call or spawned task is running. It is cancelled at a loss."""
+        """The shard is about to move: flush. No call or spawned task is running. A loss cancels this."""
         return None
 
     def on_prepare(self, shard: int) -> Awaitable[S] | S:

@@ -39,7 +39,11 @@ class Lease:
 
     @property
     def writer(self) -> str:
-        """This process's registration. Store it with the epoch: a manager that lost its data repeats epochs."""
+        """Identifies this process's registration.
+
+        Store it with the epoch. A manager that has lost its data can give out an epoch again, and only the writer then
+        tells the two owners apart.
+        """
         return self._assignment.writer
 
     @property
@@ -78,20 +82,25 @@ class Lease:
     def spawn(self, work: Awaitable[object]) -> None:
         """Runs `work` as a task of this assignment. It should return soon after `ending()`.
 
-        It is cancelled at half the grace and at a loss, and has ended before `on_revoked`. If it raises, the shard is
-        given back. Work that is spawned later than that does not run.
+        The task is cancelled when half the grace of a hand-over has passed, or when the shard is lost. It always ends
+        before `on_revoked` is called. Work that is spawned after either of those points does not run. If the task
+        raises, the shard is given back.
         """
         self._assignment.member.on_loop(self._assignment.spawn, work)
 
     async def guard(self, work: Awaitable[T]) -> T:
-        """Awaits `work` while the lease is valid, which includes a hand-over. Else cancels it and raises `LeaseOver`.
+        """Awaits `work`. If the lease ends first, cancels the work and raises `LeaseOver`.
 
-        The clock is read before each step, so after a pause the work goes on only if the shard is still yours.
+        The lease stays valid during a hand-over. The clock is read each time that the work resumes, so after a pause of
+        the process the work goes on only if the shard is still yours.
         """
         return await self._assignment.guard(work)
 
     async def write(self, work: Awaitable[T]) -> T:
-        """Like `guard`, for a write to your storage. After three failures in a row, `status` names this process."""
+        """Like `guard`, for a write to your storage.
+
+        After three failures in a row, `shard-manager status` reports that this process's writes fail.
+        """
         member = self._assignment.member
         try:
             result = await self.guard(work)
@@ -104,7 +113,7 @@ class Lease:
         return result
 
     def fenced(self, recorded: int) -> None:
-        """Reports that storage refused a write, having recorded the epoch `recorded`. The shard is lost at once."""
+        """Reports that storage refused a write because it has the epoch `recorded`. The shard is lost at once."""
         self._assignment.member.on_loop(self._assignment.fenced, whole_number("recorded", recorded))
 
     def give_back(self, why: object) -> None:

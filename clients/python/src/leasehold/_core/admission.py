@@ -23,8 +23,8 @@ from .not_mine import NotMine, Owner, no_shard
 
 # How long a thread waits, beyond its call's patience, for the event loop to say why a shard is not served.
 LOOP_TIMEOUT_S = 5.0
-# `new_key` tries this many keys for each shard of the cluster. Even if only one shard is served here, all tries then
-# fail only once in e^32 calls.
+# `new_key` tries this many keys for each shard of the cluster. Even if only one shard is served here, the chance that
+# no key falls on it is then about 1 in e^32.
 KEY_TRIES_PER_SHARD = 32
 
 

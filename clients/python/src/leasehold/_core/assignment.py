@@ -49,7 +49,7 @@ class Service(Protocol):
         """Makes the `Lease` that the service's callbacks get for a new assignment."""
 
     def drop_cache(self, number: int) -> None:
-        """Forgets the cached objects, unless that was done for the holder's `drop_cache` with this number."""
+        """Forgets the cached objects. The holder numbers these requests, and a repeated `number` does nothing."""
 
     def kinds(self) -> list[str]:
         """The names of the kinds of object that the service has declared so far."""
@@ -68,7 +68,11 @@ class Stage(Enum):
 
 
 class Assignment(Scope):
-    """Implements `interface.HeldShard`. Claims list the assignment from its creation until `Member.release`."""
+    """Implements `interface.HeldShard`.
+
+    A claim is the message in which this process tells the holder which shards it has. The assignment is listed in every
+    claim from its creation until `Member.release`.
+    """
 
     def __init__(self, member: Member, shard: int, epoch: int, prepared: tuple[Any, ...]) -> None:
         """Begins to load the shard. `prepared` is `(state,)` if `on_prepare` has loaded a state, and else empty."""
@@ -97,7 +101,7 @@ class Assignment(Scope):
 
         # The value of `grace_end` for which `_grace_timer` was set.
         self._timed_end = math.inf
-        # Whether the load has begun. Otherwise the service has never heard of the shard, and gets no `on_lost`.
+        # Whether the load has begun. Until then the service does not know of the shard, and gets no `on_lost`.
         self._begun = False
         # Whether the service was told that the lease has no time left.
         self._seen_over = False
@@ -162,7 +166,7 @@ class Assignment(Scope):
         return LeaseOver(self.over or Over(lost=Lost.LEASE_ENDED))
 
     def awaits_calls(self) -> bool:
-        """Whether the lease is valid, and a hand-over has not got past the calls. Any thread may ask."""
+        """Whether the lease is valid, and any hand-over still waits for calls. Any thread may ask."""
         return self.stage is Stage.CALLS and self.time_left() > 0
 
     def count_call(self, cost: int = 1) -> None:
@@ -321,7 +325,7 @@ class Assignment(Scope):
         return True
 
     def _watch_grace(self) -> None:
-        """Loses the shard if the grace is over, and else checks again then. The holder's answers may move that time."""
+        """Loses the shard if the grace is over. Otherwise sets a timer for its end, which the holder may still move."""
         if self._grace_timer is not None:
             self._grace_timer.cancel()
         if now() >= self.grace_end:

@@ -12,13 +12,17 @@ from typing import Any
 
 Message = dict[str, Any]
 
-# How long the holder may take to answer a request for which it need not wait itself.
+# How long the holder may take to answer a request that it can answer at once.
 ASK_TIMEOUT_S = 1.0
 MAX_OPEN_REQUESTS = 65_536
 
 
 class ShardNumbers:
-    """A map from shards to numbers. Each item is kept as JSON text, because every claim repeats nearly all items."""
+    """A map from shards to numbers.
+
+    The process sends nearly the same map to the holder again and again. So each item is kept as JSON text, and is
+    encoded only when it changes.
+    """
 
     def __init__(self) -> None:
         self._fields: dict[int, str] = {}

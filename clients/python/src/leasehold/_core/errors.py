@@ -51,7 +51,7 @@ class Fenced(LeaseholdError):
 
 
 class Lost(StrEnum):
-    """Why a shard went without an orderly hand-over."""
+    """Why a shard was lost without an orderly hand-over."""
 
     LEASE_ENDED = "LEASE_ENDED"
     """The lease was not renewed in time, or the event loop was blocked for too long."""

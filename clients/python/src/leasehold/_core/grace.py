@@ -10,7 +10,8 @@ from typing import Any
 DEFAULT_GRACE_MS = 10_000
 # The longest grace that a holder accepts.
 MAX_GRACE_MS = 3_600_000
-# The longest reserve. It must fit into the 25 s that a stop gets beyond the drain and the grace.
+# The longest reserve. It must fit into `executor.LEAVE_MARGIN_S`, the 25 s that leaving waits beyond the drain and the
+# grace.
 MAX_FLUSH_MS = 15_000
 # Without a flush, a cancelled call needs only the time to unwind.
 MAX_UNWIND_MS = 100
@@ -31,7 +32,7 @@ def holders_grace_ms(options: Mapping[str, Any], *, flushes: bool) -> float:
 def grace_and_reserve(holders_ms: float, options: Mapping[str, Any], *, flushes: bool) -> tuple[float, float]:
     """Splits the holder's grace into the service's grace and the reserve, both in seconds.
 
-    If the holder names another grace than this process has asked for, there is no reserve.
+    If the holder's grace differs from the one that this process asked for, there is no reserve.
     """
     is_ours = holders_ms == holders_grace_ms(options, flushes=flushes)
     grace_ms = options.get("grace_ms", DEFAULT_GRACE_MS) if is_ours else holders_ms

@@ -53,7 +53,7 @@ class HeldShard(Protocol):
         """Like `alive`, but after a stall it first waits for the holder's decision."""
 
     async def guard(self, work: Awaitable[T]) -> T:
-        """Awaits `work` while the lease is valid. Else it cancels it and raises `error`."""
+        """Awaits `work`. If the lease ends first, cancels the work and raises the result of `error`."""
 
     def error(self) -> Exception:
         """The error to raise for work that the end of the lease has stopped."""
@@ -62,7 +62,7 @@ class HeldShard(Protocol):
         """Whether the lease is valid, and a hand-over, if there is one, still waits for calls."""
 
     def count_call(self, cost: int = 1) -> None:
-        """Adds calls that were not admitted, such as a cached read, to the shard's load."""
+        """Adds to the shard's load, for a call that bypasses `admit`, such as a cached read."""
 
     def begin_work(self) -> None:
         """Makes a hand-over wait for `end_work`."""
@@ -142,7 +142,10 @@ class Membership(Protocol):
         """The shard, once it has loaded under `epoch`. It waits for `patience` seconds at most."""
 
     def admit(self, shard: int) -> Call | None:
-        """Admits a call for the current `Caller`, if that is possible now. Raises `NotMine` if the caller is barred."""
+        """Admits a call for the current `Caller`, if that is possible now.
+
+        Raises `NotMine` if the caller is barred: its request was refused already, and may be repeated elsewhere.
+        """
 
     async def refusal(self, shard: int) -> NotMine:
         """Tells a caller why its call was not served here, and where the shard is."""
@@ -162,7 +165,11 @@ class Lifecycle(Protocol):
 
     @property
     def membership(self) -> Membership:
-        """The current membership. Before the first join it is the coming one, and after leaving it is the last."""
+        """The current membership.
+
+        Before the first join, this is the membership that the join will use. After leaving, it is the one that has
+        ended.
+        """
 
     async def __aenter__(self) -> object:
         """Joins."""

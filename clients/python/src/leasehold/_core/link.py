@@ -99,7 +99,7 @@ class Link:
                 return
 
     def _may_replace_holder(self) -> bool:
-        """Replacing the holder loses every shard, so a silent one is kept until the lease has ended anyway."""
+        """Replacing the holder loses every shard, so a silent holder is replaced only after the lease has ended."""
         member = self._member
         return now() >= member.deadline and not member.ended and not member.forked
 

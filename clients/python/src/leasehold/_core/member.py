@@ -34,7 +34,8 @@ log = logging.getLogger("leasehold")
 P = ParamSpec("P")
 
 # A claim and its answer list every shard. With more shards than this, a claim for each change would take most of the
-# CPU. So a claim then gathers changes for at least GATHER_S, and for longer with each shard that is listed or moving.
+# CPU. So changes are then collected for a while, and sent in one claim. That wait is at least GATHER_S, and grows with
+# the number of shards that are listed or moving.
 MANY_SHARDS = 64
 GATHER_S = 0.005
 GATHER_PER_SHARD_S = 1e-6
@@ -50,7 +51,7 @@ MAX_UNANSWERED_CLAIMS = 4096
 
 
 class Member:
-    """The state of one membership: what the holder has said, and what this process says."""
+    """The state of one membership: what the holder has last sent, and what this process reports to it."""
 
     loop: asyncio.AbstractEventLoop
 
@@ -68,12 +69,12 @@ class Member:
         self.ended = False
         self.error: LeaseholdError | None = None
 
-        # What the holder has said.
+        # From the holder's messages.
         self.holder: str | None = None
         self.grace = 0.0
         self.reserve = 0.0
         self.deadline = -math.inf
-        # When the claim was sent that the last applied answer belongs to.
+        # The send time of the claim whose answer was applied last.
         self._renewed_at = -math.inf
         self.shard_count = 0
         self.writer = ""
@@ -89,10 +90,10 @@ class Member:
         self._own_as_sent: dict[str, int] = {}
         # The milliseconds that the hand-over of each leaving shard may take.
         self._leaving: dict[int, int] = {}
-        # The shards in `_own` that are neither loading nor served. Keeping them apart spares a walk through all shards.
+        # The shards in `_own` that are neither loading nor served. This set avoids a scan of all shards to find them.
         self._unserved: set[int] = set()
 
-        # What this process says.
+        # For this process's claims.
         self.assignments: dict[int, Assignment] = {}
         # The assignments that admit calls.
         self.serving: dict[int, Assignment] = {}
@@ -256,14 +257,15 @@ class Member:
             self.service.drop_cache(self._drop)
 
         # If the lease ran out before this answer was read, only an answer with `resumed` can save its shards. An answer
-        # without that field is from before the question.
+        # without that field replies to a claim that was sent before this process asked to resume.
         self.check_time()
         if self.stall.asking and not answer.get("left"):
             if "resumed" not in answer:
                 return
             self._resume(set(answer["resumed"]))
 
-        # The answer is valid from when its claim was sent, since it may have waited in the socket for any time.
+        # The answer's validity counts from when its claim was sent, because the answer may have waited in the socket
+        # for any time.
         while self._sent_at and next(iter(self._sent_at)) < answer["to"]:
             self._sent_at.popitem(last=False)
         sent_at = self._sent_at.get(answer["to"], -math.inf)
@@ -299,14 +301,14 @@ class Member:
         self.ready = bool(answer.get("ready"))
         self.settled |= bool(answer.get("settled"))
 
-        # Under a unit, the holder is not ready until the application listens, and most applications listen only once
-        # they have joined. So a valid lease counts as having joined there.
+        # Under `shard-manager up` or `dev` (a unit), the holder is not ready until the application listens, and most
+        # applications listen only once they have joined. So a valid lease counts as having joined there.
         has_lease = bool(self.shard_count and answer.get("valid_ms"))
         if self.ready or ("unit" in self._options and has_lease):
             self.joined = True
 
     def _end_stall(self) -> None:
-        """Stops asking the holder, unless a further stall has let this answer run out too."""
+        """Stops asking the holder to resume, unless a second stall has made this answer expire too."""
         going_on = sum(not assignment.ended for assignment in self.assignments.values())
         if self._live or not going_on:
             log.warning("the event loop was blocked past the lease's deadline; %d shards go on", going_on)
@@ -419,7 +421,7 @@ class Member:
             self._assign(assignment.shard)
 
     def changed(self) -> None:
-        """Wakes those who wait, and sends a claim soon."""
+        """Wakes the tasks that wait for a change, and sends a claim soon."""
         self.changes.notify()
         if self._claim_due is not None or self.channel.write is None:
             return

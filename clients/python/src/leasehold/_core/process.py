@@ -64,7 +64,9 @@ def _from_wheel() -> str | None:
 
 @functools.cache
 def _open_alive_file(identity_file: str) -> int:
-    """Opens the file whose lock shows a unit that this process still runs. Only a unit creates that file.
+    """Opens the file whose lock proves that this process still runs.
+
+    Only `shard-manager up` and `dev` create that file, and they check the lock.
 
     The holder gets the descriptor as its standard input, and locks it. Never close it: a free lock means that this
     process has ended.
@@ -141,7 +143,10 @@ class HolderProcess:
             raise LeaseholdError("FAILED", f"the holder's folder {self._folder} is no longer private")
 
     async def stop(self) -> None:
-        """Ends the holder and removes its folder. If the holder must be killed, its shards wait for their lease."""
+        """Ends the holder and removes its folder.
+
+        If the holder must be killed, its shards move only after its lease has expired.
+        """
         child = self._child
         deadline = now() + STOP_S
         try:

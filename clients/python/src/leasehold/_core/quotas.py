@@ -1,8 +1,9 @@
 """Reservations from the limits that the manager defines for the whole cluster.
 
-The process asks its holder for each reservation, lists it in every claim, and finally settles it by reporting how much
-was used. Slots, which limit concurrency, are valid only while the lease is. What a rate or a capacity has granted stays
-valid after the lease has ended.
+The process asks its holder for each reservation. It then lists the reservation in every claim, the message in which it
+tells the holder what it has. Finally it settles the reservation by reporting how much was used. Slots, which limit
+concurrency, are valid only while the lease is. What a rate or a capacity has granted stays valid after the lease has
+ended.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class Ledger:
     def send_settlements(self) -> None:
         """Sends the waiting settlements, if there is a connection.
 
-        They cannot pile up without one, because no reservation begins then.
+        They cannot pile up while there is no connection, because no new reservation can begin then.
         """
         if self._member.channel.write is not None:
             for message in self._unsent:
@@ -101,7 +102,7 @@ class Ledger:
 
 
 class Reservation:
-    """A part of a quota. `used`, `cancel`, `release` or an `async with` ends it. The first end counts.
+    """A part of a quota. End it with `used`, `cancel`, `release` or an `async with`. Ending it again does nothing.
 
     A reservation that is garbage-collected is released within a second.
     """
@@ -233,7 +234,8 @@ class Quotas:
         Args:
             name: A quota that the manager defines.
             amount: The most units or slots that the work can use.
-            timeout: How many seconds to wait at most. Without one, it waits as the quota says, until the lease ends.
+            timeout: How many seconds to wait at most. Without a timeout, the quota's `when_exhausted` decides whether
+                it waits, and a wait ends with the lease.
         """
         if not isinstance(name, str) or not name.isprintable():
             raise ValueError(f"name must be the name of a quota, not {name!r}")

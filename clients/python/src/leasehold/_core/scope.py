@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Changes:
-    """Wakes those who wait for a condition."""
+    """Wakes the tasks that wait for a condition."""
 
     def __init__(self) -> None:
         self._next = asyncio.Event()

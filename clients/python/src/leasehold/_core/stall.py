@@ -33,7 +33,7 @@ class Stall:
     def __init__(self, member: Member, give_up: Callable[[], None]) -> None:
         self._member = member
         self._give_up = give_up
-        # Whether the holder is new enough to be asked.
+        # Whether the holder can be asked to resume shards after a stall. Older versions cannot.
         self.holder_answers = False
         # Whether the answer is awaited. Meanwhile the deadline stays in the past, so no call is admitted.
         self.asking = False
@@ -52,8 +52,8 @@ class Stall:
     def may_ask(self, renewed_at: float) -> bool:
         """Whether the holder can be asked, and a stall since `renewed_at` explains why the deadline has passed.
 
-        Without a stall, the holder has failed or lost its lease. The shards may then have other owners, so their work
-        must stop at once.
+        If the deadline has passed without a stall, the holder has failed or lost its lease. The shards may then have
+        other owners, so their work must stop at once.
         """
         self.notice()
         return self.holder_answers and self._member.channel.write is not None and self._woke_at > renewed_at

@@ -35,7 +35,7 @@ class Stopwatch:
         self.has_lost_slots = False
         # The reservations that the work has.
         self.reservations: WeakSet[object] = WeakSet()
-        # For how many reservations the work waits with the stopwatch paused.
+        # How many reservations the work is waiting for with the stopwatch paused.
         self.quota_waits = 0
 
         self._unreported_s = 0.0

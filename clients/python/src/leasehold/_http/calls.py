@@ -1,7 +1,7 @@
 """Serves the reserved path at which other processes call and read this one's objects.
 
 The middleware only passes each request's body and its proof to the holder. The proof is a header that shows that the
-sender knows the secret of calls, and the holder checks it.
+sender knows the secret which the service's processes share for calls. The holder checks the proof.
 """
 
 from collections.abc import Awaitable, Callable

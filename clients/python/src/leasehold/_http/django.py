@@ -43,7 +43,7 @@ def _note_exception(**_: object) -> None:
 def _is_failure(record: logging.LogRecord) -> bool:
     """Whether a record belongs in Django's error log, which is mailed to the administrators.
 
-    An error that the middleware answers with another status than 500 does not.
+    An error does not belong there if the middleware answers it with a status other than 500.
     """
     request = current_request()
     error = answerable_in(record.exc_info[1]) if record.exc_info else None

@@ -1,4 +1,4 @@
-"""Runs a request whose shard the middleware has entered, and ends the request when its shard goes.
+"""Runs a request whose shard the middleware has entered, and ends the request when the shard moves or is lost.
 
 An ordinary request may use the whole grace of a hand-over. After that, or when the shard is lost, it is broken off: the
 application is cancelled, and the caller gets a 504 or a broken connection.
@@ -172,14 +172,16 @@ class EnteredRequest(work.Scope):
         if self._timer is not None:
             self._timer.cancel()
         if self._reserve_timer is None and not assignment.ended:
-            # Only a request that runs into the last quarter lengthens the hand-over.
+            # The reserve is extra time for the flush. Add it to the hand-over only if this request is still running in
+            # the last quarter of the grace.
             last_quarter = assignment.grace_end - self._grace() / 4
             self._reserve_timer = self._membership.loop.call_later(last_quarter - now(), assignment.use_reserve)
 
         if reply.is_subscription and not reply.complete:
             self._end_subscription()
         elif assignment.ended:
-            # If the answer is complete, the application may work on: no flush follows that it could disturb.
+            # The lease is over, so no flush follows that the application could disturb. If its response is complete, it
+            # may keep running.
             if not reply.complete:
                 self._break_off("the lease ended while the request ran")
         elif now() >= self._cancel_at():
@@ -207,7 +209,7 @@ class EnteredRequest(work.Scope):
 
     def _upload_deadline(self) -> float:
         """When an upload that has paused is broken off. This is infinite unless the application waits for the body."""
-        # Once the answer has begun, frameworks call `receive` only to hear of a disconnect.
+        # Once the answer has begun, frameworks call `receive` only to detect a disconnect.
         if not self._receiving or not self._uploading or self._reply.begun:
             return math.inf
         return max(self._assignment.ending_since, *self._receiving.values()) + self._max_upload_pause

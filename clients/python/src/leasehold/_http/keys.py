@@ -39,7 +39,10 @@ def gateway_key(scope: Scope) -> str | None:
 
 
 def paths(scope: Scope) -> Iterator[list[bytes]]:
-    """The segments of the path below the server's root path, of the whole path, and of the path below a mount."""
+    """Yields up to three readings of the request's path, each as a list of segments.
+
+    They are the path below the server's root path, the whole path, and the path below a mount.
+    """
     # In the raw path, a slash within the key is still encoded.
     whole = (scope.get("raw_path") or quote(scope["path"]).encode()).partition(b"?")[0].split(b"/")
     mount = scope.get("root_path", "")

@@ -34,7 +34,7 @@ class Lifespan:
         self._linger = linger
         self._server_receive = receive
         self._server_send = send
-        # Whether the middleware joins. Otherwise the service has joined by itself.
+        # Whether the middleware joins the cluster. It is false if the service has already joined by itself.
         self._joins = False
         self._stop_worker: Callable[[], None] | None = None
         self._exits = AsyncExitStack()

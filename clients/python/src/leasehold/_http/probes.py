@@ -1,4 +1,7 @@
-"""A gateway probes each new connection. On a quiet service, those probes would fill most of uvicorn's access log."""
+"""Hides the gateway's probes from uvicorn's access log.
+
+A gateway probes each new connection. On a quiet service, those probes would fill most of the log.
+"""
 
 import logging
 

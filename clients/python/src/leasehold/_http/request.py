@@ -9,8 +9,8 @@ from .._core.interface import Membership
 from .._core.not_mine import NotMine
 from .._core.responses import ErrorWithResponse
 
-# How long the leftover tasks of a refused request may enter no shard. The time is limited, because that request may
-# also have started a task that lives as long as the process.
+# For how long the leftover tasks of a refused request are barred from entering any shard. The time is limited, because
+# that request may also have started a task that lives as long as the process.
 BARRED_S = 10.0
 
 
@@ -39,7 +39,10 @@ class Request(Caller):
         return bool(self.barred_until)
 
     def _last_possible_entry(self, shard: int) -> float:
-        """The time of the last entry that work outside this request's context may have made for it."""
+        """The last time at which a shard may have been entered for this request, but outside its context.
+
+        Such an entry, for example from a thread, does not set `entered`.
+        """
         in_threads = self._membership.entries_without_caller
         if self.saw_refusal:
             return in_threads.get(shard, 0.0)
@@ -63,8 +66,8 @@ def stop_if_ended() -> None:
 def answerable_in(error: BaseException | None) -> ErrorWithResponse | None:
     """Returns `error` if it has an HTTP response, and else `None`.
 
-    For a group that holds only such errors, it returns the one with the highest status. `NotMine` comes last, because
-    its response promises that nothing ran.
+    For a group that holds only such errors, it returns the one with the highest status. `NotMine` is chosen only if
+    there is no other, because its response promises that nothing ran.
     """
     if not isinstance(error, BaseExceptionGroup):
         return error if isinstance(error, ErrorWithResponse) else None

@@ -31,9 +31,10 @@ class Stop:
 
     @contextmanager
     def hiding_from_loop(self) -> Iterator[None]:
-        """Keeps the signals from the handlers of `loop.add_signal_handler` too, until `pass_on`.
+        """Also hides the stop signals from handlers that were set with `loop.add_signal_handler`, until `pass_on`.
 
-        The event loop reads signal numbers from its wake-up descriptor, whatever `signal.signal` has installed.
+        The event loop reads signal numbers from its wake-up descriptor, whatever `signal.signal` has installed. So this
+        replaces the descriptor, and forwards only the other signals.
         """
         loop = asyncio.get_running_loop()
         reader, writer = socket.socketpair()

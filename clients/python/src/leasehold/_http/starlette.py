@@ -1,7 +1,8 @@
 """Keeps a Starlette or FastAPI route from beginning once the middleware has ended its request.
 
-`BaseHTTPMiddleware` runs the routes in a task of its own, which the middleware does not drive. After a pause past the
-lease, that task can wake first. So a hook in the router checks the lease.
+`BaseHTTPMiddleware` runs the routes in a task of its own, so `ShardMiddleware` cannot check the lease before each of
+that task's steps. If the process is paused until after the lease has ended, that task can wake before the request is
+cancelled. So a hook in the router checks the lease.
 """
 
 import functools

@@ -54,7 +54,10 @@ class Pending:
 
 
 class StoreChannel:
-    """The open requests about objects. The channel outlives connections, and a request waits for the next one."""
+    """The open requests about objects. The channel outlives connections.
+
+    While there is no connection, a request waits for the next one.
+    """
 
     def __init__(
         self, timeout: float, defer_after_stall: Callable[[Callable[[], None]], bool], has_ended: Callable[[], bool]
@@ -135,7 +138,10 @@ class StoreChannel:
             self._flush_soon()
 
     def tell_unnumbered(self, message: Message) -> None:
-        """Like `tell`, for a line that would get an answer if it had a number. It is sent before any later line."""
+        """Like `tell`, but the line gets no line number, which keeps the holder from answering it.
+
+        It is sent before any line that is queued later.
+        """
         if self.write is not None:
             self._unnumbered.append(message)
             self._flush_soon()

@@ -33,7 +33,7 @@ log = logging.getLogger("leasehold")
 # After an error with one of these codes, a follower that has begun pauses and asks again.
 TEMPORARY = ("UNREACHABLE", "STORE_UNAVAILABLE", "OVERLOADED", "OUTCOME_UNKNOWN")
 PAUSE_S = 0.2
-# A shared request removes its cancelled waiters once it has at least this many waiters.
+# A shared request removes its cancelled waiters only once it has at least this many waiters in all.
 MIN_PRUNED = 1024
 MAX_CURSOR_BYTES = 128
 # How much a feed keeps of its last answers, for followers that are a little behind.
@@ -142,7 +142,10 @@ class Page:
 
 
 class SharedRequest:
-    """A request that several followers wait for. They wake through the pacer, and cancelling one does not cancel it."""
+    """A request that several followers wait for.
+
+    The pacer wakes the followers a few at a time. Cancelling a follower does not cancel the request.
+    """
 
     def __init__(self, work: Coroutine[Any, Any, Page], pacer: Pacer) -> None:
         self.task = _start(work)
@@ -163,7 +166,10 @@ class SharedRequest:
 
 
 class LogFeed:
-    """The requests for one log. Followers at the same cursor share one, and one that is behind reads its own pages."""
+    """The requests for one log.
+
+    Followers at the same cursor share a request. A follower that is behind the others reads its own pages.
+    """
 
     def __init__(self, requests: Requests, source: Source) -> None:
         self._requests = requests
@@ -315,8 +321,8 @@ class Reader(AsyncGenerator[E, None]):
 class Follower(Reader[tuple[Cursor, V]]):
     """What `RemoteLog.follow` returns: an asynchronous generator of cursors and entries.
 
-    You may `await` it first, which returns it. That makes its first read, and so raises for a bad or lost cursor before
-    a response has begun. It does not wait for an entry.
+    You may `await` it before you iterate, which returns the same generator. Awaiting makes the first read, so a bad or
+    lost cursor raises an error before you have begun a response. It does not wait for an entry.
     """
 
 

@@ -69,13 +69,13 @@ OutputEvent: TypeAlias = OutputItem[V] | OutputRestart | OutputEnd
 class OutputReader(Reader[OutputEvent[V]]):
     """What `TaskWithOutput.output` returns: an asynchronous generator of events.
 
-    You may `await` it first, which returns it. That makes its first read, and so raises for a missing output or a bad
-    cursor before a response has begun. It does not wait for an item.
+    You may `await` it before you iterate, which returns the same generator. Awaiting makes the first read, so a missing
+    output or a bad cursor raises an error before you have begun a response. It does not wait for an item.
     """
 
 
 class OutputSource(Source):
-    # Readers cannot share their first read, because a name may mean a newer task than it did for an earlier read.
+    # Readers cannot share their first read, because a newer task may have taken the name since the earlier read began.
     shares_first_read = False
 
     def feed_name(self) -> tuple[object, ...]:

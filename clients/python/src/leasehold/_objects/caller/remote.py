@@ -23,7 +23,7 @@ V = TypeVar("V")
 
 
 class RemoteObject(Generic[T]):
-    """What `Objects.at` returns. It holds no shard, so what waits here outlives moves. Reads raise `NotRun`.
+    """What `Objects.at` returns. It holds no shard, so a wait continues through a move. Reads raise `NotRun`.
 
     Each method whose name ends in `_blocking` is for a thread, or other code without an event loop.
     """
@@ -51,7 +51,7 @@ class RemoteObject(Generic[T]):
         return self._decode(feeds.state_in(self._requests().ask_blocking(self._line("read", timeout))))
 
     async def read_cached(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> T:
-        """Like `read`, from the owner's memory. That has every commit, but not what SQL has changed by hand.
+        """Like `read`, but from the owner's memory, which has every commit but no change made directly with SQL.
 
         Args:
             timeout: For how many seconds it waits for the owner.
@@ -96,7 +96,7 @@ class RemoteObject(Generic[T]):
         Args:
             name: The log's name.
             of: Such as a dataclass. Default: any JSON value.
-            migrate: Gets each entry as JSON before it is decoded, old or new, to rename or remove fields.
+            migrate: Gets every entry as JSON before it is decoded, even a new one. It can rename or remove fields.
         """
         with before_sending():
             return RemoteLog(self, Named(self, "log", name, of, migrate))
@@ -111,7 +111,7 @@ class RemoteObject(Generic[T]):
         Args:
             name: The map's name.
             of: Such as a dataclass. Default: any JSON value.
-            migrate: Gets each entry as JSON before it is decoded, old or new, to rename or remove fields.
+            migrate: Gets every entry as JSON before it is decoded, even a new one. It can rename or remove fields.
         """
         with before_sending():
             return RemoteMap(self, Named(self, "map", name, of, migrate))
@@ -189,7 +189,9 @@ class RemoteEntries(Generic[P, V]):
         reverse: bool = False,
         timeout: float = DEFAULT_TIMEOUT_S,
     ) -> list[tuple[P, V]]:
-        """Entries in order, each with its number or key. It ends at about 4 MiB, and is empty only at the end.
+        """Entries in order, each with its number or key.
+
+        A page is cut off at about 4 MiB, so it may have fewer than `limit` entries. Only an empty page marks the end.
 
         Args:
             after: Only entries above this number or key.
@@ -239,16 +241,20 @@ class RemoteLog(RemoteEntries[int, V]):
     def follow(
         self, *, after: str | int | None = None, last: int | None = None, raise_on_stop: bool = False
     ) -> Follower[V]:
-        """Yields each appended entry once and in order, with its cursor, through moves and crashes. It gets no edits.
+        """Yields each appended entry once and in order, with its cursor, through moves and crashes.
+
+        Later changes to an entry are not yielded.
 
         The followers in one process share each decoded entry, so they must not change it. Raises `CursorLost` if the
-        object was deleted, what it has missed was trimmed, or the database has gone back. It ends when this process
-        stops. To check the cursor before the loop begins, `await` the result.
+        object was deleted, if entries that the follower has not read were trimmed, or if the database has gone back to
+        an earlier state. The generator ends when this process stops. To check the cursor before the loop begins,
+        `await` the result.
 
         Args:
-            after: A cursor of an earlier follower, or an entry's number. It goes on with the next entry. A number
-                cannot tell that the object was deleted and made anew.
-            last: Without a cursor, it begins with so many of the last entries, 0 to 1,000. Default: with the oldest.
+            after: A cursor of an earlier follower, or an entry's number. It goes on with the next entry. With a number,
+                the follower cannot detect that the object was deleted and created again.
+            last: Without `after`, begin with this many of the newest entries, 0 to 1,000. By default it begins with the
+                oldest entry.
             raise_on_stop: When this process stops, it raises `NotRun` with the code `UNREACHABLE` instead of ending.
         """
         with before_sending():

@@ -90,8 +90,9 @@ def note_call(line: Message) -> None:
         if caller.barred_until and now() < caller.barred_until:
             raise NotRun("UNREACHABLE", "this request was refused already, and may be repeated")
 
-    # A hand-over waits for a caller that is inside a shard, and for an alarm. With `holds`, even a leaving shard admits
-    # their call, so that the call and the hand-over do not wait for each other.
+    # A hand-over waits for a caller that is inside a shard, and for an alarm. If such a caller's call waited for that
+    # hand-over, the two would wait for each other. So the call is marked with `holds`, and even a leaving shard admits
+    # it.
     is_in_shard = caller is not None and bool(caller.held)
     if is_in_shard or in_alarm.get():
         line["holds"] = True

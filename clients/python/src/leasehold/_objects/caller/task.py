@@ -38,8 +38,8 @@ class Task:
         self._task = line["task"]
         self._emitted = 0
         self._why_ended: str | None = None
-        # Pauses the attempt's stopwatch, and is set when the function begins. The stopwatch cannot come from the
-        # context, because a call from one of the service's threads lacks that.
+        # Pauses the attempt's stopwatch. It is set when the task's function begins. The stopwatch cannot be looked up
+        # in a context variable, because the service may call from a thread that lacks the task's context.
         self._held_back: Callable[[], AbstractContextManager[None]] = nullcontext
 
         self.id: str = line["id"]
@@ -49,7 +49,10 @@ class Task:
         self.name: str | None = line.get("name")
         """The name that `start` gave it, if any."""
         self.attempt: int = line["count"]
-        """The number of this attempt, from 1. It also counts those that used no try."""
+        """The number of this attempt, from 1.
+
+        It also counts attempts that did not use up one of the task's `tries`, such as one that a crash ended.
+        """
 
     @property
     def may_have_begun(self) -> bool:
@@ -64,7 +67,8 @@ class Task:
     async def call(self, method: Method[*Arguments, R], /, *arguments: *Arguments) -> R:
         """Runs a method once on the task's own object, wherever that is, if this attempt is still the current one.
 
-        It waits through moves and outages. Raises `AttemptEnded` once the attempt is over, and else as `Method.call`.
+        It waits through moves and outages. Raises `AttemptEnded` once the attempt is over. Other errors are the same as
+        those of `Method.call`.
 
         Args:
             method: A method of the task's kind.
@@ -86,7 +90,8 @@ class Task:
     async def emit(self, value: object, /) -> None:
         """Adds an item to the task's output. It waits only while the buffer is full, and not for the item's commit.
 
-        Raises `AttemptEnded` once the attempt is over, and `ObjectError` for a value that an entry could not be.
+        Raises `AttemptEnded` once the attempt is over, and `ObjectError` for a value that is not valid as a log's
+        entry.
 
         Args:
             value: Has the type that the task declares as `output`. As JSON, it has 1 MiB at most.

@@ -81,7 +81,8 @@ class Definition:
         self._migrate = migrate
         self.store_initial = store_initial
         self.rules = Rules(name, strict=strict, strict_values=strict_values)
-        # The encoding of the first initial state, which shows whether `initial` always gives the same.
+        # The encoding of the first state that `initial` returned. Later ones are compared with it, to warn if they
+        # differ.
         self._first_initial: Encoded | None = None
         # How many turns have had each outcome, for the metrics.
         self.turns = dict.fromkeys(OUTCOMES, 0)
@@ -118,7 +119,9 @@ class Definition:
             raise self._failed(key, "state", "encoded", error) from error
 
     def unknown_fields(self, key: str, state: object, data: Encoded, row: Encoded) -> Node | None:
-        """The fields of `row` that the state's class does not know, as an outline of `state`, or `None`.
+        """The fields of `row` that the state's class does not know, or `None` if there are none.
+
+        The result is a tree that mirrors `state`, and says where each unknown field belongs.
 
         `state` was just decoded from `row`, and encodes as `data`.
         """

@@ -45,19 +45,20 @@ class Objects(Generic[T]):
     def open(self, key: str, *, idempotency_key: str | None = None) -> AbstractAsyncContextManager[Turn[T], None]:
         """A turn, for `async with`. The turns of a key run one at a time, in order of arrival, and cannot be nested.
 
-        Leaving the block commits, and returns when the change is durable. If the block raises, nothing is stored.
-        It is cancelled at half the grace of a hand-over, and at a loss.
+        Leaving the block commits, and returns when the change is durable. If the block raises, nothing is stored. The
+        block is cancelled when half the grace of a hand-over has passed, or when the shard is lost.
 
         Args:
             key: The object's key.
-            idempotency_key: Keeps the turn's `result` for a day. Another turn under it is `repeated`. 1 to 256 bytes.
+            idempotency_key: Keeps the turn's `result` for a day. A later turn with the same key has `repeated` set. 1
+                to 256 bytes.
         """
         return TurnContext(self._runtime.store, self._kind, key, idempotency_key)
 
     async def read(self, key: str) -> T:
         """A copy of the committed state, or the initial one if there is no row.
 
-        It waits for a commit of the object that is under way, but for no running block.
+        It waits for a commit of the object that is under way, but not for a turn whose block is still running.
         """
         store = self._runtime.store
         note_activity()
@@ -80,7 +81,7 @@ class Objects(Generic[T]):
     def watch(self, key: str, *, shared: bool = False) -> AsyncGenerator[T, None]:
         """Yields a copy of the state now and after each commit. A slow reader skips states.
 
-        It ends when the shard begins to leave. After its first state, it waits for a database that is away.
+        It ends when the shard begins to leave. After its first state, it waits through an outage of the database.
 
         Args:
             key: The object's key.

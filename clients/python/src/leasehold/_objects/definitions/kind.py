@@ -74,7 +74,8 @@ class Unbound:
 class Kind(Objects[T]):
     """A kind of object. Give it methods and tasks, and list it in `kinds` of `join`, or of `connect` in a worker.
 
-    It belongs to the process that got it last. Of what it has of `Objects`, a worker can use `at` and `keys`.
+    If it is passed to `join` or `connect` more than once, it uses the latest. It inherits the methods of `Objects`, but
+    a worker can use only `at` and `keys`.
     """
 
     def __init__(
@@ -99,10 +100,13 @@ class Kind(Objects[T]):
             on_alarm: Is called with an object's key when its alarm is due.
             max_alarms: How many calls of `on_alarm` run at a time.
             migrate: Gets each row as JSON before it is decoded, to rename or remove fields.
-            strict: Whether a turn that would lose an unknown field is refused.
-            store_initial: Whether a new object's first turn stores it, even unchanged.
-            strict_values: Refuses to write a value that its declared type changes, or that breaks a constraint in a
-                dataclass, a `TypedDict` or a parameter's default. Otherwise that is logged once.
+            strict: Stored JSON may have fields that the state's type lacks. If this is set, a turn that would drop such
+                a field fails.
+            store_initial: Whether a new object's first turn stores its state even if the turn changes nothing. Set it
+                if `initial` generates an id or reads the clock.
+            strict_values: Refuses to write two sorts of value: one that would read back differently as its declared
+                type, and one that breaks a constraint in a dataclass, a `TypedDict` or a parameter's default. Without
+                this option, such a value is written, and that is logged once.
         """
         definition = Definition(
             name,
@@ -128,7 +132,7 @@ class Kind(Objects[T]):
     ) -> Any:
         """A decorator that makes a function a method. Its annotations are checked on each call.
 
-        A plain `def` runs on the event loop, so it must not block. Such calls of one key share a commit. An
+        A plain `def` runs on the event loop, so it must not block. Its calls for one key can share a commit. An
         `async def` may wait, for entries or for other services, and has a commit of its own.
 
         Args:
@@ -232,18 +236,19 @@ class Kind(Objects[T]):
     ) -> Any:
         """A decorator that makes a function a task: slow work that runs outside any turn, and outlives moves.
 
-        An `async def` is cancelled when its attempt must stop. A plain `def` runs in a thread of its own. After a
-        crash or a stop the function begins again, and that uses no try. Raises `InvalidOption`.
+        An `async def` is cancelled when its attempt must stop. A plain `def` runs in a thread of its own. After a crash
+        or a stop the function begins again, which does not count against `tries`. Raises `InvalidOption`.
 
         Args:
             function: Takes a `Task`, and then positional parameters, whose annotations are checked.
             name: Names it in stored tasks. Default: the function's name.
-            tries: After so many errors and timeouts it has failed, 1 to 1,000,000. `Rejected` uses them all.
+            tries: The task fails after this many errors and timeouts, 1 to 1,000,000. Raising `Rejected` fails it at
+                once.
             timeout: How many seconds one attempt may take. At most 7 days.
             limit: How many attempts of it run at a time in one process, 1 to 10,000.
             then: A method of this kind, which gets the result once. Without it, the result is dropped.
-            on_failure: A method of this kind, which gets a `TaskFailure`. Without it, a failed task stays for an
-                operator.
+            on_failure: A method of this kind, which gets a `TaskFailure`. Without it, a failed task is kept until an
+                operator deals with it.
             output: The type of the items that it gives to `Task.emit`, such as `str`, or `Any` for any JSON value.
             keep_output: How long the output stays after the task's end, 1 second to 365 days. Default: an hour.
         """

@@ -61,8 +61,8 @@ class Method(Generic[*Arguments, R]):
         Args:
             key: The object's key.
             *arguments: The method's arguments after its turn. As JSON, they have 1 MiB at most.
-            idempotency_key: Another call of this method and object under it gets the same outcome for a day, also an
-                error. 1 to 256 bytes.
+            idempotency_key: For a day, another call of this method on this object with the same key gets the same
+                outcome, even if that was an error. 1 to 256 bytes.
             timeout: For how many seconds it is repeated through moves and crashes. At most an hour.
         """
         result: R = await self._call(key, arguments).with_options(idempotency_key, timeout).run()
