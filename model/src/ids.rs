@@ -113,7 +113,7 @@ uuid_id! {
     ExecutorId
 }
 uuid_id! {
-    /// One period in which a shard-manager process is able to serve.
+    /// Identifies a shard-manager process, for one period in which it is able to serve.
     ManagerId
 }
 uuid_id! {

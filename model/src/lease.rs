@@ -125,7 +125,8 @@ pub fn granter_deadline(present: Tick, granting: Tick, ttl: Ttl) -> Tick {
     present.max(granting.plus(ttl.as_duration()))
 }
 
-/// The executor's copy of its lease. The default is none: it ended at the clock's origin.
+/// The executor's copy of its lease. The default value means that there is no lease: its deadline is the clock's
+/// origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum HolderLease {
     /// A lease that ends.
@@ -201,9 +202,11 @@ impl HolderLease {
     }
 }
 
-/// When to renew a lease that ends at `deadline` (R11): after a third of the time left, less up to a tenth for jitter.
+/// When to renew a lease that ends at `deadline` (R11): after a third of the time that is left. Jitter shortens that
+/// wait by up to a tenth.
 ///
-/// Jitter never delays a renewal, because the next renewal must repair a lost push within a third of a lease.
+/// Jitter never delays a renewal. A renewal also makes up for a lost push, and that must happen within a third of a
+/// lease.
 #[must_use]
 pub fn renew_at(now: Tick, deadline: Tick, jitter: Jitter) -> Tick {
     let third = deadline.since(now) / 3;
@@ -212,7 +215,8 @@ pub fn renew_at(now: Tick, deadline: Tick, jitter: Jitter) -> Tick {
 
 /// When to renew after an unscheduled call: at any time up to [`renew_at`].
 ///
-/// The cause of that call may have hit all executors at once, which would otherwise renew in bursts from then on.
+/// Whatever caused that call may have affected all executors at once. Without this spread, they would all renew at the
+/// same time from then on.
 #[must_use]
 pub fn spread_renewal(now: Tick, deadline: Tick, jitter: Jitter) -> Tick {
     let third = deadline.since(now) / 3;
@@ -229,7 +233,7 @@ pub fn attempt_deadline(ttl: Ttl, floor: Duration) -> Duration {
 pub const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// The longest pause between attempts.
 pub const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// While the lease lasts, a pause takes at most the time left divided by this.
+/// While the lease lasts, a pause is kept so short that this many pauses fit into the time that is left.
 const PAUSES_THAT_FIT: u32 = 8;
 
 /// How long to wait after `failures` failed attempts in a row (at least one), when the lease has `left` to run (R13).

@@ -21,7 +21,7 @@ pub trait Delegated {
     fn stage(&self) -> Stage;
 }
 
-/// Where an assignment stands at the holder.
+/// The state of an assignment at the holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stage {
     /// The assignment continues.
@@ -43,7 +43,8 @@ pub struct Sets {
     pub leaving: BTreeMap<u32, Duration>,
     /// For each lost shard, the cause.
     pub why: BTreeMap<u32, &'static str>,
-    /// If the claim asked: the shards whose assignments go on after a stall.
+    /// The shards whose assignments have continued while the application was stalled. `None` unless the claim asked for
+    /// this list.
     pub resumed: Option<Vec<u32>>,
 }
 
@@ -168,9 +169,9 @@ impl<D: Delegated> Ledger<D> {
     /// Applies a claim, which lists the shards and epochs in `have`. `seen` is the number of the last answer that the
     /// application has read.
     ///
-    /// A going shard is released if the claim lacks it and the application has seen the answer that took it away. With
-    /// `resumes`, the application has woken past its deadline, and the next answer says which of its assignments
-    /// continue.
+    /// A going shard is released if the claim lacks it and the application has seen the answer that took it away.
+    /// `resumes` means that the application was stalled until after its deadline. The next answer then says which of
+    /// its assignments continue.
     pub fn hear(&mut self, seen: u64, have: &BTreeMap<u32, u64>, resumes: bool) {
         self.going.retain(|shard, going| {
             going.entry.is_in(*shard, have) || going.told.is_none_or(|first_answer| seen < first_answer)
@@ -249,7 +250,7 @@ impl<D: Delegated> Ledger<D> {
         kept.map(|(shard, _)| *shard).collect()
     }
 
-    /// Releases all shards. Call it only once the application has ended, or all promises have.
+    /// Releases all shards. Call it only after the application has ended, or after all promises have ended.
     pub fn clear(&mut self) {
         self.own.clear();
         self.going.clear();

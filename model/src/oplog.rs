@@ -17,8 +17,9 @@ pub struct Writer {
 impl Writer {
     /// Whether this writer may take an oplog over from the `recorded` writer (F1).
     ///
-    /// It may if there is none, if that is itself, or if that has a lower epoch. Another executor can have an equal
-    /// epoch only if the manager's state was lost, and then the takeover is refused.
+    /// It may if no writer is recorded, if it is the recorded writer itself, or if the recorded writer has a lower
+    /// epoch. Another executor can have an equal epoch only if the manager's state was lost, and then the takeover is
+    /// refused.
     #[must_use]
     pub fn may_claim(self, recorded: Option<Self>) -> bool {
         recorded.is_none_or(|recorded| recorded == self || recorded.epoch < self.epoch)

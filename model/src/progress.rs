@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Progress {
     /// Rises with each call. The leader ignores a lower one.
     pub number: u64,
-    /// For each shard that the host claims or has lost by a lapse, but does not serve: how many milliseconds that has
-    /// lasted.
+    /// The shards that the host does not serve, although it claims them or has lost them only because its lease lapsed.
+    /// The value is for how many milliseconds the shard has not been served.
     pub loading: BTreeMap<ShardId, u64>,
     /// Whether its lease has lapsed by its own clock.
     pub lapsed: bool,
@@ -37,7 +37,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether the host neither has failed, nor stops, nor waits to settle, nor prepares.
+    /// Whether the host has nothing for the planner to act on: it has not failed, is not stopping, does not wait to
+    /// settle, and prepares no shard.
     pub(crate) fn is_at_rest(&self) -> bool {
         !self.failed && !self.stopping && !self.awaits_settling && self.preparations.shards.is_empty()
     }
@@ -59,7 +60,7 @@ pub struct Preparations {
 pub enum Preparation {
     /// It is loading.
     Running,
-    /// It is ready for the switch.
+    /// It is prepared, and ready for the hand-over.
     Done,
     /// It failed, for this reason.
     Failed(String),
@@ -78,7 +79,8 @@ impl Preparation {
 pub struct Advice {
     /// The shards that are coming. The host prepares these and discards all others.
     pub prepare: BTreeSet<ShardId>,
-    /// The leader has planned with this process, and nothing is loading, failed or due to move to it.
+    /// The process has *settled*: the leader has included it in a plan, none of its shards is loading or has failed,
+    /// and no further shard is due to move to it.
     pub settled: bool,
     /// The process is stopping, and nobody can take its shards now.
     pub no_taker: bool,

@@ -151,7 +151,8 @@ pub struct Deregistration {
     pub executor: ExecutorId,
     /// Its secret.
     pub lease_key: LeaseKey,
-    /// Its final quota totals. Without them, capacity that it holds is written off.
+    /// Its final quota totals. Without them, the leader must assume that the executor has spent all the capacity that
+    /// it held.
     pub quotas: Option<QuotaReport>,
     /// Whether it stopped or crashed.
     pub ending: Ending,
@@ -162,7 +163,7 @@ pub struct Deregistration {
 pub enum Ending {
     /// It stopped cleanly.
     Stop,
-    /// Its holder or its successor says that it has crashed.
+    /// It has crashed. Either its lease holder (`shard-executor hold`) or the process that replaces it reports that.
     Crash {
         /// The shards that it was loading just then, if that is known.
         interrupted: Option<BTreeSet<ShardId>>,

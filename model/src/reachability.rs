@@ -26,7 +26,8 @@ pub struct Report {
     pub gateway: GatewayId,
     /// Where the report came from, for people. The manager's server fills it in.
     pub from: Option<IpAddr>,
-    /// Whether any host has passed its latest probe. Only then does the leader act on the report.
+    /// Whether at least one host has passed this gateway's latest probe of it. If none has, the gateway itself may be
+    /// cut off, so the leader moves no shard because of its report.
     pub reaches_some: bool,
     /// All hosts that it cannot reach now.
     pub unreachable: BTreeMap<ExecutorId, Fault>,

@@ -5,10 +5,11 @@
 //!
 //! The records of one write are stored all or none, however many they are.
 //!
-//! A store may write executors and shards separately from the records. An older manager, which ignores records, also
-//! adds and removes executors without them. Once a store holds a record that [excludes older
-//! managers](Record::EXCLUDES_OLDER_MANAGERS), a write with records is atomic as a whole, with its executors and
-//! shards.
+//! Records are not always atomic with the executors and shards of the same write, because a store may write those
+//! separately. An older manager, which ignores records, also adds and removes executors without changing any record.
+//!
+//! That changes once a store holds a record that [excludes older managers](Record::EXCLUDES_OLDER_MANAGERS). From then
+//! on, a write with records is atomic as a whole, including its executors and shards.
 
 mod table;
 
@@ -151,8 +152,8 @@ impl<R: Record> Table<R> {
         for (key, value) in stored.extract_if(keys, |_, _| true) {
             let damaged = |what: String| DamagedRecord { key: key.clone(), what };
 
-            // Writes use the spelling of `to_text`, so a record that is stored under another could never be changed or
-            // deleted.
+            // Reject a key that is not spelled exactly as `to_text` spells it. Writes use that spelling, so they could
+            // never change or delete such a record.
             let text = &key[R::TABLE.len() + 1..];
             let typed_key = R::Key::from_text(text).filter(|typed_key| typed_key.to_text() == text);
             let typed_key = typed_key.ok_or_else(|| damaged("the key is not valid".into()))?;

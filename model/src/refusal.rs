@@ -73,11 +73,12 @@ impl std::fmt::Display for Mismatch {
 /// Which credential was wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Credential {
-    /// What admits a client at all: the join token, its certificate, or at a gateway its caller token.
+    /// The credential that a client needs for any call: the join token or a client certificate. At a gateway, it is the
+    /// caller token.
     JoinToken,
     /// Presented with every call of an executor.
     LeaseKey,
-    /// Presented with changing calls of an operator.
+    /// Presented with an operator's calls that change something.
     AdminToken,
 }
 
@@ -98,6 +99,6 @@ pub enum Class {
     Retry,
     /// The call is wrong, or its outcome is final.
     Rejected,
-    /// Whoever called must stop.
+    /// The caller must stop.
     Fatal,
 }

@@ -51,8 +51,9 @@ impl Heard {
 /// Compares the received table `heard` with the one in use, `known`.
 ///
 /// Within one manager process, the revision decides. Another process's table replaces the one in use, unless it has an
-/// earlier revision and gives no shard a later epoch. Such a table comes either from a replaced leader that still
-/// answers, or from a restored store. The two cannot be told apart yet, so the table in use is the better guess.
+/// earlier revision and gives no shard a later epoch. A table like that comes either from a replaced leader that still
+/// answers, or from a store that was restored from a backup. The receiver cannot tell these cases apart yet, so it
+/// keeps the table in use.
 #[must_use]
 pub fn judge(known: Option<&RoutingTable>, heard: &RoutingTable) -> Heard {
     let Some(known) = known else { return Heard::News };

@@ -48,7 +48,7 @@ fn ends_with_password_keyword(text: &str) -> bool {
     }
 }
 
-/// Replaces each password in `text` by `***`, whether it stands before a URL's host or among its parameters.
+/// Replaces each password in `text` by `***`, whether it is before a URL's host or among its parameters.
 ///
 /// A password may contain characters that should have been escaped, so everything up to the last `@` may be part of it.
 /// The text after a password keyword, or from the start of a PEM block, is hidden too.
@@ -111,8 +111,8 @@ fn without_parameter(text: &str) -> String {
     format!("{url}?{}", shown.join("&"))
 }
 
-/// Whether an `@` surely stands after the server's name, and so ends no password. `before` is the text between `://`
-/// and it.
+/// Whether an `@` certainly comes after the server's name, and so cannot be the end of a password. `before` is the text
+/// between `://` and that `@`.
 ///
 /// Only `localhost` and IP addresses count as a server here: `db:5432/` could also be a user and the start of a
 /// password.

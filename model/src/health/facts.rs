@@ -30,7 +30,7 @@ impl Health {
         std::mem::take(&mut self.findings)
     }
 
-    /// Somebody serves `shard`, so nothing counts against it.
+    /// Records that a host serves `shard`. This clears the failed loads and the crashes that were counted against it.
     pub fn served(&mut self, shard: ShardId) {
         self.relieved.extend(self.windows.discharge(shard));
         self.blame.forget(shard);
@@ -49,9 +49,11 @@ impl Health {
         }
     }
 
-    /// Reads the refusals in the report of the taker `id`. Returns whether it refuses other shards than before.
+    /// Reads the refusals in the report of `id`, a host that may keep shards. Returns whether the set of shards that it
+    /// refuses has changed.
     pub fn read_refusals(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
-        // The refusals of a host that reports no progress never expire. It has no window to limit the harm of a retry.
+        // A refusal normally expires, so that the move is tried again. But a host that reports no progress has no
+        // window to limit the harm of such a retry, so its refusals never expire.
         let first_duration = input.paced(id).map(|_| self.rules.lease * 2);
         self.refusals.read(input.now, id, input.hosts.report(id), first_duration)
     }
@@ -116,7 +118,8 @@ impl Health {
         self.crashed.remove(&id);
     }
 
-    /// The store says from now on whether `shard` is parked.
+    /// Records that a write has parked or unparked `shard`. From now on only the stored state decides whether it is
+    /// parked, so the evidence against it is dropped.
     pub fn parking_stored(&mut self, shard: ShardId) {
         self.suspects.to_park.remove(&shard);
         self.close_case(shard);
@@ -146,7 +149,10 @@ impl Health {
         self.windows.note_timeout(name);
     }
 
-    /// A shard has gone out of service on its way to `id`. That may be the one move that goes despite the windows.
+    /// Records that a shard has gone out of service on its way to `id`.
+    ///
+    /// One *trial* move may be allowed although failed shards fill the windows (see `blame`). If failed shards are
+    /// charged to `id`, this move uses up the trial.
     pub fn move_began(&mut self, input: &Input<'_>, id: ExecutorId) {
         if self.blame.is_trial_open() && input.name(id).is_some_and(|name| self.windows.charged(input.now, name) > 0) {
             self.blame.spend_trial();
@@ -179,7 +185,8 @@ impl Health {
         self.roll_call.forget(id)
     }
 
-    /// `id` takes no shards, or has left.
+    /// Forgets the window and the refusals of `id`, which may no longer keep shards. If it has left the cluster, also
+    /// forgets the rest of what is known about its process.
     pub fn forget_taker(&mut self, input: &Input<'_>, id: ExecutorId) {
         self.windows.reset(id);
         self.refusals.read(input.now, id, None, None);

@@ -6,8 +6,9 @@
 //!
 //! - A host's *window* limits how many shards may be out of service on their way to it.
 //! - A shard that a host has failed to load is *charged* to that host's window until somebody serves it.
-//! - A shard is *bad* if hosts that can load other shards refuse it. It is charged to nobody.
-//! - A shard is a *suspect* if it was loading in two crashes. It is *parked* if it turns out to cause them.
+//! - A shard is *bad* if hosts that can load other shards refuse it. Such a shard is charged to no host.
+//! - A shard is a *suspect* if it was loading in two crashes. If it turns out to cause them, it is *parked*: no host
+//!   may load it until an operator allows that.
 //! - An *offer* is another attempt to assign a shard that is expected to fail.
 //! - A *roll call* asks hosts to show that they are alive before they get many shards.
 
@@ -38,9 +39,9 @@ pub enum Finding {
     MoveFailed(ExecutorName, String),
     /// Hosts that can load other shards refuse this one.
     Bad(ShardId),
-    /// So many shards were loading in two crashes.
+    /// The number of suspects has risen to this value. A suspect is a shard that was loading in two crashes.
     Suspects(usize),
-    /// This shard is parked, by whom and why.
+    /// This shard has been parked, so no host may load it. The text says who parked it, and why.
     Parked(ShardId, String),
     /// This host was about to get many shards, and did not answer.
     Silent(ExecutorName),
@@ -176,7 +177,8 @@ impl Health {
         self.windows.size(id).saturating_sub(self.count_loading(loading, id) + self.charged(input.now, name))
     }
 
-    /// How many failed shards count against the window of `name`. None do while a trial move is allowed.
+    /// How many failed shards count against the window of `name`. This is 0 while a *trial* is allowed: a single move
+    /// that ignores those failures, to find out whether loads work at all.
     fn charged(&self, now: Tick, name: &ExecutorName) -> usize {
         if self.blame.is_trial_open() { 0 } else { self.windows.charged(now, name) }
     }
@@ -186,7 +188,7 @@ impl Health {
         loading.count(id) - loading.among(id, self.bad()).count()
     }
 
-    /// When the longest load at `id` becomes a problem.
+    /// When the oldest load at `id` will have run for `load_warning`. From then on, the host counts as stalled.
     pub fn stalls_at(&self, loading: &Loading, id: ExecutorId) -> Option<Tick> {
         let loads = loading.at(id).filter(|(shard, it)| !it.lapsed && !self.bad().contains(shard));
         loads.map(|(_, it)| it.since.plus(self.rules.load_warning)).min()
@@ -247,7 +249,8 @@ impl Health {
         self.loaded_at.get(&id).copied()
     }
 
-    /// The shards whose parking is not stored yet, by whom and why.
+    /// The shards that the leader has parked by itself, but has not stored as parked yet. Each text says who parked the
+    /// shard, and why.
     pub const fn unstored_parkings(&self) -> &OrdMap<ShardId, String> {
         &self.suspects.to_park
     }
@@ -263,7 +266,7 @@ impl Health {
         all.filter(|(shard, _)| state.shard(*shard).is_some())
     }
 
-    /// Whether shards for `id` wait until it has answered.
+    /// Whether the roll call still waits for an answer from `id`. The host is granted no shards during that wait.
     pub fn awaits_answer(&self, id: ExecutorId) -> bool {
         self.roll_call.awaits(id)
     }

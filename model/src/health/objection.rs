@@ -38,10 +38,11 @@ pub(crate) enum Objection {
     LoadingSuspect(ShardId),
 }
 
-/// What an objection rules out, from the least up. Each includes those before it.
+/// What an objection rules out, from the mildest level to the strictest. Each level includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Bar {
-    /// No served shard may move to the host. It gets an unserved one only as a last resort, and does not settle.
+    /// No shard that is being served may move to the host. It gets an unserved shard only as a last resort. It is also
+    /// not told that it has *settled*, which would mean that all its shards have arrived.
     Moves,
     /// The host may gain no shard. It keeps what it has, up to its share.
     Gaining,

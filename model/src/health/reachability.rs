@@ -22,12 +22,14 @@ use std::time::Duration;
 
 /// After this long without a report, a gateway is overdue.
 const OVERDUE_AFTER: Duration = Duration::from_secs(7);
-/// How long an overdue gateway's report still counts. If it was the leader that paused, a new report arrives in this
-/// time.
+/// How long a gateway's report still counts after the leader has noticed that the gateway is overdue. The cause may be
+/// a pause of the leader itself, and then the next report arrives within this time.
 const LAST_CHANCE: Duration = Duration::from_secs(3);
-/// How long a host that was unreachable waits for served shards after it has passed a probe. Each relapse doubles it.
+/// When an unreachable host passes a probe again, no served shard moves to it for this long. The pause doubles with
+/// each *relapse*: each further time that the host becomes unreachable.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
-/// The longest such pause. Relapses are forgotten after as long without one.
+/// The longest pause after a host was unreachable. If the host then has no relapse for this long, its next pause is
+/// `FIRST_PAUSE` again.
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 
 /// What is held against a host.
@@ -37,7 +39,8 @@ pub(crate) enum Verdict {
     Unprobed,
     /// It was unreachable lately.
     Paused,
-    /// It is unreachable, but keeps its shards: too many hosts are emptied, or nobody could take them.
+    /// It is unreachable, but keeps its shards. Either too many hosts are being emptied already, or no other host could
+    /// take the shards.
     Unreachable,
     /// It is unreachable, and gives up its shards.
     Emptied,
@@ -47,7 +50,7 @@ pub(crate) enum Verdict {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Complaint<'a> {
     pub gateways: usize,
-    /// Where the first of them is, and its error.
+    /// The address of the first of these gateways. `why` is that gateway's error.
     pub from: Option<IpAddr>,
     pub why: &'a str,
 }
@@ -114,7 +117,8 @@ pub(crate) struct Reachability {
 }
 
 impl Reachability {
-    /// For a new leader. If gateways probed for the last one, it expects their reports.
+    /// The initial state for a new leader. If the store says that gateways were probing under the previous leader, this
+    /// one expects their reports too.
     pub fn take_over(now: Tick, state: &ClusterState) -> Self {
         Self { probing: state.is_probed().then(|| Expiry::starting(now)), ..Self::default() }
     }
@@ -159,7 +163,7 @@ impl Reachability {
         Some(Complaint { gateways: 1 + faults.count(), from, why: &fault.why })
     }
 
-    /// What the gateways say whose probes reach no host at all.
+    /// The complaint of the gateways whose probes reach no host at all. Such gateways may be cut off themselves.
     pub fn cut_off(&self) -> Option<Complaint<'_>> {
         let without_vote = self.gateways.values().filter(|it| !it.votes);
         let mut faults = without_vote.filter_map(|gateway| {
@@ -170,7 +174,8 @@ impl Reachability {
         Some(Complaint { gateways: 1 + faults.count(), from, why: &fault.why })
     }
 
-    /// Takes in a host that this leader has not known.
+    /// Adds a host that is new to this leader. If gateways probe and the host has no shards, it counts as unprobed
+    /// until a probe reaches it.
     pub fn enter(&mut self, state: &ClusterState, id: ExecutorId) {
         if self.is_probing() && state.held_by(id).owned.is_empty() {
             self.newcomers.insert(id);
@@ -254,8 +259,8 @@ impl Reachability {
         }
     }
 
-    /// Brings the verdicts up to date, and returns whose have changed. `has_taker` says whether some host without a
-    /// verdict can be given shards.
+    /// Brings the verdicts up to date, and returns the hosts whose verdict has changed. `has_taker` says whether some
+    /// host without a verdict can be given shards.
     pub fn review(&mut self, now: Tick, state: &ClusterState, has_taker: bool) -> Vec<ExecutorId> {
         self.expire(now);
         if std::mem::take(&mut self.has_news) {
@@ -265,7 +270,7 @@ impl Reachability {
         std::mem::take(&mut self.changed)
     }
 
-    /// When time alone changes what is held or said against a host.
+    /// When the next review is due even without a new report, because a report expires or a pause ends.
     pub fn next_review(&self) -> Tick {
         if self.verdicts.is_empty() && self.suspects.is_empty() {
             return Tick::NEVER;

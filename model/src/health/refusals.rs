@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The longest that a refusal holds back a move.
 const LONGEST_REFUSAL: Duration = Duration::from_secs(3600);
 
-/// A taker's refusal of one shard.
+/// One host's refusal of one shard.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Refused {
     pub epoch: ShardEpoch,
@@ -99,7 +99,7 @@ impl Refusals {
 #[derive(Debug, Clone, Copy, Hash)]
 struct Offer {
     pause: Duration,
-    /// `None` while an offer is out.
+    /// When the next offer is due. `None` after an offer was made, until the shard needs another.
     due: Option<Tick>,
 }
 
@@ -116,7 +116,8 @@ impl Offers {
         self.0.values().filter_map(|offer| offer.due).filter(|due| now < *due).min()
     }
 
-    /// Whether `shard` is offered now. Pauses double, from a sixth of a lease to two leases.
+    /// Returns whether the next offer of `shard` is due, and if so, records that it is made. The pause between offers
+    /// starts at a sixth of a lease, and doubles up to two leases.
     pub fn take(&mut self, now: Tick, lease: Duration, shard: ShardId) -> bool {
         let offer = self.0.entry(shard).or_insert(Offer { pause: lease / 6, due: None });
         let due = *offer.due.get_or_insert(now.plus(offer.pause));

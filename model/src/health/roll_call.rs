@@ -10,10 +10,11 @@ use std::time::Duration;
 
 /// How long a host has to answer.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// A host that was heard this recently is not asked. So a host that has just answered can take a silent host's part at
-/// once.
+/// A host is not asked if the leader has heard from it within this time. So if one host fails to answer, its shards can
+/// go at once to the hosts that have just answered.
 const RECENT: Duration = Duration::from_secs(1);
-/// The most hosts that are asked at a time. Thousands of answers would be late because of each other.
+/// The most hosts that are asked at a time. If thousands answered at once, their renewals would queue at the leader and
+/// miss the deadline.
 const MAX_ASKED: usize = 256;
 
 #[derive(Debug, Clone, Default)]
@@ -51,7 +52,7 @@ impl RollCall {
         self.asked_until.values().min().copied()
     }
 
-    /// Returns those whose time has run out.
+    /// Marks the hosts that have not answered in time as silent, and returns them.
     pub fn expire(&mut self, now: Tick) -> Vec<ExecutorId> {
         let late: Vec<_> = self.asked_until.iter().filter(|(_, until)| **until <= now).map(|(id, _)| *id).collect();
         for id in &late {

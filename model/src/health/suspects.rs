@@ -1,7 +1,8 @@
 //! Finds the shard whose load crashes processes.
 //!
-//! A shard that was loading in two crashes is a *suspect*, and the planner then has it loaded alone. It is parked once
-//! it has crashed two executors in that way, each of which had shown that it can load other shards.
+//! A shard that was loading in two crashes is a *suspect*, and the planner then has it loaded alone. The shard is
+//! *parked*, so that no host loads it, once two executors have crashed while loading it alone. An executor counts only
+//! if it has loaded another shard since the first crash.
 
 use crate::ids::{ExecutorName, ShardId};
 use crate::time::Tick;
@@ -14,16 +15,17 @@ pub(crate) struct Crashes {
     pub first_at: Tick,
     /// Whether a process has ended while it loaded only this suspect.
     pub alone: bool,
-    /// The name of the first such process that could load others.
+    /// The first executor that crashed while it loaded only this suspect, although it had shown that it can load
+    /// others.
     pub victim: Option<ExecutorName>,
 }
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Suspects {
     crashes: OrdMap<ShardId, Crashes>,
-    /// Those that were loading in two crashes.
+    /// The suspects: the shards that were loading in two crashes.
     pub shards: OrdSet<ShardId>,
-    /// Those whose parking is not stored yet, each with the reason.
+    /// The shards that are parked but not yet stored as parked, each with the reason.
     pub to_park: OrdMap<ShardId, String>,
 }
 

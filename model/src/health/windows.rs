@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a failure is remembered, and how long a failed shard counts against a window at most.
+/// How long a host's failures are remembered after its pause has ended. A shard that it failed to load also counts
+/// against its window for at most this long.
 const REMEMBERED: Duration = Duration::from_secs(600);
 /// How often the time for preparing is doubled at most.
 const MAX_DOUBLINGS: u32 = 6;
@@ -39,7 +40,7 @@ pub(super) struct Windows {
     grown: OrdMap<ExecutorId, usize>,
     pub failures: OrdMap<ExecutorName, Failures>,
     forgotten_at: Arc<Deadlines<ExecutorName>>,
-    /// Who has failed a shard that nobody serves yet.
+    /// For each shard that is not served yet, the hosts that have failed to load it.
     failed_by: OrdMap<ShardId, BTreeSet<ExecutorName>>,
 }
 
@@ -48,7 +49,8 @@ impl Windows {
         1 + self.grown.get(&id).unwrap_or(&0)
     }
 
-    /// Each served shard makes room for two, so the window doubles with each round of moves.
+    /// Grows the window by one for each shard that has been `served`. That shard also frees its own place in the
+    /// window, so the window doubles with each round of moves.
     pub fn grow(&mut self, id: ExecutorId, served: usize) {
         *self.grown.entry(id).or_default() += served;
     }
@@ -57,7 +59,8 @@ impl Windows {
         self.grown.remove(&id);
     }
 
-    /// Notes a failure. One during a pause belongs to the same event, and does not make it longer.
+    /// Notes a failure. Moves to the host then pause. A failure during a pause counts as part of the same incident, and
+    /// does not extend the pause.
     pub fn fail(&mut self, now: Tick, lease: Duration, name: &ExecutorName, why: String) {
         let failures = self.failures.entry(name.clone()).or_default();
         if failures.paused_until <= now {
@@ -90,7 +93,8 @@ impl Windows {
         names
     }
 
-    /// `shard` is to blame, so the pauses of those who failed it end too. Returns their names.
+    /// Records that `shard` itself is to blame for its failed loads. This ends the pauses of the hosts that failed to
+    /// load it. Returns their names.
     pub fn excuse(&mut self, shard: ShardId) -> BTreeSet<ExecutorName> {
         let names = self.discharge(shard);
         for name in &names {

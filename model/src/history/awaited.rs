@@ -10,7 +10,8 @@ use crate::leader::millis;
 use crate::time::Tick;
 use std::time::Duration;
 
-/// Shards that come into service within this time share one line of the history, with the time of the last.
+/// Shards that come into service within this time of each other stay in one transfer. The gap recorded for that
+/// transfer ends when the last of them is served.
 const TOGETHER: Duration = Duration::from_millis(500);
 
 /// A transfer whose shards are not all served yet.
@@ -23,7 +24,8 @@ pub(super) struct Awaited {
     pub since: Tick,
     /// The shards that are not served yet, ascending.
     pending: Vec<(ShardId, ShardEpoch)>,
-    /// The shards that are served and not written yet, and when the first and the last of them came into service.
+    /// The shards that are served by now, and still belong to this transfer. `first` and `last` are when the first and
+    /// the last of them came into service.
     served: Vec<(ShardId, ShardEpoch)>,
     first: Tick,
     last: Tick,
@@ -42,7 +44,7 @@ impl Awaited {
         self.pending.is_empty()
     }
 
-    /// Whether the wait has `ended` for one of its shards.
+    /// Whether `ended` selects any shard that this transfer still waits for.
     pub fn concerns(&self, ended: impl Fn(ShardId) -> bool) -> bool {
         self.pending.iter().any(|(shard, _)| ended(*shard))
     }

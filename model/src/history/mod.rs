@@ -20,9 +20,9 @@ use std::sync::Arc;
 pub const KEPT: usize = 10_000;
 /// The most transfers that an entry lists separately, and the most names that it lists as gone.
 pub const MAX_TRANSFERS: usize = 256;
-/// The most runs that an entry lists. Further shards are only counted.
+/// The most runs of consecutive shards that an entry lists. Further shards are only counted.
 pub const MAX_RUNS: usize = 8192;
-/// A page of entries ends once it may have this many bytes.
+/// A page of entries ends once its estimated size reaches this many bytes.
 const PAGE_BYTES: usize = 2 << 20;
 
 /// What one commit did.
@@ -119,8 +119,8 @@ impl Query {
     }
 }
 
-/// For each executor, the milliseconds after `since_ms` in which shards that it lost were not served. Overlaps count
-/// once.
+/// For each executor, how many milliseconds the shards that it lost were not served. Only the time after `since_ms`
+/// counts, and gaps that overlap count once.
 #[must_use]
 pub fn not_served(entries: &[Arc<Entry>], since_ms: i64) -> BTreeMap<&ExecutorName, u64> {
     let transfers = entries.iter().flat_map(|entry| &entry.transfers);
@@ -140,7 +140,7 @@ pub fn not_served(entries: &[Arc<Entry>], since_ms: i64) -> BTreeMap<&ExecutorNa
     sums.into_iter().filter(|(_, (sum, _))| *sum > 0).map(|(name, (sum, _))| (name, sum)).collect()
 }
 
-/// The executors whose sum in [`not_served`] lacks a part, because its length is unknown.
+/// The executors whose sum in [`not_served`] is incomplete, because the length of one of their gaps is unknown.
 #[must_use]
 pub fn with_unknown_gaps(entries: &[Arc<Entry>], since_ms: i64) -> BTreeSet<&ExecutorName> {
     let transfers = entries.iter().filter(|entry| entry.at_ms >= since_ms).flat_map(|entry| &entry.transfers);

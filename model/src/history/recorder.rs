@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The most earlier entries that one write updates, and the most that it deletes.
 const CATCH_UP: usize = 4;
 
-/// The cause of a gap in which an owner had no lease by its own clock.
+/// The cause that is recorded when an owner did not serve its shards because its lease had lapsed by its own clock.
 const LAPSED: &str = "its owner had no answer from a manager";
 /// The cause when an owner was asked to stop.
 pub(super) const STOPPED: &str = "stopped";
@@ -107,7 +107,8 @@ impl History {
         self.version
     }
 
-    /// Since when `shard` has not been served, if that is so and this leader saw it begin.
+    /// Since when `shard` has not been served. `None` if it has an owner, or if this leader does not know when the gap
+    /// began.
     #[must_use]
     pub fn not_served_since(&self, shard: ShardId) -> Option<Tick> {
         self.losses.get(&shard)?.since
@@ -134,7 +135,7 @@ impl Recorder {
         self.last_words.extend(words);
     }
 
-    /// Sets what the next write says besides its moves.
+    /// Sets the remarks that the next write adds to the history: operators' requests, and lapses of leases.
     pub fn set_remarks(&mut self, remarks: Vec<Remark>) {
         self.remarks = remarks;
     }
@@ -186,7 +187,8 @@ impl Recorder {
             put.push(Arc::new(Entry { revision, at_ms, transfers, left }));
         }
 
-        // Delete the oldest entries, and store those again that have changed. Each write does only a few of both.
+        // Delete the oldest entries beyond `KEPT`, and store the entries again that have changed since they were
+        // written. One write does only a few of each.
         let surplus = (self.history.entries.len() + put.len()).saturating_sub(KEPT);
         delete.extend(self.history.entries.keys().take(surplus.min(CATCH_UP)));
         let unsaved = self.unsaved.iter().filter(|revision| !delete.contains(revision));
@@ -355,7 +357,7 @@ impl Recorder {
     }
 }
 
-/// The line for `remark`. `now` and `at_ms` are the same instant.
+/// The transfer that represents `remark` in the history. `now` and `at_ms` are the same instant.
 fn remarked(remark: &Remark, now: Tick, at_ms: i64, state: &ClusterState, room: &mut usize) -> Transfer {
     match remark {
         Remark::Request(request) => request.remark(state),

@@ -1,11 +1,11 @@
 //! Finds the executors that left and were replaced under new names, as in a rollout. They are not reported as missing.
 //!
-//! Departures are matched with arrivals. Each new name replaces at most one that left, so a fleet that has shrunk
-//! misses somebody until the operator forgets that name.
+//! Departures are matched with arrivals. Each new name replaces at most one name that left. So if the fleet has shrunk,
+//! some name stays missing until the operator runs `forget` for it.
 //!
-//! - A name that came after the last sign of life of the one that left can always replace it.
-//! - A name that came before can replace it in two cases: the one that left was asked to stop and the two did not start
-//!   together, or the whole fleet has been exchanged.
+//! - A new name can always replace an executor whose last sign of life was before the new name arrived.
+//! - A name that arrived earlier can replace the executor in two cases. Either the executor was asked to stop, and the
+//!   two did not start together. Or the whole fleet has been exchanged.
 
 use super::recorder::{LEASE_LAPSED, RESTARTED, STOPPED, UNFIT};
 use super::{History, Transfer};
@@ -18,7 +18,7 @@ const WITHIN_MS: i64 = 15 * 60 * 1000;
 /// Names that came within this time started together.
 const TOGETHER_MS: i64 = 10_000;
 
-/// If the time of an executor's failure is unknown, it is taken to be at most this long before its lease ended.
+/// If the time of an executor's failure is unknown, assume that it failed at most this long before its lease ended.
 const UNHEARD_MS: i64 = 10 * 60 * 1000;
 
 /// What is known of one name, in Unix milliseconds.
@@ -79,13 +79,15 @@ impl History {
         let awaited = stays.iter().filter(|(_, stay)| !stay.is_forgotten);
         let departures = BTreeSet::from_iter(awaited.filter_map(|(name, stay)| Some((stay.left?, *name))));
 
-        // The old fleet is the names that came before every present executor, and left after the first of those came.
+        // A name belongs to the old fleet if it arrived before the oldest present executor, and left after that
+        // executor arrived.
         let oldest_present = state.executors().map(|(_, row)| stays[&row.name].arrival()).min().flatten();
         let is_of_old_fleet = |stay: &Stay| stay.arrival() < oldest_present && oldest_present <= stay.left;
         let old_fleet = Vec::from_iter(stays.values().filter(|stay| is_of_old_fleet(stay)).map(Stay::arrival));
 
-        // A fleet has at least two hosts, which came well before the present ones or all at once. Otherwise they may
-        // just be the first of the present fleet, whose hosts started one by one.
+        // The fleet counts as exchanged only if the old one had at least two hosts. They must also have arrived well
+        // before the present hosts, or all at once. Otherwise they may just be the first hosts of the present fleet,
+        // which started one by one.
         let is_apart = |at: &Option<i64>| at.map(|at| at.saturating_add(TOGETHER_MS)) <= oldest_present;
         let is_exchanged =
             old_fleet.len() > 1 && (old_fleet.iter().all(is_apart) || old_fleet.iter().all(|at| *at == old_fleet[0]));

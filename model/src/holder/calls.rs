@@ -36,8 +36,8 @@ enum Verdict {
 
 /// Decides what to do about a refusal.
 ///
-/// A malformed registration is final, because a retry would send the same. A malformed renewal is retried, because its
-/// claim changes.
+/// A malformed registration is final, because a retry would send the same. A malformed renewal is retried, because the
+/// next renewal may carry a different claim, and so may be valid.
 const fn verdict(refusal: &Refusal, registering: bool) -> Verdict {
     match refusal {
         Refusal::UnknownExecutor | Refusal::Unheard => Verdict::NewLife,
@@ -137,7 +137,7 @@ impl Holder {
     }
 
     /// How long an attempt may take before the first lease. A busy manager is slow to answer, and cutting the attempt
-    /// off would only add to its work. The connection's pings find a dead one sooner.
+    /// off would only add to its work. If the manager is dead, the connection's pings detect that before this deadline.
     fn first_deadline(&self) -> Duration {
         (self.settings.registration_patience / 6).min(LONGEST_REGISTRATION).max(self.settings.call_deadline_floor)
     }
@@ -196,8 +196,8 @@ impl Holder {
         }
     }
 
-    /// What the quota accounts need to know about `grant`, after the step that took it. `None` if it was for another
-    /// life.
+    /// What the quota accounts need to know about `grant`. Call this after the step that has handled the grant. `None`
+    /// if the grant was for an earlier life of this executor.
     #[must_use]
     pub fn receipt(&self, attempt: Attempt, grant: &Grant) -> Option<Receipt> {
         if attempt.executor != self.life.executor {
@@ -271,7 +271,8 @@ impl Holder {
     /// Handles a failed registration or renewal: leaves, starts a new life, or schedules a retry.
     fn failed(&mut self, now: Tick, error: CallError, out: &mut Vec<Effect>) {
         if let CallError::Refused(refusal) = &error {
-            // The leader cannot dial a follower to see that it is alive. A retry with a higher number shows that.
+            // Before a follower (an executor that the leader never dials) may take over a name, it must show that it is
+            // alive. It does so by repeating the registration with a higher report number.
             if self.life.kind == ExecutorKind::Follower && matches!(refusal, Refusal::NameTaken { .. }) {
                 self.report.number += 1;
             }
@@ -306,8 +307,9 @@ impl Holder {
 
     /// The pause before the retry of a call that failed with `error`.
     ///
-    /// Once a busy manager has shed a registration, the pauses grow long, also after attempts that get no answer. There
-    /// is no lease to lose, and each attempt takes the manager's time from those that would succeed.
+    /// Once an overloaded manager has refused a registration, the pauses grow much longer, even after later attempts
+    /// that get no answer. An unregistered executor has no lease to lose by waiting, and each attempt costs the manager
+    /// time that it needs for other registrations.
     fn pause_after(&mut self, now: Tick, error: &CallError) -> Duration {
         let hint = match (self.following, error) {
             (None, CallError::Refused(shed @ Refusal::Overloaded { .. })) => shed.retry_after().unwrap_or_default(),
@@ -322,8 +324,8 @@ impl Holder {
         hint + pause - self.random.jitter().of(pause)
     }
 
-    /// The usual pause before a retry. Without witnesses it is at most the timeout of a call, so that an executor that
-    /// lacks a lease does not pause for longer than a short lease would last.
+    /// The usual pause before a retry. Without witnesses, it is at most the timeout of a call. Otherwise an executor
+    /// without a lease could pause for longer than a whole short lease.
     fn pause(&mut self, now: Tick) -> Duration {
         if let Some(pause) = self.witnessed_pause(now) {
             return pause;
@@ -364,8 +366,8 @@ impl Holder {
         out.push(Effect::AskIdentity);
     }
 
-    /// Registers with a new life. A life that was not asked for is ignored, because only a refusal ends the current
-    /// one.
+    /// Registers with a new life. Ignores `life` unless the holder has asked for one, because only a manager's refusal
+    /// may end the current life.
     pub(super) fn begin_life(&mut self, now: Tick, life: Life, out: &mut Vec<Effect>) {
         if self.phase != Phase::Unborn {
             return;

@@ -27,7 +27,7 @@ pub struct Identity {
     pub zone: Option<String>,
     /// Its share relative to others.
     pub weight: Weight,
-    /// The shard count it was configured with; `None` takes the first that it hears.
+    /// The shard count that it was configured with. With `None`, it adopts the count in its first grant.
     pub shard_count: Option<ShardCount>,
     /// The oplog store that it uses, if any.
     pub oplog_store: Option<OplogStoreRef>,
@@ -150,7 +150,7 @@ pub enum Event {
     Host(HostEvent),
     /// The stream that pushes sets to a library host has ended, so another manager may lead now.
     StreamEnded,
-    /// A quota needs a renewal now, or the leader has hinted at one.
+    /// Renew at once. Either a quota needs that, or the leader has asked for it.
     RenewNow,
     /// The answer to [`Effect::AskIdentity`].
     NewIdentity(Life),
@@ -175,7 +175,8 @@ pub enum Request {
 /// How the executor ends, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Exit {
-    /// The exit code: 0 asked for, 1 failed, 69 nobody answered, 77 not permitted, 78 the configuration is at fault.
+    /// The exit code: 0 after a requested stop, 1 after a failure, 69 if no manager answered, 77 if a credential was
+    /// refused, and 78 if the configuration is at fault.
     pub code: u8,
     /// A sentence for people.
     pub why: String,
@@ -223,8 +224,8 @@ pub enum Effect {
     ArmFence(Tick),
     /// Admit nothing at all.
     CloseFence,
-    /// Tell the host that these shards are lost, not handed over. Comes before their sweep, unless that is running
-    /// already. A shard may be named again until its sweep ends.
+    /// Tell the host that these shards are lost, not handed over. This effect comes before the sweep of these shards,
+    /// unless that sweep is already running. The same shard may be reported more than once, until its sweep ends.
     Lost {
         /// What is lost.
         shards: Vec<(ShardId, ShardEpoch)>,
@@ -360,7 +361,7 @@ pub enum Note {
         /// Why.
         cause: Loss,
     },
-    /// No agent of a shard is left; it is not claimed any more at this epoch.
+    /// The sweep of a shard is over: none of its agents is left. The executor no longer claims it at this epoch.
     ShardSwept {
         /// The shard.
         shard: ShardId,

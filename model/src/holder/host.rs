@@ -32,22 +32,22 @@ pub enum HostEvent {
         /// Why, for people.
         reason: String,
     },
-    /// The host has lost the shard by itself, and needs a higher epoch to load it again.
+    /// The host has dropped the shard, although it is still assigned. It needs a higher epoch to load the shard again.
     Dropped {
         /// Which shard.
         shard: ShardId,
         /// The epoch of the assignment.
         epoch: ShardEpoch,
     },
-    /// The host can serve nothing, for this reason. The manager takes its shards back in order.
+    /// The host can serve nothing, for this reason. The leader then takes its shards back by ordinary hand-overs.
     Unfit(String),
     /// The host can serve again.
     Fit,
-    /// Whether the host has work that holds no shard, and may use quotas. An orderly stop keeps the lease until that
-    /// has ended, so the host must bound it.
+    /// Whether the host is running work that belongs to no shard but may use quotas. Quotas need a live lease, so an
+    /// orderly stop keeps the lease until that work has ended. The host must therefore limit how long the work runs.
     NeedsQuotas(bool),
-    /// Whether the host has stepped aside for others. It then asks no witness, so that its shards move even if it
-    /// cannot reach their leader.
+    /// Whether the host has stepped aside, so that other hosts serve its shards. It then asks no witness to extend its
+    /// lease. So the lease ends and the shards move, even if the host cannot reach the leader.
     StepsAside(bool),
     /// The number of partitions in the host's database of objects.
     Partitions(std::num::NonZeroU32),
@@ -133,7 +133,8 @@ impl Holder {
         let mut raised = false;
         for (shard, epoch) in self.shards.closed() {
             let Some(&used) = self.used.get(&shard).filter(|used| epoch <= **used) else { continue };
-            // A higher epoch would be a new offer of what the host has just refused.
+            // Do not ask if the host is unfit or has refused this epoch. A higher epoch would only offer it the same
+            // shard again.
             if !self.report.rules_out(shard, epoch) && self.floors.get(&shard).is_none_or(|floor| *floor < used) {
                 self.floors.insert(shard, used);
                 raised = true;

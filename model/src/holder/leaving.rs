@@ -18,7 +18,8 @@ use std::time::Duration;
 /// exits without deregistering, so that shards which may still be in use move only after the lease has lapsed.
 pub const SWEEP_SLACK: Duration = Duration::from_secs(5);
 
-/// How long a leaving process tries to deregister. One attempt gets at most half, so a silent manager cannot use it up.
+/// How long a leaving process tries to deregister. One attempt gets at most half of this time, so that time is left for
+/// a retry if a manager does not answer.
 pub const DEREGISTER_LIMIT: Duration = Duration::from_secs(5);
 
 /// How to leave.
@@ -38,7 +39,7 @@ impl Manner {
         Self { grace, deregister: true, renewing: true }
     }
 
-    /// The shards are lost, or about to be: nothing more is admitted, or renewed.
+    /// For shards that are lost or about to be lost. Work stops at once, and the lease is not renewed.
     pub(super) const fn at_once(deregister: bool) -> Self {
         Self { grace: Duration::ZERO, deregister, renewing: false }
     }
@@ -74,8 +75,8 @@ impl Holder {
         self.wait_until(now.plus(grace).plus(SWEEP_SLACK), out);
     }
 
-    /// Whether a leaving executor stays registered because the host's last work needs quotas. It does not if nobody can
-    /// take its shards, because then the whole service is stopping.
+    /// Whether a leaving executor stays registered because the host's remaining work needs quotas. It does not stay if
+    /// no other executor can take its shards, because that means that the whole service is stopping.
     pub(super) fn keeps_quotas(&self) -> bool {
         let is_orderly = matches!(self.phase, Phase::Leaving(Leaving { deregister: true, renewing: true, .. }));
         is_orderly && self.needs_quotas && self.live && self.advice.as_ref().is_some_and(|advice| !advice.no_taker)

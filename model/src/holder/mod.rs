@@ -2,8 +2,8 @@
 //!
 //! An executor may serve a shard only while the leader assigns it and the lease is live. [`Holder`], the lease holder,
 //! is the state machine that ensures this. [`Holder::step`] takes an event and the present instant, and returns effects
-//! for the shell to perform. A lease is counted from the step that asked for it, which is before the request is sent,
-//! so it never ends later here than at the leader.
+//! for the shell to perform. The holder counts a lease from the step that asked for it, which is before the request is
+//! sent. So the lease never ends later here than at the leader.
 //!
 //! - The *host* is the part of the executor that loads and serves shards. The *fence* admits its work.
 //! - A shard is *open* while the fence admits work for it, and *closed* otherwise.
@@ -113,7 +113,7 @@ pub struct Holder {
     stored_ttl: Option<Ttl>,
     /// `None` if the last grant named no witnesses.
     extensions: Option<witnesses::Extensions>,
-    /// The timeline of the last grant that named one. It outlasts a life.
+    /// The PostgreSQL timeline of the last grant that named one. It is kept when the executor registers anew.
     timeline: Option<crate::timeline::Timeline>,
     /// Whether the last grant forbade opening shards.
     keep_only: bool,
@@ -122,14 +122,14 @@ pub struct Holder {
     shards: Shards,
     /// The epochs that the leader is asked to exceed, because storage has recorded them or the host has used them.
     floors: BTreeMap<ShardId, ShardEpoch>,
-    /// The epoch at which a fenced write last caused an immediate renewal of each shard. This happens once per epoch,
-    /// so that repeated refusals cause no busy loop.
+    /// For each shard, the last epoch at which a fenced write caused an immediate renewal. Only the first fenced write
+    /// of an epoch does so, or else repeated refusals would cause a busy loop.
     fenced: BTreeMap<ShardId, ShardEpoch>,
     /// The highest epoch at which each shard was closed, in any life. Empty with [`Settings::reuse_epochs`].
     used: BTreeMap<ShardId, ShardEpoch>,
     /// What the host cannot serve.
     report: HostReport,
-    /// From the newest grant. `None` if that manager gives none.
+    /// The leader's advice about moves, from the newest grant. `None` if that grant had none.
     advice: Option<Advice>,
     /// `Some` once a stop has begun with a drain.
     stopping: Option<stopping::Stopping>,
@@ -151,11 +151,11 @@ pub struct Holder {
     is_on_schedule: bool,
     /// Whether this life ever asked to be registered.
     has_asked_to_register: bool,
-    /// Whether any grant was ever heard: then patience no longer matters.
+    /// Whether this process has ever received a grant. After that, `registration_patience` no longer applies.
     ever_granted: bool,
     /// When the process gives up, unless it has received a grant.
     patience_until: Tick,
-    /// Whether a manager has shed a registration since the last grant.
+    /// Whether an overloaded manager has refused a registration since the last grant.
     was_shed: bool,
     /// When a leaving process stops waiting.
     leave_until: Tick,
@@ -333,7 +333,7 @@ impl Holder {
         self.lease.deadline()
     }
 
-    /// Whether it was told to go, or has gone.
+    /// Whether the executor has begun to leave, or has exited. This is still `false` during the drain before a stop.
     #[must_use]
     pub const fn is_leaving(&self) -> bool {
         match self.phase {

@@ -56,7 +56,7 @@ impl Holder {
         Ok(PushAnswer { applied: verdict.is_ok(), claim: self.claim() })
     }
 
-    /// Renews soon, to hear who leads.
+    /// Schedules an early renewal, because its answer shows which manager leads.
     pub(super) fn look_for_leader(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let thirtieth = self.ttl.map_or(FOREIGN_PUSH_SPREAD, |ttl| ttl.as_duration() / 30);
         // A whole fleet may have lost its leader. With witnesses there is time to spread its calls.
@@ -88,8 +88,8 @@ impl Holder {
         Ok(())
     }
 
-    /// Takes a set of the manager that is followed: closes what it lacks and sweeps it. What it adds is opened by
-    /// [`Holder::open_waiting`], once the lease is known to be live.
+    /// Applies a set from the manager that this executor follows. Shards that the set lacks are closed and swept.
+    /// Shards that it adds are opened later by [`Holder::open_waiting`], once the lease is known to be live.
     pub(super) fn apply(&mut self, set: &ShardSet, out: &mut Vec<Effect>) {
         let Some(following) = &mut self.following else { return };
         if set.revision < following.applied {
@@ -166,10 +166,10 @@ impl Holder {
         }
     }
 
-    /// Releases the shards of a sweep that are done before the rest of it.
+    /// Releases `shards`, which have been swept while the rest of their sweep still runs.
     ///
-    /// A leaving process gives all shards back together instead. If its claim lacked shards that the leader has not
-    /// asked for, the leader would conclude that its pushes do not arrive.
+    /// A leaving process gives all shards back together instead. The leader has not asked for these shards. If they
+    /// were missing from the claim, the leader would conclude that its pushes do not arrive.
     pub(super) fn cleared(&mut self, now: Tick, id: WorkId, shards: &[ShardId], out: &mut Vec<Effect>) {
         if !self.is_leaving() {
             let cleared = self.shards.cleared(id, shards);
@@ -209,8 +209,8 @@ impl Holder {
     ) {
         let Some(assigned) = self.shards.assigned(shard) else { return };
 
-        // If the write belongs to an earlier assignment, the current assignment itself may have recorded its epoch.
-        // That needs no floor.
+        // A write under an earlier epoch may have been refused only because this executor has since recorded its
+        // current epoch. That case needs no floor.
         if let Some(recorded) = recorded
             && (recorded > assigned || (recorded == assigned && held == assigned))
         {

@@ -29,8 +29,8 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    /// The claim: every shard that is assigned or still drains. A shard that is both is claimed at the epoch that
-    /// drains.
+    /// The claim: every shard that is assigned or still draining. If a shard is both, it is claimed at its old epoch,
+    /// the one whose agents are being stopped.
     pub(super) fn claimed(&self) -> Holdings {
         let mut all = self.assigned.clone();
         all.extend(self.draining.iter().map(|(shard, draining)| (*shard, draining.epoch)));
@@ -53,7 +53,8 @@ impl Shards {
 
     /// What is assigned and not open.
     pub(super) fn closed(&self) -> impl Iterator<Item = (ShardId, ShardEpoch)> {
-        // Whatever is open is assigned, so equal sizes leave nothing to look for.
+        // Every open shard is assigned, so the difference of the two sizes is the number of closed shards. The scan
+        // stops after that many.
         let closed = self.assigned.iter().filter(|(shard, _)| !self.open.contains_key(shard));
         closed.take(self.assigned.len().saturating_sub(self.open.len())).map(|(shard, epoch)| (*shard, *epoch))
     }
@@ -72,7 +73,7 @@ impl Shards {
         self.assigned.get(&shard).copied()
     }
 
-    /// Makes `set` the assigned one. What is open and not in it must be closed first.
+    /// Replaces the assigned shards with `set`. The caller must first close the open shards that `set` lacks.
     pub(super) fn assign(&mut self, set: &Holdings) {
         self.assigned = set.iter().collect();
     }
@@ -138,7 +139,7 @@ impl Shards {
         opened
     }
 
-    /// Forgets everything: there is nobody left who could sweep.
+    /// Forgets all shards without sweeping them, because the host that would do so is gone.
     pub(super) fn abandon(&mut self) {
         *self = Self::default();
     }

@@ -73,7 +73,8 @@ impl Holder {
         }
     }
 
-    /// A manager has answered, so the drain has all of its time.
+    /// Records that a manager has answered. This lifts the short limit of `await_answer`, so the drain may run until
+    /// its own deadline.
     pub(super) fn continue_drain(&mut self, out: &mut Vec<Effect>) {
         if let Some(stopping) = self.running_drain() {
             self.stopping = Some(Stopping { answered: true, ..stopping });

@@ -30,7 +30,9 @@ pub(super) struct Extensions {
 }
 
 impl Extensions {
-    /// The latest instant such that a majority of the witnesses has extended a request made then or later.
+    /// The instant from which the lease's extension counts. Each witness's extension counts from when that witness was
+    /// asked. With three witnesses, a majority is two, so this is the second newest of those instants. `None` until a
+    /// majority has extended the lease.
     fn majority_since(&self) -> Option<Tick> {
         let mut instants = Vec::from_iter(self.answered.values().copied());
         instants.sort_unstable();
@@ -52,9 +54,9 @@ impl Extensions {
 impl Holder {
     /// The part of a grant's length that this executor uses.
     ///
-    /// A manager of a release without witnesses can lead and grant without leaving a trace in the store. Its successor
-    /// would go by the short length that is stored. So such a grant is cut to the last length that a newer manager
-    /// gave.
+    /// A manager of an older release knows no witnesses. It may lead and grant long leases without storing their
+    /// length. Its successor would then wait only for the short length that is stored. So a grant from such a manager
+    /// is cut to the last length that a newer manager gave.
     pub(super) fn usable_ttl(&self, grant: &Grant) -> Ttl {
         match (&grant.witnessing, self.stored_ttl) {
             (Witnessing::Unsupported, Some(stored)) => grant.ttl.min(stored),
@@ -73,7 +75,8 @@ impl Holder {
         }
         let Witnessing::On(terms) = &grant.witnessing else { return };
 
-        // A slow grant must not cut an extension short that was asked for after it.
+        // Keep the witnesses' answers to requests that were sent after this grant's request. Otherwise a slow grant
+        // would shorten the lease that they have extended.
         let mut answered = before.map(|before| before.answered).unwrap_or_default();
         answered.retain(|witness, since| noted < *since && terms.managers.addresses().contains(witness));
 
@@ -168,9 +171,11 @@ impl Holder {
         self.live && self.extensions.as_ref().is_some_and(|extensions| extensions.is_riding)
     }
 
-    /// The pause after a failed renewal, if witnesses can extend the lease. A fleet that keeps dialling every manager
-    /// would crowd out its own extensions. So the witnesses are asked first, and the pause is long while none knows of
-    /// a leader.
+    /// The pause after a failed renewal, if witnesses can extend the lease.
+    ///
+    /// Witnesses are managers too. If the whole fleet kept retrying renewals, that load would delay its requests for
+    /// extensions. So the retry waits until the witnesses have been asked, and the pause is long while no witness knows
+    /// of a leader.
     pub(super) fn witnessed_pause(&mut self, now: Tick) -> Option<Duration> {
         if !self.live {
             return None;

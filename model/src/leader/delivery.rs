@@ -24,7 +24,8 @@ impl Leader {
     /// The committed set of `id`, ready to be pushed. `None` if `id` is not registered, or if no set may be pushed now.
     #[must_use]
     pub fn newest_push(&self, id: ExecutorId) -> Option<Push> {
-        // After a failover, sets depend on what renewals say, so only grants carry them.
+        // After a failover of PostgreSQL, an executor's set depends on what its renewals confirm. So sets are then sent
+        // only in grants, and never pushed.
         if self.reconciliation.is_some() || !self.guard.is_open() {
             return None;
         }
@@ -51,7 +52,8 @@ impl Leader {
         let Some(record) = self.records.get_mut(id) else { return false };
         record.heard_at = Some(now);
 
-        // A claim that names another manager proves nothing: the executor may yet apply a set that is on its way.
+        // A claim that names another manager proves nothing. The executor still follows that manager, and may yet apply
+        // a set from it that is in the network.
         if claim.manager != self.manager {
             return false;
         }

@@ -76,7 +76,7 @@ pub enum Event {
     Probed {
         /// The registration that waits for the probe.
         request: RequestId,
-        /// Who answered there, if anybody did.
+        /// The executor that answered at the probed address, if any.
         answered_by: Option<ExecutorId>,
     },
     /// An answer to [`Effect::Look`].
@@ -150,7 +150,7 @@ pub enum Event {
         /// Whether the history says that it left.
         in_history: bool,
     },
-    /// An operator retries the work of this object that its executor has stopped.
+    /// An operator asks to retry this object's work, such as an alarm or a message, which its executor has stopped.
     RetryObject(RequestId, ObjectName),
     /// An operator moves the cluster to the oplog store with this mark.
     SetOplogStore(RequestId, StoreMark),
@@ -217,8 +217,8 @@ pub enum Effect {
     Confirm,
     /// Call a witness once. Report an answer as [`Event::Polled`], and report no failure.
     ///
-    /// If this machine sleeps during the call, subtract that time from the silences in the answer, because the leader's
-    /// clock has not counted it.
+    /// The answer reports *silences*: how long ago the witness last extended each lease. If this machine sleeps during
+    /// the call, subtract the time asleep from them, because the leader's clock has not counted it.
     Poll {
         /// Names the poll in the answer.
         id: PollId,
@@ -231,7 +231,7 @@ pub enum Effect {
     Yield(String),
     /// Answer a request.
     Reply(RequestId, Reply),
-    /// Ask `address` who is there; answered by [`Event::Probed`] within a bounded time.
+    /// Ask which executor listens at `address`; answered by [`Event::Probed`] within a bounded time.
     Probe {
         /// Whose registration waits.
         request: RequestId,

@@ -18,7 +18,7 @@ const MAX_KEPT: usize = 4096;
 #[derive(Debug, Clone, Default)]
 pub struct Failures(Arc<VecDeque<Failure>>);
 
-/// No decision depends on them, so the model checker must not tell states apart by them.
+/// Hashes nothing. No decision depends on the failures, so the model checker must not tell states apart by them.
 impl Hash for Failures {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }

@@ -29,7 +29,8 @@ impl Hosts for Fleet<'_> {
     /// Why `id` should be given no shard, going by its connections and its renewals.
     fn objection(&self, id: ExecutorId) -> Option<Objection> {
         let Some(record) = self.records.get(id) else { return Some(Objection::Unregistered) };
-        // If the leader finds no executor at all at its address, the fault is its own and counts against none of them.
+        // If no executor at all answers at its address, the fault is probably on the leader's side. Then it is held
+        // against no executor.
         let some_are_found = || self.records.iter().any(|(_, other)| other.is_found() == Some(true));
 
         if self.state.lacks_tunnel(id) {
@@ -78,18 +79,20 @@ impl Fleet<'_> {
         self.lease_length(id) / 2
     }
 
-    /// How long a grant to `id` has gone unheard, if a renewal should have confirmed it by now.
+    /// How long a grant to `id` has gone unacknowledged. `None` unless that is over half a lease, by when a renewal
+    /// should have acknowledged it.
     fn unheard_for(self, id: ExecutorId) -> Option<Duration> {
         Some(self.leases.get(id)?.unheard_for(self.now)).filter(|unheard| *unheard > self.half_lease(id))
     }
 
-    /// Whether `id` is not superseded, and was heard within half a lease, as an executor that renews on time is.
+    /// Whether `id` keeps renewing: it is not superseded, and the leader has heard from it within half a lease.
     pub fn renews(self, id: ExecutorId) -> bool {
         self.state.executor(id).is_some_and(|row| !row.superseded)
             && self.records.get(id).is_some_and(|record| record.talks(self.now, self.half_lease(id)))
     }
 
-    /// How long grants to `id` have gone unheard, if that is over half a lease and it has kept asking for more.
+    /// For how long `id` has been *deaf*: its renewals arrive, but show that it does not receive the grants. `None`
+    /// unless that has lasted for over half a lease.
     pub fn deaf_for(self, id: ExecutorId) -> Option<Duration> {
         let asks_again =
             self.records.get(id)?.talks(self.now, self.half_lease(id)) && self.leases.get(id)?.missed_a_grant();
@@ -100,7 +103,8 @@ impl Fleet<'_> {
         self.report(id).is_some_and(|report| report.refusals.contains_key(&shard))
     }
 
-    /// The planner's input without the date. Only pins need the date, so this must not be used to ask about them.
+    /// The planner's input, with the wall-clock time set to 0. Only the expiry of pins depends on that time, so do not
+    /// use this input for questions about pins.
     fn input(&self) -> Input<'_> {
         Input { state: self.state, hosts: self, now: self.now, now_ms: 0 }
     }

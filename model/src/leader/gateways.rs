@@ -222,7 +222,7 @@ impl Leader {
         }
     }
 
-    /// The registered executors that have had no tunnel for the reconnect grace.
+    /// The registered executors that have been without a tunnel for at least `reconnect_grace`.
     fn gone(&self, now: Tick) -> OrdSet<ExecutorId> {
         let now_ms = self.gateways.unix_ms(now);
         let grace = self.settings.membership.reconnect_grace;

@@ -58,7 +58,8 @@ impl Leader {
         missing.drain(..missing.len().saturating_sub(LIMIT));
     }
 
-    /// Stores an operator's word that `name` has left on purpose. Refuses a name that no executor is known to have had.
+    /// Stores an operator's statement that `name` has left on purpose. Refuses a name that no executor is known to have
+    /// had.
     pub(super) fn forget(&mut self, request: RequestId, name: ExecutorName, in_history: bool, out: &mut Vec<Effect>) {
         if in_history || self.state.named(&name).is_some() || self.missing.iter().any(|(known, ..)| *known == name) {
             return self.commit(Purpose::Answer(request), vec![Command::Forget(name)], out);

@@ -83,7 +83,8 @@ pub struct Settings {
     pub lease: Ttl,
     /// `None` without witnesses.
     pub witnesses: Option<witness::Settings>,
-    /// How long a cluster in which no shard has an owner waits for more executors after the first. At most 10 s.
+    /// If no shard has an owner when an executor registers, the leader waits this long for more executors before it
+    /// assigns shards. At most 10 s.
     pub settle: Duration,
     /// How many shards may be moving at a time.
     pub max_moves: u32,
@@ -181,7 +182,7 @@ pub struct Leader {
     state: Arc<ClusterState>,
     leases: Leases,
     guard: TimelineGuard,
-    /// `None` unless PostgreSQL has just failed over.
+    /// The recovery from a failover of PostgreSQL. `None` unless one is under way.
     reconciliation: Option<Reconciliation>,
     records: Records,
     gateways: gateways::Gateways,
@@ -253,8 +254,8 @@ impl Leader {
         };
         leader.records.reachability = Reachability::take_over(now, &state);
 
-        // Each executor gets a session and a push. Growing `out` in steps would leave megabytes of freed memory in
-        // the process.
+        // Reserve room for two effects per executor: its session and its push. Growing `out` in steps would leave
+        // megabytes of freed memory in the process.
         out.reserve(2 * state.executors().len() + 16);
         out.push(Effect::Publish(Arc::clone(&state), Arc::default()));
         for (id, row) in state.executors() {
@@ -405,14 +406,16 @@ impl Leader {
             self.check_gateways(now, out);
         }
 
-        // Gateways, polls and callers that wait for a quota need the timer often. That must not cost a pass each time.
+        // The timer also fires often for gateways, for polls of the witnesses, and for callers that wait for a quota.
+        // If it fired only for those, skip the pass.
         let others_due = gateways_due || self.quotas.next_wake().min(self.next_poll()) <= now;
         if others_due && now < self.due {
             return self.set_timer(self.due, out);
         }
 
         self.due = Tick::NEVER;
-        // Confirm the leadership even while nobody renews, or a replaced leader might never find out.
+        // Confirm the leadership even while no executor renews. Otherwise a leader might never learn that it has been
+        // replaced.
         self.leases.confirm(now, out);
         self.leases.review_hearing(now);
         self.check_addresses(now, out);
@@ -474,7 +477,8 @@ impl Leader {
         }
     }
 
-    /// Continues with whatever caused a write that has succeeded. The state may still have refused one of its commands.
+    /// Handles a successful write according to its `purpose`. Single commands in it may still have been refused, as
+    /// `results` shows.
     fn after_commit(
         &mut self,
         now: Tick,
@@ -532,7 +536,7 @@ impl Leader {
         }
     }
 
-    /// Continues with whatever caused a write that has failed, and has certainly not been stored.
+    /// Handles a failed write according to its `purpose`. It is certain that nothing was stored.
     fn after_failure(&mut self, now: Tick, purpose: Purpose, why: String, out: &mut Vec<Effect>) {
         match purpose {
             Purpose::Register(request, ..)

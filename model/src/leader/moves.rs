@@ -29,7 +29,7 @@ pub(super) struct Noted {
     moving: (usize, usize),
     unable: (usize, usize),
     set_aside: (usize, usize),
-    /// When the problems were noted, if there were any.
+    /// When the executors' problems were last sent to the metrics. `None` if there were no problems.
     pub problems_at: Option<Tick>,
 }
 
@@ -127,7 +127,7 @@ impl Leader {
         let differs = known.is_none_or(|it| {
             it.stopping != progress.stopping || it.failed != progress.failed || it.preparations != progress.preparations
         });
-        // After a change of leader, every executor sends its first progress. One without moves needs no pass.
+        // After a change of leader, the progress of every executor is new. If it shows no moves, it needs no pass.
         let needs_plan = differs && !(is_first && progress.is_at_rest());
 
         let awaited = self.with_planner(now, None, |planner, input| planner.hear_life(input, id, &progress));
@@ -194,7 +194,8 @@ impl Leader {
         Effect::Served { executor, applied, loading }
     }
 
-    /// The planner's advice for `id`. `None` if it has sent no progress, as older releases do not.
+    /// The planner's advice for `id`. `None` if it has sent no progress, which is the case with executors of older
+    /// releases.
     pub(super) fn advice_for(&self, id: ExecutorId) -> Option<Advice> {
         self.records.get(id)?.progress.as_ref().map(|_| self.planner.advice(id))
     }
@@ -254,8 +255,8 @@ impl Leader {
 
     /// Checks an operator's request, and stores it in the history (P9).
     ///
-    /// A move to an executor that cannot take the shard is refused. A pin to such an executor is accepted, and has no
-    /// effect for that time.
+    /// A move to an executor that cannot take the shard is refused. A pin to such an executor is accepted, but has no
+    /// effect until the executor can take the shard.
     pub(super) fn steer(
         &mut self,
         now: Tick,

@@ -33,7 +33,8 @@ pub enum Note {
     },
     /// A pass could not commit and is tried again.
     PassFailed(String),
-    /// An executor asked for an epoch above this one, which is too high to allow that.
+    /// An executor asked for an epoch above this one for the shard. That is refused, because too few epochs would be
+    /// left for later owners.
     FloorRefused(ExecutorId, ShardId, ShardEpoch),
     /// These two executors keep oplogs in different stores. An agent that moves between them loses its state.
     StoresDiffer(ExecutorId, ExecutorId),
@@ -43,7 +44,7 @@ pub enum Note {
     ExpiryFailed(Refusal),
     /// This executor still runs, but a newer process at this address has taken its name.
     Displaced(ExecutorId, Address),
-    /// This executor came in under a name that is drained, and is given no shards.
+    /// This executor registered under a name that is drained, and is given no shards.
     StaysDrained(ExecutorId),
     /// This executor renews, but does not answer at the address that it gave. Neither pushes nor callers reach it.
     NotFound(ExecutorId),

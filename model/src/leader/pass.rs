@@ -52,7 +52,7 @@ impl Pass {
         self.let_go.insert(shard, (id, applied)).is_none()
     }
 
-    /// Drops the proofs for shards whose state has changed, because a proof holds for one release only.
+    /// Drops the proofs of release for shards whose state has changed, because a proof holds for one release only.
     pub fn observe(&mut self, changes: &Changes) {
         for step in changes.moves.iter().filter(|step| step.from.state != step.to.state) {
             self.let_go.remove(&step.shard);
@@ -109,7 +109,8 @@ impl Leader {
         }
         commands.extend(self.planner.parkings(self.unix_ms(now)));
 
-        // An empty write is skipped, except on an empty store: standbys check their shard count against it (R32).
+        // Skip a write without commands, unless the store is still empty. That first write stores the shard count,
+        // against which standbys check their own (R32).
         if commands.is_empty() && self.state.revision != Revision(0) {
             self.pass.running = false;
             return self.finish_pass(now, out);

@@ -57,8 +57,8 @@ impl Leader {
         }
     }
 
-    /// Records the problems in a renewal, unless a newer renewal has overtaken it. The numbers of their progress tell
-    /// that, so call this before recording the renewal's progress.
+    /// Records the problems in a renewal, unless a newer renewal has arrived first. Renewals are ordered by the
+    /// `number` of their progress, so call this before that number is recorded.
     pub(super) fn hear_problems(&mut self, renewal: &Renewal) {
         let id = renewal.executor;
         let problems = &renewal.problems;

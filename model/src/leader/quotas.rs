@@ -67,14 +67,14 @@ impl Leader {
         Some(report.catalog_version)
     }
 
-    /// The commands for a `removal` of `executors`, preceded by those that store the quota totals that they last
-    /// reported.
+    /// The commands that store the last reported quota totals of `executors`, followed by `removal`, which removes
+    /// those executors.
     pub(super) fn after_last_totals(&self, executors: &[ExecutorId], removal: Command) -> Vec<Command> {
         self.quotas.last_totals(executors).into_iter().map(Command::Quota).chain([removal]).collect()
     }
 
-    /// Before the leadership is given up: sends the waiting callers away, and stores the state of rates for the next
-    /// leader.
+    /// Prepares quotas for a change of leader. Waiting callers are refused with `NotLeader`, and the tokens and debt of
+    /// each rate are stored for the next leader.
     pub(super) fn hand_over_quotas(&mut self, now: Tick, out: &mut Vec<Effect>) {
         reply_to_all(self.quotas.dismiss_waiting(), out);
         for (name, command) in self.quotas.stop(now) {

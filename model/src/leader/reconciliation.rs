@@ -1,7 +1,7 @@
 //! Makes the store and the executors agree again after a failover of PostgreSQL (W9).
 //!
-//! The new primary may lack the last commits of the old one: the *lost history*. Executors may hold shards by those
-//! commits, and some executors may be missing from the store altogether. So the leader proceeds in steps:
+//! The new primary may lack the last commits of the old one: the *lost history*. Executors may hold shards that those
+//! commits assigned, and some executors may be missing from the store altogether. So the leader proceeds in steps:
 //!
 //! 1. It grants nothing until the old primary must have stopped committing.
 //! 2. It grants leases, but only for the shards on which the store and their owner agree, and moves no shard.
@@ -43,7 +43,8 @@ pub(super) struct Reconciliation {
     /// The executors that were stored at the take-over. Any other is *unknown*. `None` once all unknown executors have
     /// lapsed, or if there are too many stored ones to list in a poll.
     known: Option<Arc<BTreeSet<LeaseKeyHash>>>,
-    /// For each recent poll, how long each witness had extended no unknown executor when the poll began.
+    /// For each recent poll and each witness: the time from the witness's last extension for an unknown executor to the
+    /// start of the poll.
     silences: BTreeMap<PollId, BTreeMap<Address, Duration>>,
     /// When the leases of all unknown executors have ended, including extensions.
     unknown_end: Tick,
@@ -70,7 +71,9 @@ impl Reconciliation {
         let terms = BTreeSet::from_iter(stored_terms.chain([&witnesses.terms]));
         let longest =
             |length: fn(&Terms) -> Ttl| terms.iter().map(|it| length(it).as_duration()).max().unwrap_or_default();
-        // Stored executors are awaited one by one. These two times cover those whose registration was lost.
+        // The leader waits for each stored executor to renew or lapse. It cannot do that for executors whose
+        // registration was lost, so it waits until their grants (`earliest_end`) and extensions (`unknown_end`) must
+        // have ended.
         let earliest_end = grants_from.plus((longest(|it| it.lease) * 2).max(settings.lease.as_duration()));
         let unknown_end = grants_from.plus(longest(|it| it.ride_through));
 
@@ -103,14 +106,16 @@ impl Reconciliation {
         &self.terms
     }
 
-    /// The only executors that witnesses may extend. `None` if there is nothing to ask them.
+    /// The stored executors, which are the only ones whose leases the witnesses may extend. `None` once all other
+    /// executors have lapsed, or if the list is too long for a poll.
     pub const fn known_executors(&self) -> Option<&Arc<BTreeSet<LeaseKeyHash>>> {
         self.known.as_ref()
     }
 
     /// Records a witness's answer to the poll `id`. Returns whether it shows that all unknown executors have lapsed.
     ///
-    /// They have once a majority of each list of witnesses has extended none of them for a whole lease.
+    /// That is so once, in each list of witnesses, a majority has extended no unknown executor's lease for a whole
+    /// lease.
     pub fn hear_witness(&mut self, now: Tick, id: PollId, witness: &Address, answer: &PollAnswer) -> bool {
         // A poll counts only if it began after all grants of the lost history had ended.
         if self.known.is_none() || id.0 < self.earliest_end {

@@ -76,7 +76,8 @@ impl ExecutorRecord {
         self.reached.map(|(found, _)| found)
     }
 
-    /// Whether it has gone for longer than `span` without being seen to have applied the awaited set.
+    /// Whether the leader has waited for longer than `span` for it to confirm that it has applied the `awaited`
+    /// revision.
     pub fn lags(&self, now: Tick, span: Duration) -> bool {
         self.lagging_since.is_some_and(|since| now.since(since) > span)
     }

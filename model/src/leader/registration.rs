@@ -2,8 +2,8 @@
 //!
 //! An executor keeps its name across restarts, and gets a new id for each registration, or *life*. Usually a new life
 //! takes the name over. But the registration of a process that has since died can arrive late, and must not displace
-//! its live successor. So an applicant for a name that is taken must first show that it is alive. The leader probes the
-//! address of one that it can dial. A follower, which is never dialled, has to ask a second time.
+//! its live successor. So an applicant for a name that is taken must first show that it is alive. If the leader can
+//! dial the applicant, it probes the applicant's address. A follower, which is never dialled, has to ask a second time.
 
 use super::leases::Lease;
 use super::{Effect, Leader, Purpose, RequestId};
@@ -35,7 +35,8 @@ struct Predecessor {
     kind: ExecutorKind,
 }
 
-/// How many departed lives are remembered. No duplicate of a registration is expected to outlast so many departures.
+/// How many departed lives are remembered, so that a late duplicate of their registration is refused. No duplicate is
+/// expected to arrive after this many further departures.
 const REMEMBERED_DEPARTURES: usize = 4096;
 
 /// The registrations under way, and the lives that must not register again.
@@ -171,7 +172,8 @@ impl Leader {
         }
     }
 
-    /// The executor that has the name in `registration`. One that is still being written goes before the stored one.
+    /// The executor that has the name in `registration`. If a registration under that name is being written, it takes
+    /// precedence over the stored executor.
     fn predecessor(&self, registration: &Registration) -> Option<Predecessor> {
         let entering = self.registrations.entering.get(&registration.name).into_iter().flatten();
         if let Some(latest) = entering.rev().find(|other| other.id != registration.executor) {
@@ -208,10 +210,11 @@ impl Leader {
         self.await_confirmation(request, id, Some(0), out);
     }
 
-    /// Decides on an applicant for a taken name, by who has answered at its address (R35).
+    /// Decides whether an applicant gets a name that is taken. That depends on which executor answered the probe of the
+    /// applicant's address (R35).
     ///
     /// Only one process can listen on a port. So if the applicant itself answers, a predecessor at the same address is
-    /// gone. If it does not answer, it has most likely died, and its registration has arrived late.
+    /// gone. If the applicant does not answer, it has most likely died, and its registration has arrived late.
     pub(super) fn on_probed(&mut self, request: RequestId, answered_by: Option<ExecutorId>, out: &mut Vec<Effect>) {
         let Some((applicant, predecessor)) = self.registrations.probing.remove(&request) else { return };
         let Registration { executor: id, name, address, .. } = &*applicant.registration;
@@ -220,7 +223,8 @@ impl Leader {
             return self.register_again(applicant, out);
         }
 
-        // A follower need not have bound its address, so another process there does not prove that it is gone.
+        // A predecessor that is a follower may not listen at its address at all. So another process at that address
+        // does not prove that the predecessor is gone.
         let replaces = (predecessor.kind == ExecutorKind::Dialled).then_some(predecessor.id);
         let same_address = self.state.executor(predecessor.id).is_some_and(|earlier| earlier.address == *address);
         let gone = replaces.filter(|earlier| same_address && answered_by != Some(*earlier));

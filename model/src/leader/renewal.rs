@@ -28,8 +28,9 @@ impl Leader {
         if auth_refusal.is_none() {
             self.hear_timeline(renewal.timeline, out);
         }
-        // The refusal for the timeline comes first. An executor that registered on a later timeline is unknown here,
-        // but must keep its shards with the witnesses' help, and would drop them if it were told that it is unknown.
+        // A refusal because of the timeline takes precedence. An executor that registered on a later timeline is
+        // unknown in this store. If it were told so, it would drop its shards, although it should keep them with the
+        // witnesses' help.
         if let Some(refusal) = self.timeline_refusal().or(auth_refusal) {
             return Self::refuse(request, refusal, out);
         }
@@ -61,8 +62,8 @@ impl Leader {
         }
     }
 
-    /// Notes it if `claim` shows that pushes do not reach the executor (R15). That is so if it holds other shards than
-    /// its newest set, or is late in applying that set.
+    /// Emits a note if `claim` suggests that pushes do not reach the executor (R15). That is so if its shards differ
+    /// from its newest set, or if it is late in applying that set.
     fn note_mismatch(&self, now: Tick, id: ExecutorId, claim: &Claim, out: &mut Vec<Effect>) {
         let Some(record) = self.records.get(id) else { return };
         let follows = claim.manager == self.manager;

@@ -1,7 +1,7 @@
 //! Extends leases after the leader's own process was paused, for example by a signal, a frozen VM or swapping.
 //!
-//! A paused leader hears no renewals, so on waking it would take every executor for dead. Instead it acts much like a
-//! new leader, and lets the leases run in full from now. That is safe, because it only makes deadlines later.
+//! A paused leader hears no renewals, so on waking it would conclude that every executor is dead. Instead it acts much
+//! like a new leader, and lets the leases run in full from now. That is safe, because it only makes deadlines later.
 
 use super::{Effect, Leader, Note, Settings};
 use crate::time::Tick;
@@ -11,7 +11,8 @@ impl Settings {
     /// A leader that has taken no step for longer than this was paused: half of the shortest lease.
     ///
     /// A running leader is never so late, because its timer fires every third of a lease. A shorter pause ends no
-    /// lease: an executor renews after a third of its lease, and an attempt takes at most a sixth, so half is left.
+    /// lease. An executor renews after a third of its lease, and an attempt takes at most a sixth, so it always has
+    /// half of its lease left.
     #[must_use]
     pub fn stands_still_after(&self) -> Duration {
         self.shortest_lease() / 2
@@ -29,9 +30,9 @@ pub(super) struct Pause {
 impl Pause {
     /// The new deadline of an executor or a gateway after this pause.
     ///
-    /// One that was `heard` since the previous pause gets its `lease` in full, so that it has time to renew. Any other
-    /// has had that chance, and gets only the lost time. So however often the leader pauses, a dead member is removed
-    /// within two leases of running time.
+    /// If the member was `heard` since the previous pause, it gets a full `lease`, so that it has time to renew.
+    /// Otherwise it has already had that chance, and its deadline moves only by the time that was lost. So however
+    /// often the leader pauses, a dead member is removed after the leader has run for at most two leases.
     pub fn extend(self, deadline: Tick, heard: bool, lease: Duration) -> Tick {
         let later = deadline.plus(self.late);
         if heard { later.max(self.end.plus(lease)) } else { later }

@@ -2,12 +2,12 @@
 //!
 //! Each failover starts a new *timeline*. If the old primary comes back, a leader on it sees an outdated state, and
 //! could give a shard a second owner. So a leader grants only after a majority of the witnesses has noted its timeline,
-//! and stops when it hears of a later one, which *outranks* its own. A timeline is *binding* if these rules apply to
-//! it, which takes witnesses with a demotion time.
+//! and stops when it hears of a later one, which *outranks* its own. These rules apply only if witnesses are configured
+//! with a `demotion_time`. The timeline is then called *binding*.
 //!
 //! Witnesses keep timelines in memory only. One that restarts learns them again from the other witnesses, and from
-//! executors that ask it for extensions. So its answer counts only after it has run for a lease: by then each such
-//! executor has asked.
+//! executors that ask it for extensions. So a witness's answer counts only after the witness has run for a lease. By
+//! then, every executor that depends on extensions has asked it.
 
 use super::{Effect, Leader, Note, PollId, Settings};
 use crate::command::Command;
@@ -44,8 +44,8 @@ impl TimelineGuard {
         state.timeline(settings.witnesses.as_ref().is_some_and(|it| it.demotion_time.is_some()))
     }
 
-    /// The witnesses are first polled at `grants_from`. So a failover that is abandoned before then leaves no trace in
-    /// them.
+    /// Creates a guard that first polls the witnesses at `grants_from`. So if a failover is abandoned before then, the
+    /// witnesses never learn of its timeline.
     pub fn new(settings: &Settings, own: Option<Timeline>, grants_from: Tick) -> Self {
         let is_binding = own.is_some_and(|own| own.is_binding);
         let terms = match &settings.witnesses {
@@ -98,8 +98,8 @@ impl TimelineGuard {
         }
         let Some(Terms { managers, lease, .. }) = &self.terms else { return };
 
-        // A witness of an older release notes no timelines, and sends no `remembers_for`. It still counts, or the first
-        // upgraded manager could never grant.
+        // A witness of an older release notes no timelines, and sends no `remembers_for`. Its answer still counts.
+        // Otherwise the first manager to be upgraded could never grant.
         let has_run_long_enough = answer.remembers_for.is_none_or(|it| it >= lease.as_duration());
         if managers.addresses().contains(witness) && has_run_long_enough {
             self.answered.insert(witness.clone());
@@ -142,8 +142,8 @@ impl TimelineGuard {
         ))
     }
 
-    /// Checks an operator's decision to go on with the earlier timeline `number`. Returns the era to store, which
-    /// outranks all timelines that this leader has heard of.
+    /// Checks an operator's decision to go on with the earlier timeline `number`. Returns the new *era* to store. With
+    /// that era, this leader's timeline outranks all timelines that it has heard of.
     pub fn accept(&self, number: u32) -> Result<Era, Refusal> {
         let invalid = |accepted: String| Err(Refusal::InvalidField(InvalidValue::new("timeline", number, accepted)));
         let (own, later) = match (self.own, self.later) {
@@ -218,7 +218,8 @@ impl Leader {
             out.push(Effect::Poll { id: PollId(now), poll, within: lease.as_duration() / 2 });
         }
 
-        // Only a poll from `earliest_end` on can end a reconciliation, so one is due at that very instant.
+        // A poll can end a reconciliation only if it begins at `earliest_end` or later. So schedule a poll for exactly
+        // that instant.
         let earliest_end = reconciliation.map(|it| it.earliest_end()).filter(|end| now < *end).unwrap_or(Tick::NEVER);
         self.guard.next_poll = now.plus(lease.as_duration() / POLLS_PER_LEASE).min(earliest_end);
     }

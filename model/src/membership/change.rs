@@ -45,11 +45,12 @@ pub enum Change {
     },
     /// Ends a membership. Its tunnels have departed at the given time, in Unix milliseconds.
     Remove(MembershipId, i64),
-    /// Ends the tunnels of unregistered executors at the given time, in Unix milliseconds. Their clean-ups may never
-    /// come, because a store that was restored from a backup has forgotten those that it had applied.
+    /// Ends the tunnels of unregistered executors at the given time, in Unix milliseconds. The leader cannot wait for
+    /// the gateways' clean-ups of these tunnels. If the store was restored from a backup, it may have lost clean-ups
+    /// that the gateways will not send again.
     EndUnregistered(i64),
-    /// Deletes the records of unregistered executors, except those with a tunnel after the given time, in Unix
-    /// milliseconds.
+    /// Deletes the tunnel records of unregistered executors. A record stays if its tunnel is still held, or departed
+    /// after the given time, in Unix milliseconds.
     Purge(i64),
 }
 
@@ -72,7 +73,7 @@ impl ClusterState {
     }
 
     /// The records that [`Change::Purge`] deletes. A registered executor's record stays, because its next tunnel is
-    /// checked against the secret's hash and the number.
+    /// checked against the record's secret hash and tunnel number.
     pub(crate) fn purgeable(&self, until_ms: i64) -> impl Iterator<Item = ExecutorId> {
         let is_old = move |record: &TunnelRecord| {
             record.holder().is_none() && record.departed_at_ms().is_none_or(|at| at <= until_ms)

@@ -9,7 +9,7 @@ pub type Secret = crate::message::LeaseKey;
 /// SHA-256 of a [`Secret`].
 pub type SecretHash = crate::ids::LeaseKeyHash;
 
-/// The most notices in one beat. A gateway that has more beats again at once.
+/// The most notices in one beat. If a gateway has more notices, it sends another beat at once.
 pub const MAX_NOTICES: usize = 1024;
 
 /// `JoinGateway`. A gateway that is a member already gets its present membership.
@@ -54,7 +54,8 @@ pub struct Notice<S = Secret> {
     pub executor: ExecutorId,
     /// Which of its tunnels.
     pub number: TunnelNumber,
-    /// The secret that the tunnel showed. The hash would prove nothing: every member knows it.
+    /// The secret that the executor presented when it opened the tunnel. Its hash would prove nothing here, because
+    /// every gateway knows the hash.
     pub secret: S,
     /// True for a clean-up.
     pub ended: bool,
@@ -71,7 +72,8 @@ pub struct Beat {
     pub notices: Vec<Notice>,
 }
 
-/// The answer to [`Beat`]. Each notice is stored or has lost to a newer one, unless its executor is `unknown`.
+/// The answer to [`Beat`]. It confirms every notice of the beat, except those of the executors in `unknown`. A
+/// confirmed notice has been stored, or was already outdated by a newer one.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct BeatAnswer {
     /// The executors whose notices were ignored, because there is no record with that secret.

@@ -84,9 +84,9 @@ pub struct GatewayStatus {
     pub id: GatewayId,
     /// Where it is dialled.
     pub address: Address,
-    /// How many executors it holds the newest tunnel of.
+    /// The number of executors whose newest tunnel this gateway holds.
     pub tunnels: u32,
-    /// Milliseconds until it is reaped, unless it beats.
+    /// Milliseconds until the leader removes it, unless it sends a beat.
     pub lease_remaining_ms: u64,
     /// Whether it is stopping.
     pub leaving: bool,

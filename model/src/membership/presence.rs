@@ -77,8 +77,8 @@ impl TunnelRecord {
         }
     }
 
-    /// Ranks the lives of one name. The highest determines the name's presence: one that is present, else the last to
-    /// depart.
+    /// Ranks the lives of one name. The life with the highest rank determines the name's presence. A life with a tunnel
+    /// ranks highest. Otherwise the life whose tunnel departed last does.
     pub(crate) const fn relevance(&self) -> (bool, Option<i64>) {
         (self.holder().is_some(), self.departed_at_ms())
     }

@@ -17,7 +17,8 @@ pub struct Gateway {
     pub key_hash: SecretHash,
     /// Hash of the credential that it shows to other gateways.
     pub peer_hash: SecretHash,
-    /// The longest liveness that it has been given. A new leader waits this long for its first beat.
+    /// The longest lease (`membership.liveness`) that it has been given. A new leader waits this long for its first
+    /// beat.
     pub liveness: Ttl,
     /// It is stopping and takes no new tunnels.
     pub leaving: bool,
@@ -34,8 +35,8 @@ pub struct TunnelRecord {
     pub number: TunnelNumber,
     /// What became of that tunnel.
     pub state: TunnelState,
-    /// The address of the gateway that reported it last. A reaped gateway may still pass calls on, so routers keep
-    /// trying it.
+    /// The address of the gateway that reported it last. It is kept after that gateway is removed. The gateway may
+    /// still forward calls, so routers keep trying it.
     pub address: Option<Address>,
 }
 
@@ -51,7 +52,8 @@ pub enum TunnelState {
     Departed {
         /// Since when, in Unix milliseconds.
         since_ms: i64,
-        /// True if the tunnel has ended for good. False if its gateway was removed, which may report it again.
+        /// True if the tunnel has ended for good. False if it departed only because its gateway was removed. That
+        /// gateway may join again and report the same tunnel.
         ended: bool,
     },
 }

@@ -40,7 +40,7 @@ impl Backlogs {
         let first = Series { first_ended: now, first_took: now.since(since), ended_since: 0 };
         let series = self.series.entry(id).and_modify(|it| it.ended_since += ended).or_insert(first);
 
-        // If a single load takes longer than `BATCH` or `OBSERVED`, its duration takes their place.
+        // If the first load took longer than `BATCH` or `OBSERVED`, use its duration instead of that constant.
         let observed = now.since(series.first_ended);
         let batch_time = BATCH.max(series.first_took);
         let batch = (series.ended_since as f64 * batch_time.div_duration_f64(observed)).ceil() as usize;

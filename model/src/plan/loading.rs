@@ -22,7 +22,7 @@ pub(crate) struct Arrival {
     granted: Revision,
     /// Whether it was served under this epoch already, until the owner's lease lapsed.
     pub lapsed: bool,
-    /// Whether the owner may know of the grant. `false` is a promise.
+    /// Whether the owner may know of the grant. `false` is a promise that the grant has not been sent to it.
     pub is_sent: bool,
 }
 

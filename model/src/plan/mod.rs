@@ -1,13 +1,13 @@
 //! Decides which executor should own which shard, with the least movement.
 //!
 //! A *taker* is an executor (a *host*) that may keep shards. Each taker has a *share*: its part of the shard count, in
-//! proportion to its weight. At rest it owns its share, rounded down or up. A shard without an owner goes to whoever is
-//! furthest below its share. A shard moves only from an executor above its share to one below it, and only if one of
-//! the two is off by a whole shard or would have none.
+//! proportion to its weight. At rest it owns its share, rounded down or up. A shard without an owner goes to the taker
+//! that is furthest below its share. A shard moves only from an executor above its share to one below it, and only in
+//! two cases: one of the two differs from its share by a whole shard or more, or the receiver has no shard at all.
 //!
 //! An executor may be unable to fill its share, because it is silent or refuses shards. The others then even out among
-//! themselves: a shard moves if its owner is left with at least as much for its weight as the receiver then has. With
-//! [`By::Load`], load takes the place of counts.
+//! themselves. A shard moves if, after the move, its former owner still has at least as many shards per weight as the
+//! receiver. With [`By::Load`], load takes the place of counts.
 //!
 //! A move has a *target*, and lasts until the target serves the shard. Its stages are planned, preparing, releasing and
 //! loading. A target's *window* limits how many shards may be out of service on their way to it. The window starts at
@@ -143,7 +143,7 @@ impl Plan {
 
 /// What a planner must know about executors beyond the stored state.
 pub(crate) trait Hosts {
-    /// The strongest objection to the executor that follows from its lease, its reports and whether it is reached.
+    /// The strongest reason against giving the executor shards, judging by its lease, its reports and its reachability.
     /// [`crate::health`] adds the other objections.
     fn objection(&self, id: ExecutorId) -> Option<Objection>;
 
@@ -159,8 +159,8 @@ pub(crate) trait Hosts {
     /// release.
     fn progress(&self, id: ExecutorId) -> Option<&Progress>;
 
-    /// Whether the executor may not keep its shards, as when nobody can reach it. It loses them if another can take
-    /// them.
+    /// Whether the executor must give up its shards, for example because nobody can reach it. It loses them only if
+    /// another executor can take them.
     fn is_gone(&self, id: ExecutorId) -> bool {
         self.objection(id).is_some_and(|it| it.bar() == Bar::Keeping)
     }
@@ -208,9 +208,9 @@ impl Hosts for Limits {
 
 /// Plans for `state`, as if no host were unfit or refused a shard. Deterministic.
 ///
-/// Executors that leave ([`crate::state::Executor::takes_shards`]) give up everything, but only while somebody can take
-/// it. All unassigned shards are granted at once. A shard whose epochs are exhausted is neither granted nor released,
-/// because it could never have another owner.
+/// Executors that are leaving (see [`crate::state::Executor::takes_shards`]) give up all their shards, but only if
+/// another executor can take them. All unassigned shards are granted at once. A shard whose epochs are exhausted is
+/// neither granted nor released, because it could never have another owner.
 #[must_use]
 pub fn plan(state: &ClusterState, limits: &Limits) -> Plan {
     let rules = Rules { max_moves: limits.max_moves, ..Rules::default() };

@@ -63,12 +63,12 @@ pub struct Evenness {
     pub fewest_shards: u32,
     /// The shards of the executor that has most.
     pub most_shards: u32,
-    /// The greatest load for its weight, divided by the mean. `None` if no load is known.
+    /// The highest load per weight of any executor, divided by the mean load per weight. `None` if no load is known.
     pub busiest_to_mean: Option<f64>,
 }
 
-/// Hides the hosts' progress, so that the planner does not pace moves. That of a stopping host stays, since it asks for
-/// a drain.
+/// Hides the hosts' progress, so that the planner does not pace moves. The progress of a stopping host stays visible,
+/// because that is how the host asks for a drain.
 struct Unpaced<'a>(&'a dyn Hosts);
 
 impl Hosts for Unpaced<'_> {

@@ -29,7 +29,8 @@ pub(super) enum Availability {
     /// It has failed lately, or a load takes too long. It gets only shards that nobody serves, and only as a last
     /// resort.
     Held,
-    /// It was found unable to gain shards. Choices skip it until the planner reads it again.
+    /// The planner has found that it may not gain shards, for example because it is silent. Choices skip it until the
+    /// planner reads it again.
     Waiting,
 }
 
@@ -83,7 +84,7 @@ impl Load {
         (u64::from(self.count.saturating_add_signed(change)) << 32) / u64::from(self.weight)
     }
 
-    /// Its entitlement to its last shard, after gaining `change` shards.
+    /// How strongly the taker would be entitled to its last shard, if it had `change` more shards than now.
     fn entitlement_after(self, change: i32) -> Entitlement {
         match self.surplus.map(|surplus| surplus + i64::from(change) * self.one) {
             Some(..=0) => Entitlement::Due,
@@ -125,8 +126,9 @@ impl Load {
 
     /// Whether a shard should move from this taker to the taker `to` (L3).
     ///
-    /// A shard moves to a stronger entitlement, or evens out two takers that have none, so it never moves back. A taker
-    /// that cannot gain shards now keeps all that it is entitled to.
+    /// A shard moves if `to` is more strongly entitled to it. If neither is entitled to it, it moves if that evens out
+    /// their counts. In both cases it never moves back. A taker that cannot gain shards now keeps every shard that it
+    /// is entitled to.
     fn should_give(self, to: Self) -> bool {
         match (self.entitlement_after(0), to.entitlement_after(1)) {
             (Entitlement::None, Entitlement::None) => !self.waiting && self.level_after(-1) >= to.level_after(1),
@@ -263,7 +265,8 @@ impl Shares {
 
     /// The taker that can best spare a shard for `to`, of those that should give one and are `able` to.
     pub fn giver(&mut self, hosts: Takers<'_>, to: Load, able: impl Fn(ExecutorId) -> bool) -> Option<ExecutorId> {
-        // A candidate that may not gain becomes `Waiting`, and then gives less readily. So the choice is made again.
+        // If the best candidate may not gain shards, `may_gain` marks it as `Waiting`. A waiting taker keeps the shards
+        // that it is entitled to, so the choice must be made again.
         loop {
             let heaviest = self.classes.iter().filter_map(|(&(availability, weight), class)| {
                 let loads = class.iter().rev().map(|&(count, id)| self.load(hosts, id, availability, weight, count));

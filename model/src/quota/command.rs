@@ -121,8 +121,8 @@ impl QuotaCommand {
 }
 
 impl Holding {
-    /// The part of `usage` that applies to this allotment. If `usage` is about another allotment, that is only its
-    /// demand.
+    /// The part of `usage` that applies to this allotment. If `usage` reports on another allotment, its totals are
+    /// ignored and only its demand is kept.
     pub(super) fn own(&self, usage: &Usage) -> Usage {
         if usage.number == self.number && self.number != 0 {
             *usage

@@ -9,7 +9,8 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most resources of a cluster. Removing an executor may change each of them.
+/// The most resources of a cluster. The number is limited because the write that removes an executor may change the row
+/// of every resource.
 pub const MAX_RESOURCES: usize = 100;
 /// The greatest capacity or credit. JSON readers keep numbers of this size exact.
 pub const MAX_AMOUNT: u64 = 1_000_000_000_000_000;
@@ -215,7 +216,8 @@ fn parse_period(text: &str) -> Option<(NonZeroU64, TimeUnit)> {
 impl FromStr for Rate {
     type Err = InvalidValue;
 
-    /// A time of several units is converted to the shortest unit that keeps the rate exact.
+    /// Parses a rate. A period of several units, as in `900/15min`, is converted to a single unit: the written one, or
+    /// else the next longer one in which the amount is a whole number.
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let invalid = |accepted: &str| InvalidValue::new("rate", text, accepted);
         let malformed = || invalid("a whole number per s, min, h or day, such as 600/min, 10k/h or 900/15min");

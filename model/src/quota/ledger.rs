@@ -36,7 +36,8 @@ pub struct Resource {
     pub written_off: u64,
     /// Slots of former executors whose work may still run.
     pub lingering: Vec<Lingering>,
-    /// The leader's bucket of a rate has at least these tokens. A leader lowers this before it uses them.
+    /// For a rate: the tokens that a new leader's bucket starts with. A leader lowers this number before it hands out
+    /// those tokens.
     pub saved_tokens: u64,
     /// What that bucket owes for use above reservations.
     #[serde(default)]
@@ -50,7 +51,7 @@ pub struct Resource {
 pub struct Lingering {
     /// The revision that removed it.
     pub since: Revision,
-    /// The life.
+    /// The id of the removed executor.
     pub executor: ExecutorId,
     /// Its name.
     pub name: ExecutorName,

@@ -1,8 +1,9 @@
 //! What executors and the leader tell each other about quotas.
 //!
-//! An executor applies a [`QuotaGrant`] only if its grant has the highest `seq` so far of the manager that it follows,
-//! and does so before a renewal names that `seq` as heard. Reports and grants list only the resources that the executor
-//! has asked for, so a resource that it does not use costs it nothing.
+//! An executor applies a [`QuotaGrant`] only if it comes from the manager that the executor follows, and has a higher
+//! `seq` than all earlier grants from that manager. The executor must apply it before any renewal reports that `seq` as
+//! heard. Reports and grants list only the resources that the executor has asked for, so a resource that it does not
+//! use costs it nothing.
 //!
 //! A renewal never waits for a write. If more must be stored or taken back first, the answer is [`Supply::Pending`],
 //! and a hint to renew at once follows.
@@ -36,7 +37,8 @@ pub struct QuotaReport {
 pub struct Usage {
     /// The [`Allotment::number`] that was heard last; 0 for none.
     pub number: u64,
-    /// The greatest [`Allotment::granted`] that was heard, raised by what was used beyond it.
+    /// The greatest [`Allotment::granted`] that the executor has received. If it has used more than that, the excess is
+    /// added.
     pub granted: u64,
     /// The total given back for good. For a rate, it counts the whole tokens that did not fit into the bucket, and in
     /// `Deregister` also those left in it.
@@ -53,7 +55,7 @@ pub struct Usage {
     pub demand: Demand,
 }
 
-/// The reservations that wait at one executor, at their full cost. All 0 when none waits.
+/// The reservations that wait at one executor. Their amounts include any payment towards a debt. All 0 when none waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Demand {
     /// Their sum.
@@ -84,8 +86,8 @@ pub struct QuotaGrant {
 pub struct Catalog {
     /// Those that can be reserved.
     pub resources: BTreeMap<ResourceName, Definition>,
-    /// Those that an operator removed. They refuse reservations. Their totals are kept and reported: they may be set
-    /// again.
+    /// Those that an operator removed. They refuse reservations. Their totals are still kept and reported, because an
+    /// operator may define them again.
     pub removed: BTreeSet<ResourceName>,
 }
 
@@ -104,10 +106,10 @@ impl Catalog {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Allotment {
     /// Slots and capacity: the revision that first stored this allotment; 0 while there is none. A new registration and
-    /// a new period each get a new number. Under another number all totals start at zero, and older reservations do not
-    /// count.
+    /// a new period each get a new number. When the number changes, all totals start again at zero, and reservations
+    /// made under the old number no longer count.
     pub number: u64,
-    /// Slots and capacity: the total granted. The executor keeps the greater.
+    /// Slots and capacity: the total granted. The executor keeps the greater of this and the total that it already has.
     pub granted: u64,
     /// Slots and capacity: hold at most this much, idle or in use. The rest is returned as soon as it is idle, ahead of
     /// waiting reservations. Each return is reported by a renewal at once.
@@ -118,7 +120,7 @@ pub struct Allotment {
     /// Renewing capacity: the time left in the period, counted from before the request was sent. After it nothing is
     /// reserved until a grant brings more time or another number.
     pub period_left: Option<Duration>,
-    /// Rates: the executor's own bucket. It starts empty, and a raised burst is not filled.
+    /// Rates: the executor's own bucket. It starts empty, and raising its burst adds no tokens.
     pub share: Share,
     /// Rates: tokens from the leader's bucket, added once, and only if this grant's lease is still running. Waiting
     /// reservations may use them at once, even above the share's burst or without a share.
@@ -161,8 +163,8 @@ pub enum Supply {
     /// Slots and capacity in wait mode: the executor is in line and will get a hint. Renew early only when `first` or
     /// `smallest` of the demand changes, also to 0. In reject mode each new reservation may ask again.
     Exhausted {
-        /// The largest reservation that could be served now. Such a one may overtake those that a capacity cannot
-        /// serve.
+        /// The largest reservation that could be served now. With a capacity, a reservation of up to this size may
+        /// overtake larger ones that cannot be served.
         available: u64,
         /// When to ask again: always set for a rate, and the end of the period for a renewing capacity.
         retry_after: Option<Duration>,

@@ -1,5 +1,5 @@
-//! The separate fields of a definition, as the configuration, the command line and the wire give them. Definitions from
-//! all three are checked here.
+//! The fields of a quota's definition, as they arrive from the configuration, from the command line or in a gRPC
+//! request. Definitions from all three are checked here.
 
 use super::{Definition, Kind, Limit, MAX_AMOUNT, MAX_LINGER, NANO, Rate, Renews, ResourceName, WhenExhausted};
 use crate::ids::InvalidValue;

@@ -28,7 +28,8 @@ pub struct ResourceStatus {
     pub spent: u64,
     /// Capacity that lapsed executors may have spent. An operator can credit it.
     pub written_off: u64,
-    /// How much more is out than the limit allows. For a rate this includes what was used above reservations.
+    /// By how much the held, spent and written-off units together exceed the limit. For a rate this includes what was
+    /// used above reservations.
     pub deficit: u64,
     /// The sum of the reservations that wait.
     pub waiting: u64,
@@ -54,7 +55,7 @@ pub struct ReservationStatus {
 /// One executor's part of a resource.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HolderStatus {
-    /// The life.
+    /// The executor's id.
     pub executor: ExecutorId,
     /// Its name.
     pub name: ExecutorName,

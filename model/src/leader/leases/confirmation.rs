@@ -1,8 +1,8 @@
 //! Makes each grant wait until the store has confirmed that this manager still leads (R7).
 //!
-//! A replaced leader must not renew leases, because its successor may already be counting them down. Only a
-//! confirmation that begins after a request has arrived rules that out. One confirmation runs at a time, and serves all
-//! the requests that were waiting when it began.
+//! A replaced leader must not renew leases, because its successor may already be counting them down. A confirmation
+//! proves that this leader was not replaced before a request arrived, but only if it begins after that arrival. One
+//! confirmation runs at a time, and serves all the requests that were waiting when it began.
 
 use super::Leases;
 use crate::ids::ExecutorId;

@@ -43,7 +43,8 @@ impl GatewayLeases {
         self.leases.get(&membership)
     }
 
-    /// Follows the gateways in a committed state. A new gateway's lease runs in full from now.
+    /// Starts and drops leases so that they match the gateways of a committed state. A new gateway's lease runs in full
+    /// from now.
     pub fn observe(&mut self, now: Tick, members: &Members) {
         self.leases.retain(|membership, _| members.member(*membership).is_ok());
         for (id, row) in members.gateways.iter() {

@@ -12,7 +12,8 @@ use crate::state::ClusterState;
 use crate::time::{Tick, Ttl};
 use crate::witness::{Terms, WitnessedLease};
 
-/// Whether the store has all that a grant with these terms needs.
+/// Whether a grant with these terms is safe, because the store already has the terms and lengths that are at least as
+/// long.
 pub(super) fn covers(state: &ClusterState, id: ExecutorId, terms: &Terms) -> bool {
     state.witness_terms(id).contains(terms)
         && state.executor(id).is_some_and(|row| row.lease_length >= terms.ride_through)
@@ -29,8 +30,8 @@ struct Lengths {
 }
 
 impl Leases {
-    /// Records whether an executor can ask witnesses, and whether it `follows` this leader: has received a grant from
-    /// it. Returns whether a pass has something to store.
+    /// Records whether an executor can ask witnesses. `follows` says whether it has received a grant from this leader.
+    /// Returns whether a pass has something to store.
     pub fn hear_witness_support(
         &mut self,
         now: Tick,
@@ -64,7 +65,8 @@ impl Leases {
         let own_terms = if lease.is_witnessed { self.terms.as_ref() } else { None };
         let earlier_terms = state.witness_terms(id).iter().filter(|terms| Some(*terms) != own_terms);
         if let Some(extension) = earlier_terms.map(|terms| terms.lease).max() {
-            // One extension under those terms may still run: a holder may have passed it on to its application.
+            // One extension under those terms may still be in use, because `shard-executor hold` may have promised that
+            // time to its application.
             let deadline = lease.deadline().max(now.plus(extension.as_duration()));
             lease.ceiling = own_terms.map_or(Tick::ZERO, |terms| now.plus(terms.ride_through.as_duration()));
             self.executors.set_deadline(id, deadline);
@@ -156,7 +158,7 @@ impl Leases {
 
 /// The length to store for a lease that runs until `end`, and when that length can be lowered.
 ///
-/// A longer `stored` length stays until the `wanted` one covers the time that is left.
+/// If the `stored` length is longer than the `wanted` one, it stays until the lease has at most `wanted` left to run.
 fn safe_length(now: Tick, end: Tick, stored: Ttl, wanted: Ttl) -> (Ttl, Tick) {
     let enough_at = end.minus(wanted.as_duration());
     if stored > wanted && now < enough_at { (stored, enough_at) } else { (wanted, Tick::NEVER) }

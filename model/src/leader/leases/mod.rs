@@ -2,7 +2,8 @@
 //!
 //! A shard may be taken from its owner only after the owner's lease has ended. So the leader's deadline for a lease
 //! must never be earlier than the executor's own. Deadlines are kept only here, in memory, so a renewal needs no write.
-//! The rest of the leader asks for grants and asks who has lapsed, and changes no deadline itself.
+//! Only this module changes deadlines. The rest of the leader asks it for grants, and for the executors whose lease has
+//! ended.
 //!
 //! A *plain* lease ends at its deadline. A *witnessed* lease is one that witnesses may extend beyond that, under the
 //! *terms* that its grant names. An executor that lives on such extensions *rides through*.
@@ -63,7 +64,7 @@ pub(super) struct Leases {
     unstored: Deadlines<ExecutorId>,
     /// `None` if no executor can have witnesses.
     polls: Option<Polls>,
-    /// When most executors were last found to be missing their grants.
+    /// When the leader last found that most executors were not receiving its grants.
     mostly_unheard_at: Tick,
 }
 
@@ -172,8 +173,9 @@ impl Leases {
     /// Whether an executor keeps renewing but has not received the answers for a whole lease (R46). Such an executor
     /// serves nothing, so it is granted no more, and its lease ends.
     fn is_deaf(&self, now: Tick, lease: &Lease, ttl: Ttl) -> bool {
-        // An executor that witnesses keep alive still serves, and a refusal would cost it its shards. So it gets at
-        // least as long as a plain lease, counted from when most executors last missed their grants.
+        // An executor that witnesses keep alive still serves, and a refusal would cost it its shards. So it is given at
+        // least the length of a plain lease. If most executors were missing their grants, the leader was slow, and the
+        // time counts only from the end of that.
         if lease.is_witnessed && !lease.reports_lapse {
             let unheard_for = lease.unheard_for(now).min(now.since(self.mostly_unheard_at));
             return unheard_for >= ttl.max(self.plain).as_duration();
@@ -181,7 +183,8 @@ impl Leases {
         lease.unheard_for(now) >= ttl.as_duration()
     }
 
-    /// Checks whether most of the executors that renew miss their grants. Then the fault is a slow leader, not theirs.
+    /// Checks whether most of the executors that renew miss their grants. If so, the cause is a slow leader, and
+    /// `is_deaf` does not count this time against witnessed leases.
     pub fn review_hearing(&mut self, now: Tick) {
         if self.terms.is_none() {
             return;
@@ -246,7 +249,8 @@ impl Leases {
 
     /// The executors whose renewal waits only for the store's confirmation.
     ///
-    /// One that would be refused is left out. Otherwise it could postpone its removal for ever by renewing.
+    /// An executor whose renewal would be refused is left out. Otherwise it could postpone its removal for ever by
+    /// renewing.
     pub fn asking(&self, now: Tick, state: &ClusterState) -> BTreeSet<ExecutorId> {
         let waiting = self.confirmations.iter().map(|waiting| waiting.executor);
         waiting.filter(|id| self.grantable(now, state, *id).is_ok()).collect()

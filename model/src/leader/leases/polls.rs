@@ -36,7 +36,7 @@ impl PollId {
 struct OpenPoll {
     /// The executors that the poll asks about, each with its deadline when the poll began.
     executors: Vec<(ExecutorId, Tick)>,
-    /// For each witness that has answered, how long it had been silent towards each executor when the poll began.
+    /// For each witness that has answered, its silences as of the start of the poll, in the order of `executors`.
     silences: BTreeMap<Address, Vec<Duration>>,
 }
 
@@ -164,7 +164,8 @@ impl Leases {
         }
     }
 
-    /// When the next poll is due. While every executor renews, that instant never comes.
+    /// When the next poll is due. It is never before the earliest deadline of a lease, so no poll is made while every
+    /// executor renews in time.
     pub fn next_poll(&self) -> Tick {
         self.polls.as_ref().map_or(Tick::NEVER, |polls| polls.not_before.max(self.executors.earliest_deadline()))
     }
@@ -239,7 +240,8 @@ impl Leases {
                 polls.majority_at = Some(now);
             }
 
-            // While the list of witnesses changes, the executor may hold any stored list, so each needs its majority.
+            // While the list of witnesses is being changed, the executor may be using any of the stored lists. So the
+            // lease has ended only if a majority of each list has been silent.
             if !terms.is_empty() && terms.iter().all(|terms| has_majority(terms, terms.lease.as_duration())) {
                 any_ended |= lease.evidence != Evidence::Lapsed;
                 lease.evidence = Evidence::Lapsed;

@@ -95,12 +95,12 @@ impl Lease {
         self.granted > GrantSeq(1)
     }
 
-    /// How long a grant has gone unheard.
+    /// The age of the oldest grant that the executor has not acknowledged. Zero if there is none.
     pub fn unheard_for(&self, now: Tick) -> Duration {
         self.unheard.map_or(Duration::ZERO, |(_, given)| now.since(given))
     }
 
-    /// Counts the time for which a grant has gone unheard from `now`.
+    /// Treats the oldest unacknowledged grant as given at `now`, so that `unheard_for` starts again at zero.
     pub(super) fn restart_unheard(&mut self, now: Tick) {
         if let Some((_, given)) = &mut self.unheard {
             *given = now;

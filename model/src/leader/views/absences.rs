@@ -8,13 +8,14 @@ use crate::status::ClusterStatus;
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-/// How long a name that left blocks restarts, unless it comes back.
+/// After an executor has left, `status` advises against further restarts for this long, unless the executor comes back.
 const AWAITED_MS: i64 = 10 * 60 * 1000;
 
 impl View {
     /// Adds to `status` the executors that left without a clean stop.
     ///
-    /// Returns a sentence about all that left lately, cleanly or not, and are not back, replaced or forgotten.
+    /// Returns a sentence about the executors that left recently, cleanly or not. It omits those that have come back,
+    /// were replaced, or were forgotten by an operator.
     pub(super) fn add_absences(&self, status: &mut ClusterStatus, wall_ms: i64, history: &History) -> Option<String> {
         let state = &self.state;
         let replaced = LazyCell::new(|| history.replaced(state));

@@ -55,7 +55,8 @@ impl View {
         }));
     }
 
-    /// The addresses at which several gateways were heard after the last of them joined. A restart is not such a case.
+    /// The addresses that several running gateways share. A restarted gateway also appears twice for a while. To rule
+    /// that out, at least two gateways must have sent a beat after the newest one at that address joined.
     fn shared_addresses<'m>(&self, members: &'m Members) -> Vec<&'m Address> {
         let mut by_address = BTreeMap::<_, Vec<&GatewayLease>>::new();
         for (id, row) in members.gateways.iter().filter(|(_, row)| !row.leaving) {

@@ -19,8 +19,8 @@ impl View {
         self.placement.health.objection(&input, &self.placement.loading, id, shard)
     }
 
-    /// A sentence for each of the first executors that may not take `shard`. If `shard` is `None`, only objections that
-    /// apply to every shard count.
+    /// One sentence for each executor that may not take `shard`, up to `LISTED` of them. If `shard` is `None`, only
+    /// objections that apply to every shard count.
     pub(super) fn objections(&self, shard: Option<ShardId>) -> Vec<String> {
         let owner = shard.and_then(|shard| self.state.shard(shard)?.state.executor());
         let others = self.state.executors().filter(|(id, _)| Some(*id) != owner);
@@ -41,7 +41,7 @@ impl View {
         self.placement.health.bad().iter().copied()
     }
 
-    /// How many parked and bad shards have no owner or are loading.
+    /// How many shards are *set aside*: they are parked or bad, and have no owner or are still loading.
     pub(super) fn count_set_aside(&self) -> u32 {
         let is_out = |shard: &ShardId| {
             let executor = self.state.shard(*shard).and_then(|row| row.state.executor());

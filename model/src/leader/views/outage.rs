@@ -7,7 +7,8 @@ use crate::report::span;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// From this duration on, a gap in service is an outage. It is longer than a hand-over that uses up the default grace.
+/// A gap in service that lasts at least this long is an outage. A hand-over takes less, even if it uses all of the
+/// default grace.
 const LONG: Duration = Duration::from_secs(15);
 
 impl View {

@@ -22,7 +22,7 @@ const LATE: Duration = Duration::from_millis(500);
 /// The cluster at one moment.
 #[derive(Debug, Clone)]
 pub struct ClusterOverview {
-    /// The status in full, but for the managers and the store's members.
+    /// The full status, except that it lists neither the managers nor the store's members.
     pub status: ClusterStatus,
     /// The state that it was made of.
     pub state: Arc<ClusterState>,
@@ -208,14 +208,15 @@ impl View {
     }
 }
 
-/// How long the first of `shards` has not been served; empty if that is unknown.
+/// The longest time for which any of `shards` has not been served, as ` (for 3.0 s)`. Empty if that is unknown.
 fn age(now: Tick, shards: impl Iterator<Item = ShardId>, history: &History) -> String {
     let since = shards.filter_map(|shard| history.not_served_since(shard)).min();
     since.map(|since| format!(" (for {})", span(millis(now.since(since))))).unwrap_or_default()
 }
 
-/// Why no executor may be restarted now, judging by those that are present. The troubles in `set_aside` do not count,
-/// because it may take a restart to mend them.
+/// Why no executor may be restarted now, judging only by the executors that are present. `set_aside` has the troubles
+/// about parked shards, bad shards and the hosts' own problems. Those block no restart, because fixing them may need
+/// one.
 fn unsettled(status: &ClusterStatus, set_aside: &[String], doubts: &BTreeMap<ExecutorId, String>) -> Option<String> {
     let ClusterStatus { executors, troubles, .. } = status;
     if let Some(executor) = executors.iter().find(|it| doubts.contains_key(&it.id)) {
@@ -238,7 +239,7 @@ fn unsettled(status: &ClusterStatus, set_aside: &[String], doubts: &BTreeMap<Exe
     }
 }
 
-/// Blocks the restart of an executor whose shards no other would take.
+/// Blocks restarts if only one executor is not drained, because no other executor could take its shards.
 fn protect_only_taker(status: &mut ClusterStatus) {
     let executors = &status.executors;
     let mut takers = executors.iter().filter(|it| !it.draining);

@@ -51,7 +51,7 @@ impl View {
         rates.reduce(|sum, rate| Some(sum? + rate?))?.map(per_minute)
     }
 
-    /// The load of every shard in calls and costs a minute. Empty if none is known.
+    /// The load of every shard per minute, as the sum of its calls and reported costs. Empty if none is known.
     #[must_use]
     pub fn loads(&self) -> Vec<Option<u64>> {
         let estimates = &self.placement.estimates;
@@ -140,7 +140,7 @@ impl View {
         takers.map(|(id, row)| (id, row.weight.get()))
     }
 
-    /// A note for each of the first hosts that are below their share after failures.
+    /// One note for each host that is below its share of the shards because loads have failed, up to `LISTED` of them.
     fn failure_notes(&self, status: &ClusterStatus) -> Vec<String> {
         let refusers = self.records.reports().filter(|(_, report)| !report.refusals.is_empty()).map(|(id, _)| id);
         let failed = self.placement.health.failures().keys().filter_map(|name| Some(self.state.named(name)?.0));

@@ -29,8 +29,8 @@ impl View {
     }
 }
 
-/// Notes that warn if several services share the cluster. A library host that names no service may belong to any, so it
-/// causes a warning only beside agents.
+/// Notes that warn if several services share the cluster. A library host that names no service could belong to any
+/// service. So it causes a warning only if the cluster also has agent executors.
 fn mixed_services(mut services: BTreeMap<Option<&str>, Vec<&ExecutorName>>) -> Vec<String> {
     const REMEDY: &str = "give each its own cluster, and set cluster.service";
     let names = |names: &[&ExecutorName]| list(names.iter().map(ToString::to_string), ", ");

@@ -22,7 +22,7 @@ fn oplogs_fail(kind: ExecutorKind, name: impl fmt::Display, condition: Condition
     )
 }
 
-/// Why an executor that renews has no lease, and is not removed for that.
+/// Explains why an executor gets no grant although it renews. The leader does not remove an executor in that state.
 pub(super) const UNCONFIRMED: &str = "its renewal waits until the store confirms that this manager leads";
 
 /// How long a refused write is shown if no other write follows. The leader does not write just to test the store.
@@ -249,7 +249,8 @@ impl View {
             return format!("the store does not take the assignment: {trouble}");
         }
 
-        // Set executors aside by one kind of objection after another. The kind that leaves none is the answer.
+        // Take the kinds of objection in turn, and drop from `rest` the executors that each kind applies to. Once no
+        // executor is left, report the kind that removed the last ones.
         let mut rest: Vec<_> = self.state.executors().map(|(id, _)| self.objection(id, None)).collect();
         let mut covers_the_rest = |covers: fn(&Objection) -> bool| {
             rest.retain(|objection| !objection.as_ref().is_some_and(covers));

@@ -12,7 +12,8 @@ impl View {
         self.records.get(id).is_none_or(|record| record.program.is_some())
     }
 
-    /// Says that `id` has not reported, once it has had a lease for that. The text follows its name.
+    /// Says that `id` has not reported to this leader. `None` until it has had a whole lease in which to do so. The
+    /// text follows the executor's name.
     pub(super) fn overdue_report(&self, id: ExecutorId) -> Option<String> {
         if self.has_reported(id) {
             return None;

@@ -11,9 +11,10 @@ use std::time::Duration;
 const MEMORY: u8 = 16;
 /// How many rounds with load must pass before any shard moves because of load.
 const WARM_UP: u32 = 3;
-/// With fewer calls for each executor in a round, the load is too low to place shards by.
+/// Shards are placed by load only if a round has at least this many calls per executor.
 const LEAST_CALLS: f64 = 10.0;
-/// A share has changed for good if it is off by this many times its usual noise, plus [`CHANGE_AT_LEAST`] of the load.
+/// A share has really changed, and its average starts again, if a reading is far from the average. The difference must
+/// exceed this many times the share's usual noise, plus [`CHANGE_AT_LEAST`] of the total load.
 const CHANGE_NOISES: f32 = 2.0;
 const CHANGE_AT_LEAST: f32 = 0.02;
 /// A change must also exceed this many standard deviations of a Poisson count, so that random arrivals cannot explain
@@ -72,7 +73,7 @@ pub(crate) struct Share {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Estimates {
     shards: Vec<Estimate>,
-    /// The calls a second of all shards, in the last round.
+    /// The calls per second of all shards, in the last round.
     rate: f64,
     /// The calls of all shards during the last round.
     calls: f64,
@@ -85,7 +86,7 @@ pub(crate) struct Estimates {
 }
 
 impl Estimates {
-    /// Adds a round of this `length`, with each shard's calls a second. A shard without a rate keeps its estimate.
+    /// Adds a round of this `length`, with each shard's calls per second. A shard without a rate keeps its estimate.
     pub(super) fn update(&mut self, rates: &[Option<f32>], length: Duration) {
         if rates.iter().all(Option::is_none) {
             return;
@@ -160,7 +161,7 @@ impl Estimates {
         }
     }
 
-    /// The calls and costs a second of `shard`, if they are known.
+    /// The calls and costs per second of `shard`, if they are known.
     pub fn rate(&self, shard: ShardId) -> Option<f64> {
         self.shards.get(shard.index()).filter(|it| it.age > 0).map(|it| f64::from(it.share) * self.rate)
     }

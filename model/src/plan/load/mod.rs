@@ -31,7 +31,7 @@ struct Meter {
 }
 
 impl Meter {
-    /// Uses up the readings, and returns the calls a second between them.
+    /// Uses up the readings, and returns the calls per second between them.
     ///
     /// Readings that span less than a quarter of a `round` say little, so they are left for the next round.
     fn take_rate(&mut self, round: Duration) -> Option<f32> {

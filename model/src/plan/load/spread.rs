@@ -8,23 +8,26 @@
 //!
 //! - A *bin* is an executor with its shards. Its *level* is its load divided by its weight.
 //! - A *fair share* is the mean load of an executor. A shard is *hot* if it has more load than that by itself.
-//! - The *bound* is the lowest level that the busiest executor could reach: a fair share, or that of the hottest shard.
-//! - The *gain* of a move is half of the amount by which it lowers the sum.
+//! - The *bound* is the lowest level that the busiest executor could reach. It is a fair share, or the level that the
+//!   hottest shard causes by itself if that is higher.
+//! - The *gain* of a move is half of the amount by which it lowers that sum of squared loads.
 
 use super::Estimates;
 use super::estimates::Share;
 use crate::ids::{ExecutorId, ShardId};
 
-/// A gap must be wider than this many standard deviations, plus [`LEAST_GAP`] of a fair share.
+/// A move needs a gap between the levels of two executors. The gap must be wider than this many standard deviations of
+/// its estimate, plus [`LEAST_GAP`] of a fair share.
 const DEVIATIONS: f64 = 4.0;
 const LEAST_GAP: f64 = 0.02;
-/// A move must gain at least this part of what an average shard would gain by crossing a gap as wide as the bound.
+/// A move must gain at least this fraction of a reference gain. The reference is the load of an average shard times the
+/// bound: about what that shard would gain by moving across a gap as wide as the bound.
 const LEAST_GAIN: f64 = 0.01;
-/// After the first move of a round, the margins above shrink to this part.
+/// After the first move of a round, the least gap and the least gain are multiplied by this factor.
 const FINISHING: f64 = 0.15;
-/// After the first move of a round, an executor gives shards if its level is at least this part of the bound.
+/// After the first move of a round, an executor gives shards if its level is at least this fraction of the bound.
 const FINISH_FROM: f64 = 0.9;
-/// Nobody is given more than this many times its share of the shards.
+/// No executor is given more than this many times the number of shards that its weight alone would give it.
 const MAX_CROWDING: f64 = 4.0;
 /// A shard that has been hotter than a fair share for this many rounds gets its executor to itself.
 const HOT_FOR: u8 = 12;
@@ -117,7 +120,8 @@ fn is_unmoved(chosen: &[Chosen], shard: ShardId) -> bool {
 /// What a move must exceed to be worth making.
 #[derive(Debug, Clone, Copy)]
 struct Margins {
-    /// The part of the allowance for noise that is subtracted from a gap.
+    /// The factor for the noise margin that is subtracted from a gap: 1 for the first move of a round, then
+    /// `FINISHING`.
     caution: f64,
     /// The level from which an executor gives shards.
     least_level: f64,

@@ -107,8 +107,8 @@ impl Planner {
 
             let shards = spare.entry(from).or_insert_with(|| self.spare_shards(input, from));
             let accepted = shards.iter().rposition(|shard| !(refuses && self.refuses(input.now, to.id, *shard)));
-            // Without a shard to spare now, the giver is still loading some. Wait for it: another giver would mean an
-            // extra move.
+            // If the giver has no shard to spare now, it is still loading some. Wait for it, because taking a shard
+            // from another giver would cause an extra move later.
             let Some(shard) = accepted.map(|at| shards.remove(at)) else { break };
 
             let room = rooms.entry(to.id).or_insert_with(|| self.room(input, to.id));
@@ -127,7 +127,8 @@ impl Planner {
         }
     }
 
-    /// The open taker that needs a shard most. `None` if a busy taker must get its shards first.
+    /// Of the takers to which a move can begin now, the one that needs a shard most. `None` if a busy taker has a
+    /// greater need, and so must get its shards first.
     fn next_receiver(&mut self, input: &Input<'_>, passed_over: &BTreeSet<ExecutorId>) -> Option<Load> {
         let willing = |id| !passed_over.contains(&id) && (self.rules.by == By::Count || self.newcomers.contains(&id));
         let open = self.shares.receiver(self.health.takers(input), Availability::Open, willing)?;
@@ -184,7 +185,8 @@ impl Planner {
         let is_open = |id: &ExecutorId| self.shares.availability(*id) == Some(Availability::Open);
         let at_rest = self.queue.len() == 0 && self.departures.is_empty();
         let has_newcomer = self.newcomers.iter().any(is_open);
-        // A restart is waited for, so that it ends in the same placement. A newcomer need not wait for the next round.
+        // Do not balance while an executor restarts, so that it gets the same shards back. A newcomer (a taker that
+        // joined without shards) is filled without waiting for the next round.
         let is_restarting = self.is_restarting(input);
         if (new_round && !is_restarting) || (has_newcomer && at_rest) {
             let limit = (MOVES_PER_ROUND + self.shares.len() / TAKERS_PER_MOVE).saturating_sub(self.queue.len());
@@ -208,8 +210,8 @@ impl Planner {
         };
         let moves = spread.rebalance(limit, !self.newcomers.is_empty(), may_move);
 
-        // A newcomer has all that it needs if it could have received a shard, and got none although the limit allowed
-        // it.
+        // A newcomer is full if it could have received a shard but got none, although the limit on moves was not
+        // reached.
         let is_filled = |id: &ExecutorId| {
             self.shares.availability(*id) == Some(Availability::Open) && moves.iter().all(|(_, _, to)| to != id)
         };

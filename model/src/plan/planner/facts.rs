@@ -28,8 +28,8 @@ impl Planner {
         self.changed_executors.insert(id);
     }
 
-    /// Notes that `id` may be able to gain shards again. Returns whether a plan has passed it over, so that another is
-    /// due.
+    /// Notes that `id` may be able to gain shards again. Returns whether an earlier plan skipped it, in which case a
+    /// new plan is due.
     pub fn wake(&mut self, id: ExecutorId) -> bool {
         let is_waiting = self.shares.is_waiting(id);
         if is_waiting {
@@ -81,7 +81,7 @@ impl Planner {
         let unfit = input.hosts.report(owner).is_some_and(|report| report.unfit.is_some());
         let leaves = ended || stopping || row.superseded || unfit || input.hosts.is_gone(owner);
 
-        // An owner that never served the shard does not replace the home that it has.
+        // If the owner never served the shard, and the shard already has a home, it keeps that home.
         if leaves && (unserved.is_none() || self.homes.of(step.shard).is_none()) {
             self.homes.remember(input.now, step.shard, &row.name);
         }
@@ -128,7 +128,8 @@ impl Planner {
     /// The shards that a crash of `id` counts against: those that it may have begun to load, and those that another
     /// owner gave up for it.
     ///
-    /// Other shards were granted to it without its knowledge, as when their owner died at the same time as it did.
+    /// The crash does not count against its other shards, because it never learnt of their grant. That happens, for
+    /// example, when their previous owner died at the same time as `id`.
     pub fn harmed_by_crash(&self, id: ExecutorId) -> BTreeSet<ShardId> {
         let unserved = self.loading.at(id).filter(|(_, it)| !it.lapsed);
         let harmed = unserved.filter(|(shard, arrival)| arrival.is_sent || self.departures.contains_key(shard));

@@ -1,10 +1,11 @@
 //! Keeps the shards of each partition of the objects database on few executors.
 //!
-//! An executor batches its writes for each partition separately, and small batches are expensive. So the planner wants
-//! few *pairs* of a partition and an executor that has shards of it.
+//! An executor batches its writes for each partition separately, and small batches are expensive. A *pair* is a
+//! partition together with an executor that has shards of it. The planner wants as few pairs as possible.
 //!
-//! Moves for balance prefer the shards whose departure ends a pair. Once no executor has come or gone for a while, an
-//! *exchange* regroups the rest. It leaves each executor with as many shards as it had.
+//! Moves for balance prefer the shards whose move removes a pair. Once no executor has come or gone for a while, an
+//! *exchange* swaps shards between executors to remove more pairs. It leaves each executor with as many shards as it
+//! had.
 
 use super::{Input, Planner};
 use crate::ids::{ExecutorId, ShardId};
@@ -42,8 +43,8 @@ impl Grouping {
         self.partitions.map_or(Tick::NEVER, |_| self.due)
     }
 
-    /// Sorts an executor's `shards` so that the partition of which it has fewest comes last, and is given away first.
-    /// Within a partition, the order stays.
+    /// Sorts an executor's `shards` for giving them away, which starts at the end of the list. The partition of which
+    /// the executor has the fewest shards comes last. Within a partition, the order stays.
     pub fn sort_for_giving(self, shards: &mut [ShardId]) {
         if self.partitions.is_none() {
             return;
@@ -61,8 +62,9 @@ impl Grouping {
 
 /// How many shards each pair should have, so that there are few pairs and each executor keeps its count.
 ///
-/// The largest pairs grow first, so most shards stay where they are. Each chosen pair fills its executor or completes
-/// its partition, so there are fewer pairs than executors and partitions together.
+/// The largest pairs grow first, so most shards stay where they are. Each chosen pair either fills its executor or
+/// takes all remaining shards of its partition. So the number of pairs is less than the number of executors plus the
+/// number of partitions.
 fn compacted(held: &BTreeMap<Pair, Vec<ShardId>>) -> BTreeMap<Pair, usize> {
     // How many shards of each partition are still to be placed, and how many each executor still has room for.
     let mut unplaced = BTreeMap::<u32, usize>::new();
@@ -109,8 +111,8 @@ impl Planner {
         self.grouping.due = now.plus(self.rules.lease * QUIET_LEASES);
     }
 
-    /// Regroups shards by partition, if that is due and nothing else moves (D8). Each exchange leaves fewer pairs, so
-    /// exchanges end.
+    /// Regroups shards by partition, if that is due and nothing else moves (D8). Each exchange reduces the number of
+    /// pairs, so exchanges cannot go on forever.
     pub(super) fn group_partitions(&mut self, input: &Input<'_>) {
         if input.now < self.grouping.next_alarm() {
             return;
@@ -168,8 +170,8 @@ impl Planner {
         }
     }
 
-    /// Moves an executor's only shard of a partition to one that has several, where the rounding of shares leaves room
-    /// for it.
+    /// If an executor has only one shard of a partition, moves that shard to an executor that has several. It does so
+    /// only if the counts of shards stay as even as they were.
     fn gather_lone_shards(&mut self, input: &Input<'_>, held: &BTreeMap<Pair, Vec<ShardId>>) {
         let larger = BTreeSet::from_iter(held.iter().filter(|(_, shards)| shards.len() > 1).map(|(pair, _)| *pair));
         for (&(partition, from), shards) in held.iter().filter(|(_, shards)| shards.len() == 1) {
@@ -186,7 +188,8 @@ impl Planner {
 
     /// Whether the target of `intent` must give shards before it gains more.
     ///
-    /// This cannot block all targets: the exchange has as many moves to executors as from them.
+    /// This cannot block all targets at once. Every queued move leaves one executor and reaches another, so some target
+    /// has no more shards to give than to gain.
     pub(super) fn is_ahead_in_exchange(&self, intent: Intent) -> bool {
         intent.reason == Reason::Grouping
             && self.queue.count_from(intent.to) >= self.queue.count_to(intent.to) + MAX_LEAD

@@ -48,7 +48,7 @@ impl Planner {
         self.all_busy = self.all_busy && !self.is_idle(id);
     }
 
-    /// Gives each suspect to a host of its own, and removes that host from `idle` (C2).
+    /// Gives each suspect to a different idle host, and removes that host from `idle` (C2).
     fn place_suspects(&mut self, input: &Input<'_>, suspects: Vec<ShardId>, idle: &mut Vec<ExecutorId>) {
         let last_load = idle.iter().filter_map(|id| self.health.loaded_at(*id)).max();
         for shard in suspects {
@@ -57,8 +57,8 @@ impl Planner {
             }
             let Some(crashes) = self.health.crashes(shard).cloned() else { return };
 
-            // A crash proves the shard guilty if the host is not its first victim, and has shown that it can load
-            // others.
+            // Prefer a host whose crash would prove that the shard is at fault. It must differ from the shard's first
+            // victim, and must have loaded another shard since the first crash.
             let is_other = |id: &ExecutorId| input.name(*id) != crashes.victim.as_ref();
             let can_decide = |id: &ExecutorId| is_other(id) && self.health.loaded_at(*id) >= Some(crashes.first_at);
             let deciding = if last_load >= Some(crashes.first_at) { idle.iter().rposition(can_decide) } else { None };
@@ -69,7 +69,7 @@ impl Planner {
             } else if let Some(index) = deciding {
                 index
             } else if self.health.take_offer(input.now, shard) {
-                // No host can decide the case, so the shard is tried again after growing pauses.
+                // No idle host could give that proof, so the shard is tried again after growing pauses.
                 idle.iter().rposition(is_other).unwrap_or(0)
             } else {
                 continue;

@@ -141,7 +141,7 @@ pub(crate) struct Planner {
     returning: BTreeSet<ExecutorId>,
     /// With placement by load: the takers that joined without a shard and have not been given their part yet.
     newcomers: BTreeSet<ExecutorId>,
-    /// The executors that wait to hear that they have settled.
+    /// The executors that wait to hear that they have *settled*: all their shards have arrived, and none has failed.
     unsettled: BTreeSet<ExecutorId>,
     /// The executors that are stopping, and whose shards nobody can take.
     stranded: BTreeSet<ExecutorId>,
@@ -222,7 +222,8 @@ impl Planner {
         self.alarms.earliest().min(self.loads.next_round(self.round())).min(self.grouping.next_alarm())
     }
 
-    /// The length of a round of load measurements. It is the interval at which hosts renew, and so report their load.
+    /// The length of a round of load measurements. It equals the interval between renewals, because hosts report their
+    /// load with each renewal.
     fn round(&self) -> Duration {
         self.rules.lease / 3
     }
@@ -248,7 +249,7 @@ impl Planner {
         out
     }
 
-    /// Chooses grants for the shards that every taker has refused, once their pause is over.
+    /// Offers again the shards that every taker has refused, once the pause between offers is over. Returns the grants.
     ///
     /// Each goes to the taker that refused it at the lowest epoch. Every offer has a higher epoch, so the takers take
     /// turns.
@@ -286,8 +287,8 @@ impl Planner {
 
     /// Whether balancing may take `shard` from `owner`.
     ///
-    /// A shard that is still loading may be taken only from its first owner ever. After any other move, callers already
-    /// wait for the shard, and breaking off the load would make them wait longer.
+    /// A shard that is still loading may be taken only if it has never had another owner. After any other move, callers
+    /// already wait for the shard, and breaking off the load would make them wait longer.
     fn is_spare(&self, input: &Input<'_>, owner: ExecutorId, shard: ShardId) -> bool {
         self.is_at_rest(input, owner, shard)
             && (self.loading.get(owner, shard).is_none() || input.row(shard).epoch.get() == 1)

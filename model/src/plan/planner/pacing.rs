@@ -1,8 +1,9 @@
 //! Decides when a planned move begins, so that few shards are out of service at a time.
 //!
-//! If the target can *prepare* shards, it first loads the shard read-only while the owner still serves it. It has a
-//! number of *slots* for that. The owner then releases the shard, once two limits allow it: the target's *window*,
-//! which is how many shards may be out of service on their way to it, and `max_moves` for the whole cluster.
+//! If the target can *prepare* shards, it first loads the shard read-only while the owner still serves it. It can
+//! prepare only a limited number of shards at a time, one in each of its *slots*. The owner then releases the shard,
+//! once two limits allow it. The target's *window* limits how many shards may be out of service on their way to that
+//! target. `max_moves` is the same kind of limit for the whole cluster.
 
 use super::{Departure, Input, Planner};
 use crate::ids::{ExecutorId, ShardId};
@@ -13,7 +14,8 @@ use crate::progress::Preparation;
 use crate::report::span;
 use crate::time::Tick;
 
-/// Once failures have paused its target this often, a drain no longer waits for the target to prepare.
+/// If failures have paused the moves to a target this many times, drains to that target skip preparing. Their shards
+/// move *cold*: the target starts to load them only after the hand-over.
 const PAUSES_BEFORE_COLD: u32 = 3;
 
 impl Planner {
@@ -88,7 +90,8 @@ impl Planner {
             self.call_off(*shard);
         }
 
-        // In the rest of an exchange for grouping, `id` would give shards and get none, so all of it is called off.
+        // If `id` was part of an exchange that groups partitions, the remaining moves would take shards from it and
+        // give it none. So the whole exchange is called off.
         if moves.iter().any(|(_, intent)| intent.reason == Reason::Grouping) {
             self.call_off_all(|intent| intent.reason == Reason::Grouping);
         }
@@ -201,7 +204,8 @@ impl Planner {
     fn make_slot(&mut self, input: &Input<'_>, intent: Intent) -> bool {
         let Intent { to, reason, .. } = intent;
 
-        // A drain prepares as much as it can in advance: for it, a shard that is already prepared uses no slot (C6).
+        // A drain prepares as many shards as it can in advance. So when a drain needs a slot, shards that are already
+        // prepared do not count as using one (C6).
         let uses_slot =
             |(shard, _): &(ShardId, Intent)| reason != Reason::Drain || !self.is_prepared(input, to, *shard);
         let is_full = self.queue.preparing_at(to).filter(uses_slot).count() >= Self::slots(input, to);

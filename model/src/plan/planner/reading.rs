@@ -30,7 +30,8 @@ impl Planner {
             self.put_off_grouping(input.now);
         }
 
-        // Shards get new targets if theirs can gain no more, or if the shares have changed.
+        // A shard loses its target if that host may no longer gain shards. It also does if the shares have changed and
+        // any other target would do as well.
         for (shard, to) in self.targets.clone() {
             if !self.shares.may_gain(self.health.takers(input), to)
                 || (takers_changed && self.is_interchangeable(shard, to))
@@ -97,7 +98,8 @@ impl Planner {
         }
 
         let was_not_released = owner.is_some() && self.departures.get(&shard).is_some_and(|it| owner == Some(it.from));
-        // An older host never says that it serves, so a move to it ends with the grant that this plan makes.
+        // A host of an older release never reports that it serves a shard. So a move to it counts as finished with the
+        // grant that this plan makes.
         let arrives = input.is_free(shard) && self.targets.get(&shard).is_some_and(|to| input.paced(*to).is_none());
         if was_not_released || arrives {
             self.departures.remove(&shard);
@@ -126,8 +128,8 @@ impl Planner {
         }
     }
 
-    /// Calls off the queued moves that a change of the shares may have made wrong: those that have not begun, which are
-    /// planned again, and the drains of executors that now stay.
+    /// Calls off the queued moves that a change of the shares may have made wrong. Moves for balance and drains that
+    /// have not begun are planned again. Drains of executors that are no longer leaving are dropped.
     fn reconsider_queue(&mut self) {
         let stays: BTreeSet<_> =
             self.queue.iter().map(|(_, it)| it.from).filter(|id| self.shares.contains(*id)).collect();

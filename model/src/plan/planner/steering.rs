@@ -14,7 +14,8 @@ use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long an operator's move is tried, and how long balancing then leaves the shard alone.
+/// How long the planner keeps trying an operator's move. After the move has succeeded, balancing leaves the shard alone
+/// for the same time again.
 const HONOURED: Duration = Duration::from_secs(600);
 
 /// An operator's move.

@@ -11,7 +11,7 @@ use crate::plan::{By, Reason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// From this many shards on, their takers must show that they are alive.
+/// If at least this many shards get targets at once, the targets must first show that they are alive (the roll call).
 const MANY: usize = 8;
 
 impl Planner {
@@ -68,8 +68,8 @@ impl Planner {
         self.out.plan.releases.extend(releases);
     }
 
-    /// Finds targets for the homeless shards. Unassigned shards choose first, because they can be granted now, and the
-    /// others only once they are released.
+    /// Finds targets for the homeless shards. Unassigned shards are placed first, because they can be granted now. The
+    /// others can be granted only after their owners have released them.
     pub(super) fn place_homeless(&mut self, input: &Input<'_>) {
         if self.homeless.is_empty() || !self.has_receiver(input, Availability::Held) {
             return;
@@ -124,7 +124,8 @@ impl Planner {
         self.stranded = stranded;
     }
 
-    /// Finds targets that are no less available than `worst`, and counts the shards as incoming there.
+    /// Finds targets for `shards` among the takers whose availability is `worst` or better. Each shard is then counted
+    /// as incoming at its target.
     fn choose_targets(
         &mut self,
         input: &Input<'_>,
@@ -147,7 +148,7 @@ impl Planner {
             self.choose_by_load(input, &mut rest, worst, &mut chosen);
         }
 
-        // Shards that some takers refuse choose first, because they have fewer places to go.
+        // Shards that some takers refuse are placed first, because they have fewer places to go.
         rest.sort_by_key(|shard| !self.health.refusals().contains(*shard));
         let mut by_count = Vec::new();
         for shard in rest {
@@ -175,8 +176,8 @@ impl Planner {
         if worst == Availability::Held { self.has_refused(id, shard) } else { self.refuses(input.now, id, shard) }
     }
 
-    /// The preferred target of `shard`: its former owner after a failed move, else the operator's choice, else its
-    /// home.
+    /// The preferred target of `shard`. After a failed move, that is its former owner. Otherwise it is the operator's
+    /// choice, and then the shard's home: the executor that had it before a restart.
     fn preferred_target(&mut self, input: &Input<'_>, shard: ShardId, worst: Availability) -> Option<ExecutorId> {
         if let Some(former) = self.fallbacks.remove(&shard)
             && !self.has_refused(former, shard)

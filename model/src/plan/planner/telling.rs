@@ -118,7 +118,8 @@ impl Planner {
         }
     }
 
-    /// Why the last plan has released `shard`, for the history. `None` if the rows show the reason by themselves.
+    /// Why the last plan has released `shard`, for the history. `None` if the shard is neither parked nor part of a
+    /// planned move. The history then infers the reason from the owner's state.
     pub fn motive(&self, state: &ClusterState, shard: ShardId) -> Option<Motive> {
         if let Some(parked) = state.records.parked.get(&shard) {
             return Some(Motive { cause: Some("parked"), asked_by: parked.by.clone(), cold: false });

@@ -1,4 +1,5 @@
-//! All accounts of one executor, and which grants count.
+//! All quota accounts of one executor. This module also decides which grants are applied to them, since grants can
+//! arrive late or from a former leader.
 
 use super::{Account, QuotaError};
 use crate::ids::{GrantSeq, ManagerId};
@@ -117,7 +118,7 @@ impl Accounts {
         }
     }
 
-    /// The lease ends at `deadline`. One that has passed ends it now.
+    /// Sets the end of the lease. A `deadline` that has passed ends the lease now.
     pub fn set_deadline(&mut self, now: Tick, deadline: Tick) {
         self.deadline = deadline;
         for account in self.iter_mut() {
@@ -154,13 +155,15 @@ impl Accounts {
         self.report(now)
     }
 
-    /// Whether an early renewal may start. There is one at a time for all resources, and none without a lease.
+    /// Whether an early renewal may start. Only one runs at a time, however many resources want one, and none starts
+    /// without a lease.
     #[must_use]
     pub fn may_renew(&self, now: Tick) -> bool {
         !self.renewing && now < self.deadline
     }
 
-    /// Whether to renew early now. After `true`, it is `false` until the next grant.
+    /// Returns whether the caller should renew early now. After returning `true` once, it returns `false` until the
+    /// next grant arrives.
     pub fn start_renewal(&mut self, now: Tick) -> bool {
         let due = self.may_renew(now) && self.accounts.values().any(|account| account.renew_at() <= now);
         self.renewing |= due;

@@ -19,7 +19,8 @@ pub enum QuotaError {
         used: u64,
         /// The burst, the slots or the capacity.
         limit: u64,
-        /// When to try again. One second for slots, and for a capacity that is only reserved or does not renew.
+        /// When to try again. If no time is known, this is one second. That applies to slots, to a capacity that is
+        /// reserved but not yet spent, and to a capacity that does not renew.
         retry_after: Duration,
     },
     /// The amount can never be served at once.

@@ -65,8 +65,8 @@ impl Account {
             }
         }
 
-        // A debt without an allotment makes the account ask for one. Skip that if the leader has just had nothing to
-        // give.
+        // If the account has a debt but no allotment, `spend_overrun` asks the leader for one. Skip that if this grant
+        // says that the leader has nothing to give.
         if self.totals.number != 0 || allotment.supply == Supply::Open {
             self.spend_overrun();
         }
@@ -90,7 +90,8 @@ impl Account {
         }
     }
 
-    /// A rate's totals are not stored, so they start at zero with each manager.
+    /// Resets a rate's totals when the executor follows a new manager. Those totals are not stored, so each manager
+    /// counts them from zero.
     pub(super) fn follow_another_manager(&mut self) {
         if self.kind() == Kind::Rate {
             self.totals = Usage::default();
@@ -121,8 +122,8 @@ impl Account {
         self.deadline = deadline;
     }
 
-    /// Starts over because the registration is gone. Use that the leader never heard of is charged to the next
-    /// allotment.
+    /// Starts over because the registration is gone. If the account spent more than its allotment and the leader has
+    /// not heard of that, the excess is charged to the next allotment.
     pub(super) fn begin_life(&mut self, now: Tick) {
         let overdraft = self.overdraft();
         self.start_over(now);

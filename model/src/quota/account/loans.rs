@@ -1,13 +1,16 @@
-//! Parts of an account that threads spend without taking its lock.
+//! *Loans*: units that an account lends to a thread, so that the thread can reserve them without taking the account's
+//! lock.
 //!
 //! Every loan must be repaid before a reservation waits or is refused, before a debt is made, and before any call to
-//! [`Accounts`](super::Accounts) that takes a grant, changes the lease or writes a report. So loans change no decision.
+//! [`Accounts`](super::Accounts) that takes a grant, changes the lease or writes a report. So every such decision is
+//! the same as it would be without loans.
 
 use super::{Account, Kind};
 use crate::time::Tick;
 use std::time::Duration;
 
-/// Lent tokens take up room in the bucket until their loan ends, so a full bucket can miss this much of its refill.
+/// How long a loan of a rate's tokens lasts. Lent tokens still take up room in the bucket. So a full bucket can lose at
+/// most this much time of its refill to a loan.
 const RATE_LOAN: Duration = Duration::from_millis(1);
 
 /// Units that one thread may reserve by itself.
@@ -22,8 +25,8 @@ pub struct Loan {
 }
 
 impl Account {
-    /// Lends half of what is available, up to `most`. Lends nothing while each reservation needs the account's
-    /// decision.
+    /// Lends half of what is available, up to `most`. Lends nothing while there is a debt, while reservations wait, or
+    /// after the resource was removed, because the account itself must then decide each reservation.
     pub fn lend(&mut self, now: Tick, most: u64) -> Option<Loan> {
         let amount = self.available(now).div_ceil(2).min(most).min(self.limit());
         if amount == 0 || self.debt > 0 || self.terms.removed || !self.queue.is_empty() {
@@ -34,7 +37,7 @@ impl Account {
         Some(Loan { amount, until: self.usable_until().min(longest), generation: self.generation })
     }
 
-    /// Ends a loan of which `idle` is left and `in_use` is held by open reservations. The rest was spent.
+    /// Ends a loan. Of its units, `idle` are unused and `in_use` are held by open reservations. The rest were spent.
     pub fn repay(&mut self, now: Tick, loan: Loan, idle: u64, in_use: u64) {
         self.bucket.fill(now.min(loan.until));
         self.lent -= loan.amount;

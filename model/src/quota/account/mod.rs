@@ -71,11 +71,12 @@ pub struct Account {
     /// succeed.
     tried: u64,
     reported: LastReport,
-    /// Rises when the totals start over, and when a lease comes back after its slots were lost.
+    /// A counter that tells current tickets from outdated ones. It rises when the totals start over. It also rises when
+    /// the lease returns after so long a lapse that others may have been given its slots.
     generation: u64,
-    /// Tickets of earlier generations are not in the totals.
+    /// The generation at which the totals last started over. Tickets of earlier generations are not counted in them.
     counted_from: u64,
-    /// Until when the slots of earlier generations linger.
+    /// For each earlier generation, until when its slots *linger*: they stay taken so that running work can finish.
     lingering: BTreeMap<u64, Tick>,
 }
 
@@ -141,7 +142,7 @@ impl Account {
         Ok(Some(self.open(amount)))
     }
 
-    /// Whether `amount` can be reserved without waiting, and without what is lent.
+    /// Whether `amount` can be reserved without waiting. Units that are lent to threads do not count as available.
     #[must_use]
     pub fn can_serve(&self, now: Tick, amount: u64) -> bool {
         amount == 0 || (self.queue.is_empty() && self.cost(amount) <= self.available(now))
@@ -183,7 +184,7 @@ impl Account {
         }
     }
 
-    /// Whether the lease and the allotment that `ticket` was served under still stand.
+    /// Whether the lease is live, and the allotment that `ticket` was served from is still valid.
     #[must_use]
     pub fn is_current(&self, now: Tick, ticket: Ticket) -> bool {
         now < self.deadline && ticket.generation == self.generation

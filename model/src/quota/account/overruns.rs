@@ -1,7 +1,7 @@
 //! Accounts for *overruns*: use above what was reserved.
 //!
-//! An overrun of a capacity is spent at once. An overrun of a rate is a *debt*. While there is a debt, reservations
-//! cost double. While it is above one burst, they wait.
+//! An overrun of a capacity is spent at once. An overrun of a rate is a *debt*. While there is a debt, each reservation
+//! also pays off up to its own amount, and so costs up to double. While the debt is above one burst, reservations wait.
 
 use super::Account;
 use crate::quota::{Kind, MAX_AMOUNT, sum};
@@ -49,7 +49,8 @@ impl Account {
         self.pay_debt(self.excess_debt().min(self.idle()));
     }
 
-    /// When to pay more of the excess debt, so that the bucket does not overflow before.
+    /// When to pay the next part of the excess debt. That is by the time the bucket is half full, so that no tokens are
+    /// lost because it overflows.
     pub(super) fn next_payment_at(&self) -> Option<Tick> {
         let tokens = self.excess_debt().min(self.share().burst.div_ceil(2));
         if tokens == 0 {

@@ -57,7 +57,7 @@ impl Queue {
         self.iter().next()
     }
 
-    /// The earliest of those with the smallest amount.
+    /// The waiter with the smallest amount. Of several with that amount, the one that arrived first.
     pub(super) fn smallest(&self) -> Option<Waiter> {
         self.by_amount.first().map(|(_, id)| self.waiters[id])
     }

@@ -9,7 +9,8 @@ use std::time::Duration;
 const RENEWAL_GAP: Duration = Duration::from_millis(2);
 /// The least time to an early renewal after a grant that brought nothing for the waiting reservations.
 const EMPTY_GRANT_GAP: Duration = Duration::from_millis(20);
-/// The least time from a grant to an early renewal that only reports an overrun which the allotment covers.
+/// The least time from a grant to an early renewal, if the renewal's only news is an overrun that fits within the
+/// allotment.
 const OVERRUN_GAP: Duration = Duration::from_millis(250);
 
 /// What the last report said.
@@ -17,13 +18,15 @@ const OVERRUN_GAP: Duration = Duration::from_millis(250);
 pub(super) struct LastReport {
     pub(super) returned: u64,
     pub(super) granted: u64,
-    /// The greatest total granted that the leader has told, or has answered a report of.
+    /// The greatest value of `granted` that the leader is known to have. It has either sent that value in a grant, or
+    /// answered a report that carried it.
     pub(super) acknowledged: u64,
     /// [`Demand::first`] and [`Demand::smallest`].
     pub(super) demand: (u64, u64),
     /// The report included the waiters up to this one.
     pub(super) last_waiter: WaitId,
-    /// Waiters up to this one were in a report that got a final answer.
+    /// The leader has given a final answer (any but `Supply::Pending`) to a report that included the waiters up to this
+    /// one.
     pub(super) answered: WaitId,
     /// Whether a waiter was served after the report.
     pub(super) served_since: bool,
@@ -57,7 +60,7 @@ impl Account {
     fn first_and_smallest(&self) -> (u64, u64) {
         match self.queue.first().zip(self.queue.smallest()) {
             Some((first, smallest)) => (self.need(first), self.need(smallest).min(self.need(first))),
-            // A large debt is paid off even if nobody waits.
+            // Report a demand of 1 even if no reservation waits, so that a debt above one burst gets paid off.
             None if self.tried == 0 && self.excess_debt() > 0 => (1, 1),
             None => (self.tried, self.tried),
         }

@@ -8,7 +8,8 @@ use crate::time::Tick;
 use std::time::Duration;
 
 impl Account {
-    /// Brings the account up to `now`: decides what can be decided, and returns what the leader wants back.
+    /// Brings the account up to `now`. It serves or refuses the waiting reservations that can be decided, and gives
+    /// back the units that the leader has asked for.
     pub fn advance(&mut self, now: Tick) {
         self.bucket.fill(now);
         if now >= self.deadline {
@@ -54,7 +55,8 @@ impl Account {
         std::mem::take(&mut self.decided)
     }
 
-    /// Refuses a reservation whose caller waits no longer, unless it is decided. The next in line moves up.
+    /// Refuses a reservation whose caller waits no longer, unless it has already been served or refused. The next in
+    /// line moves up.
     pub fn give_up(&mut self, now: Tick, id: WaitId) {
         self.advance(now);
         self.dismiss(now, id);
@@ -92,8 +94,11 @@ impl Account {
         }
     }
 
-    /// Whether another reservation may overtake `first`. A capacity does not refill, so there is no limit on overtaking
-    /// one that the leader could not serve.
+    /// Whether another reservation may overtake `first`, the first in line.
+    ///
+    /// Normally that may happen only `MAX_OVERTAKES` times. The limit does not apply to a capacity if the leader has
+    /// already answered the request for `first`, and `first` still does not fit. A capacity does not refill, so holding
+    /// the others back would not help.
     pub(super) fn may_overtake(&self, first: Waiter) -> bool {
         first.overtaken < MAX_OVERTAKES || (self.kind() == Kind::Capacity && first.id <= self.reported.answered)
     }
@@ -103,8 +108,11 @@ impl Account {
         self.next_payment(waiter.amount, waiter.prepaid)
     }
 
-    /// How many units a reservation of `amount` needs next. A cost above the limit is never available at once, so it is
-    /// paid in two steps: first the part for the debt, then the amount.
+    /// How many units must be available for the next step of a reservation of `amount`.
+    ///
+    /// While there is a debt, a reservation costs its amount plus a payment towards the debt. If that sum exceeds the
+    /// limit, it can never be available at once. The reservation then takes two steps. First it pays its part of the
+    /// debt, which makes it `prepaid`. Then it waits for the amount itself.
     pub(super) fn next_payment(&self, amount: u64, prepaid: bool) -> u64 {
         match self.cost(amount) {
             _ if prepaid => amount,
@@ -193,8 +201,8 @@ impl Account {
         self.shortage(now, refill).retry_after(self.kind(), amount)
     }
 
-    /// Whether this is a capacity that cannot serve `amount` until it renews or is credited. A capacity of 0 only
-    /// pauses.
+    /// Whether this is a capacity that cannot serve `amount` until its next period begins or an operator credits it. A
+    /// capacity whose limit is 0 counts as paused, not as spent.
     #[must_use]
     pub fn is_budget_spent(&self, now: Tick, amount: u64) -> bool {
         self.kind() == Kind::Capacity && self.limit() > 0 && self.shortage(now, None).is_spent(amount)

@@ -13,7 +13,8 @@ pub(super) struct Bucket {
     /// The content at the instant `at`, in parts of a token. Below zero it is a debt.
     level: i128,
     at: Tick,
-    /// The tokens that the store has saved for the next leader, or may have. They are not handed out.
+    /// The tokens that are stored for the next leader, including those of a write that may still be in flight. This
+    /// leader does not hand them out.
     pub floor: u64,
 }
 
@@ -57,7 +58,7 @@ impl Bucket {
         whole_tokens(TOKEN - 1 - self.level(now))
     }
 
-    /// Changes the bucket's share. A raised burst is not filled, and a lowered one is cut.
+    /// Changes the bucket's share. Raising the burst adds no tokens. Lowering it drops the tokens above the new burst.
     pub fn resize(&mut self, now: Tick, share: Share) {
         if share != self.share {
             self.level = self.level(now);

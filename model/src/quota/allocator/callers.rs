@@ -28,7 +28,7 @@ const MAX_OPEN: usize = 65_536;
 const MAX_ENDED: usize = 16_384;
 /// For how long an ended reservation is remembered.
 const REMEMBER_FOR: Duration = Duration::from_hours(1);
-/// Forgetting is put off by this much, so that many rows share one write.
+/// Deleting the rows of ended reservations is delayed by this much, so that one write deletes many rows.
 const FORGET_DELAY: Duration = Duration::from_mins(1);
 /// The most reservations that one write opens, expires or forgets.
 const BATCH: usize = 512;
@@ -38,7 +38,7 @@ const BATCH: usize = 512;
 pub(super) struct Offer {
     /// What they may reserve now.
     pub amount: u64,
-    /// Set if nothing more is about to come.
+    /// Set if the resource is exhausted, so that no more units are expected soon.
     pub shortage: Option<Shortage>,
     /// When to plan again if somebody still waits.
     pub ask_again: Duration,
@@ -47,7 +47,7 @@ pub(super) struct Offer {
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct Callers {
     line: Line,
-    /// Those whose reservation is in the write in flight.
+    /// The callers whose reservations are being stored by the write in flight.
     opening: Vec<Waiter>,
     /// The shortage as of the last plan in which somebody waited.
     shortage: Shortage,
@@ -133,7 +133,8 @@ impl Callers {
         }
     }
 
-    /// Moves the expiry before the ttl is stored, so that no write that expires it is begun meanwhile.
+    /// Postpones the expiry of an open reservation. This happens before the new ttl is stored, so that the leader does
+    /// not expire the reservation during that write.
     pub fn extend(&mut self, context: &Context<'_>, id: ReservationId, ttl: Duration) {
         if matches!(self.state(context, id), ReservationState::Open { .. }) {
             self.expiries.extend(id.key, context.now.plus(ttl));
@@ -149,7 +150,7 @@ impl Callers {
         self.line.demand(now)
     }
 
-    /// Refuses those that the definition rules out.
+    /// Refuses the waiting callers whose amount is above the limit, or all of them if the resource was removed.
     pub fn refuse_invalid(&mut self, context: &Context<'_>, actions: &mut Actions) {
         let resource = context.name.to_string();
         let limit = context.resource.definition.limit;
@@ -165,7 +166,7 @@ impl Callers {
         }
     }
 
-    /// Answers those whose time is over.
+    /// Refuses the waiting callers whose time to wait has run out.
     pub fn refuse_due(&mut self, context: &Context<'_>, actions: &mut Actions) {
         for waiter in self.line.take_due(context.now) {
             actions.replies.push((waiter.request, self.exhausted(context, waiter.wanted, true)));

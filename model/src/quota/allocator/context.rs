@@ -32,7 +32,8 @@ impl Context<'_> {
         self.state.quotas().reservations.amount(self.name)
     }
 
-    /// How much counts against the limit while `available` is left. An overdrawn resource is above its limit.
+    /// How much counts against the limit while `available` is left. If the resource is overdrawn, the result is above
+    /// the limit.
     pub fn used(&self, available: u64) -> u64 {
         let used = self.resource.limit().saturating_sub(available);
         if available == 0 { used.max(self.state.quotas().out(self.name)) } else { used }
@@ -56,7 +57,8 @@ impl Context<'_> {
         let stored = self.resource.period_ends_ms?;
         let calendar = self.calendar_end()?;
 
-        // A stored end beyond that of the next period comes from a clock that was ahead. The calendar then decides.
+        // If the stored end is later than even the end of the next period, a clock that was ahead has written it. Then
+        // use the end of the present period by this leader's clock.
         let too_far = stored > self.resource.definition.limit.renews()?.period_end(calendar);
         let left = if too_far { calendar } else { stored }.saturating_sub(self.utc_ms);
         Some(Duration::from_millis(u64::try_from(left).unwrap_or(0)))
@@ -67,7 +69,7 @@ impl Context<'_> {
         (self.lease / 3).min(Duration::from_secs(1))
     }
 
-    /// When an executor that expects a hint asks again by itself.
+    /// How long an executor waits for the leader's hint to renew, before it renews without one.
     pub fn ask_again(&self) -> Duration {
         self.patience() / 4
     }

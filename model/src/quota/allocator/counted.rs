@@ -14,10 +14,11 @@ use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Two reports whose first reservations began to wait within this time are taken to mean the same reservation.
+/// Reports say only how long the first reservation in line has waited. If two reports give arrival times that are this
+/// close, assume that they mean the same reservation.
 const SAME_ARRIVAL: Duration = Duration::from_millis(100);
-/// An executor gets at most the capacity divided by this ahead of its need, because a crash would write that amount
-/// off.
+/// An executor may be granted capacity in advance, but at most the whole capacity divided by this. The amount is kept
+/// small because it is written off if the executor crashes.
 const AHEAD_DIVISOR: u64 = 20;
 
 /// How far the request to return idle units has got.
@@ -25,7 +26,7 @@ const AHEAD_DIVISOR: u64 = 20;
 enum Recall {
     #[default]
     Off,
-    /// Every grant since this one has asked for it.
+    /// This grant, and every later one, has asked the executor to return its idle units.
     Told(GrantSeq),
     /// The executor has nothing idle, or is reporting its return.
     Confirmed,
@@ -41,7 +42,7 @@ pub(super) struct User {
     ticket: Option<u64>,
     /// When its first reservation began to wait.
     arrived: Tick,
-    /// When its own line last moved.
+    /// When the executor's own line of waiting reservations last advanced.
     moved: Tick,
     /// Its own line has stood still for a quarter of a lease.
     stalled: bool,
@@ -67,7 +68,7 @@ pub(super) struct CountedPool {
     unspent: u64,
     /// The callers' place in line, and when they got it.
     callers_ticket: Option<(u64, Tick)>,
-    /// When the period ends that the UTC clock was in at the last plan.
+    /// The end of the calendar period in which the last plan was made, in Unix milliseconds.
     calendar_end: Option<i64>,
 }
 
@@ -88,8 +89,8 @@ impl User {
         let waits = can_hear && row.granted == usage.granted;
         let silent = self.recalled_at.is_some_and(|since| context.now.since(since) >= context.patience());
 
-        // Slots are granted ahead by what is in use. A capacity doubles the last increase if that was recent, else
-        // halves it.
+        // Decide how much to grant in advance. For slots, that is as many as are in use. For a capacity, it is twice
+        // the last increase if that was recent, and otherwise half of it.
         let (last, at) = self.last_increase;
         let recent = if context.now.since(at) < context.lease / 3 { last.saturating_mul(2) } else { last / 2 };
         let most = context.resource.limit().div_ceil(AHEAD_DIVISOR);
@@ -110,7 +111,8 @@ impl User {
         }
     }
 
-    /// Whether its next grant differs from its last in a way that somebody waits for.
+    /// Whether the executor should be asked to renew now, because its next grant has news that it or another executor
+    /// waits for.
     fn has_news(&self, context: &Context<'_>, executor: ExecutorId, held: u64) -> bool {
         let row = context.holding(executor);
         let Decision { more, keep, return_idle, exhausted } = self.decision;
@@ -143,8 +145,11 @@ impl CountedPool {
         Self { users: holdings.map(|(executor, _)| (executor, User::default())).collect(), ..Self::default() }
     }
 
-    /// Whether a new period is due. If the stored one was begun by a clock that was far ahead, one is also due each
-    /// time the clock passes from one period into the next. A clock that jumps back and returns refills nothing.
+    /// Whether a new period is due. Normally that is when the stored period has ended.
+    ///
+    /// A clock that was far ahead may have stored an end in the distant future. Then a new period is also due whenever
+    /// this leader's clock passes from one period into the next. A clock that jumps back and then forward again begins
+    /// no new period.
     pub fn period_is_over(&mut self, context: &Context<'_>) -> bool {
         let renews = context.resource.definition.limit.renews();
         let stored = context.resource.period_ends_ms;
@@ -286,7 +291,8 @@ impl CountedPool {
         offer
     }
 
-    /// The executor's allotment, and whether telling it calls for a new plan.
+    /// Builds the allotment for a grant to `executor`. Also returns whether a new plan is needed, because the executor
+    /// was refused and has left the line.
     pub fn grant(&mut self, context: &Context<'_>, executor: ExecutorId, seq: GrantSeq) -> (Allotment, bool) {
         let user = self.users.entry(executor).or_default();
         let row = context.holding(executor);

@@ -6,8 +6,8 @@ use crate::quota::{Demand, NANO, Share, sum};
 use crate::time::Tick;
 use std::time::Duration;
 
-/// What "recent" means for a rate: the time to fill its burst, but at least ten tokens. It is kept between a second and
-/// a minute.
+/// The time over which the use of a rate is measured. It is how long the rate takes to fill its burst, or to yield ten
+/// tokens if the burst is smaller. The result is kept between a second and a minute.
 pub(super) fn window(whole: Share) -> Duration {
     Duration::from_millis(scale(whole.burst.max(10), 1000 * NANO, whole.rate).clamp(1000, 60_000))
 }
@@ -17,7 +17,7 @@ pub(super) fn window(whole: Share) -> Duration {
 pub(super) enum Margin {
     /// 30 %, more for small counts.
     Wide,
-    /// 15 %. This is for a rate that is too small for all, where a wide margin would go unused while others wait.
+    /// 15 %. This is used when the rate cannot satisfy all users. A wide margin would then go unused while others wait.
     Narrow,
 }
 
@@ -73,13 +73,15 @@ impl Meter {
         self.span_ms < millis(window) / 2
     }
 
-    /// Recent use with a margin, plus what waits, with the size of a reservation as the burst. `None` if it is idle.
+    /// The share that the user wants, or `None` if it is idle. The rate is its recent use, plus a margin, plus what is
+    /// waiting. The burst is the size of one reservation.
     pub fn want(&self, window: Duration, margin: Margin) -> Option<Share> {
         if self.active_at.is_none_or(|at| self.at.since(at) >= window) {
             return None;
         }
 
-        // Small counts vary by more than 30 %. Three standard deviations keep their shares steady.
+        // Small counts vary by more than 30 % through chance alone. For them, a margin of three standard deviations
+        // keeps the share steady.
         let noise = if self.is_guessing(window) { 0 } else { 3 * self.asked.saturating_mul(1000).isqrt() };
         let margin = match margin {
             Margin::Wide => scale(self.asked, 3, 10).max(noise),

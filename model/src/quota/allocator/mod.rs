@@ -39,8 +39,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// A plan visits every user. So a pool with more users than this does not plan for each report, but once for many.
 const FEW_USERS: usize = 64;
-/// How long such a pool gathers reports, for each user: 20 ms at 1,000. Plans then take a bounded part of the leader's
-/// time.
+/// A pool with many users collects reports for this long per user before it plans again: 20 ms for 1,000 users. So
+/// planning takes a bounded fraction of the leader's time, however many users there are.
 const GATHER_PER_USER: Duration = Duration::from_micros(20);
 
 /// What the allocator wants done.
@@ -48,7 +48,7 @@ const GATHER_PER_USER: Duration = Duration::from_micros(20);
 pub(crate) struct Actions {
     /// One batch for each resource; answered by [`Allocator::written`].
     pub writes: Vec<(ResourceName, Vec<QuotaCommand>)>,
-    /// Who is to renew at once.
+    /// The executors that get a hint to renew at once.
     pub hints: BTreeSet<ExecutorId>,
     /// Answers to callers.
     pub replies: Vec<(RequestId, Reply)>,
@@ -92,7 +92,7 @@ impl Pool {
         }
     }
 
-    /// For how long reports wait after a plan.
+    /// For how long after a plan new reports are only collected, and cause no further plan.
     fn gathering(&self) -> Duration {
         let users = match self {
             Self::Counted(pool) => pool.users.len(),
@@ -134,7 +134,8 @@ pub(crate) struct Allocator {
     writing: BTreeMap<ResourceName, bool>,
     /// After a failed write, no other is sent before this instant.
     not_before: Tick,
-    /// Executors that will hear the news without a hint: they have had one, or their renewal waits for its answer.
+    /// The executors that need no hint, because they will get a grant soon anyway. Either they were already sent a
+    /// hint, or their renewal is waiting for its answer.
     expected: BTreeSet<ExecutorId>,
     /// The catalog has changed, and executors have not had their hint.
     announce: bool,
@@ -358,7 +359,8 @@ impl Allocator {
         replies.unwrap_or_default()
     }
 
-    /// Empties the buckets into one write each. Nothing is planned after this.
+    /// Empties the leader's bucket of each rate, and returns the commands that store the buckets for the next leader.
+    /// Nothing is planned after this.
     pub fn stop(&mut self, now: Tick) -> Vec<(ResourceName, QuotaCommand)> {
         self.stopping = true;
         let save = |(name, pool): (&ResourceName, &mut Pool)| {
@@ -464,7 +466,8 @@ impl Allocator {
         let changes_limit = !commands.is_empty();
         commands.extend(callers.clean_up(now, actions).map(reservations));
 
-        // Callers are served only by a write that is sent now, and are not refused for a limit that is about to change.
+        // Leave the callers waiting in two cases. During the pause after a failed write, their reservations could not
+        // be stored. And if this write changes the limit or frees units, they must not be refused by the old numbers.
         let may_serve = now >= self.not_before && !changes_limit;
         if may_serve {
             callers.refuse_invalid(&context, actions);

@@ -1,7 +1,8 @@
 //! The pool of a rate. It divides the rate and its burst into *shares*, from which executors fill their own buckets.
 //!
-//! What no executor may use fills the leader's bucket, which serves callers and executors whose shares are too small. A
-//! user is *short* if it waits for tokens or was refused. Then new *targets* are computed from what each user wants.
+//! The part of the rate that is in no executor's share fills the leader's own bucket. That bucket serves callers
+//! without a lease, and executors whose shares are too small. A user is *short* if it waits for tokens or was refused.
+//! When a user is short, the pool computes new *targets*, the shares that the users should have, from what each wants.
 //!
 //! The shares in use must never add up to more than the rate. So a share is lowered first, and another is raised only
 //! once the executor has confirmed that and the change is stored.
@@ -24,7 +25,8 @@ use std::time::Duration;
 
 /// The least time between two changes of shares, unless somebody has no share that can serve it.
 const RESHARE_PAUSE: Duration = Duration::from_millis(50);
-/// From this share on, the wait for a token is about as short as the time to send a report.
+/// A share of at least 100 tokens per second counts as high. The wait for a token is then about as short as the time to
+/// send a report, so reports rarely show a waiting reservation.
 const HIGH_RATE: u64 = 100 * NANO;
 
 /// Who uses a rate.
@@ -39,7 +41,7 @@ pub(super) enum UserId {
 pub(super) struct User {
     /// The number of its last report.
     report: u64,
-    /// Its totals under this leader; `None` until it is known to follow it.
+    /// The totals that the user has reported to this leader. `None` until a report shows that it follows this leader.
     totals: Option<Usage>,
     demand: Demand,
     meter: Meter,
@@ -51,7 +53,7 @@ pub(super) struct User {
     target: Share,
     /// The last share that it confirmed, or the stored one that this leader found.
     confirmed: Share,
-    /// Later shares, each with the first grant that told it.
+    /// The shares that it was sent later and has not confirmed, each with the first grant that carried it.
     unconfirmed: Vec<(GrantSeq, Share)>,
     /// Its place in line at the leader's bucket, and when it is to ask again.
     turn: Option<(u64, Tick)>,
@@ -112,7 +114,8 @@ pub(super) struct RatePool {
     redefined: bool,
     /// Somebody was short at the last plan.
     contended: bool,
-    /// The targets rest on first guesses. They are checked once more when every use is measured.
+    /// Whether the targets were computed before every user's use had been measured for long enough. If so, they are
+    /// checked again once it has been.
     guessed: bool,
     reshared_at: Tick,
     /// When anybody last waited for tokens.
@@ -257,7 +260,8 @@ impl RatePool {
             return vec![Share::default(); self.users.len()];
         }
 
-        // If somebody has long been short and would gain little, the rate is too small for wide margins.
+        // Try wide margins first. If a user has been short for a whole window and would still gain little, the rate is
+        // too small for wide margins, so use narrow ones.
         let shares = self.shares_with(context, Margin::Wide);
         let stays_short = |(user, share): (&User, &Share)| {
             user.short
@@ -280,7 +284,8 @@ impl RatePool {
                 UserId::Callers => user.target,
             };
             let want = user.meter.want(window(self.whole), margin)?;
-            // Callers that wait ask no faster than they are served, so their use understates what they want.
+            // A user that is short asks no faster than it is served, so its measured use understates what it wants.
+            // Assume that it wants at least twice its present share.
             let probe = if user.short { (share.rate * 2).max(self.whole.rate / (4 * executors)) } else { 0 };
             Some(Share { rate: want.rate.max(probe), burst: want.burst.min(self.whole.burst) })
         };
@@ -358,8 +363,9 @@ impl RatePool {
     fn plan_shares(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
         self.update_targets(context);
 
-        // An executor keeps what it may be using, and what is stored of its target. The targets do not change until
-        // this write has ended, so no grant in the meantime exceeds what the write stores.
+        // An executor keeps the greater of two shares: the one that it may be using, and the part of its target that is
+        // already stored. The targets do not change until this write has ended, so no grant in the meantime exceeds
+        // what the write stores.
         let kept = |executor: &ExecutorId, user: &User| {
             user.target.at_most(context.holding(*executor).share).at_least(user.may_use())
         };

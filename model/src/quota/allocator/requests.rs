@@ -115,7 +115,7 @@ impl Allocator {
         }
     }
 
-    /// Sends those that wait to the next leader.
+    /// Answers all waiting callers with `NotLeader`, so that they ask the next leader.
     pub fn dismiss_waiting(&mut self) -> Vec<(RequestId, Reply)> {
         self.callers.values_mut().flat_map(|it| it.take_waiting()).map(|request| (request, NOT_LEADER)).collect()
     }

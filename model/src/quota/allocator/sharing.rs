@@ -2,13 +2,17 @@
 
 use crate::quota::{NANO, Share, sum};
 
-/// While some executors have no share, one part in this many of a rate fills the leader's bucket for their first calls.
+/// While some executors have no share, the leader keeps the rate divided by this for its own bucket. The first
+/// reservations of those executors are served from there.
 const RESERVE_PARTS: u64 = 50;
-/// A bucket for fewer reservations than this refuses well below its rate when calls come unevenly.
+/// An executor's bucket should hold the tokens for at least this many reservations. If calls arrive unevenly, a smaller
+/// bucket refuses some although their average is well below its rate.
 const USEFUL_BUCKET: u64 = 4;
-/// Up to this many reservations a second, a call to the leader for each is better than buckets that small.
+/// Up to this many reservations per second, it is cheap to ask the leader for each one. Such a rate is not divided if
+/// the executors' buckets would be smaller than `USEFUL_BUCKET`.
 const CHEAP_CALLS: u64 = 20;
-/// Below ten units a minute, tokens that another executor has saved would be missed for a long time.
+/// A rate below this (ten units per minute) is not divided among several users. Tokens that lie unused at one executor
+/// would take too long to replace for the others.
 const SLOW_RATE: u64 = NANO / 6;
 
 /// `amount * part / whole`, rounded down.
@@ -16,7 +20,8 @@ pub(super) fn scale(amount: u64, part: u64, whole: u64) -> u64 {
     u64::try_from(u128::from(amount) * u128::from(part) / u128::from(whole.max(1))).unwrap_or(u64::MAX)
 }
 
-/// The most that anybody gets of `whole` when wants are met from the smallest up.
+/// The max-min fair level: the most that any user gets of `whole`, if the smallest wants are met first and the rest is
+/// split evenly.
 pub(super) fn fair_level(whole: u64, wants: impl Iterator<Item = u64>) -> u64 {
     let mut wants: Vec<u64> = wants.collect();
     wants.sort_unstable();
@@ -33,9 +38,12 @@ pub(super) fn fair_level(whole: u64, wants: impl Iterator<Item = u64>) -> u64 {
 
 /// Divides a rate. In each want, `burst` is the size of one reservation.
 ///
-/// Wants are met from the smallest up, and the rest goes evenly to all `executors`. Each gets burst for one
-/// reservation; of the remaining burst half goes evenly and half with the rate. The parts of executors without a want
-/// stay with the leader. So does everything if the rate or the burst is too small to divide.
+/// The rate goes to the smallest wants first, and what is left is split evenly among all `executors`. Of the burst,
+/// each user first gets enough for one reservation. Half of the remaining burst is split evenly, and the other half in
+/// proportion to the users' rates.
+///
+/// The leader keeps the parts of the executors that want nothing. It keeps everything if the rate or the burst is too
+/// small to divide.
 pub(super) fn share_out(whole: Share, wants: &[Share], executors: u64) -> Vec<Share> {
     let users = wants.len() as u64;
     let sizes = sum(wants.iter().map(|want| want.burst));

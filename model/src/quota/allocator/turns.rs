@@ -1,9 +1,11 @@
 //! Decides which executor gets slots or capacity next, and which gives some back.
 //!
-//! Executors are served in the order in which they began to wait. While one cannot be served, all return what is idle,
-//! so the pieces collect at the leader. Slots that stay busy are taken back only for an executor that is below its fair
-//! part, holds too few for its first reservation, or has stalled. So executors with their fair parts work without the
-//! leader.
+//! Executors are served in the order in which they began to wait. While one of them cannot be served, all executors
+//! return their idle units, so that enough units collect at the leader.
+//!
+//! Slots that are in use are taken back only for a waiting executor in one of three cases: it is below its fair part,
+//! it holds too few slots for its first reservation, or its line has stalled. So executors that have their fair parts
+//! can keep working without calls to the leader.
 
 use super::Context;
 use super::sharing::fair_level;
@@ -60,7 +62,7 @@ pub(super) struct Round {
     pub free: u64,
     /// Those that wait, in order, as indexes into `contenders`.
     line: Vec<usize>,
-    /// The limit, less what former executors take of it.
+    /// The limit, minus the part that former executors and ended reservations still take up.
     room: u64,
     /// Whether nothing more is going to be returned.
     settled: bool,
@@ -76,7 +78,7 @@ impl Round {
 
         let free = context.resource.free(out);
         let room = limit.saturating_sub(closed);
-        // If the only one that waits holds everything, nobody else can return anything.
+        // If only one contender waits, and it already holds all units, no other contender has anything to return.
         let alone = matches!(line[..], [only] if free == 0 && contenders[only].held == sum(contenders.iter().map(|it| it.held)));
         let settled = alone || contenders.iter().all(|it| !it.may_return);
         let mut round = Self { contenders, free, line, room, settled };
@@ -101,7 +103,7 @@ impl Round {
 
         for contender in &mut round.contenders {
             contender.decision.return_idle = contended && !alone;
-            // A deficit is paid off before anything more is used.
+            // If more is out than the limit allows, every contender must return its units as soon as they are idle.
             if out > limit {
                 contender.decision.keep = Some(0);
             }
@@ -154,7 +156,8 @@ impl Round {
             if !is_served {
                 let missing = self.contenders[at].lacks(first) - self.free;
                 for (_, other) in self.contenders.iter_mut().enumerate().filter(|(other, _)| *other != at) {
-                    // Nobody knows whose work ends first, so each is asked for all that is missing.
+                    // The leader cannot know which executor's work ends first, so it asks each of them for all the
+                    // missing slots.
                     let held = sum([other.held, other.decision.more]);
                     let keep = if starves { held.saturating_sub(missing).min(fair) } else { fair };
                     other.decision.keep = (keep < held).then_some(keep);
@@ -175,7 +178,7 @@ impl Round {
         true
     }
 
-    /// Serves as many whole reservations as are free and fit into `most`, taking each to be as large as the first.
+    /// Serves as many whole reservations as are free and fit into `most`, assuming that each is as large as the first.
     fn serve_up_to(&mut self, at: usize, most: u64) {
         let contender = &self.contenders[at];
         let most = most.min(sum([contender.idle, contender.decision.more, self.free]));

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The key of a record that keeps version 0.1.0 from leading while any reservation is open. That version would grant
-/// the reserved amounts a second time. It reads the record as a resource with an invalid name, and refuses the store
-/// with this key in its message.
+/// the reserved amounts a second time. It reads this record as a resource with an invalid name, and so refuses the
+/// store. Its error message shows the key, which tells the operator why.
 const GUARD_KEY: &str = "quota/open.reservations.need.manager.0.1.1";
 
 /// A reservation's row. It outlives the reservation for a while, so that a repeated request gets the same answer.

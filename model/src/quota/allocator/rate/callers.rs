@@ -5,7 +5,8 @@ use crate::quota::allocator::meter::Margin;
 use crate::quota::{Allotment, Demand, Share, Shortage, Supply};
 
 impl RatePool {
-    /// Notes what waits. Callers that have been idle for a while are forgotten.
+    /// Records the demand of the waiting callers. If no caller has asked for a while, the callers stop counting as a
+    /// user of the rate.
     pub(super) fn hear_callers(&mut self, context: &Context<'_>, demand: Demand) {
         let now = context.now;
         let window = window(self.whole);

@@ -1,12 +1,13 @@
 //! What the store keeps of the leader's bucket, so that a crash neither empties a slow rate nor forgets a debt.
 //!
-//! The stored tokens are a floor: the leader lowers them in the store before it hands them out.
+//! The stored number of tokens is a *floor*: the bucket always has at least that many. Before the leader hands out
+//! tokens below the floor, it lowers the stored number.
 
 use super::{Context, RatePool, window};
 use crate::quota::{Limit, QuotaCommand, Share, sum};
 use crate::time::Tick;
 
-/// A burst that refills within this many seconds is not worth writes.
+/// If the whole burst refills within this many seconds, no tokens are stored. A new leader's bucket fills soon enough.
 const QUICK_REFILL_S: u64 = 60;
 /// The floor moves in steps of the burst divided by this.
 const STEPS: u64 = 10;

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 /// For how long tokens are kept for an executor that is late for its turn.
 const TURN_GRACE: Duration = Duration::from_millis(100);
-/// The least pause between the early renewals of an executor that has a share to serve from, once shares are steady.
+/// The least pause between early renewals, for an executor that can serve reservations from its own share. Just after
+/// the shares have changed, the pause is shorter.
 const PAUSE_WITH_SHARE: Duration = Duration::from_millis(250);
 /// The least pause between the early renewals of an executor that depends on the leader's bucket.
 const PAUSE_WITHOUT_SHARE: Duration = Duration::from_millis(2);
@@ -30,7 +31,8 @@ impl RatePool {
         sum(ahead.map(|(_, user)| user.missing()))
     }
 
-    /// How long others need to pay what they owe above one burst. Zero for one that has such a debt itself.
+    /// How long the other users need to pay off the part of their debts that exceeds one burst. Zero if `id` has such a
+    /// debt itself.
     fn time_for_debts(&self, now: Tick, id: UserId) -> Duration {
         let excess = |user: &User| user.debt.saturating_sub(self.whole.burst);
         let debts = if excess(&self.users[&id]) > 0 { 0 } else { sum(self.users.values().map(excess)) };
@@ -50,17 +52,19 @@ impl RatePool {
             return 0;
         }
 
-        // If the tokens do not cover everything, serve whole reservations, taking each to be as large as the first.
+        // If the tokens do not cover everything, serve whole reservations, assuming that each is as large as the first.
         let reach = sum([own, beyond(u64::MAX)]).max(first);
         let served = match reach.checked_sub(total) {
-            // A few more for the user's own bucket save it the next calls.
+            // Add some spare tokens for the user's own bucket, so that its next reservations need no call to the
+            // leader.
             Some(spare) => total + (spare / 2).min(user.told().burst),
             None => reach - reach % first,
         };
         self.bucket.take(now, served.saturating_sub(own))
     }
 
-    /// Says what the reservations that `allotment` does not serve can expect.
+    /// Sets `allotment.supply`, which tells the user whether and when to ask again for the reservations that this
+    /// allotment does not serve.
     pub(super) fn answer_demand(&mut self, context: &Context<'_>, id: UserId, allotment: &mut Allotment) {
         let now = context.now;
         let user = self.users.entry(id).or_default();
