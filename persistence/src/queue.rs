@@ -1,7 +1,8 @@
 //! The group-commit queue: it collects the calls of many agents or objects into batches, each for one durable write.
 //!
-//! A key has at most one call in the batches that are under way. So its calls keep their order, and the calls of a
-//! batch do not depend on each other. A call whose caller went away is carried out like any other.
+//! Each call has a *key*, such as its agent's id. The batches that are under way contain at most one call per key. So a
+//! key's calls keep their order, and the calls of a batch do not depend on each other. A call whose caller went away is
+//! carried out like any other.
 
 use crate::oplog::Error;
 use std::collections::{HashSet, VecDeque};
@@ -152,8 +153,9 @@ impl<J: Queued> Queue<J> {
 
     /// After a batch of `answered` calls, waits up to `limit` for the active callers to queue their next calls.
     ///
-    /// The active callers are those of that batch and those that wait already. If they are fewer than the start of
-    /// `callers`, this returns at once. The end of `callers` is the most calls that it waits for.
+    /// The number of active callers is `answered` plus the calls that are already queued. If that number is below
+    /// `callers.start()`, this returns at once. Otherwise it waits until that many calls are queued, but for no more
+    /// than `callers.end()` calls.
     pub async fn linger(&mut self, answered: usize, callers: RangeInclusive<usize>, limit: Duration) {
         let active = (answered + self.waiting.len() + self.incoming.len()).min(*callers.end());
         if callers.contains(&active) {

@@ -1,4 +1,5 @@
-//! HTTPS for S3 and the bridge, and what an operator is told when a handshake fails.
+//! The HTTPS connector for S3 and for the *bridge*, by which an executor calls an application that implements its
+//! agents. This module also gives operators advice when a TLS handshake fails.
 
 use hyper::Uri;
 use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
@@ -65,7 +66,7 @@ fn client(mut roots: RootCertStore, ca_file: Option<&File>) -> Result<ClientConf
     Ok(versions.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// Says what to change if `error` comes from a TLS handshake that a retry would not mend.
+/// Returns advice for the operator if `error` is a failed TLS handshake that a retry would not fix.
 ///
 /// `ca_key` is the name of the setting for the file of trusted certificates.
 #[must_use]

@@ -42,7 +42,8 @@ pub trait ExecutorApi: Send + Sync + 'static {
         Err(Refusal::UnknownMethod { what: "listing agents".to_owned() }.into())
     }
 
-    /// `ListAgents` for several shards, page by page. By default a page ends with the first shard.
+    /// `ListAgents` for several shards, page by page. The default implementation lists only the first of the shards in
+    /// each page.
     ///
     /// # Errors
     /// As [`ExecutorApi::list_agents`].

@@ -1,9 +1,9 @@
-//! Sends the small invocations that wait for one executor at the same instant as one `InvokeBatch`.
+//! Combines small invocations into one `InvokeBatch` call, if they are ready for the same executor at the same moment.
 //!
-//! A gRPC call costs both ends more than a read of an agent does. No call is delayed to fill a batch: a batch holds the
-//! calls that became ready in one turn of the runtime, and each answer is passed on as it arrives. A call goes
-//! alone if no other is under way, if it is large, if the executor did not answer the last one, or if the executor
-//! is too old for batches.
+//! The overhead of a gRPC call, on the client and on the server, is larger than the cost of reading an agent. No call
+//! is delayed to fill a batch: a batch holds the calls that became ready in one turn of the runtime, and each answer is
+//! passed on as it arrives. A call goes alone if no other is under way, if it is large, if the executor did not answer
+//! the last one, or if the executor is too old for batches.
 
 use crate::bounds::MAX_BATCH;
 use crate::channel::Channel;
@@ -50,8 +50,8 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     under_way: usize,
-    /// The executor that answered the last call that ended. Only calls to that executor are batched. Others go alone,
-    /// so that each can tell whether it was sent.
+    /// The executor that answered the last call that ended. Only calls to that executor are batched. Calls to any other
+    /// executor go alone. Such an executor may be unreachable, and a call that goes alone can tell whether it was sent.
     answering: Option<ExecutorId>,
     /// The executor that has refused `InvokeBatch` as an unknown method.
     too_old: Option<ExecutorId>,
@@ -177,7 +177,8 @@ async fn pass_on(mut answers: Streaming<wire::InvokeBatchResponse>, replies: &mu
         }
     }
 
-    // Dropped before its end, the stream would be reset, and a server closes a connection with many resets.
+    // Wait for the end of the stream. Dropping it earlier would reset it, and a server closes a connection that has
+    // many resets.
     drop(timeout(END_PATIENCE, answers.message()).await);
     CallError::Unknown("the executor answered another call of the batch twice".to_owned())
 }

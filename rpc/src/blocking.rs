@@ -5,17 +5,20 @@ use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
-/// From this many executors on, work on all of them takes about a millisecond.
+/// A cluster with at least this many executors counts as large. At this size, one pass over all executors takes about a
+/// millisecond.
 const MANY_EXECUTORS: usize = 1024;
 
-/// One thread for the whole process, so that such work never takes more than one core. It ends while it is idle.
+/// One thread for the whole process, so that such work never takes more than one core. The thread exits when it is
+/// idle, and is started again on demand.
 static BACKGROUND: LazyLock<Runtime> = LazyLock::new(|| {
     let mut builder = Builder::new_current_thread();
     builder.max_blocking_threads(1).thread_name("leasehold-views").on_thread_start(lower_priority);
     builder.build().expect("a runtime without drivers takes nothing from the system")
 });
 
-/// Lets renewals go first. On a core that they keep busy, this thread still gets a tenth of the time.
+/// Lowers this thread's priority, so that lease renewals go first. If renewals keep the core busy, this thread still
+/// gets a tenth of its time.
 fn lower_priority() {
     if let Err(error) = Platform::current().lower_thread_priority() {
         tracing::debug!(%error, "the status is made with the priority of renewals");

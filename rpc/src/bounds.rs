@@ -1,7 +1,7 @@
 //! The size limits of messages. Each is checked while decoding, and the error names the field and the limit.
 
-/// The metadata in which a call to an agent names the id of the executor that it is meant for. Without it, whichever
-/// executor is at the address takes the call.
+/// The name of a gRPC metadata entry. In a call to an agent, it holds the id of the executor that the call is meant
+/// for. Without this entry, whichever executor is at the address takes the call.
 pub(crate) const MEANT: &str = "leasehold-executor";
 
 /// Bytes of one message, on both sides: 4 MiB. A larger one is refused before it is read.

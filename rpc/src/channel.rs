@@ -73,7 +73,7 @@ pub struct Dialer {
     /// Set if managers are reached through gateways.
     via: Option<Arc<Via>>,
     proxy: Option<Arc<Proxy>>,
-    /// Whether channels have the header limit and the flow-control windows of a tunnel.
+    /// Whether channels use the same header limit and flow-control windows as a tunnel. See `bulk`.
     bulk: bool,
     /// The managers that a leader has listed last. Clones share them, so one answer serves all clients of a process.
     pub(crate) listed_managers: Arc<Mutex<Vec<Address>>>,
@@ -86,7 +86,8 @@ impl std::fmt::Debug for Dialer {
 }
 
 impl Dialer {
-    /// Dials over TCP, with TCP_NODELAY. All such dialers of a process share one memory of names and their addresses.
+    /// Dials over TCP, with TCP_NODELAY. All such dialers of a process share one cache of DNS names and their
+    /// addresses.
     #[must_use]
     pub fn tcp() -> Self {
         Self {
@@ -243,8 +244,8 @@ impl Dialer {
         }
 
         let peer = self.look_up(&address).await?;
-        // The wait to hear whether the server accepts our certificate ends early, so that it cannot make a
-        // slow connection time out.
+        // After the handshake, the client waits to learn whether the server accepts its certificate. That wait ends at
+        // four fifths of the timeout, so that it cannot make a slow connection time out.
         let protocol = Protocol::Http2(Instant::now() + within / 5 * 4);
         let connect = || peer.connect(within);
         peer.within(within, async { self.security().secure(&address, protocol, connect().await?, connect()).await })
@@ -304,8 +305,8 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// A channel down `tunnel`. Its gRPC calls do not count against the tunnel's limit of calls. The caller must count
-    /// them, because one batch holds many.
+    /// A channel that sends its calls through `tunnel`. Its gRPC calls do not count against the tunnel's limit of
+    /// calls, because one gRPC call may be a batch of many invocations. The caller must count the invocations itself.
     pub(crate) fn through(tunnel: Tunnel) -> Self {
         Self { inner: Tracked::Tunnel(tunnel), deadline: ChannelSettings::default().deadline }
     }

@@ -72,7 +72,8 @@ pub(crate) fn unusable(invalid: InvalidValue) -> CallError {
 }
 
 // An older peer answers a call that it does not know with `UNIMPLEMENTED`, which would count as an unknown outcome. The
-// following functions turn that status into a refusal. So the call is not retried, and the peer is not avoided for it.
+// following functions turn that status into a refusal. The call is then not retried, and does not count as a failure of
+// the peer.
 
 /// For a manager without `QuotaService`.
 fn no_quotas(status: Status) -> Status {

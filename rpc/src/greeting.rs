@@ -1,4 +1,5 @@
-//! The call `GreetUnit`, by which one unit of `up` probes the manager of another, whether that manager leads or not.
+//! The call `GreetUnit`. A *unit* is one running `shard-manager up`, with its own manager. With this call, one unit
+//! probes the manager of another unit, whether that manager leads or not.
 
 use crate::channel::Channel;
 use crate::client::{send, unusable};

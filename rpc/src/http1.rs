@@ -1,9 +1,9 @@
 //! The HTTP/1.1 client that talks to a service. It also handles the two features that an HTTP/2 tunnel lacks: upgrades
 //! and `100 Continue`.
 //!
-//! Between the first gateway and the service's own connection, a WebSocket is an ordinary request with the header
-//! [`UPGRADE`]. Its body is what the caller sends. An answer with that header stands for 101, and its body is
-//! what the service sends.
+//! From the first gateway to the last hop before the service, a WebSocket travels as an ordinary request with the
+//! header [`UPGRADE`]. The request's body carries the bytes that the caller sends. An answer with the same header
+//! represents the status 101, and its body carries the bytes that the service sends.
 
 use crate::middleware;
 use futures::{FutureExt, StreamExt, stream};
@@ -34,7 +34,7 @@ pub const MAX_HEADERS: usize = 1024;
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A signal in a request's extensions that its body may be sent. It is given when the service answers `100 Continue`,
-/// or when the request takes a way that cannot carry that answer.
+/// and also when the request travels over a connection that cannot carry `100 Continue` back.
 #[derive(Debug, Clone, Default)]
 pub struct Continue(pub Arc<SetOnce<()>>);
 
@@ -166,7 +166,8 @@ fn exchange(io: impl AsyncRead + AsyncWrite + Send + 'static, upload: Body) -> B
     Body::new(StreamBody::new(ReaderStream::new(reader).take_until(uploaded).map(|read| read.map(Frame::data))))
 }
 
-/// A body of all that is read from the reader that the future yields. If it yields `None`, the body is empty.
+/// Returns a body that awaits `reader`, and then streams everything that it reads from it. If the future yields `None`,
+/// the body is empty.
 pub fn read_body<R>(reader: impl Future<Output = Option<R>> + Send + 'static) -> Body
 where
     R: AsyncRead + Send + 'static,

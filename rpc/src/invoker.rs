@@ -15,21 +15,21 @@ use std::time::Duration;
 /// Something that runs invocations: an executor, or a gateway in front of all of them.
 #[async_trait]
 pub trait Invoker: Send + Sync + 'static {
-    /// Whether this is the executor with this id. A gateway always says `false`.
+    /// Whether this is the executor with this id. A gateway always returns `false`.
     ///
     /// Calls name their executor because addresses are reused, even by executors of another cluster.
     fn is(&self, _: ExecutorId) -> bool {
         false
     }
 
-    /// For a client: one that shares this connection, and whose calls only the executor with this id accepts. `None` if
-    /// this invoker does not call over a network.
+    /// Returns a client that shares this connection, but whose calls name the given executor. Any other executor
+    /// refuses those calls. Returns `None` if this invoker does not call over a network.
     fn only(&self, _: ExecutorId) -> Option<Arc<dyn Invoker>> {
         None
     }
 
-    /// As [`Invoker::only`], where the other end is the gateway that holds the executor's tunnel. Calls also carry the
-    /// caller token, and the credential of the gateway that makes them.
+    /// As [`Invoker::only`], for a connection whose other end is the gateway that holds the executor's tunnel. Calls
+    /// also carry the caller token, and the credential of the gateway that makes them.
     fn relayed(&self, executor: ExecutorId, _: Option<&PeerCredential>) -> Option<Arc<dyn Invoker>> {
         self.only(executor)
     }

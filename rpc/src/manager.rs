@@ -25,9 +25,9 @@ pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
 
 /// The manager, as executors, routers and operators see it: one method for each call of `leasehold.v1`.
 ///
-/// A call ends as applied, refused or unknown. A method that is not implemented refuses with `UNKNOWN_METHOD`,
-/// as an older manager does. So an implementation that forwards calls should deny
-/// `clippy::missing_trait_methods`, to miss none.
+/// A call ends as applied, refused or unknown. A method that is not implemented refuses with `UNKNOWN_METHOD`, as an
+/// older manager does. An implementation that forwards calls should deny `clippy::missing_trait_methods`, so that it
+/// cannot forget a method.
 #[async_trait]
 pub trait Manager: Send + Sync + 'static {
     /// `Register`: committed before it is answered, and safe to repeat with the same executor id.
@@ -40,14 +40,15 @@ pub trait Manager: Send + Sync + 'static {
         Err(unknown_method("renewing"))
     }
 
-    /// The way to `ExtendLease` and `PollWitness`. `None` from a client that cannot call each manager at its own
-    /// address, and from a manager that is no witness.
+    /// The interface for `ExtendLease` and `PollWitness`. A client returns `None` if it cannot call each manager at
+    /// that manager's own address. A manager returns `None` if it is not a witness.
     fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
         None
     }
 
-    /// `FollowShards`: an executor's set of shards now, and again after each change. The newest set wins. The stream
-    /// ends with the leadership, with the registration, or when the executor opens another stream.
+    /// `FollowShards`: an executor's set of shards now, and again after each change. A set may be skipped if a newer
+    /// one is ready. The stream ends when the manager stops leading, when the executor's registration ends, or when the
+    /// executor opens another stream.
     async fn follow_shards(&self, _subscription: Subscription) -> Result<Pushes, CallError> {
         Err(unknown_method("following shards"))
     }
@@ -68,8 +69,8 @@ pub trait Manager: Send + Sync + 'static {
         Err(unknown_method("stale routing tables"))
     }
 
-    /// `WatchRoutingTable`: the table now, then differences, which [`crate::routing::tables`] applies.
-    /// Ends with the leadership.
+    /// `WatchRoutingTable`: the table now, then differences, which [`crate::routing::tables`] applies. The stream ends
+    /// when the manager stops leading.
     async fn watch_routing(&self, _pace: Pace) -> Result<Updates, CallError> {
         Err(unknown_method("watching the routing table"))
     }
@@ -100,7 +101,7 @@ pub trait Manager: Send + Sync + 'static {
         Err(no_membership())
     }
 
-    /// `GetClusterStatus`. In full, it is refused with `STORE_UNAVAILABLE` when nobody can lead
+    /// `GetClusterStatus`. A request with `Detail::Full` is refused with `STORE_UNAVAILABLE` if no manager can lead
     /// because etcd has no quorum.
     async fn status(&self, _detail: Detail) -> Result<ClusterStatus, CallError> {
         Err(unknown_method("the status"))
@@ -118,12 +119,14 @@ pub trait Manager: Send + Sync + 'static {
 
     /// `SetDraining`: asks an executor to leave, or to stay after all.
     ///
-    /// `by` names who asked, for the history. A server passes it on. A client ignores it, and sends its dialer's user.
+    /// `by` names the requester, for the history. A server fills it in when it calls the manager. A client ignores it,
+    /// and sends the user that is set on its dialer instead.
     async fn set_draining(&self, _name: ExecutorName, _draining: bool, _by: Option<String>) -> Result<(), CallError> {
         Err(unknown_method("draining"))
     }
 
-    /// `DrainLife`: a drain that the next process under the same name does not inherit.
+    /// `DrainLife`: drains only the process with this id. Unlike with `SetDraining`, a later process with the same name
+    /// is not drained.
     async fn drain_life(&self, _id: ExecutorId, _by: Option<String>) -> Result<(), CallError> {
         Err(no_departures())
     }
@@ -134,7 +137,8 @@ pub trait Manager: Send + Sync + 'static {
         Err(no_departures())
     }
 
-    /// `SteerPlacement`: a move, a pin or the pause. Committed before it is answered, and safe to repeat.
+    /// `SteerPlacement`: an operator's command about placement, such as moving or pinning a shard, or pausing the
+    /// balancing. Committed before it is answered, and safe to repeat.
     async fn steer(&self, _steer: Steer, _by: Option<String>) -> Result<(), CallError> {
         Err(no_steering())
     }
@@ -164,7 +168,8 @@ pub trait Manager: Send + Sync + 'static {
         Err(unknown_method("setting the oplog store"))
     }
 
-    /// `GetQuotas`: the named quota with the executors that hold parts of it, or all quotas without those executors.
+    /// `GetQuotas`: with a name, returns that quota and the executors that hold parts of it. Without a name, returns
+    /// all quotas, but not their holders.
     async fn quotas(&self, _name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
         Err(no_quotas())
     }

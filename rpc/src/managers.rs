@@ -1,4 +1,5 @@
-//! One client for several managers, of which at most one leads. It finds the leader, and remembers whom to ask next.
+//! One client for several managers, of which at most one leads. It finds the leader, and remembers which manager to ask
+//! next.
 //!
 //! The client knows the *configured* managers: a list, or one load balancer's address. It also knows at most one
 //! *hint*: the address of a leader that a standby has named, if that is not among the configured ones. It keeps one
@@ -13,13 +14,15 @@
 //! | does not answer in time | its connection is dropped, it is avoided, and the next call asks the next manager |
 //! | cannot confirm that it leads | the next call asks the next manager |
 //!
-//! A standby's word that an avoided manager leads is ignored. A manager is avoided for as long as its failure took, and
-//! at least for [`AVOIDED_LEAST`]. Connections are dropped because of load balancers: a connection that was kept would
-//! lead to the same standby for ever.
+//! While a manager is avoided, redirects to it are ignored. It is avoided for as long as the failed attempt took, and
+//! at least for [`AVOIDED_LEAST`].
 //!
-//! One call asks no manager twice, and has one deadline for all. A call that may have been carried out is not sent to
-//! another manager. The exception is a call that is safe to repeat, such as a read: it asks the next manager after
-//! every failure in the table.
+//! Connections are dropped because the address may be a load balancer. A connection that was kept would lead to the
+//! same standby for ever, while a new one may reach another manager.
+//!
+//! One call asks no manager twice, and all its attempts share one deadline. A call that may have been carried out is
+//! not sent to another manager. The exception is a call that is safe to repeat, such as a read: it asks the next
+//! manager after every failure in the table.
 //!
 //! Once [`Manager::list_managers`] has been answered, a call that reaches no configured manager tries the listed ones.
 //! All clients with clones of one [`Dialer`] share that list.
@@ -51,7 +54,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// How often one call follows a standby's word on who leads.
+/// The most redirects that one call follows. A redirect is a `NOT_LEADER` refusal that names the leader.
 pub const MAX_REDIRECTS: usize = 2;
 /// The least time for which a manager that has failed is avoided (1 s).
 pub const AVOIDED_LEAST: Duration = Duration::from_secs(1);
@@ -86,7 +89,7 @@ impl Link {
 struct Asked {
     address: Address,
     link: Link,
-    /// The number of the connection, which tells it from a later connection to the same address.
+    /// The number of the connection, which distinguishes it from a later connection to the same address.
     number: u64,
     began: Instant,
 }
@@ -182,8 +185,8 @@ impl Managers {
         self
     }
 
-    /// The same client for a caller that times each call itself, as the `LeaseHolder` does. A dropped call
-    /// counts as not answered.
+    /// The same client for a caller that times each call itself, as the `LeaseHolder` does. If the caller drops a call,
+    /// that counts as a failure of the manager to answer in time.
     #[must_use]
     pub const fn without_deadline(self) -> Self {
         self.deadline(Duration::MAX)
@@ -247,8 +250,8 @@ impl Managers {
             return Some(self.link(&mut state, self.configured[at].clone()));
         }
 
-        // If no configured manager was reached, try those that a leader has listed. An executor needs that when its
-        // unit is killed, because that unit's manager is the only one that it is configured with.
+        // If no configured manager was reached, try those that a leader has listed. This matters for an executor that
+        // `up` has started. It is configured only with the manager of its own unit, and that unit may be killed.
         if trail.has_reached_configured {
             return None;
         }
@@ -373,8 +376,8 @@ impl Managers {
         }
     }
 
-    /// Asks one manager after the other, for as long as `goes_on` accepts the failure. The remaining time is divided
-    /// into `shares`, and each manager gets one.
+    /// Asks one manager after the other, for as long as `goes_on` returns `true` for the failure. `shares` is the
+    /// number of managers that the deadline is divided among. Each attempt gets an equal part of the time that remains.
     async fn in_turn<T, F>(
         &self,
         mut shares: usize,
@@ -492,8 +495,8 @@ impl Manager for Managers {
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
-        // Only the preferred manager is asked. A failure does not count against it, because
-        // renewals decide whom to ask.
+        // Only the preferred manager is asked. A failure does not count against it, because the outcomes of renewals
+        // decide which manager is preferred.
         let preferred = self.next(&Trail::default()).expect("nobody was asked yet");
         let subscription = &subscription;
         let open = |manager: Arc<dyn Manager>| async move { manager.follow_shards(subscription.clone()).await };

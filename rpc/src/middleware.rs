@@ -4,11 +4,12 @@ use hyper::header::HeaderName;
 
 /// In a request, the id of the executor that it is meant for. In an answer, the id of the executor that gave it.
 pub const MEMBER: HeaderName = HeaderName::from_static("leasehold-member");
-/// With status 421 or 503, the shard that was refused before anything ran.
+/// In an answer with status 421 or 503, the shard for which the request was refused. The request has not run.
 pub const SHARD: HeaderName = HeaderName::from_static("leasehold-shard");
-/// With the value [`UNKNOWN`], the request may or may not have run.
+/// In an answer, the value [`UNKNOWN`] means that the request may or may not have run.
 pub const OUTCOME: HeaderName = HeaderName::from_static("leasehold-outcome");
-/// With the value [`ADDED`], the request's `Expect` is the gateway's own. Middleware hides both from the application.
+/// In a request, the value [`ADDED`] means that the gateway added the `Expect` header, not the caller. The middleware
+/// then hides both headers from the application.
 pub const EXPECT: HeaderName = HeaderName::from_static("leasehold-expect");
 
 /// Middleware answers a GET of this path itself, with 204 and [`MEMBER`].
@@ -18,7 +19,8 @@ pub const CALL_PATH: &str = "/.well-known/leasehold-call";
 /// Shows that a request at [`CALL_PATH`] comes from a process that knows the namespace's secret.
 pub const PROOF: HeaderName = HeaderName::from_static("leasehold-proof");
 
-/// In [`MEMBER`], the process has not joined. In [`SHARD`], it has no shard for a new key.
+/// A special value for two headers. In [`MEMBER`], it means that the process has not joined the cluster. In [`SHARD`],
+/// it means that the process has no shard for a new key.
 pub const NONE: &str = "none";
 /// The value of [`OUTCOME`].
 pub const UNKNOWN: &str = "unknown";

@@ -23,7 +23,7 @@ use tokio::net::TcpListener;
 const VARIABLE: &str = "LEASEHOLD_PLATFORM";
 /// How often the fallback checks whether a process has ended.
 const PROCESS_POLL: Duration = Duration::from_millis(20);
-/// If the wall clock gains this much on the steady clock between two readings, the machine is taken to have slept. A
+/// If the wall clock gains this much on the steady clock between two readings, assume that the machine has slept. A
 /// smaller gain is noise, or a correction by NTP.
 const SHORTEST_SLEEP: Duration = Duration::from_millis(50);
 
@@ -50,8 +50,10 @@ impl Platform {
         *CURRENT
     }
 
-    /// Steady time that runs on while the machine sleeps. The fallback takes each forward step of the wall clock for a
-    /// sleep, which can cost a lease and never extends one.
+    /// Monotonic time that keeps counting while the machine sleeps.
+    ///
+    /// The fallback treats each forward jump of the wall clock as a sleep. If the jump had another cause, a lease may
+    /// end too early, but it never lasts too long.
     #[must_use]
     #[inline]
     pub fn boot_time(self) -> Duration {
@@ -114,7 +116,8 @@ impl Platform {
         }
     }
 
-    /// Has this process get SIGTERM when the thread that started it ends. The fallback does nothing.
+    /// Asks the kernel to send this process SIGTERM when the parent's thread that started it ends. The fallback does
+    /// nothing.
     ///
     /// # Errors
     /// The system refuses.
@@ -164,8 +167,8 @@ impl Platform {
         std::fs::read_to_string(format!("/proc/{path}")).ok()
     }
 
-    /// Resolves when the process has ended, never before. Unless it is this one's parent, the fallback notices only
-    /// once the process has been reaped.
+    /// Resolves when the process `pid` has ended, never before. The fallback notices the end only once that process has
+    /// been reaped, unless it is the parent of this process.
     pub async fn process_ended(self, pid: Pid) {
         #[cfg(target_os = "linux")]
         if self == Self::Linux {
@@ -198,7 +201,7 @@ impl Platform {
     /// Makes the kernel refuse new connections, but keep those that already wait to be accepted.
     ///
     /// # Errors
-    /// Only Linux can, from 5.7 on.
+    /// The platform is not Linux 5.7 or later.
     pub fn refuse_new_connections(self, listener: &TcpListener) -> io::Result<()> {
         match (self, socket2::SockRef::from(listener)) {
             // The socket is bound to an interface that does not exist, so no further connection can arrive.
@@ -208,8 +211,8 @@ impl Platform {
         }
     }
 
-    /// Keeps about `bytes` of unsent data in the kernel instead of megabytes, so that a writer sees a
-    /// slow reader's progress.
+    /// Limits the unsent data that the kernel buffers to about `bytes`. By default it buffers megabytes, which hides a
+    /// slow reader's progress from the writer.
     ///
     /// # Errors
     /// The system cannot do that.
@@ -288,7 +291,8 @@ mod linux {
     pub(super) async fn process_ended(pid: Pid) -> std::io::Result<()> {
         let process = match pidfd_open(pid, PidfdFlags::empty()) {
             Err(Errno::SRCH) => return Ok(()),
-            // It is no pipe, but only its readiness is used. `AsyncFd` would need unsafe code.
+            // A pidfd is not a pipe, but it can be wrapped as one, because we only wait for it to become readable.
+            // `AsyncFd` would need unsafe code.
             opened => pipe::Receiver::from_owned_fd_unchecked(opened?)?,
         };
         process.readable().await

@@ -14,7 +14,7 @@ use std::ops::Range;
 /// Holds a key in percent-encoded UTF-8.
 pub const KEY: HeaderName = HeaderName::from_static("leasehold-key");
 
-/// A key as it stands in a request, before decoding.
+/// A key as it appears in a request, before decoding.
 #[derive(Debug)]
 pub struct EncodedKey<'a> {
     /// Where the key was found. `None` for the header [`KEY`].
@@ -68,7 +68,8 @@ impl<'a> EncodedKey<'a> {
         let is_header = matches!(source, None | Some(KeySource::Header(_)));
         let others = values.filter(|value| !is_header || *value != first);
 
-        // An empty value beside another counts too, and so is an error: frameworks differ in which one they take.
+        // Empty values are counted too, so an empty value next to another value is an error. Web frameworks differ in
+        // which of the two they would use.
         let mut count = 1;
         let mut has_content = !first.is_empty();
         for value in others {
@@ -78,7 +79,7 @@ impl<'a> EncodedKey<'a> {
         has_content.then_some(Self { source, first, count })
     }
 
-    /// Decodes the key as a web framework would decode its place.
+    /// Decodes the key by the rules that web frameworks use for its source. In a query, for example, `+` means a space.
     ///
     /// # Errors
     /// The key is not UTF-8, or is given more than once. A header may be repeated unchanged.
@@ -103,7 +104,8 @@ impl<'a> EncodedKey<'a> {
     }
 }
 
-/// Frameworks decode names before they compare them, so an encoded name must not hide a key.
+/// Whether `encoded` equals `name`, as it is or after percent-decoding. Web frameworks decode names before they compare
+/// them. We must do the same, or we would miss a key that the application sees.
 fn decodes_to(encoded: &str, name: &str) -> bool {
     encoded == name || percent_decode(encoded.as_bytes()).eq(name.bytes())
 }

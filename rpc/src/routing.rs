@@ -20,7 +20,7 @@ const MAX_BATCH: usize = 1024;
 /// A table, then differences. Another table may come at any time.
 pub type Updates = BoxStream<'static, Result<SharedUpdate, CallError>>;
 
-/// Whole tables, each with its members.
+/// Whole tables, each with its *members*: the gateways and the tunnel records.
 pub type Routings = BoxStream<'static, Result<Routing, CallError>>;
 
 /// The last table that a manager knows. It is stale: a leader may have changed it since.

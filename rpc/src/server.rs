@@ -31,20 +31,21 @@ pub use relay::RelayedCall;
 
 use std::time::Duration;
 
-/// What a server admits. Beyond a bound of calls the answer is `OVERLOADED`; a connection beyond its bound is closed.
+/// A server's limits. A call beyond its limit is refused with `OVERLOADED`. A connection beyond the limit is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Connections open at once: 4,096 by default.
     pub connections: u32,
-    /// HTTP/2 streams open at once on one connection: 4,096 by default. Keep it at least as high as `calls`: a client
-    /// queues further calls, and in the end reports the server as unreachable.
+    /// HTTP/2 streams open at once on one connection: 4,096 by default. Keep it at least as high as `calls`. Otherwise
+    /// a client queues the calls that get no stream, and reports the server as unreachable when they time out.
     pub streams_per_connection: u32,
-    /// Calls being handled at once, renewals and watches aside: 4,096 by default.
+    /// Calls being handled at once, not counting renewals and watches: 4,096 by default.
     pub calls: u32,
     /// Renewals being handled at once: 16,384 by default. They have a bound of their own, so that other
     /// calls cannot keep them out.
     pub renewals: u32,
-    /// Watches open at once: 4,096 by default, one for each connection.
+    /// Watches of the routing table that are open at once: 4,096 by default, which matches the default of
+    /// `connections`.
     pub watches: u32,
     /// The longest time that an invocation may run, also if its caller names no timeout: 60 s by default.
     pub invocation: Duration,

@@ -26,7 +26,8 @@ pub const DOMAIN: &str = "leasehold";
 
 /// The wait that is advised after [`CallError::Unreachable`], during which the route may be corrected.
 const RETRY_UNREACHABLE: Duration = Duration::from_millis(50);
-/// The most bytes of a status message. The message only repeats the details for people, and grows by percent-encoding.
+/// The most bytes of a status message. Cutting it loses nothing, because it only repeats the details in readable form.
+/// The limit is low because percent-encoding makes the message longer on the wire.
 const MAX_TEXT: usize = 256;
 
 /// The gRPC code of a refusal.
@@ -53,11 +54,11 @@ pub const fn code(refusal: &Refusal) -> Code {
         Refusal::UnknownExecutor | Refusal::Superseded | Refusal::Unheard => Code::NotFound,
         Refusal::QuotaExhausted(_) | Refusal::Overloaded { .. } => Code::ResourceExhausted,
         Refusal::InvalidField(_) => Code::InvalidArgument,
-        // NOT_FOUND would tell an executor that it is unknown. UNIMPLEMENTED is what gRPC itself answers for a missing
-        // service.
+        // Do not use NOT_FOUND here: to an executor, that code means that its registration is unknown. UNIMPLEMENTED is
+        // what gRPC itself answers for a missing service.
         Refusal::UnknownMethod { .. } => Code::Unimplemented,
-        // Without a valid token the caller is not identified. With a wrong lease key it is, but may not
-        // act for that executor.
+        // Without a valid token the caller is not identified. With a wrong lease key the caller is identified, but may
+        // not act for that executor.
         Refusal::BadCredential(Credential::JoinToken | Credential::AdminToken) => Code::Unauthenticated,
         Refusal::BadCredential(Credential::LeaseKey) => Code::PermissionDenied,
     }
@@ -138,8 +139,8 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
         return CallError::Unreachable(chain(status));
     }
 
-    // A proxy's HTTP 404 arrives as this code too, so it is no refusal. Another server, or a later
-    // try, may know the call.
+    // Our own `UNKNOWN_METHOD` has details, and was handled above. A bare UNIMPLEMENTED may also be a proxy's HTTP 404,
+    // so it is not treated as a refusal. Another server, or a later attempt, may know the call.
     if status.code() == Code::Unimplemented {
         let what =
             "the other end does not know this call: a proxy, another service's port, or another version of Leasehold";

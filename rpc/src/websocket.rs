@@ -1,6 +1,6 @@
 //! Finds the ends of WebSocket frames in a stream of bytes (RFC 6455, section 5.2).
 //!
-//! Whoever passes such a stream on may insert a close frame only between two frames.
+//! A proxy that forwards such a stream needs this, because it may insert a close frame only between two frames.
 
 /// The opcode of a close frame.
 const CLOSE: u8 = 8;
@@ -27,14 +27,15 @@ impl Frames {
         self.header.is_empty() && self.payload_left == 0
     }
 
-    /// Passes over all of `bytes`.
+    /// Advances the position past all of `bytes`.
     pub fn pass(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             bytes = &bytes[self.advance(bytes)..];
         }
     }
 
-    /// Passes over the start of `bytes` that belongs to the frame under way, and returns its length.
+    /// Advances the position to the end of the frame under way, or to the end of `bytes` if that comes first. Returns
+    /// the number of bytes consumed.
     pub fn finish(&mut self, bytes: &[u8]) -> usize {
         let mut passed = 0;
         while passed < bytes.len() && !self.is_between() {
@@ -43,7 +44,8 @@ impl Frames {
         passed
     }
 
-    /// Passes over one or more of `bytes`, all of one frame, and returns how many. `bytes` must not be empty.
+    /// Advances the position by at least one byte, but never past the end of a frame. Returns the number of bytes
+    /// consumed. `bytes` must not be empty.
     pub fn advance(&mut self, bytes: &[u8]) -> usize {
         if self.payload_left > 0 {
             let passed = bytes.len().min(self.payload_left.try_into().unwrap_or(usize::MAX));

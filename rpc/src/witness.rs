@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tonic::{Code, Status};
 
-/// The most connections that are kept: enough for three lists of five.
+/// The most connections that are kept: enough for three different lists of five witnesses each.
 const MAX_CHANNELS: usize = 15;
 
 /// Witnesses, as executors and leaders see them. The caller bounds the time of each call.
@@ -115,7 +115,8 @@ impl ManagerDialer {
         shared.unwrap_or_else(|| self.dialer.dial(manager))
     }
 
-    /// `None` if a gateway chooses the manager that a connection leads to.
+    /// A new client for calls to witnesses. It is `None` if connections go through a gateway, because the gateway then
+    /// chooses the manager, and a witness must be called at its own address.
     pub fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
         if !self.dialer.is_direct() {
             return None;

@@ -17,14 +17,15 @@ use tracing::Instrument;
 
 /// The least time that `on_lost` gets before the shard is released, even when the grace is used up.
 const LOST_NOTICE: Duration = Duration::from_millis(100);
-/// How long the release of a shard waits for the guards of `LeaseExt::delay_release`, at most.
+/// After an orderly hand-over, the release of the shard waits at most this long for the guards from
+/// `LeaseExt::delay_release` to be dropped.
 const LAST_WRITES: Duration = Duration::from_millis(500);
 
 /// One shard under one epoch, from the start of its load until it may be released.
 pub(crate) struct Assignment {
     pub(crate) lease: Lease,
-    /// Whether the load callback was called. The load sets `true` and a loss sets `false`, and the first one wins. So
-    /// `on_lost` is called only for a shard whose load has begun.
+    /// Whether the load callback was called. It is set only once: to `true` when the load begins, or to `false` if the
+    /// shard is lost before that. So `on_lost` is called only for a shard whose load has begun.
     begun: OnceLock<bool>,
     stage: Mutex<Stage>,
     pub(crate) began: Instant,
@@ -84,7 +85,8 @@ impl Assignment {
             timeout_at(Instant::now() + LAST_WRITES, lease.0.last_writes.join()).await.ok();
         }
 
-        // Give the running calls, the tasks and `on_lost` the rest of the grace, or a whole one if no hand-over began.
+        // Give the running calls, the tasks and `on_lost` time to end. During a hand-over they get the rest of its
+        // grace. If no hand-over began, they get a full grace from now.
         let now = Instant::now();
         let grace_ends = lease.0.revoked.get().copied().unwrap_or(now + host.grace);
         let deadline = grace_ends.max(now + LOST_NOTICE);
@@ -195,7 +197,8 @@ impl Assignment {
         }
     }
 
-    /// Tells the manager of a refusal, or the service of a loss.
+    /// If the service refused the shard, reports that to the manager. If the shard was lost after its load began, calls
+    /// `on_lost`.
     async fn announce<H: Handler>(&self, host: &Arc<Host<H>>, over: Over) {
         let lease = self.lease.clone();
         match over {

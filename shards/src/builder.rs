@@ -1,7 +1,7 @@
 //! The options for joining a cluster, and the steps from them to a running member.
 //!
-//! [`Builder`] only collects values. Starting checks them, takes what two processes must not share (the name and the
-//! identity file), and spawns the lease thread, which registers with a manager.
+//! [`Builder`] only collects values. Starting checks them, and then reserves the name and locks the identity file,
+//! because two processes must not share either. Finally it spawns the lease thread, which registers with a manager.
 //!
 //! A *unit* is the `shard-manager up` or `dev` that has started this process, if one has.
 
@@ -130,7 +130,8 @@ pub struct Builder {
     allowance_ppm: u32,
     identity_file: Option<PathBuf>,
     security: SecuritySettings,
-    /// The program's name, if it is not that of this process. The helper process of Python and Node.js sets it.
+    /// The name of the service's program, if that runs in another process. The helper process that holds the lease for
+    /// a Python or Node.js service sets it.
     program: Option<String>,
     /// The socket of the `up` or `dev` that has started the process.
     unit: Option<PathBuf>,
@@ -199,8 +200,8 @@ impl Builder {
         Self { calls_over_https, ..self }
     }
 
-    /// Where [`start_tunnelled`](Self::start_tunnelled) opens its tunnel: the gateways' tunnel addresses as `host:port`,
-    /// separated by commas, or one load balancer.
+    /// The gateways to which [`start_tunnelled`](Self::start_tunnelled) opens its tunnel. Give their tunnel addresses
+    /// as `host:port`, separated by commas, or the address of one load balancer.
     pub fn gateways(self, gateways: impl Display) -> Self {
         Self { gateways: Some(gateways.to_string()), ..self }
     }
@@ -227,8 +228,9 @@ impl Builder {
         Self { cluster: cluster.into(), ..self }
     }
 
-    /// The service that this executor belongs to: 1 to 128 letters, digits, `.`, `_` or `-`. A manager whose `cluster.service`
-    /// is another refuses it. Default: the program's file name.
+    /// The service that this executor belongs to: 1 to 128 letters, digits, `.`, `_` or `-`. If the manager's
+    /// `cluster.service` names a different service, the manager refuses this executor. Default: the program's file
+    /// name.
     pub fn service(self, service: impl Into<String>) -> Self {
         Self { service: Some(service.into()), ..self }
     }
@@ -275,8 +277,8 @@ impl Builder {
         Self { preparing: Limits { within, ..self.preparing }, ..self }
     }
 
-    /// How long [`start`](Self::start) tries to reach a manager, and waits for a predecessor that is leaving, 1 ms to 1 h.
-    /// Default: 60 s.
+    /// How long [`start`](Self::start) tries to reach a manager, 1 ms to 1 h. It also waits up to this long for an
+    /// earlier process with the same name or identity file to finish leaving. Default: 60 s.
     pub fn join_timeout(self, join_timeout: Duration) -> Self {
         Self { join_timeout, ..self }
     }
@@ -329,8 +331,9 @@ impl Builder {
     /// Registers with a manager and returns once the lease is live. Shards arrive in the background.
     ///
     /// # Errors
-    /// An option is wrong, the identity file cannot be used, the manager refuses, or none answers in time. Or a running
-    /// member with this name has the port, so that this process could not serve in its place.
+    /// An option is wrong, the identity file cannot be used, the manager refuses, or none answers in time. It also
+    /// fails if a running member with the same name still listens on the port. Registering would replace that member,
+    /// although this process could not serve.
     ///
     /// # Panics
     /// Outside a tokio runtime with timers.
@@ -346,8 +349,8 @@ impl Builder {
     /// an axum `Router`, through a tunnel, and returns once that is open. Callers send their requests to any gateway, with
     /// the key in the header `Leasehold-Key`.
     ///
-    /// It needs a [`name`](Self::name) and gateways. Keep the returned handle: the one that `routes` gets does not keep
-    /// the process in the cluster.
+    /// It needs a [`name`](Self::name) and gateways. Keep the returned `Shards`, because it keeps the process in the
+    /// cluster. The `Shards` that is passed to `routes` does not.
     ///
     /// # Errors
     /// As [`start`](Self::start), or no gateway accepts a tunnel within [`join_timeout`](Self::join_timeout).
@@ -455,8 +458,9 @@ impl Builder {
             return time;
         }
 
-        // A unit sets `stop_drain` to 20 % of its time to stop, and gives tasks 70 % of that time. The limit is not
-        // derived from the grace, because the Python and TypeScript packages prolong the grace.
+        // A unit sets `stop_drain` to 20 % of the time that it has for stopping, and gives tasks 70 % of that time. So
+        // tasks get 3.5 times `stop_drain`. This limit is not derived from the grace, because the Python and TypeScript
+        // packages prolong the grace.
         let unit_limit = self.stop_drain * 7 / 2;
         time.min(unit_limit.max(self.grace))
     }

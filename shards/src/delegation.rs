@@ -9,7 +9,8 @@ use crate::{Lease, Lost, Over, Refusal};
 use std::fmt;
 use std::sync::Arc;
 
-/// Keeps a shard from being released, whatever the grace, while another process may act on it. See [`Lease::delegate`].
+/// Keeps a shard from being released while another process may act on it, even after the grace has ended. See
+/// [`Lease::delegate`].
 pub struct Delegation {
     pub(crate) lease: Lease,
     pub(crate) _token: Arc<Token>,

@@ -22,10 +22,12 @@ pub enum Error {
     /// No manager accepted the registration in time. Trying again may help.
     #[error("{0}")]
     Unreachable(String),
-    /// The manager refused for good: another cluster, a wrong token or certificate, or a newer process with the same name.
+    /// The manager refused this process, and trying again will not help. The manager belongs to another cluster, the
+    /// token or certificate is wrong, or a newer process has taken this name.
     #[error("{0}")]
     Rejected(String),
-    /// The lease thread could not start, or stopped without handing over. Or signals cannot be handled.
+    /// Any other failure. For example, the lease thread could not start, it stopped without handing over, or the signal
+    /// handlers could not be installed.
     #[error("{0}")]
     Failed(String),
 }

@@ -145,7 +145,7 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
         let member = &self.0.host.member;
         Health {
             valid_for: member.lease_left(),
-            // Only a testkit has no `reach`, and a testkit always counts as having a leader.
+            // `reach` is `None` only in the testkit, which always counts as having a leader.
             has_leader: self.0.has_leader() || member.reach.is_none(),
             has_failed: lock(&member.failed).is_some(),
             heartbeat: member.heartbeats.delegated(),

@@ -21,21 +21,22 @@ const URL_PASSWORD_ADVICE: &str = "a password in the URL must be percent-encoded
 const NO_PASSWORD_ADVICE: &str =
     "no password was found: set PGPASSWORD, or name a passfile in PGPASSFILE or by passfile=FILE in the URL";
 
-/// How a database is reached, and what an error about that should say of it.
+/// A parsed database URL: the hosts to connect to, the connection settings, and advice for errors.
 #[derive(Clone)]
 pub(crate) struct Address {
     /// At least one host. They differ only in their name, port and password.
     pub hosts: Vec<Host>,
     /// What to check if the password is refused.
     pub password_advice: String,
-    /// How long connecting to one host may take, if the URL says.
+    /// How long connecting to one host may take. `None` if the URL does not set `connect_timeout`.
     pub connect_timeout: Option<Duration>,
-    /// The most sessions that objects keep, if the URL says.
+    /// The most sessions that the store of objects may keep open. `None` if the URL sets no such limit.
     pub max_sessions: Option<usize>,
     application_name: Option<String>,
 }
 
-/// Takes the password that stands before the host out of `base`, which has no parameters.
+/// Removes the password from the `USER:PASSWORD@` part of `base`, which is a URL without its parameters. Returns the
+/// remaining URL and the password.
 fn split_password(base: &str) -> Result<(String, Option<&str>), String> {
     let (scheme, rest) = base.split_once("://").unwrap_or(("", base));
 
@@ -53,7 +54,8 @@ fn split_password(base: &str) -> Result<(String, Option<&str>), String> {
     let place = &rest[at + 1..];
     let Some((user, password)) = login.split_once(':') else { return Ok((base.to_owned(), None)) };
     if login.contains('/') {
-        // Part of a password would be taken for the host or the database, which errors quote.
+        // The / may be part of the password. A piece of the password would then be parsed as the host or the database,
+        // and error messages quote those.
         return Err(format!("it has a / before its last @; {ENCODE}"));
     }
     Ok((format!("{scheme}://{user}@{place}"), Some(password).filter(|it| !it.is_empty())))
@@ -61,7 +63,7 @@ fn split_password(base: &str) -> Result<(String, Option<&str>), String> {
 
 /// One URL for each host of `base`, which has no parameters.
 fn one_per_host(base: &str) -> Result<Vec<String>, String> {
-    // The hosts stand after the scheme and any login, and before the database.
+    // The hosts come after the scheme and any login, and before the database.
     let start = base.find("://").map_or(0, |at| at + 3);
     let end = base[start..].find('/').map_or(base.len(), |at| start + at);
     let start = base[start..end].rfind('@').map_or(start, |at| start + at + 1);
@@ -130,7 +132,7 @@ fn with_host(driver: PgConnectOptions, name: &str) -> Result<PgConnectOptions, S
         return Ok(driver.socket(name));
     }
     match name.rsplit_once(':') {
-        // The colons of an IPv6 address are not followed by a port.
+        // In an IPv6 address without brackets, the last colon is part of the address, and does not begin a port.
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => with_port(driver.host(host), port),
         Some(_) | None => Ok(driver.host(name)),
     }
@@ -174,7 +176,8 @@ impl Address {
             let mut address = Self::parse(&url)?;
             let name = address.application_name.as_ref().unwrap_or(&application);
             for Host { driver, .. } in &mut address.hosts {
-                // Poolers in session mode take no other parameters at the start of a session than the common ones.
+                // Poolers in session mode accept only the common startup parameters, so do not send
+                // `extra_float_digits`.
                 *driver = driver.clone().application_name(name).extra_float_digits(None).disable_statement_logging();
             }
             Ok(address)

@@ -5,7 +5,7 @@ use super::durability::WAITS_FOR_REPLICA;
 use super::session::fetch_as_login;
 use sqlx::postgres::PgConnection;
 
-/// When a row of `pg_stat_activity` began, in µs since 1970.
+/// SQL for the start time of the backend in a row of `pg_stat_activity`, in µs since 1970.
 const BEGAN: &str = "(extract(epoch FROM backend_start) * 1000000)::bigint";
 
 /// Identifies the server's process for one session.
@@ -81,8 +81,8 @@ impl Backend {
 
     /// Selects `value` from this backend's row in `pg_stat_activity`, or returns `None` if the backend has ended.
     ///
-    /// It also counts as ended if a pooler has given it to the session `other`, because its last statement is over
-    /// then.
+    /// A pooler may have given this backend to the connection `other`. The backend then counts as ended too, because
+    /// its earlier statement must have finished.
     async fn select(self, value: &str, other: &mut PgConnection) -> sqlx::Result<Option<Option<bool>>> {
         let Self { process, began, .. } = self;
         let query = format!(

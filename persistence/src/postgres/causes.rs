@@ -10,7 +10,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Poolers have one SQLSTATE for all their errors, so only the text tells. These are PgBouncer's and Supavisor's.
+/// The messages with which PgBouncer and Supavisor report that they are full. A pooler uses one SQLSTATE for all its
+/// errors, so only the text identifies the error.
 const POOLER_FULL: [&str; 5] = [
     "no more connections allowed",
     "client connections exceeded",
@@ -43,7 +44,7 @@ pub(crate) fn cause_of(failed: &Failed) -> Option<Cause> {
 
 /// The one cause to report for the failures of several hosts.
 ///
-/// It is normal that all hosts but one are read-only, so that is the cause only if all are.
+/// Normally every host except the primary is read-only. So `ReadOnly` is reported only if all hosts are read-only.
 pub(crate) fn cause_of_all(hosts: &[Option<Cause>]) -> Option<Cause> {
     let others = hosts.iter().copied().filter(|cause| *cause != Some(Cause::ReadOnly));
     others.max().unwrap_or(Some(Cause::ReadOnly))
@@ -52,7 +53,8 @@ pub(crate) fn cause_of_all(hosts: &[Option<Cause>]) -> Option<Cause> {
 /// Finds a session whose lock keeps one of our tables from being written. A session that still waits for such a lock
 /// counts too, because writes queue behind it.
 ///
-/// A transaction that is known to be younger than two seconds does not count. Neither does autovacuum, which yields.
+/// A transaction that is known to be younger than two seconds does not count. Neither does autovacuum, which gives up
+/// its lock when another session needs it.
 pub(crate) async fn find_lock(connection: &mut PgConnection) -> sqlx::Result<Option<Failed>> {
     const FIND: &str = "SELECT pid, nspname || '.' || relname FROM pg_locks JOIN pg_stat_activity USING (pid) \
          JOIN pg_class ON pg_class.oid = relation JOIN pg_namespace ON pg_namespace.oid = relnamespace \

@@ -7,7 +7,8 @@ use std::env;
 /// The files that libpq looks for in `~/.postgresql`.
 const DEFAULT_FILES: [&str; 4] = ["root.crt", "root.crl", "postgresql.crt", "postgresql.key"];
 
-/// It has no `Debug`, because a variable may hold a password.
+/// A copy of the variables and files that supply defaults for a URL. It has no `Debug`, because a variable may hold a
+/// password.
 #[derive(Default)]
 pub(super) struct Environment {
     /// The environment variables whose names begin with `PG`.

@@ -54,7 +54,7 @@ pub(crate) enum Failed {
     Authentication(Arc<sqlx::Error>),
     /// No answer came for this long.
     Silent(Duration),
-    /// No host is the primary. It has the reason for each host, and their common cause.
+    /// No host is the primary. The fields are the reason for each host, and the one cause to report for all of them.
     NoPrimary(Vec<String>, Option<Cause>),
     /// One of our own checks has found this cause. The text is the evidence.
     Found(Cause, String),
@@ -114,8 +114,8 @@ pub(super) fn is_failed_authentication(error: &sqlx::Error) -> bool {
     };
     match said.code() {
         WRONG_PASSWORD => true,
-        // These codes have other causes too, and PgBouncer uses 08P01 for all its errors. PostgreSQL may translate its
-        // message, but it also names the routine that has failed.
+        // These codes have other causes too, and PgBouncer uses 08P01 for all its errors. So the message is checked as
+        // well. PostgreSQL may translate its message, so the name of the routine that failed is also accepted.
         NOT_AUTHORIZED | "08P01" => {
             said.routine() == Some("auth_failed") || said.message().to_lowercase().contains("authentication failed")
         }
@@ -132,7 +132,8 @@ pub(crate) fn is_full(failed: &Failed) -> bool {
 pub(super) fn is_tls(failed: &Failed) -> bool {
     match failed {
         Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)) => true,
-        // The TLS library reports a problem with the server in this way. No other step of connecting uses this kind.
+        // The TLS library reports a problem with the server as an I/O error of the kind `InvalidData`. No other step of
+        // connecting uses that kind.
         Failed::Sql(sqlx::Error::Io(why)) => why.kind() == ErrorKind::InvalidData,
         Failed::Sql(_) | Failed::Authentication(_) | Failed::Silent(_) | Failed::NoPrimary(..) | Failed::Found(..) => {
             false
@@ -147,7 +148,7 @@ pub(crate) fn refused(failed: &Failed) -> bool {
     error.try_downcast_ref::<PgDatabaseError>().is_some_and(|error| matches!(error.severity(), PgSeverity::Error))
 }
 
-/// Whether the server refused a statement for its load: a deadlock, a lack of resources, a lock timeout or a
+/// Whether the server refused a statement because of load: a deadlock, a lack of resources, a lock timeout or a
 /// cancellation.
 pub(crate) fn is_transient(failed: &Failed) -> bool {
     refused(failed)
@@ -159,8 +160,8 @@ pub(crate) fn hit_read_only(failed: &Failed) -> bool {
     code(failed) == Some(READ_ONLY)
 }
 
-/// Whether a session may be used again after `answer`. A read-only one may not, because a new one may reach the
-/// primary.
+/// Whether a session may be used again after `answer`. A read-only session is not used again, because a new session may
+/// reach the primary. Neither is a session that a pooler shares with other clients.
 pub(crate) fn keeps_session<T>(answer: &Result<T, Failed>) -> bool {
     answer.as_ref().err().is_none_or(|failed| {
         refused(failed) && !matches!(cause_of(failed), Some(Cause::ReadOnly | Cause::TransactionMode))

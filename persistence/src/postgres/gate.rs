@@ -1,9 +1,9 @@
 //! Paces the logins that a host has refused.
 //!
-//! Providers block an address after a few failed logins, and each further one prolongs the block. A process logs in
+//! Providers block an address after a few failed logins, and each further failure prolongs the block. A process logs in
 //! from many places: pools, elections and probes, each with its own retries. So all logins of a process pass this one
-//! gate. After a refusal it lets one through after each pause, and answers the others with that refusal. Changed
-//! credentials pass at once.
+//! gate. After a refusal, the gate lets a single login through at the end of each pause. All other logins fail with the
+//! remembered refusal, without reaching the host. Changed credentials pass at once.
 
 use super::error::{Failed, is_failed_authentication};
 use super::host::Host;
@@ -19,7 +19,8 @@ use tokio::time::Instant;
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(120);
-/// The most refusals that are remembered. Those of credentials that were replaced are dropped first.
+/// The most refusals that are remembered. The least recently used one is dropped first. That is usually the refusal of
+/// credentials that have since been replaced.
 const MAX_REFUSALS: usize = 256;
 
 /// The gate is global, because a host counts the logins of all stores together, and the stores share nothing else.
@@ -101,7 +102,8 @@ impl Gate {
         }
     }
 
-    /// Fails if `credentials` must wait. Otherwise it returns their retry, or `None` if they were not refused.
+    /// Fails if `credentials` must wait. Otherwise the login may proceed. The result is a `Retry` if the credentials
+    /// were refused before, and `None` if they were not.
     fn admit(&self, credentials: &Credentials) -> Result<Option<Retry<'_>>, Failed> {
         let mut refusals = self.refusals();
         let Some(refusal) = refusals.get_mut(credentials) else { return Ok(None) };

@@ -1,20 +1,21 @@
 //! Decides when an elastic pool opens another session: when its callers have waited too long, and the server has room.
 //!
-//! An elastic pool always may have one session. Any further one is an *extra* session, which it closes again when that
-//! is idle or the server runs short of connections.
+//! An elastic pool may always have one session. Any further session is an *extra* session. The pool closes an extra
+//! session that stays idle, or when the server runs short of connections.
 
 use sqlx::postgres::PgConnection;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The connections that extra sessions leave free: four for a unit that starts, and two for commands.
+/// An extra session is kept only if this many connections remain free at the server. Four are meant for a Leasehold
+/// process that is starting, and two for an operator's commands.
 const HEADROOM: i32 = 6;
 /// How long callers may wait within each [`WINDOW`] before a session is added.
 const PATIENCE: Duration = Duration::from_millis(50);
 const WINDOW: Duration = Duration::from_secs(1);
-/// The pause after the server had no room, or gave no session.
+/// How long the pool stops growing after the server had no room, or after a new session could not be opened.
 const PAUSE: Duration = Duration::from_secs(5);
-/// How often the room is checked while there are extra sessions.
+/// How often a pool with extra sessions checks that the server still has enough free connections.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// An extra session that is idle for so long is closed.
 pub(super) const IDLE_FOR: Duration = Duration::from_secs(10);
@@ -60,7 +61,7 @@ impl Growth {
         self.waited += waited;
     }
 
-    /// Counts the callers' waits from zero again, as it must when a session is added.
+    /// Resets the time that callers have waited to zero. The pool must call this whenever it adds a session.
     pub fn begin_window(&mut self, now: Instant) {
         self.window_began = now;
         self.waited = Duration::ZERO;
@@ -80,7 +81,8 @@ impl Growth {
     }
 }
 
-/// Whether [`HEADROOM`] and `reserve` are left under the limits of the server, the database and the role.
+/// Whether at least [`HEADROOM`] plus `reserve` connections are still free. The server, the database and the role each
+/// have a connection limit, and the tightest one counts.
 pub(super) async fn has_room(connection: &mut PgConnection, reserve: u32) -> sqlx::Result<bool> {
     const ROOM: &str = "SELECT $1 <= least( \
              current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \

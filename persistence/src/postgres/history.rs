@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 #[derive(Default)]
 pub(crate) struct History {
-    /// The timeline of this process's grants, and the era of the last one that was read.
+    /// A receiver for the timeline of this process's latest grant, and the era that `granted` last saw in it.
     grants: Mutex<Option<(watch::Receiver<Option<Timeline>>, u32)>>,
     /// [`Backend::started`] of the newest session.
     newest: AtomicI64,
@@ -28,8 +28,8 @@ impl History {
 
     /// The timeline of the last grant.
     ///
-    /// A new era means that an operator has given up the server which `primary` remembers, so `primary` then forgets
-    /// it.
+    /// The *era* rises when an operator accepts an earlier timeline. The server with the later timeline, which
+    /// `primary` remembers, has then been abandoned. So a new era makes `primary` forget that server.
     pub(super) fn granted(&self, primary: &Primary) -> Option<Timeline> {
         let mut grants = self.grants.lock().unwrap_or_else(abort_or_recover);
         let (grants, last_era) = grants.as_mut()?;

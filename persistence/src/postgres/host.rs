@@ -14,7 +14,8 @@ use std::sync::{Arc, Once};
 pub(crate) struct Host {
     pub driver: PgConnectOptions,
     pub(super) relay: Relay,
-    /// Set for a connection whose statements must all run on one session of a pooler.
+    /// Set for a connection through a pooler. The claim ensures that all its statements run on the same server session
+    /// (see the module `pooler`).
     pub(super) claim: Option<Arc<Claim>>,
 }
 

@@ -7,8 +7,8 @@ use leasehold_model::unit::{PASSWORD_ADVICE, PASSWORD_REFUSED};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// For each host, whether it has refused the password. A refusal stays until a login succeeds or the credentials
-/// change. An acceptance stays only until a login fails.
+/// For each host, whether it has refused the password (`true`) or accepted it (`false`). A refusal is kept until a
+/// login succeeds or the credentials change. An acceptance is dropped as soon as a login fails for any reason.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Logins(Arc<Mutex<BTreeMap<String, bool>>>);
 

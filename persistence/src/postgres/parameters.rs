@@ -42,8 +42,10 @@ const OURS: [&str; 25] = [
 ];
 /// The parameters that are passed on to the driver.
 const DRIVERS: [&str; 3] = ["user", "dbname", "options"];
-/// The parameters that are accepted only with values which every connection of ours satisfies. Each has its name, its
-/// environment variable if ignoring that would be less safe, and those values.
+/// Parameters that change nothing here. They are accepted only with values that all our connections satisfy anyway.
+///
+/// Each entry has the name, the environment variable, and the accepted values. The variable is listed only if ignoring
+/// it would make a connection less safe.
 const FIXED: [(&str, Option<&str>, &[&str]); 5] = [
     ("target_session_attrs", Some("PGTARGETSESSIONATTRS"), &["read-write", "primary", "any", "prefer-standby"]),
     ("gssencmode", Some("PGGSSENCMODE"), &["disable", "prefer"]),
@@ -60,7 +62,7 @@ const MAX_PROBES: u32 = 127;
 pub(super) const ENCODE: &str =
     "percent-encode special characters: in a password write %3F for ?, %2F for /, %40 for @, %26 for & and %25 for %";
 
-/// A value, and the parameter or the variable that has it.
+/// A value, with the name of the URL parameter or environment variable that it came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub name: &'static str,
@@ -112,7 +114,8 @@ impl<'a> Parameters<'a> {
     /// Refuses the settings that no connection of ours can meet.
     fn refuse_unmet(&self) -> Result<(), String> {
         for (key, variable, accepted) in FIXED {
-            // Without a variable, the setting says nothing about safety, and only the URL's value is checked.
+            // A setting that `FIXED` lists without a variable does not affect safety, so only the URL's value is
+            // checked.
             if variable.is_some() || self.text(key)?.is_some() {
                 self.choice(key, variable.unwrap_or_default(), accepted)?;
             }
@@ -158,7 +161,8 @@ impl<'a> Parameters<'a> {
         }
     }
 
-    /// The value of `key`, or else of `variable`. An empty `key` turns the variable off.
+    /// The value of `key` in the URL, with `inherited` as the fallback. If the URL gives `key` an empty value, the
+    /// result is `None`, and the fallback is not used.
     pub fn setting(&self, key: &'static str, variable: &'static str) -> Result<Option<Setting>, String> {
         if self.raw(key).is_none() {
             return Ok(self.inherited(key, variable));
@@ -166,8 +170,8 @@ impl<'a> Parameters<'a> {
         Ok(self.text(key)?.map(|value| Setting { name: key, value }))
     }
 
-    /// The value of `key`, or else of `variable`, which must be `accepted`. An empty `key` leaves the variable in
-    /// force.
+    /// As `setting`, but the value must be one of `accepted`. Unlike there, an empty value in the URL does not turn off
+    /// the fallback.
     pub fn choice(
         &self,
         key: &'static str,
@@ -207,7 +211,7 @@ impl<'a> Parameters<'a> {
     /// The query of the URL that the driver reads.
     pub fn for_driver(&self) -> String {
         let drivers = self.pairs.iter().filter(|(key, _)| DRIVERS.contains(key));
-        // The driver takes a plus for a space, and a hash for the end.
+        // Escape `+` and `#`. The driver would read `+` as a space, and `#` as the end of the query.
         let drivers = drivers.map(|(key, value)| format!("&{key}={}", value.replace('+', "%2B").replace('#', "%23")));
         // An empty password keeps the driver from reading passfiles. It would log any line that it cannot parse.
         format!("password={}", drivers.collect::<String>())

@@ -1,4 +1,5 @@
-//! libpq's passfile: `host:port:database:user:password` on each line, `*` for any, `\:` and `\\` in a field.
+//! Reads libpq's passfile. Each line is `host:port:database:user:password`. A `*` in one of the first four fields
+//! matches anything. Within a field, `\:` is a colon and `\\` is a backslash.
 //!
 //! The driver could read it too, but logs any line that it cannot parse, with the password in it.
 
@@ -9,7 +10,7 @@ use std::path::Path;
 /// The password of the first line that fits, if one does.
 ///
 /// # Errors
-/// Says, without showing any of it, why the file cannot be used.
+/// If the file cannot be used. The error gives the reason, and never quotes the file's content.
 pub(super) fn password(file: &File, connect: &PgConnectOptions) -> Result<Option<String>, Error> {
     let content = file.read()?;
     // Unlike libpq, this accepts a file that the group may read, because Kubernetes mounts secrets with that mode.

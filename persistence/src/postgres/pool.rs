@@ -1,7 +1,7 @@
 //! A pool of sessions, which it lends to one caller at a time.
 //!
 //! Reads and writes have pools of their own, so that neither waits for the other. A pair of *elastic* pools shares its
-//! sessions instead. It can work with a single one, and opens more only as [`growth`] allows.
+//! sessions instead. The pair can work with a single session, and opens more only as [`growth`] allows.
 //!
 //! A pool lends only sessions that are on the current primary, as far as it can tell. A session whose statement got no
 //! answer is *lost*: the statement may still commit, so the session must be ended at the server.
@@ -67,9 +67,10 @@ struct Member {
     session: Session,
     backend: Backend,
     used: Instant,
-    /// [`Server::read_only_sessions`] before this one was last checked.
+    /// The value of [`Server::read_only_sessions`] just before this session was last checked. If that count has risen
+    /// since, the session must be checked again.
     checked_after: u64,
-    /// The grant with which its timeline was compared last.
+    /// The timeline of the lease grant against which this session was last checked.
     granted: Option<Timeline>,
     _counted: Counted,
 }
@@ -149,7 +150,8 @@ impl Pool {
         pool.adopt(first).await.map(|()| pool)
     }
 
-    /// Two elastic pools that lend up to `sizes` sessions at a time. They start with the one session `first`.
+    /// Two elastic pools that share their sessions. `sizes` gives the most sessions that each pool lends at a time.
+    /// They start with the one session `first`.
     pub async fn open_elastic(
         server: &Arc<Server>,
         sizes: [usize; 2],
@@ -196,8 +198,8 @@ impl Pool {
         answer.map_err(|failed| self.server.unwritten(&self.server.place, &failed))
     }
 
-    /// Awaits a statement on the session of `backend`, for up to the statement timeout while it makes progress. It
-    /// sends and receives about `bytes`.
+    /// Awaits the answer to a statement that runs on `backend`. While the server is working on it, the wait may last
+    /// for the whole statement timeout. `bytes` is roughly how much the statement sends and receives.
     pub async fn await_answer<T>(
         &self,
         backend: Backend,
@@ -320,8 +322,8 @@ impl Pool {
                 self.close_later(member);
                 None
             }
-            // If the server refuses the query, the session stays. Such a server still refuses new sessions when it is
-            // full.
+            // If the server refuses the query, the session stays. The number of sessions is still bounded, because the
+            // server refuses new ones when it is full.
             _ => keeps_session(&has_room).then_some(member),
         }
     }
@@ -333,9 +335,9 @@ impl Pool {
 
     /// Returns an idle session if it may be lent, and otherwise drops it.
     async fn if_usable(&self, mut member: Member) -> Option<Member> {
-        // From time to time, close the extra sessions that are idle, or for which the server has no room. This waits
-        // while a session is being added: that one is counted but may yet be refused, and `member` would then be the
-        // last.
+        // From time to time, close the extra sessions that are idle, or for which the server has no room. Skip this
+        // while a session is being added. The new session is already counted but may still fail to open, so closing
+        // `member` could leave the pool with none.
         if let Some(growth) = &self.sessions.growth
             && let Ok(_alone) = self.sessions.adding.try_lock()
             && *self.sessions.count.borrow() > 1
@@ -347,7 +349,9 @@ impl Pool {
             member = self.if_room(member).boxed().await?;
         }
 
-        // A read does not fail on a read-only server. So a session is also checked after any other has found that out.
+        // A read does not fail on a read-only server. So a session that only reads would never notice that its server
+        // has become read-only. Therefore a session is also checked whenever another session has turned out to be
+        // read-only.
         let is_trusted = member.used.elapsed() < ASK_AFTER && member.checked_after == self.server.read_only_sessions();
         let granted = self.granted();
         if !is_trusted && self.check(&mut member).boxed().await.is_err() {
@@ -390,8 +394,8 @@ impl Pool {
             Member { session, backend, used: Instant::now(), checked_after: 0, granted: self.granted(), _counted };
         self.check(&mut member).await?;
 
-        // Only a binding grant can refuse a new session. Any other grant only makes the pool replace its older
-        // sessions.
+        // A grant's timeline is *binding* if it forbids grants on earlier timelines. Only then is a new session on an
+        // earlier timeline refused. Otherwise the grant only makes the pool replace its older sessions.
         let binding = member.granted.filter(|it| it.is_binding);
         history::check(&mut member.session, binding, server.timeouts().silence).await?;
 

@@ -20,12 +20,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often the check is repeated. With several idle sessions, a pooler may give us the same one by chance, but is
-/// unlikely to do so this often.
+/// How many times one check compares sessions. A pooler in transaction mode may give us the same session again by
+/// chance, but is unlikely to do so in every round.
 const ROUNDS: usize = 4;
 /// The pause after a check that has failed.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A claimed session has a setting of this name, followed by the number of its process.
+/// The prefix of the setting that marks a claimed session. The full name ends with the session's process id.
 const MARK: &str = "leasehold.session_";
 
 /// The error text for a statement that is not sent.
@@ -63,7 +63,8 @@ impl Pooler {
         Ok(())
     }
 
-    /// Suspects transaction mode, because a statement has met another session than its own. This revokes all claims.
+    /// Suspects transaction mode, because a statement has reached a different session from the one that its connection
+    /// uses. This revokes all claims.
     pub(super) fn suspect(&self) {
         let state = &mut *self.state();
         if state.suspected.replace(Instant::now()).is_none() {
@@ -75,7 +76,7 @@ impl Pooler {
         }
     }
 
-    /// SQL that takes our revoked sessions out of the pool.
+    /// SQL that ends the idle sessions of revoked claims, so that the pooler cannot give them to other clients.
     pub(super) fn end_revoked(&self) -> String {
         Backend::end_idle(&self.state().revoked)
     }
@@ -143,7 +144,8 @@ impl Claim {
     }
 }
 
-/// SQL that ends its own session if that has the settings and locks of another connection of ours, from any process.
+/// SQL that ends the session on which it runs, if that session is already marked. A marked session carries the settings
+/// and locks of another Leasehold connection, which may belong to any process.
 fn end_if_marked() -> String {
     format!(
         "DO $$ BEGIN IF current_setting('{MARK}' || pg_backend_pid(), true) = 'on' THEN \
@@ -214,9 +216,9 @@ impl Server {
         self.close(second).await;
 
         if seen.is_some() {
-            // The connection that has claimed the session which the pooler hands out first may keep getting that
-            // session, and so notice nothing. End the session if it is marked. The statement then fails, which is
-            // expected.
+            // A pooler may keep handing out the same session first. The connection that claimed this session would then
+            // keep getting it, and never notice the mode. So end the session if it is marked. That makes this statement
+            // fail, which is expected.
             within(limit, raw_sql(AssertSqlSafe(end_if_marked())).execute(first)).await.ok();
         }
         Ok(seen)
@@ -228,7 +230,7 @@ impl Server {
 async fn is_pooled(connection: &mut PgConnection, limit: Duration) -> Result<bool, Failed> {
     let ask = raw_sql("SELECT FROM pg_settings WHERE name = 'TimeZone' AND source <> 'client'");
     match within(limit, ask.fetch_all(connection)).await {
-        // If the server does not tell, assume a pooler. The guard does no harm without one.
+        // If the server refuses the query, assume a pooler. The relay's guard is harmless if there is no pooler.
         Err(failed) if refused(&failed) => Ok(true),
         rows => Ok(!rows?.is_empty()),
     }

@@ -25,7 +25,7 @@ const OTHERS_WITHIN: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     ReadOnly,
-    /// It accepts writes. This has its timeline, unless it refuses to tell that.
+    /// The server accepts writes. The value is its timeline, or `None` if the server refuses to report it.
     Writable(Option<u32>),
 }
 
@@ -102,8 +102,8 @@ impl Primary {
             }
         }
 
-        // A refused login is final only if every host has answered. A replica may refuse one that the absent primary
-        // accepts.
+        // Report a refused login as a misconfiguration only if no other host is down. The host that is down may be the
+        // primary, and it may accept a login that a replica refuses.
         if let Some(failed) = misconfigured
             && !is_outage
         {
@@ -132,7 +132,8 @@ impl Primary {
             self.record(&endpoint, None);
         }
 
-        // A full pooler accepts the login at once, and then lets the first request wait. A slow server is slow at both.
+        // A full pooler accepts the login at once, and then lets the first request wait. A slow server is slow at the
+        // login too. So if the ping times out after a quick login, report a full pooler.
         let mut connection = connection?;
         match within(limit.saturating_sub(began.elapsed()), connection.ping()).await {
             Ok(()) => Ok(Session { connection, endpoint, timeline: None }),
@@ -157,7 +158,7 @@ impl Primary {
         Ok(Role::Writable(timeline))
     }
 
-    /// Records the timeline of a host, or with `None` that it is not known to accept writes.
+    /// Records the timeline of a host. `None` means that the host is not known to accept writes on any timeline.
     ///
     /// Another host replaces the remembered one only with a later timeline. The remembered host's own answer always
     /// counts, because its timeline may go down after `pg_upgrade` or a restore.
@@ -174,7 +175,7 @@ impl Primary {
         self.latest.send_replace(None);
     }
 
-    /// Says which server has replaced the one on `timeline`, if any has.
+    /// If a server has accepted writes on a later timeline than `timeline`, returns a message that names that server.
     pub fn replaced(&self, timeline: Option<u32>) -> Option<String> {
         let own = timeline?;
         let latest = self.latest.borrow();

@@ -1,4 +1,5 @@
-//! Tells a slow statement from one whose answer is lost, by asking the server whether it is still working on it.
+//! Distinguishes a slow statement from one whose answer is lost, by asking the server whether it is still working on
+//! it.
 //!
 //! A slow statement gets the whole statement timeout. One whose answer is lost is given up after [`Timeouts::silence`],
 //! so that its caller still has time to look up the outcome.
@@ -8,11 +9,12 @@ use super::{Failed, Server, Timeouts};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Transferring this many bytes may take the whole statement timeout, and the server shows no progress meanwhile.
+/// While a statement's data is in transit, the server does not show the statement as running. So the transfer gets
+/// extra time, in proportion to its size. At this size, the extra time reaches its maximum: one statement timeout.
 const LARGE_BYTES: u32 = 1 << 20;
 /// How long asking the server about a statement may take, on a new session.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// How long after the statement timeout the server's own error is waited for.
+/// How much longer than the statement timeout to wait, so that the server's own timeout error can arrive.
 const ERROR_WITHIN: Duration = Duration::from_secs(1);
 
 /// How long a statement that sends and receives `bytes` may stay unanswered before the server is asked about it.

@@ -23,12 +23,13 @@ pub(crate) const MANAGER: Pace = Pace { ask: Duration::from_millis(200), reconne
 /// Executors ask less often, because there may be many of them, and their grants also tell them of a promotion.
 pub(crate) const EXECUTOR: Pace = Pace { ask: Duration::from_millis(500), reconnect: Duration::from_secs(30) };
 
-/// How much longer a standby waits before it reconnects, while it has a stream from the leader.
+/// A standby manager waits this much longer before it reconnects to a writable host, as long as it has a stream from
+/// the leader. The leader watches for promotions during that time.
 const RECONNECT_BESIDE_LEADER: Duration = Duration::from_secs(30);
-/// The pause before a host is tried again that could not be asked.
+/// The pause after an attempt to ask a host has failed.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// How often to reconnect to a host that refuses to tell its timeline. It is seldom, because the server logs each
-/// refusal.
+/// How often to reconnect to a host that refuses to tell its timeline. The interval is long, because the server logs
+/// each refusal.
 const RECONNECT_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 
 /// Keeps [`Server::primary`] current until the returned tasks are dropped.

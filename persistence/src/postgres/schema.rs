@@ -24,8 +24,8 @@ pub(crate) struct Schema {
 pub(crate) struct TableGroup {
     /// The table that records its versions. Each group of a schema has its own.
     pub versions: &'static str,
-    /// Version, description and SQL, oldest first. A version before the first cannot be migrated. Never edit released
-    /// SQL.
+    /// Version, description and SQL, oldest first. Tables whose version is older than the first one listed here cannot
+    /// be migrated. Never edit released SQL.
     pub migrations: &'static [(i64, &'static str, &'static str)],
     /// The newest version that this build can use. It is above the last migration if the store raises the version
     /// itself.
@@ -89,8 +89,8 @@ impl TableGroup {
         }
     }
 
-    /// The SQL by which an administrator does what [`Self::prepare`] does, followed by `more`. It can be run twice if
-    /// the migrations can.
+    /// A SQL script with which an administrator can create the tables by hand, as [`Self::prepare`] would. `more` is
+    /// added after the migrations. The script is safe to run twice if the migrations are.
     pub fn script(&self, schema: &Schema, more: &str) -> String {
         let name = schema.name;
         let versions = self.versions;
@@ -163,7 +163,8 @@ pub(crate) async fn add_table(connection: &mut PgConnection, table: Table) -> sq
     Ok(())
 }
 
-/// Creates a schema unless it is there. Looks first, because even `IF NOT EXISTS` needs `CREATE` on the database.
+/// Creates a schema unless it is there. It checks for the schema first, because even `IF NOT EXISTS` needs the `CREATE`
+/// privilege on the database.
 async fn add_schema(connection: &mut PgConnection, Schema { name, lock }: &Schema) -> sqlx::Result<()> {
     const THERE: &str = "SELECT 1 WHERE to_regnamespace($1) IS NOT NULL";
     if query(THERE).bind(name).fetch_all(&mut *connection).await?.is_empty() {
@@ -175,8 +176,8 @@ async fn add_schema(connection: &mut PgConnection, Schema { name, lock }: &Schem
     Ok(())
 }
 
-/// Adds a nullable text column unless it is there. Looks first, because `ALTER TABLE` locks the table and is for its
-/// owner only.
+/// Adds a nullable text column unless it is there. It checks for the column first, because `ALTER TABLE` locks the
+/// table, and only the table's owner may run it.
 pub(crate) async fn add_text(
     connection: &mut PgConnection,
     table: &'static str,

@@ -86,7 +86,8 @@ fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Whether the server says that pg_hba.conf does not admit a connection with TLS. Only advice depends on these words.
+/// Whether the server's message says that pg_hba.conf does not admit a connection with TLS. Matching on text is
+/// acceptable here, because the result only selects the advice in an error.
 fn is_of_hba(failed: &Failed) -> bool {
     let message = failed.to_string();
     message.contains("pg_hba.conf") && message.contains("SSL")
@@ -133,7 +134,8 @@ impl Server {
         self.address.last().max_sessions
     }
 
-    /// A new session for statements that leave nothing behind, not even a prepared one. Others need [`Self::connect`].
+    /// A new session for statements that leave nothing behind, not even a prepared one. For all other statements, use
+    /// [`Self::connect`].
     pub async fn connect_briefly(&self) -> Result<Session, Failed> {
         self.pooler.allow()?;
         self.primary.connect(&self.address().await, self.timeouts().connect).await
@@ -201,7 +203,8 @@ impl Server {
         system.map(Option::unwrap_or_default).map_err(|failed| self.failure(&self.place, &failed))
     }
 
-    /// Whether no server on a later timeline is known to have replaced that of `session`.
+    /// Whether the server of `session` is still the primary, as far as we know. It is `false` once a server on a later
+    /// timeline has been seen.
     pub fn is_current(&self, session: &Session) -> bool {
         self.primary.replaced(session.timeline).is_none()
     }
@@ -227,8 +230,8 @@ impl Server {
 
 /// What failures mean.
 impl Server {
-    /// From now on [`Self::failure`] and [`Self::refused`] report every error of the server as an outage, which ends no
-    /// process.
+    /// From now on [`Self::failure`] and [`Self::refused`] report every error of the server as an outage. Callers then
+    /// retry, and the process keeps running.
     pub fn outlast_errors(&self) {
         self.outlasts_errors.store(true, Ordering::Relaxed);
     }
@@ -252,8 +255,8 @@ impl Server {
     /// Reports a failure at `place` as worth a retry, whatever its cause. A known cause is noted for `status`.
     pub fn outage(&self, place: &str, failed: &Failed) -> Error {
         if code(failed).is_some_and(|code| OF_ANOTHER_SESSION.contains(&code)) {
-            // The statement met another session. The relay's guard would have caught that, so this pooler was not
-            // recognized.
+            // The statement has reached a different session from its connection's own. The relay's guard would have
+            // caught that. So there is a pooler that was not recognized, and the connection has no guard.
             self.pooler.suspect();
         }
         if let Some(cause) = cause_of(failed) {

@@ -11,7 +11,8 @@ pub(crate) struct Session {
     pub connection: PgConnection,
     /// `HOST:PORT`, as the URL has it.
     pub endpoint: String,
-    /// The server's timeline, if it was asked for its role and told it.
+    /// The server's timeline. It is `None` until `Primary::role` has asked for it, and if the server refuses to report
+    /// it.
     pub timeline: Option<u32>,
 }
 
@@ -28,8 +29,8 @@ pub(crate) async fn is_read_only(connection: &mut PgConnection) -> sqlx::Result<
 
 /// The first row of `query`, which runs with the rights of the role that logged in.
 ///
-/// Sessions belong to that role. After `SET role`, they can neither see each other in `pg_stat_activity` nor end each
-/// other.
+/// A session belongs to the role that logged in. After a `SET role` to another role, our sessions can neither see each
+/// other in `pg_stat_activity` nor end each other.
 pub(crate) async fn fetch_as_login<T>(connection: &mut PgConnection, query: &str) -> sqlx::Result<Option<T>>
 where
     T: for<'r> FromRow<'r, PgRow>,

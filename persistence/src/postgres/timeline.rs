@@ -11,7 +11,8 @@ use std::time::Duration;
 const QUERIES: [&str; 2] = [
     // The file name of any position begins with the current timeline.
     "SELECT ('x' || left(pg_walfile_name('0/1'), 8))::bit(32)::bigint",
-    // A promotion sets the first number. The next checkpoint clears it and sets the second, so the order matters.
+    // A promotion sets the first number. The next checkpoint clears it and sets the second. So the numbers must be read
+    // in this order, or a checkpoint between the two reads could hide the new timeline.
     "SELECT greatest((pg_control_recovery()).min_recovery_end_timeline, (pg_control_checkpoint()).timeline_id)::bigint",
 ];
 

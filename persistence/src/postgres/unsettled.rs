@@ -32,8 +32,8 @@ impl<K: Eq + Hash + Send + 'static> Unsettled<K> {
         self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// Watches a lost session until it has ended. Until then its `keys` are unsettled, and it keeps any permit that it
-    /// has.
+    /// Watches a lost session until it has ended. Until then, its `keys` are unsettled. If the session still holds its
+    /// permit from the pool, the pool opens no replacement during that time.
     pub fn watch(self: &Arc<Self>, server: &Arc<Server>, lost: Lost, keys: HashSet<K>) {
         let session = lost.backend;
         self.lost().push((lost, keys));

@@ -11,7 +11,8 @@ use std::time::Duration;
 use std::{fmt, io};
 use tokio::time::Instant;
 
-/// A failure is repeated for a tenth of the time that it took, and at most for this long.
+/// After a failed attempt, further attempts get the same error for a while. That period is a tenth of the time that the
+/// failed attempt took, and at most this long.
 const MAX_REPEAT: Duration = Duration::from_millis(100);
 
 /// The connection attempts of one channel: the last failure, and until when it is repeated.

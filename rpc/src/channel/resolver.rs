@@ -2,7 +2,8 @@
 //! process off from its peers.
 //!
 //! Each new connection begins a look-up, and uses its answer if that comes quickly. Otherwise it uses the last
-//! addresses. Look-ups run on threads of their own, so one that outlasts its caller still serves the next.
+//! addresses. Look-ups run on threads of their own, so an answer that comes too late for one connection is still
+//! remembered for the next.
 //!
 //! A *kept* name, such as a manager's, is also looked up in the background at intervals. See [`KeptNames`].
 
@@ -258,7 +259,8 @@ impl State {
         }
 
         if self.names.len() >= MAX_NAMES {
-            // A name that is kept, dialled or looked up has further references, and must stay.
+            // A name must stay while it is kept, dialled or looked up. In each of these cases, something else holds a
+            // reference to it.
             let unused = self.names.iter().filter(|(_, (name, _))| Arc::strong_count(name) == 1);
             let full = || io::Error::other(format!("no DNS look-up of {host}: {MAX_NAMES} other names are in use"));
             let (oldest, _) = unused.min_by_key(|(_, (_, used))| *used).ok_or_else(full)?;

@@ -109,8 +109,11 @@ impl Future for Answer {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Answered> {
         let response = ready!(self.response.poll_unpin(cx))?;
-        // A server may answer the headers alone, before the transport has asked for the message.
-        // A tunnel's own failure arrives here too. Its status names the outcome, so this flag does not change it.
+        // An answer counts as proof of sending, because a server may answer after the request's headers, before the
+        // transport has read the message.
+        //
+        // A failure of the tunnel also arrives here as an answer, even if nothing was sent. Setting the flag is
+        // harmless then, because that answer's status states the outcome itself.
         if let Some(sent) = &self.sent {
             sent.set();
         }

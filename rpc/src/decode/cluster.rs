@@ -50,7 +50,7 @@ pub(super) fn route(wire: u32, epoch: u64, owners: usize) -> Decoded<Route> {
     Ok(if place % 2 == 0 { Route::Owned(at, ShardEpoch::owned(epoch)?) } else { Route::Releasing(at) })
 }
 
-/// `ExplainShard`. An absent shard is not taken for shard 0.
+/// `ExplainShard`. A missing shard is an error, and does not default to shard 0.
 pub(crate) fn shard(wire: wire::ExplainShardRequest) -> Decoded<ShardId> {
     any_shard(required("shard", wire.shard)?)
 }

@@ -58,8 +58,8 @@ fn required<T>(field: &str, value: Option<T>) -> Decoded<T> {
     value.ok_or_else(|| InvalidValue::new(field, "absent", "a value"))
 }
 
-/// A text of `1..=max` bytes. Control characters are refused, because it may be logged, or stored
-/// where NUL is not allowed.
+/// A text of `1..=max` bytes. Control characters are refused, because the text may be logged, and because some stores
+/// do not allow NUL.
 fn text(field: &str, value: String, max: usize) -> Decoded<String> {
     if (1..=max).contains(&value.len()) && !value.contains(char::is_control) {
         Ok(value)

@@ -29,7 +29,7 @@ pub(super) fn shards(field: &str, wire: Vec<u32>) -> Decoded<BTreeSet<ShardId>> 
     Ok(list(field, wire, any_shard)?.into_iter().collect())
 }
 
-/// An executor's progress. `claimed` is the number of shards in the claim that it comes with.
+/// An executor's progress. `claimed` is the number of shards that the executor says it holds, in the same message.
 pub(super) fn progress(wire: wire::Progress, claimed: usize) -> Decoded<Progress> {
     as_many("loading_ms", wire.loading_ms.len(), wire.loading_shards.len(), "loading shard")?;
     if !wire.totals.is_empty() {

@@ -68,7 +68,8 @@ pub(crate) fn presence(report: PresenceReport) -> wire::Presence {
     }
 }
 
-/// A routing table with its gateways, its tunnel records and its parked shards. Without any, it equals a plain table.
+/// A routing table with its gateways, its tunnel records and its parked shards. If it has none of these, the message is
+/// the same as for a plain table.
 pub(crate) fn routing(routing: &Routing) -> Option<wire::RoutingTable> {
     let members = (!routing.members.is_empty()).then(|| wire::Members {
         gateways: routing.members.gateways.iter().map(|(id, it)| gateway(id, it)).collect(),

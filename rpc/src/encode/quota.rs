@@ -8,7 +8,7 @@ use leasehold_model::quota::{
 };
 use std::time::Duration;
 
-/// Rounds up, so that whoever waits this long does not come too early.
+/// Converts to milliseconds, rounding up. A receiver that waits for this time then never retries too early.
 fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 
-/// One process, among all that this kernel has run since it booted.
+/// Identifies one process uniquely among all processes since the machine booted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub struct ProcessId {
@@ -60,8 +60,8 @@ impl ProcessId {
 
     /// Whether the process may still run in the PID namespace of this one. A frozen process may, and a zombie cannot.
     ///
-    /// Where a start time is unknown, any process with the same PID counts. `false` says nothing
-    /// about other namespaces.
+    /// If the start time is unknown, any process with the same PID counts as this one. A process that was recorded in
+    /// another PID namespace gives `false`, although it may still run there.
     #[must_use]
     pub fn may_run_here(&self) -> bool {
         let platform = Platform::current();

@@ -55,8 +55,8 @@ impl Identity {
             credential.present(request.headers_mut());
         }
 
-        // A relayed call carries the caller token too, because a gateway's credential does not
-        // count while it is reaped.
+        // A relayed call carries the caller token too, because the gateway's own credential may not be accepted. That
+        // happens while its membership has expired, until it has joined again.
         let caller_token = if relayed.is_some() { Some(&TokenKind::Caller) } else { None };
         for kind in rule.tokens().iter().chain(caller_token) {
             if let Some(value) = self.security.presented(*kind) {
@@ -86,7 +86,7 @@ impl CertificateRefused {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Protocol {
     Http1,
-    /// HTTP/2. A client with a certificate waits until this time to hear whether the server accepts it.
+    /// HTTP/2. A client with a certificate waits until this time to learn whether the server accepts the certificate.
     Http2(Instant),
 }
 
@@ -128,7 +128,7 @@ impl Security {
             return Err(refused);
         }
         let advice = match tls_error(&error) {
-            // Only a peer that answers in another protocol is dialled again, never one with a bad certificate.
+            // Fall back to a plain connection only if the peer does not speak TLS. A bad certificate never causes that.
             Some(rustls::Error::InvalidMessage(_)) if self.settings().transition => return reconnect.await,
             Some(rustls::Error::InvalidMessage(_)) => {
                 "; the peer does not speak TLS: set tls.cert_file there, or security.transition here"

@@ -4,7 +4,7 @@ use super::TokenKind;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::refusal::Credential;
 
-/// What a caller lacks. Each is gRPC `UNAUTHENTICATED` and HTTP 401.
+/// What a caller lacks. Each case is reported as gRPC `UNAUTHENTICATED` and HTTP 401.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Denied {
     /// The connection is plain.
@@ -46,7 +46,8 @@ impl From<Denied> for CallError {
         match denied {
             Denied::Tls => Self::Unreachable(denied.to_string()),
             Denied::Token(TokenKind::Admin) => Refusal::BadCredential(Credential::AdminToken).into(),
-            // These share a variant, because a new one would break programs that match `Credential` exhaustively.
+            // All three are reported as `JoinToken`, because a new variant would break programs that match `Credential`
+            // exhaustively.
             Denied::Certificate | Denied::Token(TokenKind::Join | TokenKind::Caller) => {
                 Refusal::BadCredential(Credential::JoinToken).into()
             }

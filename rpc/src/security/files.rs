@@ -13,8 +13,8 @@ pub(super) struct Watched<T> {
     files: Vec<File>,
     parse: Parse<T>,
     /// The contents that were last accepted, or why the last ones were refused. Changes are found by comparing
-    /// contents, because a swapped symbolic link or a restored file may keep its time. Refused contents are tried again
-    /// at each reload, because a certificate can become valid.
+    /// contents, because a swapped symbolic link or a restored file may keep its modification time. Refused contents
+    /// are tried again at each reload, because a certificate that is not valid yet becomes valid later.
     last_read: Mutex<Result<Vec<Content>, Error>>,
     current: RwLock<Arc<T>>,
 }

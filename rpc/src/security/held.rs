@@ -16,7 +16,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue};
 
 type LastFrame = fn() -> Result<Frame<Bytes>, Status>;
 
-/// The tokens that admitted a request. One that is still valid is enough.
+/// The tokens that admitted a request. The request may continue as long as at least one of them is still valid.
 #[derive(Clone, Default)]
 pub struct HeldTokens {
     security: Security,
@@ -44,7 +44,8 @@ impl HeldTokens {
         }
     }
 
-    /// Makes an HTTP body fail when the tokens are removed, so that nobody takes it for complete.
+    /// Makes an HTTP body fail when the tokens are removed, so that the receiver does not mistake the truncated body
+    /// for a complete one.
     #[must_use]
     pub fn guard(self, body: Body) -> Body {
         self.until_removed(body, || Err(Status::unauthenticated("the token was removed")))
@@ -70,7 +71,7 @@ struct Guarded {
     body: Body,
     /// Resolves when the tokens are removed. It is fused, so later polls are pending.
     removed: BoxFuture<'static, ()>,
-    /// Makes the frame that ends the body then.
+    /// Makes the last frame of the body, which is sent when the tokens are removed.
     last: LastFrame,
 }
 

@@ -92,8 +92,10 @@ impl Security {
     /// Reads the files, and reads them again every second until the last clone is dropped.
     ///
     /// # Errors
-    /// Names the setting whose file is unreadable or invalid, or that needs another setting. A certificate must be
-    /// valid now. Under mutual TLS, one that `tls.ca_file` vouches for must also be usable as a client's certificate.
+    /// A file is unreadable or invalid, or a setting needs another one that is missing. The error names the setting.
+    ///
+    /// This process's certificate must be valid now. Under mutual TLS, it must also be usable as a client certificate,
+    /// if it was issued by an authority in `tls.ca_file`.
     pub fn load(settings: &SecuritySettings) -> Result<Self, Error> {
         if !settings.is_set() {
             return Ok(Self::default());
@@ -196,8 +198,8 @@ impl Security {
         self.tokens(kind).is_some_and(|tokens| tokens.current().contains(token))
     }
 
-    /// A fingerprint of each current join token. Keep them in the managers' store only: a weak token
-    /// can be guessed from one.
+    /// A fingerprint of each current join token. Keep the fingerprints only in the managers' store, because a weak
+    /// token can be guessed from its fingerprint.
     #[must_use]
     pub fn join_token_fingerprints(&self, cluster: &ClusterName) -> Vec<String> {
         self.tokens(TokenKind::Join).map(|tokens| tokens.current().fingerprints(cluster.as_str())).unwrap_or_default()

@@ -1,7 +1,7 @@
 //! Checks this process's own certificate as its peers would.
 //!
-//! A certificate that they must refuse is an error at the start, and is not taken at a reload. One that only some peers
-//! may refuse gets a warning.
+//! If the peers would certainly refuse the certificate, that is an error at the start. At a reload, the old certificate
+//! stays in use instead. If only some peers may refuse it, that is a warning.
 
 use super::client::host;
 use super::tls::{CA_FILE, Tls};
@@ -28,8 +28,9 @@ impl Tls {
     pub(super) fn check(&self, settings: &SecuritySettings, peers: &[DialledBy]) -> Result<(), Error> {
         let Some(own) = &self.own else { return Ok(()) };
 
-        // If `tls.ca_file` does not vouch for our own certificate, it holds only the peers' authority. Their settings
-        // then differ from ours, so less can be checked.
+        // Our certificate may come from an authority that is not in `tls.ca_file`. That file then serves only to verify
+        // the peers, and they must verify us with a different file. We do not have their file, so fewer checks are
+        // possible.
         let same_authority = self.check_issuer().is_ok();
 
         let as_client = match own.check(Usage::Client, self.authorities.as_ref()) {
@@ -37,7 +38,7 @@ impl Tls {
             // Callers may trust a self-signed certificate. Members do not, which is checked below.
             Err(Fault::IsAuthority) => Ok(()),
             checked if settings.require_client_cert && same_authority => checked,
-            // Perhaps no peer asks for a client certificate.
+            // Other faults are tolerated, because it may be that no peer asks for a client certificate.
             Ok(()) | Err(_) => Ok(()),
         };
 
@@ -53,8 +54,8 @@ impl Tls {
         as_client.and_then(|()| peers.iter().try_for_each(as_server)).map_err(|fault| refused(own, &fault))
     }
 
-    /// Refuses a reloaded certificate for a fault that is only a warning at the start, unless
-    /// `current` has a fault too.
+    /// Refuses a reloaded certificate that is worse than `current`. Some faults cause only a warning at the start. At a
+    /// reload they are errors, unless `current` already fails a corresponding check.
     pub(super) fn check_no_worse_than(&self, current: &Self) -> Result<(), Error> {
         if current.check_as(Usage::Server).is_ok() {
             self.check_issuer()?;

@@ -13,8 +13,11 @@ use tokio_rustls::client::TlsStream;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Returns a connection for an HTTP/2 client, or the server's alert. At `until` it goes on without an answer: the link
-/// may be slow, or a proxy may wait for more.
+/// Waits for the server's first byte, and returns a connection for an HTTP/2 client. If the server refuses the
+/// certificate, its TLS alert is the error.
+///
+/// If nothing has arrived by `until`, the connection is returned anyway. The link may only be slow, or a proxy may be
+/// waiting for more bytes before it answers.
 pub(super) async fn await_acceptance(mut stream: TlsStream<Box<dyn Io>>, until: Instant) -> io::Result<Box<dyn Io>> {
     let sent = async {
         stream.write_all(PREFACE).await?;

@@ -13,27 +13,28 @@ pub enum Role {
     Gateway,
 }
 
-/// Who may call a route. Each credential is demanded only where it is configured.
+/// Who may call a route. A credential is required only if the serving process is configured with that kind of
+/// credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// Anybody, also without a client certificate.
     Probe,
     /// Any client, without a token.
     Client,
-    /// Whoever has a join token or an admin token.
+    /// A client with a join token or an admin token.
     Reader,
-    /// Whoever has a join token.
+    /// A client with a join token. Such a client is called a *member*.
     Member,
     /// A member that also proves the executor's lease key. The route's handler checks the key.
     Lease,
-    /// Whoever has an admin token. Without `admin.token_file`, a member.
+    /// A client with an admin token. If `admin.token_file` is not set, a join token is required instead.
     Admin,
-    /// Whoever has a caller token.
+    /// A client with a caller token.
     Caller,
 }
 
 impl Rule {
-    /// The rule for a gRPC method or an HTTP route pattern. A secured process does not serve a route without one.
+    /// The rule for a gRPC method or an HTTP route pattern. A secured process does not serve a route that has no rule.
     #[must_use]
     pub fn of(role: Role, route: &str) -> Option<Self> {
         Some(match route {

@@ -94,8 +94,8 @@ fn provider() -> Arc<CryptoProvider> {
 
 fn server(identity: Arc<SingleCertAndKey>, clients: Option<Arc<RootCertStore>>) -> Result<Arc<ServerConfig>, Error> {
     let verifier = match clients {
-        // The handshake refuses an invalid certificate, but not a missing one, because health probes have none. The
-        // check of each route refuses that.
+        // The handshake refuses an invalid client certificate. It allows a missing one, because health probes have
+        // none. All other routes refuse a client without a certificate when they check access.
         Some(roots) => WebPkiClientVerifier::builder_with_provider(roots, provider())
             .allow_unauthenticated()
             .build()

@@ -17,7 +17,7 @@ impl Bound {
         Arc::new(Self { resource, limit, used: AtomicU32::new(0) })
     }
 
-    /// Takes a place until the slot is dropped.
+    /// Counts one more call against the bound, until the returned `Slot` is dropped.
     pub(super) fn take(self: &Arc<Self>) -> Result<Slot, Refusal> {
         let more = |used: u32| (used < self.limit).then_some(used + 1);
         match self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, more) {
@@ -31,7 +31,7 @@ impl Bound {
     }
 }
 
-/// One place under a bound.
+/// A permit for one call under a `Bound`. Dropping it frees the permit.
 #[derive(Debug)]
 #[must_use]
 pub(super) struct Slot(Arc<Bound>);

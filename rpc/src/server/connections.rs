@@ -3,8 +3,9 @@
 //! tonic runs each connection in a task of its own, and its graceful shutdown waits for all of them, even for one whose
 //! peer never sends anything. So each connection is wrapped in a [`Connection`] that can be cut.
 //!
-//! A connection is *silent* until its peer has sent the preface of HTTP/2. tonic pings only after that, so a connection
-//! that stays silent for too long fails by itself.
+//! A connection is *silent* until its peer has sent the preface of HTTP/2. tonic starts its pings only after the
+//! preface, so it would never close a silent connection. Therefore the wrapper has its own timer, which fails a
+//! connection that stays silent for too long.
 
 use futures::task::AtomicWaker;
 use leasehold_model::poison::abort_or_recover;

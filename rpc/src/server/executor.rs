@@ -57,8 +57,8 @@ impl ExecutorServer {
 struct Handlers {
     api: Arc<dyn ExecutorApi>,
     calls: Arc<Bound>,
-    /// Whether `AssignShards` is served. It is not on a tunnel, because the gateway could replay a push's
-    /// proof of the lease key.
+    /// Whether `AssignShards` is served. It is not served over a tunnel. A push carries the hash of the lease key as
+    /// proof that a manager sent it, and a gateway that saw this hash could replay it.
     takes_sets: bool,
 }
 

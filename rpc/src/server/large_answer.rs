@@ -1,4 +1,5 @@
-//! Encodes a large answer off the threads that serve connections. tonic encodes a message when its body is polled.
+//! Encodes a large answer off the threads that serve connections. tonic encodes a message when its body is polled, so
+//! this module polls the body on a background thread.
 
 use crate::blocking;
 use futures::FutureExt;
@@ -6,7 +7,8 @@ use http_body_util::BodyExt;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
 
-/// In the extensions of an answer with one message: how many executors that message lists.
+/// The number of executors that an answer lists, as a measure of its size. A handler puts this into the extensions of
+/// an answer that has a single message.
 #[derive(Clone, Copy)]
 pub(super) struct Lists(pub(super) usize);
 

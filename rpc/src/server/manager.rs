@@ -127,8 +127,8 @@ impl ManagerService for Handlers {
         answered(outcome, |grant| wire::RegisterResponse { grant: encode::grant(&grant) })
     }
 
-    // The calls to a witness wait for nothing, so they take no slot. Renewals that wait for the
-    // store cannot keep them out.
+    // The calls to a witness never wait, so they take no slot. They are therefore served even when all slots are held
+    // by renewals that wait for the store.
     async fn extend_lease(
         &self,
         request: Request<wire::ExtendLeaseRequest>,

@@ -18,7 +18,8 @@ type Answer<T> = Result<Response<T>, Status>;
 pub(super) struct Handlers {
     pub api: Arc<dyn Manager>,
     pub greeter: Option<Arc<dyn Greeter>>,
-    /// Beats have a bound of their own, so that other calls cannot cost a gateway its membership.
+    /// The bound for gateways' heartbeats and reachability reports. It is separate, so that a flood of other calls
+    /// cannot block a gateway's heartbeats and make its membership expire.
     pub beats: Arc<Bound>,
     pub calls: Arc<Bound>,
 }

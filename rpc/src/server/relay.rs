@@ -15,7 +15,8 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::metadata::MetadataMap;
 
-/// The methods that are relayed. `AssignShards` never is, because a gateway could replay its proof of the lease key.
+/// The methods that are relayed. `AssignShards` is never relayed. It carries the hash of the lease key as proof that a
+/// manager sent it, and a gateway could replay that hash.
 const METHODS: [&str; 4] = [
     "/leasehold.v1.AgentService/Invoke",
     "/leasehold.v1.AgentService/Delete",
@@ -70,8 +71,8 @@ impl RelayedCall {
         Ok(Self { executor, within, request })
     }
 
-    /// Sends the call once. It reads the whole answer, so that a caller that does not read
-    /// holds no place in the tunnel.
+    /// Sends the call once, and buffers the whole answer. Otherwise a caller that does not read its answer would keep
+    /// using one of the tunnel's limited number of calls.
     ///
     /// # Errors
     /// The tunnel is full or closed, or the outcome is unknown.

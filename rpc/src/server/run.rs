@@ -49,7 +49,8 @@ impl Common {
         }
     }
 
-    /// Resolves when the server begins to close. Streams must end then, or they would hold it open.
+    /// Resolves when the server begins to close. Streams must end then. Otherwise they would delay the shutdown until
+    /// the grace is over.
     pub(super) fn closing(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut closing = self.closing.subscribe();
         async move {
@@ -133,8 +134,8 @@ pub(super) fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<T
         loop {
             match listener.accept().await {
                 Ok((socket, _)) => {
-                    // Without TCP_NODELAY, a lone client gets its answers 40 ms late. This fails only on a
-                    // socket that is closed.
+                    // Without TCP_NODELAY, a lone client gets its answers 40 ms late. The error is ignored, because
+                    // setting it fails only on a closed socket.
                     let _ = socket.set_nodelay(true);
                     return Some((Ok(socket), listener));
                 }

@@ -1,7 +1,7 @@
 //! Turns tonic's errors for an unreadable request into the refusal `INVALID_FIELD`.
 //!
 //! Before any handler runs, tonic answers OUT_OF_RANGE for a message that is too large, RESOURCE_EXHAUSTED for one that
-//! unpacks to too much, and INTERNAL for bytes that it cannot decode. A client would take these for an unknown outcome,
+//! unpacks to too much, and INTERNAL for bytes that it cannot decode. A client would treat these as an unknown outcome,
 //! although nothing ran. They can be recognized because they lack the details that our handlers always add.
 //!
 //! Only the answer's headers are examined. A failure while an answer is written comes in the

@@ -8,7 +8,7 @@ use leasehold_model::refusal::{Credential, Mismatch, QuotaExhausted};
 use std::collections::{BTreeMap, HashMap};
 use std::str::FromStr;
 
-/// Every detail of a refusal, by name, as it stands in `ErrorInfo.metadata` and in `application/problem+json`. Texts
+/// Every detail of a refusal, by name, as it appears in `ErrorInfo.metadata` and in `application/problem+json`. Texts
 /// are cut to [`MAX_DETAIL`] bytes.
 #[must_use]
 pub fn details(refusal: &Refusal) -> BTreeMap<&'static str, String> {

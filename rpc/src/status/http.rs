@@ -4,8 +4,8 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::refusal::Credential;
 use std::time::Duration;
 
-/// The HTTP status of a refusal: 421 for a wrong owner, 503 and 429 (with `Retry-After`, [`retry_after_secs`]) where
-/// waiting helps.
+/// The HTTP status of a refusal. A wrong owner is 421. A refusal that may pass with time is 503 or 429, and
+/// [`retry_after_secs`] gives its `Retry-After`.
 #[must_use]
 pub const fn http_status(refusal: &Refusal) -> u16 {
     match refusal {
@@ -42,7 +42,7 @@ pub const fn http_status_of(error: &CallError) -> u16 {
     }
 }
 
-/// The value of `Retry-After`, in whole seconds and at least 1: present with each 503 and 429 and with nothing else.
+/// The value of `Retry-After`, in whole seconds and at least 1. It is `Some` exactly if the HTTP status is 503 or 429.
 #[must_use]
 pub fn retry_after_secs(error: &CallError) -> Option<u64> {
     if !matches!(http_status_of(error), 429 | 503) {

@@ -25,8 +25,8 @@ pub(super) fn continuing(mut body: Body, proceed: Continue) -> Body {
     Body::new(http_body_util::StreamBody::new(frames))
 }
 
-/// Answers a WebSocket's request over a connection in memory. Frameworks can upgrade only a
-/// connection that hyper serves.
+/// Passes a WebSocket request to the service over an in-memory HTTP/1.1 connection. That detour is needed because web
+/// frameworks can upgrade only a connection that hyper serves.
 pub(super) async fn upgrade(service: TunnelService, request: Request<Body>) -> Response<Body> {
     let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
     let answer = move |request: Request<Incoming>| (service.answer)(request.map(Body::new)).map(Ok::<_, Infallible>);

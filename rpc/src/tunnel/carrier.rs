@@ -18,7 +18,8 @@ use tonic::codegen::http::{HeaderMap, Response};
 
 /// In the request, the manager that the executor wants. In the answer, the one that it got.
 pub(super) const MANAGER: &str = "leasehold-manager";
-/// In the request, the index of the gateway's manager to try first if the wanted one is not among them.
+/// A request header with an index into the gateway's list of managers. If the wanted manager is not in that list, the
+/// gateway tries the manager at this index first.
 pub(super) const TURN: &str = "leasehold-manager-turn";
 
 /// The most connections that are carried at once. An agent executor needs one, and a service that uses the library two.
@@ -94,7 +95,8 @@ impl Carrier {
     }
 
     /// Whether the manager's process runs. The kernel accepts connections even for a frozen process. A running one
-    /// reacts to the preface of HTTP/2 by an answer or by hanging up, whether or not it uses TLS.
+    /// reacts to the preface of HTTP/2 either by answering or by closing the connection. That holds whether or not it
+    /// uses TLS.
     async fn responds(&self, index: usize) -> bool {
         let greet = async {
             let mut io = self.dial(index).await?;

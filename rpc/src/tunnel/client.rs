@@ -108,8 +108,8 @@ impl TunnelClient {
         self.status.subscribe()
     }
 
-    /// Serves `service` through a tunnel of whichever life `lives` holds. Returns when the sender of `lives` is gone
-    /// and the open calls have ended. Dropping the future cuts all tunnels.
+    /// Keeps a tunnel open for the executor's current life, which `lives` provides, and serves `service` through it.
+    /// Returns when the sender of `lives` is gone and the open calls have ended. Dropping the future cuts all tunnels.
     pub async fn run(mut self, mut lives: watch::Receiver<Option<TunnelLife>>, service: TunnelService) {
         let _names = self.dialer.keep_gateway_names(&self.gateways);
         while let Ok(Some(life)) = lives.wait_for(Option::is_some).await.map(|life| life.clone()) {
@@ -196,7 +196,8 @@ impl TunnelClient {
         }
     }
 
-    /// Dials until a gateway accepts a tunnel. For the time `hurry` the pauses stay short, and then they back off.
+    /// Dials until a gateway accepts a tunnel. Until `hurry` has passed, the pauses between attempts stay short. After
+    /// that they follow `backoff`.
     async fn open(&mut self, hello: &mut Hello, backoff: &mut Backoff, hurry: Duration) -> Connection {
         let began = Instant::now();
         loop {
@@ -280,8 +281,8 @@ async fn request_checks(lives: &mut watch::Receiver<Option<TunnelLife>>, signals
 async fn report_loss(executor: ExecutorId, signals: &Signals, status: &watch::Sender<TunnelStatus>) -> Infallible {
     let why = signals.ended.wait().await;
     if signals.asked_to_move.initialized() {
-        // A gateway that accepts the next tunnel closes this one at once, perhaps before its acceptance arrives. That
-        // is no loss, so give the acceptance time to arrive.
+        // If the same gateway accepts the next tunnel, it closes this one at once. The close may reach us before the
+        // acceptance does. That is not a loss, so wait briefly: this future is dropped once the next tunnel is open.
         sleep(MOVE_PAUSE).await;
     }
     status.send_modify(|status| {

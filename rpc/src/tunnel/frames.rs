@@ -63,8 +63,9 @@ async fn copy(mut body: Body, stream: &mut SendStream<Bytes>) -> Result<(), towe
     }
 }
 
-/// Sends `data`, but gives `h2` only what fits the flow-control window. If a dropped stream still waits for its window
-/// when the peer resets it, `h2` counts it as open for ever, and the tunnel can carry one call less.
+/// Sends `data`, but gives `h2` only what fits the flow-control window. Giving it more can leak a stream. Suppose that
+/// we drop a stream whose data still waits for the window, and the peer then resets it. `h2` counts that stream as open
+/// for ever, so the tunnel can carry one call less.
 async fn send_data(stream: &mut SendStream<Bytes>, mut data: Bytes, is_last: bool) -> Result<(), tower::BoxError> {
     while !data.is_empty() {
         stream.reserve_capacity(data.len());

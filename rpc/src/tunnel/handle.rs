@@ -114,7 +114,8 @@ impl Tunnel {
             proceed = None;
         }
 
-        // `h2` accepts a URI without an authority only under this version.
+        // The request is still sent as HTTP/2. But `h2` accepts a URI without an authority only if the request is
+        // labelled HTTP/1.1.
         head.version = Version::HTTP_11;
         let opened = self.0.sender.clone().send_request(Request::from_parts(head, ()), body.is_end_stream());
         let (mut response, stream) = opened.map_err(|error| self.not_sent(&error))?;

@@ -9,16 +9,16 @@ use tonic::codegen::http::{HeaderMap, Request};
 pub const FIELD: &str = "headers";
 /// Bytes of headers that every HTTP/2 peer accepts. Gateways before 0.1.3 accept no more.
 pub const MAX_ORDINARY: u32 = 16 * 1024;
-/// Bytes of the headers of a request from one gateway to another. nginx's default of 32 KiB fits,
-/// in up to 1,000 headers.
+/// The most bytes of headers in a request from one gateway to another. This fits the 32 KiB that nginx allows by
+/// default, even when they are spread over 1,000 headers.
 pub const MAX_RELAYED: u32 = 64 * 1024;
-/// The limit that a gateway's ports set, so as to receive [`MAX_RELAYED`]. Header compression can make rare bytes
-/// almost four times as long.
+/// The receive limit of a gateway's ports. It is four times [`MAX_RELAYED`], because HTTP/2 header compression can make
+/// rare bytes almost four times as long.
 pub const RECEIVED_BY_GATEWAY: u32 = 4 * MAX_RELAYED;
 /// Bytes of the headers of a request or an answer in a tunnel.
 pub(super) const MAX: u32 = 128 * 1024;
-/// The limit that a receiver sets, so as to receive [`MAX`]. Header compression can make rare bytes
-/// almost four times as long.
+/// The receive limit at both ends of a tunnel. It is four times [`MAX`], because HTTP/2 header compression can make
+/// rare bytes almost four times as long.
 pub(crate) const RECEIVED: u32 = 4 * MAX;
 /// Bytes that HTTP/2 counts for each header beside its name and value.
 const PER_HEADER: usize = 32;

@@ -54,7 +54,8 @@ const MOVE: &str = "leasehold-tunnel-move";
 pub struct Timing {
     /// The time between pings: 15 s. Two intervals without an answer end the tunnel.
     pub ping_interval: Duration,
-    /// How long a ping may take after a manager connection was lost, before another tunnel is opened: 2 s.
+    /// When the executor loses its connection to the manager, it checks the tunnel with a ping. If that ping is not
+    /// answered within this time, it opens another tunnel. The default is 2 s.
     pub check_deadline: Duration,
     /// The deadline of each step of dialling: 5 s. Name look-up, TCP and TLS are one step, and the upgrade another.
     pub step_deadline: Duration,
@@ -62,7 +63,7 @@ pub struct Timing {
     pub first_pause: Duration,
     /// The longest pause: 30 s.
     pub longest_pause: Duration,
-    /// A tunnel that lasted this long resets the pause: 30 s.
+    /// If a tunnel has lasted this long, the pause starts again from `first_pause`. The default is 30 s.
     pub stable_after: Duration,
 }
 

@@ -42,7 +42,8 @@ impl Proxy {
 
     fn parse(url: &str, exceptions: &str) -> Option<Self> {
         let uri: Uri = url.trim().parse().ok()?;
-        // A password with an unencoded `/`, `?` or `#` ends the authority early, and must not be taken for the host.
+        // A password with an unencoded `/`, `?` or `#` ends the authority early, so its first part would be parsed as
+        // the host. Refuse such a URL.
         if !matches!((uri.scheme_str(), uri.path()), (None | Some("http"), "" | "/")) || url.contains(['?', '#']) {
             return None;
         }
@@ -58,7 +59,7 @@ impl Proxy {
         &self.address
     }
 
-    /// Whether no entry of `NO_PROXY` covers `gateway`.
+    /// Whether `gateway` is reached through the proxy, which is the case unless `NO_PROXY` covers it.
     pub(crate) fn applies_to(&self, gateway: &Address) -> bool {
         let gateway = gateway.as_str().to_ascii_lowercase();
         let host = gateway.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']', '.']);

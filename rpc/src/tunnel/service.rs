@@ -76,8 +76,8 @@ pub(super) async fn handshake(io: Box<dyn Io>) -> io::Result<Connection> {
         .max_header_list_size(headers::RECEIVED)
         // The gateway's request to move needs a stream beside the calls.
         .max_concurrent_streams(MAX_CALLS + 1)
-        // This setting serves only as a signal to the gateway that `Expect: 100-continue` is answered.
-        // Older executors lack both.
+        // This setting serves only as a signal to the gateway that `Expect: 100-continue` is answered. Older executors
+        // neither enable this setting nor answer `Expect`.
         .enable_connect_protocol()
         .max_pending_accept_reset_streams(MAX_CANCELLED_UNSEEN)
         // `h2` limits how many streams it resets for errors. Late data of cancelled calls counts as such an error, and
@@ -152,8 +152,8 @@ async fn moved(signals: Arc<Signals>) -> Response<Body> {
     Response::default()
 }
 
-/// Sends the answer, and before it `100 Continue` if `proceed` is given. Drops the work if the gateway cancels the
-/// call or the tunnel ends.
+/// Sends the answer. If the signal `proceed` fires before the answer is ready, `100 Continue` is sent first. Drops the
+/// work if the gateway cancels the call or the tunnel ends.
 async fn respond(mut answer: Answer, mut reply: SendResponse<Bytes>, mut proceed: Option<Continue>) {
     let (mut head, mut body) = loop {
         tokio::select! {

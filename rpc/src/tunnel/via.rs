@@ -12,7 +12,8 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::time::{Duration, Instant};
 
-/// One address may be a load balancer with a dead gateway behind it, so a short list is tried more than once.
+/// The fewest attempts to reach a gateway. If there are fewer addresses, they are tried more than once, because an
+/// address may be a load balancer with one dead gateway behind it.
 const LEAST_ATTEMPTS: usize = 3;
 /// How long to wait for a manager to accept or refuse the certificate.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(1);
@@ -24,7 +25,8 @@ pub(crate) struct Via {
     trusted: Vec<Address>,
     /// The index of the gateway to try first.
     next: AtomicUsize,
-    /// Counts connections, so that each leads to another manager until the leader is found.
+    /// Counts connections, and is sent in the header `TURN`. The gateway picks a manager by this number, so successive
+    /// connections reach different managers until the leader is found.
     turn: AtomicUsize,
     /// Whether a gateway has ever accepted this process.
     accepted: AtomicBool,
@@ -86,8 +88,9 @@ impl Via {
         let mut order = in_turn(self.next.fetch_add(1, Ordering::Relaxed), count).repeat(LEAST_ATTEMPTS);
         order.truncate(count.max(LEAST_ATTEMPTS));
         let (index, opened) = race(&order, attempt).await.map_err(|error| {
-            // An executor exits if its credentials are refused. Once a gateway has accepted them, one misconfigured
-            // gateway must not cause that, so only the error's text is kept.
+            // An executor exits if its credentials are refused. But once any gateway has accepted them, one
+            // misconfigured gateway must not make it exit. So keep only the error's text, and drop the type that marks
+            // it as a refusal.
             if self.accepted.load(Ordering::Relaxed) {
                 io::Error::other(with_causes(error.to_string(), &error))
             } else {

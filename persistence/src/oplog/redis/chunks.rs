@@ -41,7 +41,8 @@ fn chunks(reply: &[Vec<u8>], place: &str) -> Result<Vec<Chunk>, Error> {
 }
 
 impl RedisOplogStore {
-    /// The key that exists once any list may name an object in blob storage. Searching all lists would take too long.
+    /// The key that records that some chunk may be in blob storage. `has_objects` reads this one key, because searching
+    /// the chunk lists of all oplogs would take too long.
     fn objects_mark(&self) -> String {
         format!("{}objects", self.prefix)
     }
@@ -58,7 +59,8 @@ impl RedisOplogStore {
         Ok(())
     }
 
-    /// Begins a call of a script that uses the chunks: as `prepare`, with the two keys of the chunks and with `args`.
+    /// Begins a call of a script that uses chunks. It does what `prepare` does, and then adds the two keys that hold
+    /// the agent's chunks, and `args`.
     fn prepare_with_chunks<'a>(
         &self,
         script: &'a Script,

@@ -68,10 +68,12 @@ pub(super) struct Link {
     silent_generation: AtomicU64,
 }
 
-/// Guards the wait for an answer, to notice a dead connection even if callers give up before [`Settings::silence`].
+/// Exists while a call waits for its answer. It detects a dead connection even if every caller gives up before
+/// [`Settings::silence`] has passed.
 ///
 /// If this is dropped [unanswered](Self::answered) after at least a quarter of that time, the connection is marked for
-/// replacement. Otherwise impatient callers would keep a connection whose packets vanish for ever.
+/// replacement. Without this, callers with short deadlines would never reach the timeout, and a connection that drops
+/// all packets would never be replaced.
 struct Waiting<'a> {
     link: &'a Link,
     generation: u64,
@@ -92,7 +94,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Whether a call writes: then a lost answer leaves its outcome unknown.
+/// Whether a call reads or writes. If the answer to a write is lost, the outcome is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     Reads,
@@ -140,7 +142,8 @@ impl Link {
         if let Some((last, _)) = state.known.as_ref().filter(|(_, of)| *of == run) {
             let ended = Cmd::new().arg("CLIENT").arg("KILL").arg("ID").arg(*last).query_async::<i64>(&mut fresh).await;
             if let Err(error) = ended {
-                // Without the right to kill it, only its expected index guards against a delayed write.
+                // We may lack the permission to kill the old connection. A delayed write on it can then still run, and
+                // only the check of its expected index keeps it from landing after a newer write.
                 tracing::warn!(place = self.place.name, %error, "a lost connection could not be ended at the server");
             }
         }
@@ -194,7 +197,7 @@ impl Link {
         self.outcome(asked, generation).await.map_err(|failure| failure.to_error(Effect::Reads, at))
     }
 
-    /// Waits for the answer to `asked`. The outer error says that none came in time.
+    /// Waits for the answer to `asked`. The outer `Err` means that no answer came in time.
     async fn waited<T>(
         &self,
         generation: u64,
@@ -241,8 +244,8 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// Adjusts the failure of a script that wrote many oplogs. It does not say which one is corrupt, so the outcome of
-    /// each is unknown.
+    /// Adjusts the failure of a script that wrote many oplogs. A `Corrupt` failure does not show which oplog is
+    /// corrupt, or which were written. So it becomes `Lost`: the outcome is unknown for all of them.
     pub fn of_many(self) -> Self {
         match self {
             Self::Corrupt(why) => Self::Lost(why),

@@ -1,4 +1,5 @@
-//! The store's mark, a random id that tells it from other stores. It is in the key `leasehold:CLUSTER:mark`.
+//! The store's mark, a random id that distinguishes this store from others. The mark is in the key
+//! `leasehold:CLUSTER:mark`.
 
 use super::RedisOplogStore;
 use super::link::Effect;
@@ -7,14 +8,15 @@ use crate::oplog::Error;
 use leasehold_model::StoreMark;
 use redis::Script;
 
-/// Reads first, so that a marked store opens while the server is full.
+/// Returns the mark, and sets it only if there is none. A full server refuses writes, so the script reads first. A
+/// store that already has a mark can then still be opened.
 const MARK: &str = "
 if not redis.call('GET', KEYS[1]) then redis.call('SET', KEYS[1], ARGV[1]) end
 return redis.call('GET', KEYS[1])
 ";
 
 impl RedisOplogStore {
-    /// The store's mark, which becomes `fresh` if it has none.
+    /// Returns the store's mark. If the store has none yet, `fresh` is stored and returned.
     pub(in crate::oplog) async fn mark(&self, fresh: StoreMark) -> Result<StoreMark, Error> {
         let script = Script::new(MARK);
         let key = format!("{}mark", self.prefix);

@@ -1,18 +1,18 @@
-//! Oplogs in a Redis server, shared by all executors of a cluster; many clusters share one server, told apart by their
-//! names in the keys.
+//! Oplogs in a Redis server, shared by all executors of a cluster. Several clusters can share one server, because each
+//! key contains the cluster's name.
 //!
 //! # The fence
 //! Every fenced call is a Lua script (see `scripts`), and Redis runs one script at a time. So an append checks the
-//! record and the index atomically with its write. Appends of many agents share one script, which checks each on its
-//! own (see `appends`). All keys of an agent have the same hash tag.
+//! record and the index atomically with its write. One run of a script can carry the appends of many agents, and checks
+//! each append separately (see `appends`). All keys of an agent have the same hash tag.
 //!
 //! # What Redis keeps
 //! An acknowledged write is only as durable as the server's settings make it. With `appendonly yes` and
 //! `appendfsync always` it is on disk, and anything less causes a warning when the store is opened.
 //!
 //! Writes do not wait for replicas. A failover to a lagging replica loses acknowledged writes, and may bring an old
-//! record back. So may a restart that loses the last second. Later owners get higher epochs, which fence the earlier
-//! ones again, but the lost writes stay lost.
+//! record back. The same can happen if a restart loses the writes that were not yet synced to disk. Later owners get
+//! higher epochs, which fence the earlier ones again, but the lost writes stay lost.
 //!
 //! Cluster mode, replicas, Sentinels and a `maxmemory-policy` that evicts records are refused. A server that is full
 //! (`noeviction`) refuses appends before they write anything.
@@ -182,8 +182,8 @@ impl RedisOplogStore {
         call
     }
 
-    /// Runs a prepared script about `agent`, once its earlier appends have their outcomes. `expected` is the index that
-    /// an index conflict reports.
+    /// Waits until the earlier appends of `agent` have their outcomes, and then runs a prepared script on its oplog. If
+    /// the script finds an index conflict, the error names `expected` as the expected index.
     async fn run(
         &self,
         agent: &AgentId,

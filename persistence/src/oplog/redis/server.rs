@@ -6,7 +6,8 @@ use redis::aio::MultiplexedConnection;
 use redis::{Cmd, RedisError, RedisResult};
 use std::collections::HashMap;
 
-/// The oldest major version of Redis that is accepted. From it on, errors inside scripts keep their codes.
+/// The oldest major version of Redis that is accepted. Since this version, an error inside a script reaches the client
+/// with its original code.
 const OLDEST_VERSION: u32 = 7;
 
 /// The version of the layout of keys. A build refuses every version but its own.

@@ -23,7 +23,7 @@ fn read(url: &str, ca_file: Option<&File>) -> Result<Client, String> {
     let encrypted = url.starts_with("rediss://");
     if encrypted {
         // The Redis client uses the process's default crypto provider, and panics if a service links two without
-        // choosing one. This keeps a choice that was already made.
+        // choosing one. So install one here. If a default is already installed, this call leaves it in place.
         let _ = rustls::crypto::ring::default_provider().install_default();
     }
 
@@ -38,7 +38,7 @@ fn read(url: &str, ca_file: Option<&File>) -> Result<Client, String> {
     client.map_err(|error| format!("no URL of a Redis server: {error}"))
 }
 
-/// Says what to change if `error` comes from a TLS handshake that a retry would not mend.
+/// Returns advice for the operator if `error` is a failed TLS handshake that a retry would not fix.
 pub(super) fn refusal(error: &RedisError) -> Option<String> {
     tls::lasting(error, CA_KEY)
 }

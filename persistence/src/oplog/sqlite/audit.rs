@@ -1,5 +1,5 @@
 //! The audit's access to oplogs in SQLite. It reads the newest complete generation without a fence, and never makes a
-//! new one.
+//! new generation.
 
 use super::Settings;
 use super::chunks::chunk_if_any;
@@ -56,7 +56,7 @@ const ENTER: &str = "INSERT OR IGNORE INTO writers (executor) VALUES (?1)";
 const CLEAR: &str = "UPDATE records SET epoch = ?2, writer = (SELECT id FROM writers WHERE executor = ?3) \
     WHERE agent = ?1 AND epoch = ?4 AND writer = (SELECT id FROM writers WHERE executor = ?5) RETURNING id";
 
-/// The store of a directory. Executors may be using it.
+/// Gives the audit access to the store in one directory. Executors may be using the store at the same time.
 #[derive(Debug)]
 pub struct SqliteAudit {
     directory: Directory,

@@ -1,8 +1,8 @@
 //! The archive layer of oplogs in SQLite.
 //!
-//! A move lists the chunk and deletes its entries, but keeps some as *stubs*, which are rows without a body. A stub is
-//! kept for each entry with an idempotency key, for the newest snapshot, and for the oplog's last entry, which
-//! determines the next index.
+//! Moving entries to the archive adds their chunk to the table `chunks`, and deletes the entries. Some entries are kept
+//! as *stubs*, which are rows without a body. A stub is kept for each entry with an idempotency key, for the newest
+//! snapshot, and for the oplog's last entry, which determines the next index.
 
 use super::SqliteOplogStore;
 use super::generation::classify;
@@ -26,8 +26,8 @@ const MOVE: &str = "UPDATE records SET primary_from = ?5 + 1 WHERE agent = ?1 AN
 
 const LIST: &str = "INSERT INTO chunks (oplog, first, last, object, content) VALUES (?1, ?2, ?3, ?4, ?5)";
 
-/// Deletes the entries `?2..=?3` of the oplog `?1` that need no stub. It includes the entry just before them, which may
-/// have had a stub for being the last.
+/// Deletes the entries `?2..=?3` of the oplog `?1` that need no stub. The entry just before them is considered too. An
+/// earlier move may have kept it as a stub only because it was the oplog's last entry at that time.
 const REMOVE: &str = "DELETE FROM entries WHERE oplog = ?1 AND idx BETWEEN ?2 - 1 AND ?3 AND key IS NULL \
     AND idx < (SELECT max(idx) FROM entries WHERE oplog = ?1) \
     AND idx <> ifnull((SELECT max(idx) FROM entries WHERE oplog = ?1 AND kind = 2), 0)";
@@ -112,7 +112,8 @@ impl Rows<'_> {
         moved.map(|()| next)
     }
 
-    /// Whether exactly this chunk is in the list. This tells whether a commit reached the next generation.
+    /// Whether exactly this chunk is in the list. After a change of generation, this shows whether the commit that
+    /// added the chunk was copied into the new generation.
     pub(super) async fn lists(
         &mut self,
         agent: &AgentId,

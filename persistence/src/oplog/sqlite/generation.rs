@@ -23,27 +23,30 @@ static MIGRATIONS: LazyLock<sqlx::migrate::Migrator> =
 /// How often a stepper writes its heartbeat, and how often the waiting processes read it.
 const HEARTBEAT: Duration = Duration::from_millis(20);
 
-/// The most time that counts between two checks for progress. So a process that was frozen itself does not take the
-/// others for frozen.
+/// A process that waits for another one adds up the time in which it sees no progress. Each interval between two checks
+/// adds at most this much. Otherwise a process that was itself frozen would wake up and conclude that the other is
+/// frozen.
 pub(super) const MAX_COUNTED_WAIT: Duration = Duration::from_millis(100);
 
-/// The page size. A transaction changes about one page for each of its agents, with only a row or two on it. So half of
-/// SQLite's usual size halves what is written.
+/// The page size. SQLite writes whole pages. A transaction changes about one page per agent, and only one or two rows
+/// on that page. So pages of half the usual size halve the bytes written.
 const PAGE_BYTES: u32 = 2048;
 
-/// Pages of the WAL before they are copied into the database.
+/// When the WAL has this many pages, SQLite copies them into the database (a checkpoint).
 const CHECKPOINT_PAGES: u32 = 4000;
 
-/// A WAL that grew beyond this, because a reader held up checkpoints, is cut back. Twice its usual size.
+/// The WAL is truncated to this size, which is twice its usual size. It can grow larger while a reader holds up
+/// checkpoints.
 const WAL_KEPT_BYTES: u32 = 2 * CHECKPOINT_PAGES * PAGE_BYTES;
 
-/// How many results of one call sqlx buffers. That is more than a call has statements (see `rows::BATCHES`).
+/// How many results of one call sqlx buffers. This is larger than the number of statements in any call (see
+/// `rows::BATCHES`).
 const ROW_BUFFER: usize = 256;
 
 /// How long SQLite itself waits for a lock in one call. Between calls, the task yields.
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// What the directory holds, by number.
+/// The generation numbers of the files in the directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Listing {
     pub databases: BTreeSet<u64>,
@@ -106,8 +109,8 @@ fn primary_code(error: &sqlx::Error) -> Option<i32> {
     error.as_database_error()?.code()?.parse::<i32>().ok().map(|code| code & 0xff)
 }
 
-/// Whether `error` is the generic one that the fence's statement raises on purpose. A broken statement raises it too,
-/// but then the next statement reports that.
+/// Whether `error` is the generic one that the fence's statement raises on purpose. A statement that is really broken
+/// raises the same error. That fault is not hidden, because the next statement reports it.
 pub(super) fn is_refusal(error: &sqlx::Error) -> bool {
     const ERROR: i32 = 1;
     primary_code(error) == Some(ERROR)
@@ -153,8 +156,8 @@ impl Directory {
 
     /// Lists the directory, by two scans.
     ///
-    /// One scan can miss both a database that is renamed into place and its marker that is removed. The rename comes
-    /// first, so the database then exists throughout the second scan.
+    /// A stepper renames its database into place, and then removes its marker. A scan that runs meanwhile can miss both
+    /// files. In that case the rename has already happened, so the second scan finds the database.
     pub(super) fn list(&self) -> Result<Listing, Error> {
         let first = self.scan()?;
         let mut listing = self.scan()?;
@@ -205,8 +208,8 @@ impl Directory {
         Ok(kept.then_some(Held { number, _in_use: file }))
     }
 
-    /// Waits until the stepper of `marker` is done. If it is dead, this removes its marker. If its heartbeat stops for
-    /// `step_around_after`, this steps around it.
+    /// Waits until the stepper of `marker` is done. If the stepper is dead, its marker is removed. If the stepper's
+    /// heartbeat stops for `step_around_after`, this process steps around it.
     async fn wait_for_stepper(&self, marker: u64, deadline: Instant) -> Result<(), Error> {
         let path = self.file(marker, "pending");
         let mut beat = None;
@@ -272,7 +275,8 @@ impl Directory {
 
     /// Creates and locks the marker of `number`.
     ///
-    /// Returns `None` if another process created it first, or took it for a dead stepper's before it was locked.
+    /// Returns `None` if another process created the marker first. The same holds if another process saw our marker
+    /// before we locked it, and mistook it for the marker of a dead stepper.
     fn mark(&self, number: u64) -> Result<Option<Marker>, Error> {
         let path = self.file(number, "pending");
         let file = match OpenOptions::new().read(true).write(true).create_new(true).open(&path) {
@@ -382,7 +386,8 @@ impl Directory {
         sync_folder(&self.path)
     }
 
-    /// Deletes generations before `current` that no process has open, and what dead steppers left.
+    /// Deletes the generations before `current` that no process has open. Also deletes the files that dead steppers
+    /// left behind.
     pub(super) fn clean(&self, current: u64) {
         let Ok(listing) = self.scan() else { return };
         for number in listing.all.into_iter().filter(|number| *number <= current) {

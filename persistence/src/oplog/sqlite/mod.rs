@@ -19,9 +19,9 @@
 //! 3. It renames the copy to `gen-N.db`, makes the name durable, and removes the marker.
 //!
 //! After each COMMIT and before it acknowledges, every process looks for a marker or a database above its own
-//! generation. If there is one, it waits for the new generation, and checks whether its entries are there. If not, they
-//! never will be, and it repeats the call in the new generation, under the fence as usual. Reads make the same check,
-//! and are repeated too.
+//! generation. If there is one, it waits for the new generation, and checks whether its entries are there. If the
+//! entries are missing, they can never appear later. So the process repeats the call in the new generation, under the
+//! fence as usual. Reads make the same check, and are repeated too.
 //!
 //! **Why no acknowledged write is lost.** A write that was committed before the stepper took its snapshot is in the
 //! copy. A write that was committed later is also checked later, and so after the marker was created. That check finds
@@ -32,9 +32,11 @@
 //! no later generation either.
 //!
 //! **A frozen or dead stepper.** A frozen stepper still holds its marker's lock, but its heartbeat in the marker stops.
-//! It is stepped around in turn, with a higher number. If it wakes and completes its generation, that is below a
-//! complete generation or a marker, so no commit in it is acknowledged. A dead stepper's marker is removed by whoever
-//! gets its lock. Its copy is never put in place: only a process that has a marker locked renames its copy, and never
+//! It is stepped around in turn, with a higher number. If it wakes and completes its generation, a higher generation or
+//! marker already exists. So no commit in its generation is acknowledged.
+//!
+//! A dead stepper has lost its marker's lock. The first process that gets the lock removes the marker. The dead
+//! stepper's copy is never put in place: a copy is renamed only by the process that holds its marker's lock, and never
 //! over an existing generation.
 //!
 //! An old generation is deleted once nobody holds the shared lock on its `gen-N.inuse`, so no open connection loses its
@@ -85,13 +87,13 @@ const QUEUE: usize = 1024;
 pub enum Point {
     /// The transaction is written, not committed.
     Written,
-    /// It is committed, not checked.
+    /// The transaction is committed. The check for a newer generation has not been made yet.
     Committed,
     /// A marker is in place.
     Marked,
     /// The copy is complete, not in place.
     Copied,
-    /// The copy is in place, its marker too.
+    /// The copy has been renamed into place. Its marker has not been removed yet.
     Renamed,
 }
 
@@ -101,12 +103,14 @@ pub type Probe = Arc<dyn Fn(Point) -> BoxFuture<'static, ()> + Send + Sync>;
 /// The store's limits and timeouts.
 #[derive(Clone)]
 pub struct Settings {
-    /// A lock under which nothing was committed for this long is stepped around. Default 1 s; lease profile `fast` 500
-    /// ms.
+    /// If another process holds the write lock this long without a commit, it counts as frozen and is stepped around.
+    /// The default is 1 s, or 500 ms in the lease profile `fast`.
     pub step_around_after: Duration,
-    /// A call not carried out by then is answered `Unavailable` (or `Unknown`, if it may have been). Default 10 s.
+    /// A call that is not carried out within this time fails with `Unavailable`. If it may have been written, it fails
+    /// with `Unknown` instead. Default 10 s.
     pub give_up_after: Duration,
-    /// The most pages of 2 KiB in the database; calls beyond are `Unavailable`. Default: what the disk holds.
+    /// The most pages that the database may have, at 2 KiB each. A call that needs more fails with `Unavailable`. By
+    /// default, only the size of the disk limits the database.
     pub max_pages: Option<u32>,
     /// Always on, except in benchmarks.
     pub fencing: Fencing,
@@ -196,7 +200,7 @@ impl SqliteOplogStore {
         self.counters.fenced.load(Ordering::Relaxed)
     }
 
-    /// Whether it has no oplog, not even a deleted one.
+    /// Whether the store has no oplog, not even a deleted one.
     pub(crate) async fn is_empty(&self) -> Result<bool, Error> {
         Ok(self.rows("SELECT 1 FROM records LIMIT 1", SqliteArguments::default()).await?.is_empty())
     }

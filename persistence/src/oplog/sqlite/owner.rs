@@ -47,7 +47,7 @@ pub fn forget(folder: &Path) -> Result<(), Error> {
 /// Refuses a `folder` that belongs to another cluster.
 ///
 /// # Errors
-/// [`Error::Invalid`] naming both; [`Error::Unavailable`] when it cannot be read.
+/// [`Error::Invalid`], with the names of both clusters. [`Error::Unavailable`] if the file `cluster` cannot be read.
 pub fn check(folder: &Path, cluster: &ClusterName) -> Result<(), Error> {
     let file = folder.join(FILE);
     match fs::read_to_string(&file) {

@@ -1,6 +1,6 @@
-//! The one task of a process that reads. Concurrent questions share one connection, and one call of SQLite reads the
-//! pages of several agents. Pages are decoded here, row by row, which keeps that work off the thread that runs all
-//! agents.
+//! The one task of a process that reads. Concurrent requests share one connection. A *page* is a run of consecutive
+//! entries of one oplog, and one call of SQLite reads pages for several agents. Pages are decoded here, row by row,
+//! which keeps that work off the thread that runs all agents.
 
 use super::generation::{Directory, Held, classify, is_busy};
 use super::rows;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The numbers of pages that one call may read. There are only a few, so that each statement is prepared once.
+/// The allowed batch sizes, in pages per call. There are only a few sizes, so that each statement is prepared once.
 const BATCHES: [usize; 4] = [32, 8, 2, 1];
 
 /// The index of the size 1 in [`BATCHES`].
@@ -25,7 +25,7 @@ const ONE: usize = 3;
 /// The most requests that are taken from the queue together.
 const AT_ONCE: usize = 64;
 
-/// A pause before what could not be read is tried again.
+/// The pause before unanswered requests are tried again.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// For each size in [`BATCHES`], [`rows::READ`] repeated that many times.
@@ -50,7 +50,7 @@ impl PageQuery {
 /// A statement with its arguments.
 pub(super) struct Statement(pub &'static str, pub SqliteArguments);
 
-/// A question, and whom to answer.
+/// A read request, with the channel for its answer.
 pub(super) struct Ask<Q, A> {
     pub question: Q,
     /// The deadline, after which the request fails.
@@ -125,11 +125,12 @@ impl ReaderTask {
         Self { directory, link: None }
     }
 
-    /// Serves until every handle is gone and what they asked is answered.
+    /// Runs until every handle on the store is dropped, and all queued requests are answered.
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Request>) {
         let mut round = Round::default();
         while let Some(first) = queue.recv().await {
-            // Callers that were answered together come back together, so let them all queue their requests.
+            // Callers that were answered together tend to send their next requests together. Yield, so that all of
+            // those requests join this round.
             tokio::task::yield_now().await;
             round.push(first);
             while round.len() < AT_ONCE
@@ -236,7 +237,7 @@ impl Link {
         for ask in batch {
             let place = rows::at_oplog(&self.folder, &ask.question.agent);
             let mut page = Ok(None);
-            // A result without a row ends the rows of one statement.
+            // After the rows of each statement, sqlx yields one `Either::Left`, which marks the end of this page.
             while let Either::Right(row) = results.try_next().await?.ok_or(sqlx::Error::RowNotFound)? {
                 page = page.and_then(|page| rows::page_with(page, &row, &place).map(Some));
             }

@@ -2,7 +2,8 @@
 //!
 //! Rows refer to an oplog by the `id` of its record, and to an executor by its `id` in the table `writers`. These are
 //! called their *numbers*. A record's `state` is 0 for suspended, 1 for running and 2 for deleted, and its `base` is
-//! the first index of the present life. In a fenced read, `held_epoch` and `held_executor` are the record's writer.
+//! the first index of the oplog's present *life*, which lasts from a claim to a deletion. In a fenced read,
+//! `held_epoch` and `held_executor` are the record's writer.
 
 use super::generation::{classify, is_refusal};
 use crate::oplog::fence::{self, Record};
@@ -22,7 +23,7 @@ const DELETED: i64 = 2;
 /// State of a record whose agent is marked as running.
 const RUNNING_STATE: i64 = 1;
 
-/// The numbers of entries that one statement may insert. There are only a few, so that each statement is prepared once.
+/// The allowed batch sizes, in entries per insert. There are only a few sizes, so that each statement is prepared once.
 const BATCHES: [usize; 4] = [64, 16, 4, 1];
 
 /// The index of the size 1 in [`BATCHES`].
@@ -34,19 +35,20 @@ static FENCED: LazyLock<[String; 4]> = LazyLock::new(|| {
         .map(|length| fenced(length, "w.next = ifnull((SELECT max(idx) + 1 FROM entries WHERE oplog = r.id), r.base)"))
 });
 
-/// The cheaper fenced append for an index at which this process has seen the oplog end, so that there can be no gap.
+/// A cheaper fenced append, which does not look up the oplog's last entry. It is used only if this process has seen the
+/// oplog end at the append's index, so the append cannot leave a gap.
 ///
-/// If the oplog has grown since, the primary key refuses the entry. If that entry was archived or deleted, this
-/// condition refuses it.
+/// If the oplog has grown since, an entry with that index exists, and the primary key refuses the new one. If the
+/// existing entry has been archived or deleted, the condition below refuses the new one instead.
 static FENCED_AT_KNOWN_END: LazyLock<[String; 4]> =
     LazyLock::new(|| BATCHES.map(|length| fenced(length, "w.next >= r.base AND w.next >= r.primary_from")));
 
 /// Builds two statements for `length` entries: the fence, and then the insert. They run in one call, under one write
 /// lock.
 ///
-/// The fence aborts the call unless, for *every* entry, the record names its writer and `index_fits` holds. It aborts
-/// by an overflow: the smallest integer has no absolute value. A fence inside the insert would need a subquery for each
-/// entry.
+/// The fence aborts the call unless, for *every* entry, the record names its writer and `index_fits` holds. To abort,
+/// it takes `abs` of the smallest integer, which raises an overflow error. The fence is a separate statement because,
+/// inside the insert, it would need a subquery for each entry.
 fn fenced(length: usize, index_fits: &str) -> String {
     let wanted = vec!["(?, ?, ?, ?)"; length].join(", ");
     let insert = insert(length);
@@ -73,7 +75,8 @@ const CLAIM: &str = "INSERT INTO records (agent, shard, epoch, writer, state, ba
     RETURNING agent, id, base, (SELECT max(idx) FROM entries WHERE oplog = id) AS newest, \
     (SELECT max(idx) FROM entries WHERE oplog = id AND kind = 2) AS snapshot";
 
-/// The numbers of claims that one statement may have. There are only a few, so that each statement is prepared once.
+/// The allowed batch sizes, in claims per statement. There are only a few sizes, so that each statement is prepared
+/// once.
 const CLAIM_BATCHES: [usize; 3] = [32, 8, 1];
 
 /// [`CLAIM`] for each size in [`CLAIM_BATCHES`]. Claims are batched because SQLite opens a temporary table for each
@@ -106,8 +109,9 @@ const PURGE_CHUNKS: &str = "DELETE FROM chunks WHERE oplog = ?1 AND last IN (SEL
 /// Reads the record and a page of the primary layer, in one snapshot. It returns no row unless the record names the
 /// given writer.
 ///
-/// The writer is checked here and not returned, because each column of each row costs an allocation, and recovery reads
-/// many rows. With `LIMIT ?` in place of `LIMIT +?`, SQLite would prepare the statement again whenever it is bound.
+/// The query compares the record's writer itself, instead of returning it for the caller to compare. The reason is that
+/// each column of each row costs an allocation, and recovery reads many rows. With `LIMIT ?` in place of `LIMIT +?`,
+/// SQLite would prepare the statement again whenever it is bound.
 pub(super) const READ: &str = "SELECT r.base, max(r.base, r.primary_from) AS primary_from, \
     e.idx, e.epoch, w.executor, e.kind, e.key, e.body FROM records r CROSS JOIN writers h ON h.id = r.writer \
     LEFT JOIN entries e ON e.oplog = r.id AND e.idx >= max(?, r.base, r.primary_from) \
@@ -331,8 +335,8 @@ impl Rows<'_> {
         Ok(outcomes)
     }
 
-    /// Appends at indexes where the oplogs are known to have ended. Returns whether all were written. If not, the
-    /// transaction must be rolled back.
+    /// Appends at indexes where the oplogs are known to have ended. Returns whether all entries were written. After
+    /// `false`, the caller must roll back the transaction.
     pub(super) async fn append_at_known_ends(
         &mut self,
         appends: &[Addressed<'_>],
@@ -365,7 +369,7 @@ impl Rows<'_> {
         }
 
         // An entry is fenced or its key is taken, which is rare. Undo the batch, and insert one by one to learn which.
-        // The fence passed if anything was inserted, so these indexes were free before.
+        // The undo cannot delete older entries: if anything was inserted, the fence passed, so these indexes were free.
         if inserted > 0 {
             for Placed { addressed, at, .. } in batch {
                 self.undo_insert(addressed.oplog, *at).await?;
@@ -378,8 +382,8 @@ impl Rows<'_> {
         Ok(())
     }
 
-    /// Runs one statement for `batch`, and returns how many entries it inserted. That is none if any is fenced, and not
-    /// all if a key is taken.
+    /// Runs one statement for `batch`, and returns how many entries it inserted. If any entry is fenced, nothing is
+    /// inserted. An entry whose idempotency key is taken is skipped, and the others are inserted.
     async fn insert_all(
         &mut self,
         statements: &'static [String; 4],
@@ -467,7 +471,8 @@ impl Rows<'_> {
         Ok(self.unexplained_refusal(&append.agent))
     }
 
-    /// Whether exactly this append is in the oplog. This tells whether a commit reached the next generation.
+    /// Whether exactly this append is in the oplog. After a change of generation, this shows whether the append's
+    /// commit was copied into the new generation.
     pub(super) async fn holds(&mut self, append: &Append) -> Result<bool, Error> {
         const STORED: &str = "SELECT e.idx, e.epoch, w.executor, e.kind, e.key, e.body FROM records r \
             JOIN entries e ON e.oplog = r.id AND e.idx >= max(?2, r.base) AND e.idx < ?3 \
@@ -481,8 +486,8 @@ impl Rows<'_> {
         Ok(stored.len() == append.entries.len() && stored.iter().zip(&append.entries).all(|(s, g)| ours(s, g)))
     }
 
-    /// Whether the entry at this append's first index is archived. Then only a read through the layers shows who wrote
-    /// it.
+    /// Whether the entry at this append's first index is archived. If so, these rows cannot show which writer wrote the
+    /// entry. Only a read that includes the archive can.
     pub(super) async fn archived(&mut self, append: &Append) -> Result<bool, Error> {
         const ARCHIVED: &str = "SELECT 1 FROM records WHERE agent = ?1 AND base <= ?2 AND primary_from > ?2";
         let values = arguments!(append.agent.as_str(), signed(append.expected.0));
@@ -592,7 +597,7 @@ pub(super) fn admitted(rows: &[SqliteRow], offered: Writer, place: &str) -> Resu
     Record { writer, deleted: state(row, place)? == DELETED }.admit(offered)
 }
 
-/// `page` with one more row of [`READ`]. The first row makes the page.
+/// Adds one row of [`READ`] to `page`. For the first row, `page` is `None`, and a new page is created.
 pub(super) fn page_with(page: Option<Page>, row: &SqliteRow, place: &str) -> Result<Page, Error> {
     let at = |column| index(integer(row, column, place)?, place);
     let mut page = match page {
@@ -614,8 +619,8 @@ pub(super) fn entry_if_any(row: &SqliteRow, place: &str) -> Result<Option<Entry>
 
 fn entry(row: &SqliteRow, place: &str) -> Result<Entry, Error> {
     let index = index(integer(row, "idx", place)?, place)?;
-    // After an error, decode again with the entry's index in the place. Formatting that for every entry would slow
-    // recovery.
+    // If decoding fails, decode again to get an error that names the entry's index. Formatting that text in advance for
+    // every entry would slow recovery.
     entry_at(index, row, place).or_else(|_| entry_at(index, row, &format!("{place}, entry {}", index.0)))
 }
 

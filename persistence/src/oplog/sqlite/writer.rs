@@ -29,7 +29,7 @@ pub(super) const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, 
 /// After a batch that took this long, the writer pauses so that other processes can get the lock.
 const SLOW: Duration = Duration::from_millis(100);
 
-/// The most agents whose oplog's number is remembered. Beyond that all are forgotten, and looked up again.
+/// The most oplog numbers in the cache. When the cache is full it is cleared, and the numbers are looked up again.
 const MAX_KNOWN: usize = 100_000;
 
 /// The answer to a successful call whose caller needs no index.
@@ -67,10 +67,11 @@ struct Link {
     connection: SqliteConnection,
     writers: HashMap<ExecutorId, i64>,
     oplogs: HashMap<AgentId, i64>,
-    /// Where this process last saw oplogs end, by their numbers. Others may have made them longer, but never shorter.
+    /// The next index of each oplog as this process last saw it, by the oplog's number. These are the *known ends*.
+    /// Other processes may have made an oplog longer since, but never shorter.
     ends: HashMap<i64, EntryIndex>,
-    /// The three `fresh_` fields have what the running transaction read or created. It joins the cache only if that
-    /// commits.
+    /// The three `fresh_` fields hold the values that the running transaction has read or created. They are added to
+    /// the cache only if the transaction commits.
     fresh_writers: HashMap<ExecutorId, i64>,
     fresh_oplogs: Vec<(AgentId, i64)>,
     fresh_ends: Vec<(i64, EntryIndex)>,
@@ -125,7 +126,7 @@ impl WriterTask {
         self.connect(deadline).await.map(|_| ())
     }
 
-    /// Serves until every handle is gone and what they sent is answered.
+    /// Runs until every handle on the store is dropped, and all queued calls are answered.
     pub(super) async fn run(mut self, mut queue: Queue<Job>) {
         while let Some(jobs) = queue.next_batch().await {
             let batch = jobs.into_iter().map(|job| Pending { job, outcome: None, doubtful: false }).collect();
@@ -452,7 +453,7 @@ fn answer(pending: Pending) {
     drop(pending.job.answer.send(outcome));
 }
 
-/// Fails a call. A doubtful one may be stored, so for it `Unavailable` becomes `Unknown`.
+/// Fails a call. A doubtful call may have been stored after all, so it gets `Unknown` in place of `Unavailable`.
 fn refuse(pending: Pending, error: &Error) {
     let error = match (error, pending.doubtful) {
         (Error::Unavailable(what), true) => {
@@ -528,8 +529,9 @@ impl Link {
     /// Writes the batch's appends together. Each of `appends` is a position in `batch`, and the numbers of its oplog
     /// and its executor.
     ///
-    /// Returns `false` if the cheaper statement for known ends refused one, and then the transaction must be rolled
-    /// back. Those ends are forgotten, so the next attempt makes the full check, which shows the refused append.
+    /// Returns `false` if the cheaper statement for known ends refused an append. The caller must then roll back the
+    /// transaction. The known ends of these oplogs are forgotten, so the next attempt uses the full check, which finds
+    /// out which append is refused.
     async fn append_all(
         &mut self,
         batch: &mut [Pending],

@@ -1,8 +1,9 @@
 //! Lets statements run only on the session that their connection has [claimed](Claim).
 //!
 //! The driver numbers its prepared statements from 1 on each connection. On another session, the same number may mean
-//! another statement, and the same name another table. So the guard puts the claim's test in front of each transaction,
-//! in the same round trip, and hides its answer from the driver. If the test fails, the server skips the rest.
+//! another statement, and the same table name may mean another table. The claim has a *test*, a statement that fails on
+//! any other session. The guard puts this test in front of each transaction, in the same round trip, and hides its
+//! answer from the driver. If the test fails, the server skips the rest.
 
 use super::message::{ERROR, Message, frame, write};
 use super::{BUFFER, Stream};
@@ -102,7 +103,8 @@ impl Guard {
         write(&mut self.server, &[message.kind], &message.body).await.map(Continue)
     }
 
-    /// Passes one message of the server on, unless it answers the test. It breaks if the message shows another session.
+    /// Passes one message of the server on, unless it answers the test. Returns `Break` if the claim is revoked, or if
+    /// the message shows that a statement has reached another session.
     async fn pass_answer(&mut self) -> Result<ControlFlow<()>> {
         if self.must_stop() {
             return Ok(Break(()));
@@ -134,7 +136,8 @@ impl Guard {
 
     /// Answers the driver's present or next request with an error, which proves that the request has not run.
     async fn refuse(mut self) -> Result<()> {
-        // The withdrawal fails if it ends this connection's own session. The next check of the pooler repeats it.
+        // Ignore a failure: `withdraw` fails when it ends this connection's own session. The next check of the pooler
+        // tries again to end the revoked sessions.
         timeout(WITHDRAW_WITHIN, self.withdraw()).await.ok();
 
         let Self { mut client, server, .. } = self;
@@ -147,7 +150,8 @@ impl Guard {
 
     /// Ends our sessions in the pooler's pool, because other clients would get their settings and locks.
     ///
-    /// It leaves its transaction open. The pooler then closes this connection's session, even if we may not end any.
+    /// The transaction is left open on purpose. That makes the pooler close this connection's session when we
+    /// disconnect, even if we lack the permission to end sessions.
     async fn withdraw(&mut self) -> Result<()> {
         if !self.is_idle {
             self.skip_answer().await?;

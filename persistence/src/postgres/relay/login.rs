@@ -83,8 +83,8 @@ pub(super) async fn run(
     let (mechanism, binding) = match bound_to {
         Some(hash) => (SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(hash)),
         None if !offers(SCRAM_SHA_256) => return leave_to_driver(&request, client, server).await,
-        // This tells the server that we could have bound the channel. If it did offer that, and a third party has
-        // removed the offer, it refuses the login.
+        // This tells the server that we could have bound the channel. If the server did offer channel binding, and a
+        // third party has removed the offer, the server then refuses the login.
         None if relay.binding == ChannelBinding::Prefer && certificate.is_some() && !offers(SCRAM_SHA_256_PLUS) => {
             (SCRAM_SHA_256, sasl::ChannelBinding::unrequested())
         }
@@ -108,8 +108,8 @@ async fn leave_to_driver(request: &Message, client: &mut impl Stream, server: &m
     pass_verdict(client, server).await
 }
 
-/// Passes on the server's acceptance or its error. A second request is refused here, because the driver would answer it
-/// by any method.
+/// Passes on the server's acceptance or its error. If the server asks for authentication a second time, the login fails
+/// here. The driver would answer such a request whatever its method, and so bypass our checks.
 async fn pass_verdict(client: &mut impl Stream, server: &mut impl Stream) -> Result<()> {
     let verdict = Message::read(server, MAX_MESSAGE).await?;
     if verdict.step(ACCEPTED).is_none() {

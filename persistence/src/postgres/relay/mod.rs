@@ -46,7 +46,7 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    /// Whether the driver alone would fail, or ignore something.
+    /// Whether connections need the relay, because the driver alone would fail or would ignore one of these settings.
     pub fn is_needed(&self, is_tcp: bool) -> bool {
         let is_needed_for_tcp = self.keepalives != Keepalives::default()
             || !self.tls.suits_driver()

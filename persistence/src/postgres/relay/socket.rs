@@ -74,7 +74,8 @@ impl Listener {
         &self.folder.0
     }
 
-    /// Accepts the driver's connection. It refuses any other process, because the relay logs in for whoever it accepts.
+    /// Accepts the driver's connection. It refuses any other process, because the relay would give that process a
+    /// session that is logged in with our credentials.
     pub async fn accept(&self) -> io::Result<UnixStream> {
         let (stream, _) = self.socket.accept().await?;
         if stream.peer_cred()?.pid().map(i32::cast_unsigned) != Some(std::process::id()) {

@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 /// The message `SSLRequest`: its length and its code.
 const SSL_REQUEST: u64 = 8 << 32 | 80_877_103;
 
-/// A policy whose files are read.
+/// A TLS policy, together with the certificates and keys that were read from its files.
 #[derive(Clone)]
 pub(crate) struct Tls {
     pub policy: Policy,
@@ -32,7 +32,8 @@ impl Tls {
         if let Some(ClientFiles { certificate, key, are_defaults }) = &policy.client {
             match Identity::read_for_store(&certificate.to_file(), &key.to_file()) {
                 Ok(read) => identity = Some(Arc::new(read)),
-                // Most servers ask for no certificate. If one does, the error for its refusal includes this summary.
+                // Unusable default files are no error, because most servers ask for no client certificate. If a server
+                // does ask, and refuses us, the error includes this summary.
                 Err(error) if *are_defaults => policy.summary += &format!("; no certificate is shown, because {error}"),
                 Err(error) => return Err(error.into()),
             }
@@ -44,7 +45,8 @@ impl Tls {
     pub(super) fn suits_driver(&self) -> bool {
         let policy = &self.policy;
         let has_usual_handshake = policy.versions == [Version::Tls12, Version::Tls13] && policy.sends_name;
-        // The driver would show the certificate of these variables even where the URL turns it off.
+        // The driver reads these variables itself. It would present their certificate even if the URL turns client
+        // certificates off.
         let has_unwanted_files =
             self.identity.is_none() && ["PGSSLCERT", "PGSSLKEY"].iter().any(|name| std::env::var_os(name).is_some());
 

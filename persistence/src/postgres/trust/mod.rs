@@ -3,8 +3,8 @@
 //! Operators try a URL with `psql`, so a server that `psql` refuses must be refused here too. [`Policy`] reads the URL,
 //! the variables and the default files as libpq does, and [`Verifier`] judges a server's certificate by it.
 //!
-//! One rule differs from libpq's: the system's authorities count beside the root file, for a certificate that names the
-//! host.
+//! One rule differs from libpq's. The system's authorities are trusted in addition to those in the root file
+//! (`sslrootcert`), but only if the server's certificate names the host.
 //!
 //! A *root* is a trusted certificate that is its own issuer. A *path* leads from the server's certificate to a root.
 

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 
 /// Succeeds if `certificate` names `host`.
 ///
-/// The common name counts only if the certificate has no alternative name of the host's kind, which is a DNS name or an
-/// address.
+/// If `host` is a DNS name, the common name counts only if the certificate has no DNS name among its alternative names.
+/// If `host` is an IP address, it counts only if there is no IP address among them.
 pub(super) fn check(certificate: &Certificate<'_>, host: &str) -> Result<(), Refusal> {
     let address = host.parse::<IpAddr>().ok();
     let addresses: Vec<_> = certificate.extensions.addresses.iter().filter_map(|it| ip_address(it)).collect();

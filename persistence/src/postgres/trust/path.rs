@@ -1,7 +1,7 @@
 //! Finds a path from a server's certificate to a root.
 //!
 //! webpki builds the path, and checks its signatures and name constraints. This module adds what libpq checks beyond
-//! that, above all on the root, and takes two kinds of certificates that webpki refuses: version 1, and CA:TRUE.
+//! that, above all on the root. It also accepts two kinds of certificates that webpki refuses: version 1, and CA:TRUE.
 
 use super::refusal::Refusal;
 use super::revocation::RevocationLists;
@@ -129,8 +129,8 @@ impl Search<'_> {
     }
 }
 
-/// Whether `certificate` has its issuer's name, but was signed by another key. libpq tells that by the identifier of
-/// the issuer's key.
+/// Whether a certificate that looks self-signed was really signed by another key. libpq detects this by the authority
+/// key identifier, so only a certificate with that extension counts.
 fn names_another_key(certificate: &Certificate<'_>) -> bool {
     let Certificate { signed, key, extensions, .. } = certificate;
     extensions.identifies_issuer_key && signed.has_known_algorithm() && !signed.is_signed_by(key)
@@ -153,7 +153,8 @@ fn check_alone(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), Fault
     Ok(())
 }
 
-/// Whether `authority` may sign a server's certificate through so many `intermediates`.
+/// Whether `authority` may sign certificates in a path that has this many `intermediates` between it and the server's
+/// certificate.
 fn may_sign(authority: &Certificate<'_>, intermediates: usize) -> bool {
     let extensions = &authority.extensions;
     // Only a root can lack basic constraints, because webpki demands them of the others.

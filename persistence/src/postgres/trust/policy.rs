@@ -9,7 +9,8 @@ const SYSTEM: &str = "system";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Encryption {
     Never,
-    /// Unless the server has no TLS, or its certificate is refused.
+    /// TLS is tried first. The connection falls back to plain TCP if the server has no TLS, or if its certificate is
+    /// refused.
     Preferred,
     Required,
 }
@@ -73,8 +74,8 @@ impl Policy {
 
         let is_direct =
             parameters.choice("sslnegotiation", "PGSSLNEGOTIATION", &["postgres", "direct"])? == Some("direct");
-        // Direct negotiation only saves a round trip, so the usual one is used. That is as safe if the mode insists on
-        // TLS.
+        // `sslnegotiation=direct` is accepted, but the usual negotiation is used. The direct one would only save a
+        // round trip, and both are equally safe as long as the mode requires TLS.
         if is_direct && encryption != Encryption::Required {
             return Err("sslnegotiation=direct (or PGSSLNEGOTIATION) needs sslmode=require or stricter".to_owned());
         }

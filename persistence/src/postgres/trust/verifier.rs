@@ -20,7 +20,7 @@ use std::sync::LazyLock;
 static SYSTEM: LazyLock<Vec<CertificateDer<'static>>> =
     LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
 
-/// A [`Verification`] whose files are read.
+/// A [`Verification`], with the contents of its files loaded.
 struct Trust {
     /// The certificates of the root file.
     listed: Vec<CertificateDer<'static>>,

@@ -115,7 +115,7 @@ impl<'a> Extension<'a> {
 pub(super) struct Extensions<'a> {
     /// `None` without basic constraints.
     pub is_authority: Option<bool>,
-    /// How many intermediate certificates may stand between this one and a server's.
+    /// How many intermediate certificates may come between this one and a server's.
     pub max_intermediates: Option<u8>,
     pub key_usage: Option<u8>,
     /// Whether there is an extended key usage, and it lacks serverAuth.

@@ -9,13 +9,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// How long a connection waits for a look-up although addresses are remembered.
+/// If addresses are remembered, a connection waits at most this long for a new look-up before it uses them.
 const QUICK: Duration = Duration::from_millis(100);
 /// A look-up that takes this long is slow. If the remembered addresses fail, a connection waits this long for new ones.
 pub(super) const SLOW: Duration = Duration::from_millis(500);
 /// How long a connection waits for the first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(5);
-/// After this time, another look-up may run beside the last. The system itself repeats a lost query only after seconds.
+/// If a look-up has had no answer for this long, another one may start while it still runs. The query may have been
+/// lost, and the operating system would repeat it only after several seconds.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// The most look-ups of one name that wait or run.
 pub(super) const MAX_UNDER_WAY: usize = 3;
@@ -158,7 +159,7 @@ impl Name {
         attempt(self.addresses()).await
     }
 
-    /// Adds to the error of a connection that its addresses may be out of date.
+    /// If the latest look-up failed or has no answer yet, adds a note to `error` that the addresses may be out of date.
     pub(crate) fn explain(&self, error: io::Error) -> io::Error {
         let Some(trouble) = self.trouble() else { return error };
         let why = with_causes(error.to_string(), &error);
@@ -175,8 +176,8 @@ impl Name {
         }
     }
 
-    /// Waits for the look-up under way until it is `limit` old. If the last one took longer, this
-    /// one is not waited for.
+    /// Waits until the running look-up ends, or until it has run for `limit`. If the previous look-up took longer than
+    /// `limit`, this returns at once.
     async fn wait_if_quicker_than(&self, limit: Duration) {
         let was_quick = self.known.borrow().last.as_ref().is_none_or(|last| last.took <= limit);
         if was_quick && let Some(left) = self.waited().and_then(|waited| limit.checked_sub(waited)) {

@@ -65,8 +65,10 @@ impl<F: Future<Output = Result<Response<Body>, E>>, E> Future for Admitted<F> {
         let call = self.project();
         let response = ready!(call.response.poll(cx))?;
 
-        // A refusal has its status in the headers, and an answer in the trailers. Only a wrong lease key is refused
-        // with PERMISSION_DENIED. The handler checks that key, so this is the first place to log it.
+        // A refusal has its gRPC status in the headers, while a successful answer has it in the trailers.
+        //
+        // PERMISSION_DENIED always means a wrong lease key. The handler checks that key, so the access layer learns of
+        // the refusal only here, and logs it now.
         let code = response.headers().get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
         if code == Some(Code::PermissionDenied) {
             call.access.0.refusals.log(call.peer, call.uri.path(), "BAD_LEASE_KEY");

@@ -1,8 +1,8 @@
 //! Decides who may call what. The gRPC and HTTP listeners of a process share one [`Access`].
 //!
 //! Each route has a [`Rule`], which says what credential it demands if that credential is configured. The *transition*
-//! (`security.transition`) lets a running cluster turn security on: callers that lack a credential
-//! are admitted, and listed.
+//! (`security.transition`) lets a running cluster turn security on: callers that lack a credential are still admitted,
+//! and the status lists them.
 
 mod audit;
 mod grpc;
@@ -103,8 +103,9 @@ impl Access {
         Rule::of(self.0.role, route).or_else(|| self.admits_everybody().then_some(Rule::Client))
     }
 
-    /// What `rule` becomes at a gateway's tunnel port. That port faces other networks, so without caller tokens it
-    /// demands the join token. Another gateway needs no caller token.
+    /// The rule that replaces `rule` at a gateway's tunnel port. That port faces other networks. So if no token that
+    /// `rule` asks for is configured, the join token is required instead. A request from another gateway also needs
+    /// only the join token.
     #[must_use]
     pub fn at_tunnel_port(&self, rule: Rule, from_gateway: bool) -> Rule {
         if from_gateway || demanded_token(&self.0.security, rule).is_none() { Rule::Member } else { rule }
@@ -139,7 +140,8 @@ impl Access {
         HeldTokens::new(security, demanded.into_iter().chain(alternative), headers)
     }
 
-    /// Decides on one call. `Ok(Some(_))` says what the caller lacks, if only the transition lets it in.
+    /// Decides on one call. `Ok(None)` admits it. `Ok(Some(_))` admits it only because of the transition, and names
+    /// what the caller lacks.
     fn decide(&self, rule: Rule, peer: &Peer, headers: &HeaderMap) -> Result<Option<Denied>, Denied> {
         let security = &self.0.security;
         let settings = security.settings();
@@ -170,7 +172,7 @@ impl Access {
 
 /// The token that `rule` demands of this process's callers, if any.
 fn demanded_token(security: &Security, rule: Rule) -> Option<TokenKind> {
-    // An admin token alone does not restrict reading.
+    // Reading is restricted only if a join token is configured. Configuring just an admin token leaves it open.
     let rule = if rule == Rule::Reader { Rule::Member } else { rule };
     rule.tokens().iter().copied().find(|kind| security.has(*kind))
 }

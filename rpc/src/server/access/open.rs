@@ -31,7 +31,7 @@ pub(super) fn describe(
 
     let settings = security.settings();
     let is_open = |rule| {
-        // No token guards metrics, so they are no reason to warn somebody who has set up security.
+        // Metrics never need a token. So once the operator has set up any security, open metrics cause no warning.
         let needless = rule == Rule::Client && settings.is_set();
         settings.transition || !(needless || settings.require_client_cert || demanded_token(security, rule).is_some())
     };

@@ -1,5 +1,5 @@
-//! Remembers the callers that only `security.transition` lets in, so that the operator can see
-//! when it may be turned off.
+//! Remembers the callers that only `security.transition` lets in, so that the operator can see when it is safe to turn
+//! that setting off.
 
 use super::stream::{Connection, Peer};
 use crate::security::Denied;

@@ -1,8 +1,8 @@
-//! The store's mark, a random id that tells it from other stores. It is in the database, so every generation and every
-//! backup has it.
+//! The store's mark, a random id that distinguishes this store from others. The mark is in the database, so every
+//! generation and every backup has it.
 //!
-//! Its table is made outside the migrations: builds that do not know it ignore it, but would refuse a newer schema
-//! version.
+//! The mark's table is not created by a migration. A migration would raise the schema version, and older builds would
+//! then refuse the store. An extra table is simply ignored by them.
 
 use super::{Begun, WriterTask};
 use crate::oplog::sqlite::generation::{classify, is_busy};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 impl SqliteOplogStore {
-    /// The store's mark, which becomes `fresh` if it has none.
+    /// Returns the store's mark. If the store has none yet, `fresh` is stored and returned.
     pub(in crate::oplog) async fn mark(&self, fresh: StoreMark) -> Result<StoreMark, Error> {
         let mut writer = WriterTask::new(self.directory.clone(), Arc::default());
         let deadline = Instant::now() + self.directory.settings.give_up_after;
@@ -31,8 +31,8 @@ impl SqliteOplogStore {
 }
 
 impl WriterTask {
-    /// Reads the mark, or writes `fresh` if there is none. Returns `None` if the caller must try again, which includes
-    /// after a write.
+    /// Reads the mark, or writes `fresh` if there is none. Returns `None` if the caller must try again. It also returns
+    /// `None` after a write, so that the next attempt reads the mark back.
     ///
     /// A mark counts only if it was read from a generation that is still current afterwards.
     async fn read_or_write_mark(&mut self, fresh: StoreMark, deadline: Instant) -> Result<Option<String>, Error> {
