@@ -4,7 +4,7 @@ use leasehold_model::Revision;
 use leasehold_model::history::Entry;
 use std::io::{self, BufReader, Read};
 
-/// The most entries in one read. It is small because a write may have to wait for the read.
+/// The most entries in one read. The limit is small, because a write may be queued behind the read.
 pub(super) const PAGE: i64 = 64;
 /// The limit on a decompressed entry, far above the largest real one.
 const MAX_BYTES: u64 = 4 << 20;

@@ -147,7 +147,7 @@ impl Jobs {
     }
 }
 
-/// The error for callers of a worker that has ended, also if it ended while it opened the store.
+/// The error that callers get once the worker has ended. It is also used if the worker ends while opening the store.
 pub(super) fn ended() -> Error {
     Error::Unavailable("the store's worker has ended".into())
 }

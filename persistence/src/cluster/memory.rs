@@ -94,7 +94,8 @@ impl MemoryClusterStore {
         self.shared.lock().script.queue(op, faults.into_iter().collect());
     }
 
-    /// Lets `choose` pick the faults of each call for which none are queued. It replaces an earlier `choose`.
+    /// Lets `choose` pick the faults of each call that has no faults queued by `inject`. It replaces an earlier
+    /// `choose`.
     pub fn inject_when(&self, choose: impl FnMut(&Call<'_>) -> Vec<Fault> + Send + 'static) {
         self.shared.lock().script.choose(Box::new(choose));
     }
@@ -104,8 +105,9 @@ impl MemoryClusterStore {
         self.shared.lock().script.clear();
     }
 
-    /// Puts the store on `timeline`, as a failover of PostgreSQL does. If that changes it after a load, every present
-    /// handle loses the ownership. [`Self::restore`] adds the loss of commits.
+    /// Puts the store on `timeline`, as a failover of PostgreSQL does. If the timeline changes after the store was
+    /// first loaded, every existing handle loses the ownership. To simulate a failover that also loses commits, call
+    /// [`Self::restore`] too.
     pub fn set_timeline(&self, timeline: Option<u32>) {
         let mut inner = self.shared.lock();
         let previous = std::mem::replace(&mut inner.timeline, timeline);
@@ -130,7 +132,8 @@ impl MemoryClusterStore {
         self.shared.lock().stored = snapshot.0.clone();
     }
 
-    /// The stored state, or `None` if the store is empty. This triggers no fault, count or change of owner.
+    /// The stored state, or `None` if the store is empty. Unlike a load, this triggers no fault, is not counted, and
+    /// does not change the owner.
     ///
     /// # Panics
     /// When what was committed breaks an invariant.
@@ -206,7 +209,7 @@ async fn pause(span: std::time::Duration) {
     }
 }
 
-/// Runs `apply` with all faults of `plan` except the delays, which are the caller's job.
+/// Runs `apply` with all faults of `plan` except the delays. The caller applies those.
 fn apply_with_faults<T>(
     shared: &Shared,
     op: Op,

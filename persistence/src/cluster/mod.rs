@@ -82,13 +82,14 @@ impl Transaction {
         }
     }
 
-    /// Checks, before anything is written, what every store relies on.
+    /// Checks the assumptions that every store makes about a transaction. Stores call this before they write.
     ///
     /// # Errors
     /// [`Error::Incompatible`] when a revision does not fit a signed column of 64 bits.
     ///
     /// # Panics
-    /// When the revisions do not ascend, or the head and the revisions disagree about this being the first write.
+    /// If `next` is not above `expected`. Also if the first write lacks a head with the revision `next`, or if a later
+    /// write has a head.
     pub(crate) fn check(&self) -> Result<(), Error> {
         let releasing = self.changes.shards.values().filter_map(|shard| match shard.state {
             ShardState::Releasing { since, .. } => Some(since),
@@ -206,11 +207,14 @@ pub trait StateStore: Send + Sync + 'static {
     /// Writes all of `write` or nothing, only if the store is at `write.expected` and this process owns it.
     ///
     /// # Errors
-    /// Three kinds: refused (nothing written), unavailable (nothing written), unknown.
+    /// After `Error::Unknown`, the write may or may not be stored. After any other error, nothing was written.
     async fn commit(&self, write: &Transaction) -> Result<(), Error>;
 
-    /// Whether [`Transaction::records`] are stored, all or none with their write, and loaded again. If not, a manager
-    /// refuses quotas, pins, the pause and gateways with tunnels.
+    /// Whether this store keeps [`Transaction::records`]: it must write them atomically with their transaction, and
+    /// return them from `load`.
+    ///
+    /// If it does not, a manager refuses the features that need records: quotas, pinning a shard, pausing the moves of
+    /// shards, and gateways with tunnels.
     fn keeps_records(&self) -> bool;
 
     /// The next few entries of the history after this revision, oldest first. Empty when there are no more.
@@ -219,11 +223,13 @@ pub trait StateStore: Send + Sync + 'static {
     /// Whatever the store said.
     async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error>;
 
-    /// Whether the write tagged `tag` is the last one stored. Only its writer asks, before it writes anything else.
+    /// Whether the write tagged `tag` is the last one stored. Only the manager that made the write calls this, and it
+    /// does so before its next write.
     ///
-    /// `false` is a promise: the write is not stored and never will be, even if its request is still under way. If a
-    /// store cannot tell, as when its server still has the transaction open, it first makes sure that the write can no
-    /// longer be stored. Or it fails with [`Error::Unavailable`], and is asked again.
+    /// `false` is a promise: the write is not stored and never will be, even if its request is still under way. A store
+    /// may be unable to tell, for example while its server still has the transaction open. It must then either make
+    /// sure that the write can never be stored, or fail with [`Error::Unavailable`], in which case the caller asks
+    /// again.
     ///
     /// # Errors
     /// As [`StateStore::load`]. It never fails with [`Error::Unknown`].
@@ -235,8 +241,9 @@ pub trait StateStore: Send + Sync + 'static {
     /// [`Error::NotOwner`] when it provably does not; anything else when it could not be confirmed.
     async fn confirm_leadership(&self) -> Result<(), Error>;
 
-    /// The PostgreSQL timeline on which this leadership reads and writes. On any other its calls fail with
-    /// [`Error::NotOwner`]. `None` if the store has no timelines, or refuses to say.
+    /// The PostgreSQL timeline on which this leadership reads and writes. If the server turns out to be on another
+    /// timeline, the store's calls fail with [`Error::NotOwner`]. Returns `None` if the store has no timelines, or if
+    /// the server does not reveal its timeline.
     ///
     /// # Errors
     /// Whatever the store said.
@@ -284,8 +291,8 @@ pub fn check_folder(url: &StoreUrl) -> Result<(), Error> {
     }
 }
 
-/// Opens the store of `cluster` at `url` and takes ownership of it. `address` is where this process will be reached
-/// over gRPC; a second process that finds the store taken shows it.
+/// Opens the store of `cluster` at `url` and takes ownership of it. `address` is this process's gRPC address. Another
+/// process that finds the store taken shows that address in its error.
 ///
 /// # Errors
 /// [`Error::Incompatible`] when the backend was not built in (names the cargo feature), otherwise as

@@ -37,11 +37,13 @@ pub struct Options {
     pub lock_timeout: Duration,
     /// How long the server works on one statement. 5 s by default.
     pub statement_timeout: Duration,
-    /// After how long without an answer a connection is given up. 10 s by default; above the statement timeout.
+    /// A connection is given up if the server does not answer for this long. 10 s by default. Keep it above
+    /// `statement_timeout`.
     pub silence: Duration,
-    /// The same for the connection that holds the lock: giving it up ends the ownership. 30 s by default.
+    /// Like `silence`, but for the connection that holds the lock. Giving that connection up ends the ownership. 30 s
+    /// by default.
     pub lock_silence: Duration,
-    /// Whether commits wait for synchronous replicas even where the server's default is `synchronous_commit = local`.
+    /// Whether commits wait for synchronous replicas even if the server's default is `synchronous_commit = local`.
     pub always_replicate: bool,
 }
 
@@ -67,15 +69,17 @@ pub struct PostgresClusterStore {
     lock: LockHandle,
     timeline: Option<u32>,
     system: u64,
-    /// The tasks that watch the URL's hosts for a promoted replica. It is empty if the URL has one host, and for an
-    /// elected manager, whose election does the watching.
+    /// The tasks that watch the URL's hosts for a promoted replica. There are none if the URL has only one host. There
+    /// are none for an elected manager either, because its election watches the hosts.
     _promotions: JoinSet<()>,
 }
 
 impl PostgresClusterStore {
-    /// Opens the store of `cluster` at `url`
-    /// (`postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full&sslrootcert=FILE`; the password also from PGPASSWORD or
-    /// a passfile), makes its tables if there are none, and takes ownership of it. Works inside a tokio runtime.
+    /// Opens the store of `cluster` at `url`, makes its tables if there are none, and takes ownership of it. It needs a
+    /// tokio runtime.
+    ///
+    /// The URL has the form `postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full&sslrootcert=FILE`. The password may
+    /// also come from PGPASSWORD or a passfile.
     ///
     /// # Errors
     /// [`Error::NotOwner`], which names the owner, if another process has the store. [`Error::Incompatible`] if the
@@ -123,7 +127,7 @@ impl PostgresClusterStore {
         Self { cluster, jobs, lock, timeline: title.timeline, system: title.system, _promotions: JoinSet::new() }
     }
 
-    /// The store of a leadership that is over: it confirms nothing and takes no write.
+    /// The store of a leadership that is over: every confirmation and every write fails.
     pub(crate) fn lost(cluster: &ClusterName) -> Self {
         Self {
             cluster: cluster.clone(),
@@ -175,8 +179,8 @@ impl StateStore for PostgresClusterStore {
         self.jobs.outcome(tag).await
     }
 
-    /// Asks on the lock's connection, with one query for all callers that wait. The query reads none of our tables, so
-    /// leases can be renewed while one of them is locked.
+    /// Queries the connection that holds the lock. All callers that are waiting share one query. The query reads none
+    /// of our tables, so leases can be renewed even while a table is locked.
     async fn confirm_leadership(&self) -> Result<(), Error> {
         Counters::add(&self.jobs.counters().confirmations, 1);
         self.lock.confirm().await

@@ -34,7 +34,7 @@ pub(super) trait Columns {
     fn bytes(&self, name: &str) -> Result<Option<&[u8]>, String>;
 }
 
-/// One stored row, with its place for errors.
+/// One stored row, with a description of its location for error messages.
 struct Stored<'a> {
     row: &'a dyn Columns,
     place: String,

@@ -7,8 +7,8 @@ use {
     sqlx::migrate::{MigrateError, Migrator},
 };
 
-/// The version of a cluster store that has held a quota. It has no migration: the write of the first quota records it,
-/// so that older managers can use the store until then. The next migration is number 3.
+/// The schema version of a cluster store that has held a quota. No migration sets it. Instead, the write of the first
+/// quota records it, so that older managers can use the store until then. The next migration is number 3.
 pub(super) const WITH_QUOTAS: i64 = 2;
 
 /// Refuses a store that a newer build wrote: `newest` is the version of its tables.

@@ -22,15 +22,15 @@ use std::thread;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long dropping the store waits for the file to be released. That is enough for a commit on a healthy disk, and a
-/// hung disk does not keep the process from ending.
+/// How long dropping the store waits for the file to be released. That is enough for a commit on a healthy disk. The
+/// wait is limited so that a hung disk does not keep the process from ending.
 const MAX_CLOSING: Duration = Duration::from_secs(2);
 
 /// How a store is opened.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// How long to wait for a lock that another process has on the database. 2 s by default; above that the call is
-    /// answered [`Error::Unavailable`].
+    /// How long to wait for a lock that another process has on the database. 2 s by default. After that, the call fails
+    /// with [`Error::Unavailable`].
     pub busy_timeout: Duration,
     /// This process's gRPC address. Another process that finds the store taken shows it in its error.
     pub address: Option<String>,
@@ -68,10 +68,13 @@ impl SqliteClusterStore {
     /// Opens the file at `path`, creating it if there is none, and takes ownership of it.
     ///
     /// # Errors
-    /// [`Error::NotOwner`] when another process has it, naming whom; [`Error::Corrupt`] when it is damaged or no
-    /// database; [`Error::Incompatible`] when another application or a newer build wrote it, or no file can be at
-    /// `path` (there is no such folder, this user may not write there); [`Error::Unavailable`] when it cannot be opened
-    /// otherwise or is locked. A file that is refused is not changed.
+    /// - [`Error::NotOwner`], which names the owner, if another process has the file.
+    /// - [`Error::Corrupt`] if the file is damaged, or is not a database.
+    /// - [`Error::Incompatible`] if another application or a newer build wrote the file. Also if the folder is missing,
+    ///   or this user may not write there.
+    /// - [`Error::Unavailable`] if the file is locked, or cannot be opened for another reason.
+    ///
+    /// A file that is refused is not changed.
     pub async fn open(path: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
         // Make the path absolute, because the process may change its directory, and because SQLite treats a name that
         // begins with "file:" as a URI.
@@ -119,7 +122,7 @@ impl SqliteClusterStore {
 impl Drop for SqliteClusterStore {
     fn drop(&mut self) {
         self.jobs = None;
-        // Wait for the worker to end, so that the file is free for whoever opens it next, even in this process.
+        // Wait for the worker to end, so that the file can be opened again at once, even by this process.
         let ended = self.ended.get_mut().unwrap_or_else(abort_or_recover);
         let _ = ended.recv_timeout(MAX_CLOSING);
     }

@@ -27,15 +27,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The store format that has reservations of callers.
+/// The newest store format that this build reads. Format 3 has added the quota reservations of callers that hold no
+/// lease.
 const FORMAT: u32 = 3;
-/// etcd's answer to a put or a revocation under a lease that is gone. Its own clients also tell this error by its text.
+/// etcd's answer to a put or a revocation under a lease that is gone. etcd's own clients also recognize this error by
+/// its text.
 const LEASE_GONE: &str = "requested lease not found";
 /// etcd's answer to a user who may read the queue, but may not write a place into it.
 const PERMISSION_DENIED: &str = "permission denied";
 /// The error of etcd's client for a keepalive that was answered with a ttl of 0.
 const KEEPALIVE_LEASE_GONE: &str = "lease not found";
-/// How long a watch runs before the queue is read again. A watch whose packets are lost delays an answer by no more.
+/// How long a watch runs before the queue is read again. So if a watch silently loses its packets, a change is noticed
+/// at most this much later.
 const WATCH_FOR: Duration = Duration::from_secs(1);
 
 /// One process's client for the election of a cluster.
@@ -51,7 +54,7 @@ pub struct EtcdElections {
 #[derive(Serialize, Deserialize)]
 struct Place {
     address: Address,
-    /// The newest store format that this manager reads. Version 0.1.0 names none.
+    /// The newest store format that this manager reads. Version 0.1.0 does not write this field, so it reads as 0.
     #[serde(default)]
     format: u32,
 }
@@ -185,8 +188,9 @@ impl Elections for EtcdElections {
     }
 
     async fn keep_alive(&self, id: CandidacyId) -> Result<Kept<Ttl>, Error> {
-        // Each keepalive opens its own stream, so that a dead stream cannot block the next one. Opening a stream sends
-        // a keepalive, but the client does not pass that answer's ttl on. So a second keepalive is sent.
+        // Each keepalive opens its own stream, so that a dead stream cannot block the next one. Opening a stream
+        // already sends a keepalive, but the client library hides the ttl in that answer. So send a second keepalive to
+        // learn the ttl.
         let kept = self.connection.call(|mut client| async move {
             let (mut keeper, mut answers) = match client.lease_keep_alive(id.0).await {
                 Err(etcd_client::Error::LeaseKeepAliveError(why)) if why == KEEPALIVE_LEASE_GONE => return Ok(Some(0)),

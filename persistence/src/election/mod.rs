@@ -3,9 +3,9 @@
 //! Each manager has a *candidacy*: a lease in the store, with a place in a queue. The first candidacy in the queue
 //! leads. A store need not keep the standbys in order: on PostgreSQL any of them may be next.
 //!
-//! An implementation only answers. `leasehold_model::election` decides when to call, and what an answer means. Only
-//! [`Elections::observe`] waits for another manager. Dropping a returned future must be safe: the call then has an
-//! unknown outcome, and repeating it does no harm.
+//! An implementation makes no decisions: it only carries out calls. `leasehold_model::election` decides when to call,
+//! and what an answer means. Only [`Elections::observe`] waits for another manager. Dropping a returned future must be
+//! safe: the call then has an unknown outcome, and repeating it does no harm.
 
 #[cfg(feature = "etcd")]
 mod etcd;
@@ -34,22 +34,24 @@ pub trait Elections: Send + Sync + 'static {
     /// Checks that the store fits this cluster and shard count. It only reads, and needs no lease.
     ///
     /// # Errors
-    /// [`Error::Incompatible`] when it does not, saying both, or when the store refuses this user;
-    /// [`Error::Unavailable`] when the store was not reached.
+    /// [`Error::Incompatible`], naming the stored and the configured value, when the store does not fit. Also when the
+    /// store refuses this user. [`Error::Unavailable`] when the store was not reached.
     async fn check(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<(), Error>;
 
     /// Opens the lease of a new candidacy. Returns its id and the granted ttl, which may be longer than `ttl`.
     ///
-    /// The candidacy has no place in the queue yet, so a lease whose answer is lost blocks nobody.
+    /// The candidacy has no place in the queue yet. So if the answer is lost, the forgotten lease blocks no other
+    /// manager.
     ///
     /// # Errors
-    /// When it may not have been opened.
+    /// When the call failed or got no answer. The lease may or may not have been opened.
     async fn join(&self, ttl: Ttl) -> Result<(CandidacyId, Ttl), Error>;
 
-    /// Puts the candidacy at the end of the queue, with the manager's `address`. One that has a place keeps it.
+    /// Puts the candidacy at the end of the queue, with the manager's `address`. A candidacy that already has a place
+    /// keeps it.
     ///
     /// # Errors
-    /// When the place may not have been taken.
+    /// When the call failed or got no answer. The candidacy may or may not have a place.
     async fn enlist(&self, id: CandidacyId, address: &Address) -> Result<Kept<()>, Error>;
 
     /// Renews the lease with one request. The returned ttl counts from some instant after the request was sent.
@@ -58,7 +60,8 @@ pub trait Elections: Send + Sync + 'static {
     /// When there was no answer.
     async fn keep_alive(&self, id: CandidacyId) -> Result<Kept<Ttl>, Error>;
 
-    /// Waits until the leader differs from `known`, and returns it as a linearizable read has found it.
+    /// Waits until the leader differs from `known`, and returns the new leader. The result comes from a linearizable
+    /// read.
     ///
     /// The wait must not depend on one connection alone, which could die unnoticed and then never report a change.
     ///
@@ -73,16 +76,16 @@ pub trait Elections: Send + Sync + 'static {
     /// Ends the lease, and with it the place in the queue. It also succeeds if the lease is gone already.
     ///
     /// # Errors
-    /// When it may still be there.
+    /// When the call failed or got no answer. The lease may still exist.
     async fn leave(&self, id: CandidacyId) -> Result<(), Error>;
 }
 
-/// What `status` says about a store as a whole, one sentence each.
+/// What the command `status` reports about a store as a whole. Each finding is one sentence.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
     /// What is wrong now.
     pub problems: Vec<String>,
-    /// What may be a mistake. A note changes no exit code.
+    /// What may be a mistake. Notes do not affect the exit code of `status`.
     pub notes: Vec<String>,
 }
 
@@ -96,7 +99,7 @@ pub struct JoinTokens {
 }
 
 impl JoinTokens {
-    /// How long an entry lasts that is not renewed.
+    /// How long a manager's tokens stay listed if it does not renew them.
     pub const LISTED_FOR: Duration = Duration::from_secs(4);
 }
 
@@ -121,8 +124,8 @@ pub trait Roster: Send + Sync + 'static {
     /// [`Error::Unavailable`] when the store did not answer; [`Error::Corrupt`] naming a key that cannot be read.
     async fn managers(&self) -> Result<Vec<ManagerStatus>, Error>;
 
-    /// The managers that are known to use this very store, and not the original from which it was copied. Some managers
-    /// are confirmed only by a second call.
+    /// The managers that are known to use this very store. A copy of a store still has the entries of the original's
+    /// managers, and this leaves those out. It may take a second call to confirm some managers.
     ///
     /// # Errors
     /// As [`Roster::managers`].
@@ -131,7 +134,8 @@ pub trait Roster: Send + Sync + 'static {
         Ok(managers.into_iter().filter(|it| it.role != ManagerRole::Missing).map(|it| it.address).collect())
     }
 
-    /// Whether a manager in the queue is too old to lead a store that has reservations of callers.
+    /// Whether a manager in the queue runs a build that cannot read the quota reservations of callers. Such a manager
+    /// could not lead once a reservation is stored.
     ///
     /// # Errors
     /// As [`Roster::managers`].
@@ -140,13 +144,13 @@ pub trait Roster: Send + Sync + 'static {
     /// Lists this process's join tokens for [`JoinTokens::LISTED_FOR`], in place of those that it listed before.
     ///
     /// # Errors
-    /// When they may not be listed.
+    /// When the call failed or got no answer. The tokens may or may not be listed.
     async fn list_join_tokens(&self, tokens: &JoinTokens) -> Result<(), Error>;
 
     /// Removes this process's join tokens from the list, if they are there.
     ///
     /// # Errors
-    /// When it may stay until its time is over.
+    /// When the call failed or got no answer. The tokens may then stay listed until they expire.
     async fn unlist_join_tokens(&self) -> Result<(), Error>;
 
     /// The listed join tokens of all managers, this one included.

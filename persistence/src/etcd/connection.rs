@@ -97,8 +97,8 @@ impl EtcdConnection {
         self.probe(&head_key(cluster)).await
     }
 
-    /// Tries the endpoints with a read of `key`. The call `Status` would not do: etcd 3.4.42, 3.5.28, 3.6 and later
-    /// answer it only for root.
+    /// Tries the endpoints with a read of `key`. etcd's call `Status` cannot be used for this: etcd 3.4.42, 3.5.28, 3.6
+    /// and later answer it only for root.
     async fn probe(&self, key: &str) -> Result<(), Error> {
         let mut reasons = Vec::new();
         for _ in 0..self.shared.options.endpoints.len() {
@@ -277,8 +277,8 @@ impl EtcdConnection {
 
     /// Makes one call, which takes at most `request_timeout`, connecting included.
     ///
-    /// If the call certainly did not reach an endpoint, the next one is tried, each once. A single endpoint is tried
-    /// twice, because its client may have been at fault.
+    /// If the call certainly did not reach an endpoint, it is sent to the next one, until each has been tried once. If
+    /// there is only one endpoint, it is tried twice, because a new client may succeed where the old one failed.
     pub(crate) async fn call<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, etcd_client::Error>>,

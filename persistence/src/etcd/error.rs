@@ -42,7 +42,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// Whether this says something about the endpoint, so that another one should be tried next.
+    /// Whether the endpoint may be at fault, so that the next call should use another endpoint.
     pub(crate) const fn is_of_the_endpoint(&self) -> bool {
         match self {
             Self::NotSent(_) | Self::Unknown(_) => true,
@@ -82,7 +82,8 @@ const OLD_TOKEN: &str = "etcdserver: revision of auth store is old";
 const NO_AUTHENTICATION: &str = "etcdserver: authentication is not enabled";
 /// Authentication is enabled, but the client has not logged in. Nothing was applied.
 const NOT_LOGGED_IN: &str = "etcdserver: user name is empty";
-/// A login was refused. That may be the login which the client repeats by itself after its token was refused.
+/// A login was refused. Any call can fail with this, because the client logs in again by itself when its token is
+/// refused.
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 /// The transaction exceeds a [`Limit`], and was not proposed.
 const TOO_MANY_OPERATIONS: &str = "etcdserver: too many operations in txn request";
@@ -139,7 +140,8 @@ fn of_status(status: &Status) -> Failure {
     match status.code() {
         Code::Unavailable if status.message() == NO_LEADER => Failure::NotSent(why),
         Code::InvalidArgument if status.message() == OLD_TOKEN => Failure::NotSent(why),
-        // The client tried to renew its token, so the call itself had been refused for the old token.
+        // This error comes from the client's attempt to renew its token. It renews only after etcd has refused the call
+        // for its old token, so the call was not carried out.
         Code::FailedPrecondition if status.message() == NO_AUTHENTICATION => Failure::NotSent(why),
         Code::InvalidArgument if status.message() == TOO_MANY_OPERATIONS => Failure::TooLarge(Limit::Operations, why),
         Code::InvalidArgument if status.message() == TOO_LARGE => Failure::TooLarge(Limit::Bytes, why),

@@ -6,7 +6,8 @@ use leasehold_credentials::{self as credentials, Authorities, File};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// etcd disconnects a client that pings more often than every 5 s, or while no call is in flight.
+/// The interval of keepalive pings. etcd disconnects a client that pings more often than every 5 s, and one that pings
+/// while no call is in flight.
 const PING_EVERY: Duration = Duration::from_secs(6);
 
 /// How etcd is reached. Its files are read again for each new client.
@@ -20,8 +21,8 @@ pub struct EtcdOptions {
     pub tls: Option<EtcdTls>,
     /// Bounds every single call. 3 s by default; at most half of the leader's lease.
     pub request_timeout: Duration,
-    /// How many of etcd's revisions before the last write a compaction leaves; 0 = never compact, for an etcd
-    /// shared with others. 1000 by default.
+    /// How many etcd revisions before the last write are kept when etcd is compacted. 1000 by default. 0 turns
+    /// compaction off, which suits an etcd that is shared with other applications.
     pub compaction_retention_revisions: u64,
 }
 
@@ -30,7 +31,7 @@ pub struct EtcdOptions {
 pub struct EtcdTls {
     /// The certificate of the authority that signed the servers' certificates.
     pub ca: PathBuf,
-    /// This client's certificate and key, where the server wants one.
+    /// This client's certificate and key, if the server requires a client certificate.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
@@ -50,7 +51,8 @@ impl Default for EtcdOptions {
 #[derive(Clone)]
 pub(super) struct Login {
     pub(super) as_user: ConnectOptions,
-    /// For an etcd without authentication, which refuses a login.
+    /// The same settings without the user. They are needed if etcd has no authentication, because it then refuses a
+    /// login.
     pub(super) anonymous: ConnectOptions,
 }
 
@@ -84,7 +86,8 @@ impl EtcdOptions {
         Ok(())
     }
 
-    /// Reads the files. The client gets no timeout for all its calls, because each call is bounded by itself.
+    /// Reads the files, and builds the client's settings. They include no default timeout for calls, because each call
+    /// sets its own.
     pub(super) fn login(&self) -> Result<Login, credentials::Error> {
         let mut options = ConnectOptions::new()
             .with_connect_timeout(self.request_timeout)

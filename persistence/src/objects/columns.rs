@@ -11,8 +11,11 @@ use super::tasks::{Task, TaskChange};
 use super::{Alarm, Change, Encoded, Fence, Found, ObjectId, Row, Wanted};
 use std::sync::Arc;
 
-/// The column `generation` holds two numbers: the fence's count of writes in this many low bits, and its generation
-/// above them. This keeps the tables compatible with 0.1.2, because only the owner that wrote the column compares it.
+/// The column `generation` packs two numbers. The low `WRITES_BITS` bits are the fence's count of writes, and the bits
+/// above are its generation.
+///
+/// Packing needs no new column, so the tables stay compatible with 0.1.2. That build does not misread the value,
+/// because an owner compares this column only if it wrote the value itself.
 const WRITES_BITS: u32 = 40;
 
 /// The value of the column `generation` for `fence`.
@@ -75,7 +78,8 @@ pub(super) fn logs(logs: &Logs) -> String {
     serde_json::Value::from_iter(logs.iter().map(|(name, last)| (name.to_string(), *last))).to_string()
 }
 
-/// An expiry as two parameters: its time if that is fixed, and otherwise the milliseconds from now.
+/// Converts an expiry to two SQL parameters: an absolute time, and a number of milliseconds from now. The second counts
+/// only if the first is `None`.
 pub(super) const fn expiry(expiry: Expiry) -> (Option<i64>, i64) {
     match expiry {
         Expiry::At(at) => (Some(at), 0),
@@ -208,7 +212,7 @@ pub(super) fn recorded(change: &TaskChange) -> RecordParameters<'_> {
     }
 }
 
-/// Takes the namespace, the kind, the key after which to begin, and the limit.
+/// Lists the keys of a kind. The parameters are the namespace, the kind, the key after which to begin, and the limit.
 pub(super) const KEYS: &str =
     "SELECT key FROM objects WHERE namespace = $1 AND kind = $2 AND key > $3 ORDER BY key LIMIT $4";
 
@@ -217,7 +221,7 @@ pub(super) struct NoteParameters<'a> {
     pub action: &'static str,
     /// When the pause of a postponed message ends.
     pub time: Option<i64>,
-    /// The failures of a postponed message, and otherwise a number of crash marks.
+    /// For `Note::Postpone`, the number of failures. For `Note::Marks` and `Note::Retry`, a number of crash marks.
     pub count: i32,
     pub error: Option<&'a Evidence>,
 }
@@ -237,8 +241,8 @@ pub(super) fn note(note: &Note) -> NoteParameters<'_> {
 }
 
 pub(super) const BREAKERS: &str = "SELECT kind, method, state FROM breakers WHERE namespace = $1";
-/// Takes the namespace, the kind, the method, the new state and the old state. Returns a row if it has stored the new
-/// one.
+/// A compare-and-swap of a circuit breaker. The parameters are the namespace, the kind, the method, the new state and
+/// the old state. Returns a row if it has stored the new one.
 pub(super) const SWAP_BREAKER: &str = "INSERT INTO breakers AS b VALUES ($1, $2, coalesce($3, ''), $4) \
      ON CONFLICT (namespace, kind, method) DO UPDATE SET state = excluded.state WHERE b.state = $5 RETURNING 1";
 

@@ -27,12 +27,13 @@ pub type Receipt = i64;
 /// The effects of one commit.
 #[derive(Debug, Clone, Default)]
 pub struct Effects {
-    /// Stored with the commit, so that it can be looked up as the outcome [`receipt_id`](Self::receipt_id).
+    /// Identifies the commit. It is stored as an outcome with the id [`receipt_id`](Self::receipt_id), so that the
+    /// writer can look it up.
     pub receipt: Receipt,
     /// How long the receipt is kept. That must outlast the commit's deadline.
     pub receipt_kept_ms: i64,
-    /// The id of one of `outcomes` that also outlasts the commit's deadline. If it is set, no receipt is stored: that
-    /// outcome and the row's new version show that the commit was applied.
+    /// The id of one of `outcomes` that serves as the receipt, so that no separate receipt is stored. That outcome must
+    /// be kept beyond the commit's deadline. Together with the row's new version, it shows that the commit was applied.
     pub receipt_outcome: Option<Arc<str>>,
     /// The changes of each log or map.
     pub entries: Vec<EntryChanges>,
@@ -40,16 +41,17 @@ pub struct Effects {
     pub sends: Vec<NewMessage>,
     /// The names of timers to remove.
     pub cancels: Vec<Arc<str>>,
-    /// The outcomes of the calls that the commit completes. The commit is a conflict if one is stored already.
+    /// The outcomes of the calls that the commit completes. The commit fails as a conflict if one of them is stored
+    /// already.
     pub outcomes: Vec<CallOutcome>,
-    /// The messages that the commit has handled, and removes. It is a conflict if one is gone, or is a timer whose
-    /// sender was deleted.
+    /// The messages that the commit has handled, and removes. The commit fails as a conflict if one of them is gone, or
+    /// is a timer whose sender was deleted.
     pub consumes: Vec<MessageId>,
-    /// The messages from other partitions that the commit has handled, and adds to the [inbox](super::inbox). The owner
-    /// does not remove an id from the inbox while a commit holds its `Arc`.
+    /// The messages from other partitions that the commit has handled, and adds to the [inbox](super::inbox). Each
+    /// `Arc` pins its id: while a commit holds the `Arc`, the owner does not remove that id from the inbox.
     pub receives: Vec<Arc<Received>>,
-    /// The tasks whose attempts made the calls of this commit, each with the record that it must still have. The commit
-    /// is a conflict if a task has another record.
+    /// If a running task has made a call that this commit belongs to, this has the task's id and the record of that
+    /// attempt. The commit fails as a conflict if the stored record differs, because the attempt is then over.
     pub attempts: Vec<(MessageId, Arc<str>)>,
 }
 
@@ -100,8 +102,10 @@ impl Effects {
         self.ended_names().map(|(name, _)| name)
     }
 
-    /// The names of [`Self::ended_timers`], each with whether the timers that carry the results of ended tasks stay.
-    /// Those stay if a new task takes the name.
+    /// The names of [`Self::ended_timers`], each with a flag that says whether result timers are kept.
+    ///
+    /// A finished task becomes a timer that delivers its result, and that timer keeps the task's name. Starting a new
+    /// task under the name does not remove such a timer, so the flag is `true` then.
     pub(super) fn ended_names(&self) -> impl Iterator<Item = (&Arc<str>, bool)> {
         let replaced = self.sends.iter().filter_map(|send| {
             let name = send.name.as_ref()?;

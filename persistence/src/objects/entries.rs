@@ -104,7 +104,7 @@ pub struct PageRead {
     pub reverse: bool,
     /// The most entries to return.
     pub limit: u32,
-    /// Values are left out once they would add up to more than this.
+    /// The most bytes of values in the page. Entries beyond this limit are returned without their values.
     pub max_bytes: usize,
 }
 
@@ -124,7 +124,8 @@ pub struct Entry {
 /// The answer to a [`PageRead`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Page {
-    /// The object's life, or 0 if it has had no entry or timer.
+    /// The id of the object's life, which is the receipt of the commit that began it. It is 0 if the object has had no
+    /// entry or timer.
     pub life: Receipt,
     /// The last number of a log.
     pub last: u64,

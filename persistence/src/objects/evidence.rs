@@ -2,8 +2,8 @@
 //!
 //! It is stored in columns that older releases have too:
 //!
-//! - A message or a task has it in its column `error`. So any later failure replaces it, even one that an older release
-//!   stores.
+//! - A message or a task has it in its column `error`. So any later failure replaces the evidence, even if an older
+//!   release stores that failure.
 //! - An alarm has it in the table `results`, under the empty idempotency key, which no caller may use. That row expires
 //!   exactly a day after the alarm's pause ends. A row with any other expiry is stale: the alarm was set again, or an
 //!   older release has paused it.
@@ -36,7 +36,8 @@ pub struct ErrorReport {
 }
 
 impl ErrorReport {
-    /// Cuts each part to its bound. The root cause stays, and so do both ends of the traceback.
+    /// Cuts each part to its bound. If there are too many causes, the outermost ones and the root cause are kept. A
+    /// long traceback loses its middle.
     #[must_use]
     pub fn new(error: &str, causes: &[String], traceback: Option<&str>) -> Self {
         let storable = |text: &str| text.replace(['\0', FIELDS_MARK, TRACEBACK_MARK], " ");

@@ -1,8 +1,8 @@
 //! The inbox makes a message from another partition take effect only once.
 //!
 //! A commit that handles a message usually removes the message's row. It cannot do so if that row is in another
-//! partition. It stores the message's id in its own partition's inbox instead, and is a conflict if the id is there
-//! already. Once the row is gone for good, the id can be removed.
+//! partition. Instead, it stores the message's id in the inbox of its own partition. If the id is there already, the
+//! commit fails as a conflict. Once the message's row is gone for good, the id can be removed from the inbox.
 
 use super::messages::MessageId;
 use super::{Error, Fence};
@@ -28,9 +28,10 @@ pub trait InboxStore: Send + Sync {
     /// Up to `limit` messages that `shards` have received, in order, beginning with the one that follows `after`.
     async fn list(&self, namespace: &str, shards: &[u32], after: Received, limit: u32) -> Result<Vec<Received>, Error>;
 
-    /// Whether the row of each message is gone, so that not even a failover brings it back. Ask the sender's partition.
+    /// Whether the row of each message is gone, so that not even a failover brings it back. Call this on the sender's
+    /// partition, which has those rows.
     async fn confirm_gone(&self, namespace: &str, ids: &[MessageId]) -> Result<Vec<bool>, Error>;
 
-    /// Removes each id from the inbox, if the fence beside it is the recorded one.
+    /// Removes each id from the inbox, if the fence that is given with it is the one in the shard's record.
     async fn forget(&self, namespace: &str, ids: &[&(Fence, MessageId)]) -> Result<(), Error>;
 }

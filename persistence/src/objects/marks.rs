@@ -1,4 +1,5 @@
-//! Crash marks find the alarm that keeps crashing processes, although a crash does not say what caused it.
+//! Crash marks identify an alarm whose callback keeps crashing its process. A crash itself leaves no record of its
+//! cause.
 //!
 //! Marking every run would cost extra writes, so runs are marked only after a crash:
 //!
@@ -22,7 +23,8 @@ use super::{Error, Fence};
 use async_trait::async_trait;
 use std::sync::Arc;
 
-/// How long a key stays watched after its work was due, or after it was last marked.
+/// How long a key stays watched. The time counts from when its work was due or when it was last marked, whichever is
+/// later.
 pub const MARKS_KEPT_MS: i64 = 7 * 24 * 3600 * 1000;
 /// The most marked keys in a [`Survey`].
 pub const MAX_SURVEYED: u32 = 4096;
@@ -45,7 +47,8 @@ impl Work {
     }
 }
 
-/// What is watched together: one sort of work, for the objects of one kind in one shard.
+/// Crashes are tracked separately for each scope. A scope is one sort of work, for the objects of one kind in one
+/// shard.
 #[derive(Debug, Clone)]
 pub struct Scope {
     /// The fence of the owner that asks, which names the shard.
@@ -63,7 +66,8 @@ pub struct Survey {
     pub is_begun: bool,
     /// Whether any key is watched, with or without marks.
     pub is_watched: bool,
-    /// The keys that have marks, each with their number. Those with the most come first.
+    /// The keys that have marks, each with its number of marks. The keys with the most marks come first, and at most
+    /// `MAX_SURVEYED` are listed.
     pub marks: Vec<(Arc<str>, u32)>,
 }
 
@@ -131,11 +135,11 @@ pub trait MarkStore {
         limit: u32,
     ) -> Result<Option<Cursor>, Error>;
 
-    /// Writes entries of different keys or scopes in one transaction.
+    /// Writes all entries in one transaction. No two of them may be for the same key in the same scope.
     async fn write_marks(&self, namespace: &str, writes: &[&MarkWrite]) -> Result<Vec<Marked>, Error>;
 
-    /// Forgets up to `limit` keys of any namespace that have expired, and have fewer marks than `below`. Returns how
-    /// many.
+    /// Stops watching up to `limit` expired keys, in all namespaces. Keys with `below` or more marks are kept. Returns
+    /// how many.
     async fn remove_expired_marks(&self, below: u32, limit: u32) -> Result<u64, Error>;
 
     /// The circuit breaker of each routine that has one, as JSON text. It makes no table.

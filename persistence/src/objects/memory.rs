@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// What goes wrong with a batch of writes. Its caller hears [`Error::Unknown`].
+/// What goes wrong with a batch of writes. The caller gets [`Error::Unknown`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// The batch is carried out, but its answer is lost.
@@ -97,7 +97,8 @@ impl MemoryObjectStore {
         self.state().refused_discards += batches;
     }
 
-    /// Lets one more batch of writes go wrong. With `hides_outcome`, the read that looks it up is refused.
+    /// Injects `fault` into the next batch of writes that has no fault yet. If `hides_outcome` is set, the read after
+    /// that batch fails too, so that the writer cannot look up the outcome.
     pub fn fail_next_write(&self, fault: Fault, hides_outcome: bool) {
         self.state().faults.push_back((fault, hides_outcome));
     }
@@ -108,7 +109,8 @@ impl MemoryObjectStore {
         late.drain(..).map(|(namespace, write)| namespaces.entry(namespace).or_default().write(&write)).collect()
     }
 
-    /// Makes all results and outcomes older, and removes those that expire. No other time passes here.
+    /// Makes all results and outcomes older, and removes those that expire. They do not age in any other way in this
+    /// store.
     pub fn age_results(&self, by_ms: i64) {
         for namespace in self.state().namespaces.values_mut() {
             for (_, left_ms) in namespace.results.values_mut() {

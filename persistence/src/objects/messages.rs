@@ -1,11 +1,11 @@
-//! Messages and timers. A commit of the sender stores one, and a commit of the receiver removes it, so that it takes
-//! effect exactly once.
+//! Messages and timers. The sender's commit stores a message, and the receiver's commit removes it. So it takes effect
+//! exactly once.
 //!
 //! The sender's owner finds the messages that are due, and hands their ids to the receiver's owner. Between those two
 //! commits, a [`Note`] records a pause, a failure or a crash mark.
 //!
-//! The calls of this module need no fence. What a former owner reads or notes can delay a message, but cannot lose it
-//! or run it twice.
+//! The calls of this module need no fence. A former owner that still makes them can delay a message, but cannot lose it
+//! or make it run twice.
 
 use super::evidence::{Evidence, LastFailure};
 use super::{Error, ObjectId};
@@ -88,7 +88,7 @@ pub struct Waiting {
     pub failures: u32,
     /// Why it failed last, without the traceback.
     pub error: Option<Arc<LastFailure>>,
-    /// How many messages its pair has from this one on. It is 1 for a timer.
+    /// The number of messages in its pair, counting this one and those after it. It is 1 for a timer.
     pub backlog: u64,
 }
 
@@ -209,7 +209,7 @@ pub trait MessageStore {
     /// Reads each message, unless it is gone or cancelled.
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error>;
 
-    /// Changes different messages in one transaction. A message that is gone or locked is not changed, and gets
-    /// `false`.
+    /// Applies all notes in one transaction. Each note must be for a different message. A message that is gone or
+    /// locked is not changed, and gets `false`.
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error>;
 }

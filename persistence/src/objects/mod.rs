@@ -62,11 +62,13 @@ pub struct Fence {
     pub shard: u32,
     /// The owner's epoch, at most `i64::MAX`.
     pub epoch: u64,
-    /// The owner's registration.
+    /// Identifies the owner, by the id under which its executor is registered.
     pub writer: Arc<str>,
-    /// The owner acquires the shard with a higher generation to make sure that its unanswered writes cannot land later.
+    /// Lets an owner fence its own earlier writes. If a write gets no answer, the owner acquires the shard again with a
+    /// higher generation. After that, the unanswered write cannot be applied any more.
     pub generation: u64,
-    /// How many writes the shard's record must have counted. If it has counted fewer, the database has lost writes.
+    /// The number of writes that the owner knows to be stored. The shard's record counts writes too. If its count is
+    /// lower than this, the database has lost writes, and the fence is refused.
     pub writes: u64,
 }
 
@@ -79,8 +81,8 @@ impl Fence {
 
     /// The shard's record after this fence has replaced the `recorded` one.
     ///
-    /// The count of writes goes on within an epoch, and a new generation counts as one write. The count starts from 0
-    /// in a new epoch, or if the record has missed a generation.
+    /// Within an epoch the count of writes is carried over, and a new generation adds one to it. The count restarts at
+    /// 0 in a new epoch. It also restarts if the record is more than one generation behind this fence.
     fn replacing(&self, recorded: Option<&Self>) -> Self {
         let writes = match recorded {
             Some(record) if record.epoch == self.epoch && record.generation + 1 >= self.generation => {
@@ -105,8 +107,8 @@ impl Fence {
 pub enum Acquired {
     /// The fence is recorded. Every write under another fence has been committed, or never will be.
     Yes {
-        /// The writes that the record has counted. A new generation adds one. The count starts from 0 in a new epoch,
-        /// or if the record has missed a generation.
+        /// The record's count of writes. A new generation adds one. The count restarts at 0 in a new epoch, or if the
+        /// record was more than one generation behind the fence.
         writes: u64,
     },
     /// Another owner is recorded, under this epoch.
@@ -322,7 +324,8 @@ pub type Write = (Fence, Commit);
 pub enum Written {
     /// The commit is durable.
     Applied,
-    /// The writer's fence is not the recorded one, has counted more writes than the record, or is being replaced.
+    /// The writer's fence is refused. Either the shard's record has another fence, or the record has counted fewer
+    /// writes than the fence, or an acquisition is replacing the record right now.
     OtherFence,
     /// The commit was built on something that has changed:
     ///
@@ -342,7 +345,8 @@ pub enum Written {
 }
 
 impl Written {
-    /// The index of the first applied write. Of a whole batch, only that write is counted in its shard's record.
+    /// The index of the first applied write. A batch raises the count of writes only once, in the record of that
+    /// write's shard.
     #[must_use]
     pub fn counted(answers: &[Self]) -> Option<usize> {
         answers.iter().position(|answer| *answer == Self::Applied)
@@ -414,7 +418,7 @@ pub trait ObjectStore:
         false
     }
 
-    /// The recognized causes for which calls have kept failing lately. This does not query the database.
+    /// The known causes, such as a full disk, that have kept calls failing lately. This does not query the database.
     fn causes(&self) -> Vec<Cause> {
         Vec::new()
     }
@@ -435,7 +439,8 @@ pub trait ObjectStore:
     /// Reads each row together with its shard's fence.
     async fn read(&self, namespace: &str, reads: &[&Read]) -> Result<Vec<Found>, Error>;
 
-    /// Writes different objects in one transaction. The first write that is applied is counted in its shard's record.
+    /// Applies all writes in one transaction. Each write must be for a different object. The first write that is
+    /// applied is counted in its shard's record.
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error>;
 
     /// The first `limit` keys of `kind` that come after `after`, in byte order.
@@ -465,8 +470,8 @@ pub trait ObjectStore:
     /// that no shard which it has acquired has entries, messages or outcomes.
     fn has_effects(&self) -> bool;
 
-    /// From now on, refuses a server whose timeline is earlier than the one that the grants of leases require. Such a
-    /// server has been replaced by a failover. Only PostgreSQL has timelines.
+    /// Makes the store follow the PostgreSQL timeline that the grants of leases require. From now on it refuses a
+    /// server on an earlier timeline, because a failover has replaced that server. Only PostgreSQL has timelines.
     fn follow(&self, _grants: watch::Receiver<Option<Timeline>>) {}
 
     /// Applies `change` to the secret that authenticates calls in `namespace`, and returns the secret.

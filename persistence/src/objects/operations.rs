@@ -5,14 +5,15 @@ use super::{Alarm, Error, Fence, ObjectId};
 use async_trait::async_trait;
 use std::sync::Arc;
 
-/// Replaces the outcome of a call that its caller may still repeat, so that the method does not run twice.
+/// The text that replaces an erased outcome. The outcome of a call without an idempotency key is replaced, not removed.
+/// Its caller may still repeat the call, and the method must not run twice.
 pub const ERASED_OUTCOME: &str =
     r#"{"error":{"name":"ObjectDeleted","message":"the call has run, and an operator has deleted its outcome"}}"#;
 
 /// The prefix of an outcome's id if the call had an idempotency key.
 pub const KEYED_PREFIX: &str = "key:";
-/// The prefix of a second outcome beside each keyed one, which holds a hash of the call's arguments. The two cannot be
-/// confused, because no method's name begins with `#`.
+/// A call with an idempotency key also stores a hash of its arguments, as a second outcome. This is the prefix of that
+/// outcome's id. The two cannot be confused, because no method's name begins with `#`.
 pub const ARGUMENTS_PREFIX: &str = "key:#";
 /// The prefix of an outcome's id if the call had no idempotency key, and so is known by a random id.
 pub const CALL_PREFIX: &str = "call:";
@@ -56,7 +57,7 @@ pub type AlarmStatus = (Alarm, Option<Evidence>);
 #[async_trait]
 pub trait OperationStore {
     /// Removes results and outcomes that have idempotency keys, and gives other outcomes the text [`ERASED_OUTCOME`].
-    /// Receipts stay, since a commit without an answer is looked up by them.
+    /// Receipts are kept, because a writer needs them to find out whether an unanswered commit was applied.
     ///
     /// It may be repeated. However late it arrives, it touches nothing that was stored under a later fence.
     async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Erased, Error>;

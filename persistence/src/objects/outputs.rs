@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 pub(super) const STATUS_PREFIX: &str = "output:";
-/// How often the sweep checks whether the task of an open output still exists. A cancel removes only the task, and
-/// leaves the status open.
+/// How often the sweep checks whether the task of an open output still exists. An output is open until its status
+/// records an end. The check is needed because cancelling a task removes only the task, and does not update the status.
 pub(super) const CHECK_OPEN_MS: i64 = 10 * 60 * 1000;
 /// How often the sweep checks whether the object of an ended output still exists.
 pub(super) const CHECK_ENDED_MS: i64 = 24 * 3600 * 1000;
@@ -53,8 +53,8 @@ pub fn naming<'a>(tasks: impl IntoIterator<Item = (&'a str, MessageId)>) -> Opti
     if naming.changes.is_empty() { None } else { Some(naming) }
 }
 
-/// The place in [`items`] that has the name of the task's definition. Attempts count from 1, so no reader of any
-/// release takes it for an item.
+/// The place in [`items`] that has the name of the task's definition. It is the place of attempt 0. Real attempts count
+/// from 1, so not even an older release mistakes the name for an item.
 #[must_use]
 pub fn definition_place() -> Place {
     Offset { attempt: 0, number: 0 }.place()
@@ -118,7 +118,7 @@ pub struct OutputStatus {
     pub name: Option<Arc<str>>,
     /// How long the output is kept after the end.
     pub keep_ms: i64,
-    /// The last event, as JSON text. A task that is gone without one was cancelled.
+    /// The last event, as JSON text. If the task is gone and this is `None`, the task was cancelled.
     pub end: Option<Arc<str>>,
     /// When the output expires, once the end is known.
     pub until: Option<i64>,
@@ -173,6 +173,7 @@ pub trait OutputStore {
     /// Checks some outputs whose check is due, and removes the first `limit` items of those that have expired. Returns
     /// whether more may be left.
     ///
-    /// The search for them must step over every expired outcome of a call, so remove those first.
+    /// Call `remove_expired_outcomes` first. Statuses are stored among the outcomes of calls, so the search for due
+    /// checks has to skip every expired outcome that is left.
     async fn sweep_outputs(&self, now: i64, limit: u32) -> Result<bool, Error>;
 }

@@ -97,8 +97,8 @@ impl Session {
 #[derive(Default)]
 struct LateTables {
     was_seen: AtomicBool,
-    /// The store's `failure_stage` when the group was last checked, or 0. A failure makes the check stale, because a
-    /// restore may have removed the tables.
+    /// The value of the store's `failure_stage` when the group was last checked, or 0 if it never was. A failure makes
+    /// the check stale, because a restore may have removed the tables.
     checked_at: AtomicU64,
 }
 
@@ -255,7 +255,8 @@ async fn read(
         let (sql, key, logs) = match columns::wanted(wanted) {
             (None, None) if has_effects => (READ, None, entries::life(db, namespace, id).await?.map(|(_, logs)| logs)),
             (_, Some(call)) if has_effects => (effects::READ_OUTCOME, Some(call), None),
-            // Without the tables of effects there are no outcomes. A read under the empty idempotency key stands in.
+            // Without the tables of effects there are no outcomes. Read the result under the empty idempotency key
+            // instead, which no caller may use.
             (_, Some(_)) => (READ, Some(""), None),
             (key, None) => (READ, key, None),
         };
@@ -319,8 +320,8 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
     const DELETE: &str = "DELETE FROM objects WHERE namespace = ?1 AND kind = ?2 AND key = ?3";
     // Stores the result ?5 under the idempotency key ?4, for ?6 ms.
     const REMEMBER: &str = "INSERT INTO results VALUES (?1, ?2, ?3, ?4, ?5, unixepoch() * 1000 + ?6)";
-    // Stores the evidence ?6 of a failed alarm until ?5 ms after its pause ends at ?4. Without new evidence, that of
-    // the last pause is carried over.
+    // Stores the evidence ?6 of a failed alarm. The alarm's pause ends at ?4, and the evidence expires ?5 ms later. If
+    // ?6 is NULL, the evidence of the previous pause is kept.
     const KEEP_EVIDENCE: &str = "REPLACE INTO results SELECT ?1, ?2, ?3, '', evidence, ?4 + ?5 FROM ( \
              SELECT coalesce(?6, (SELECT result FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 \
                  AND idempotency_key = '' AND expires_at - alarm_retry_at = ?5)) AS evidence \
@@ -404,7 +405,8 @@ impl ObjectStore for SqliteObjectStore {
             .transaction((namespace, fences), |db, (namespace, fences)| Box::pin(acquire(db, namespace, fences)));
         let answers = acquired.await?;
 
-        // Look only after the acquisition, when no earlier owner can make the tables and write to them any more.
+        // Look for the tables of effects only after the acquisition. Until then, an earlier owner could still create
+        // them and write to them.
         self.look_for_effects().await?;
         Ok(answers)
     }

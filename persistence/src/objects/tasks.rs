@@ -1,10 +1,10 @@
 //! Tasks. A task is stored as a timer to its own object, with a *record* of its attempts.
 //!
-//! The timer's method begins with [`METHOD_PREFIX`], as no real method does. So 0.1.3, which knows no tasks, keeps a
-//! task as a timer that fails, and can cancel it.
+//! The timer's method begins with [`METHOD_PREFIX`], which no real method does. Version 0.1.3 knows no tasks, and sees
+//! a task as a timer that keeps failing. So it does not lose the task, and can cancel it.
 //!
-//! An attempt may go on after its process has lost the shard, so these calls need no fence. Instead, each change is a
-//! compare-and-swap of the record.
+//! These calls are not fenced, because an attempt may keep running after its process has lost the shard. Instead, each
+//! change is a compare-and-swap of the record.
 
 use super::Error;
 use super::evidence::Evidence;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// A task's method is this prefix followed by the name of its definition.
 pub const METHOD_PREFIX: &str = "task:";
-/// The time of a task that has no try left: the first day of the year 9999.
+/// The due time that is stored for a task with no try left, so that it never runs: the first day of the year 9999.
 pub const NEVER: i64 = 253_370_764_800_000;
 
 /// The name of the definition, if `method` is that of a task.
@@ -30,15 +30,17 @@ pub fn task_of(method: &str) -> Option<&str> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskRecord {
-    /// How many attempts may have begun.
+    /// How many attempts were recorded as begun. A recorded attempt may never have run.
     pub attempts: u32,
     /// How many attempts have failed or timed out.
     pub used_tries: u32,
-    /// How many attempts were running when their process crashed, since the task's function last ended.
+    /// How many attempts were cut off by a crash of their process. The count restarts whenever the task's function
+    /// ends.
     pub crashes: u32,
     /// In how many of those crashes the task was the only suspect in its process.
     pub lone_crashes: u32,
-    /// If it is suspected of the crashes: how many suspects may run together with it, itself included.
+    /// Set once the task is a *suspect*, which means that it may be causing the crashes. It is the most suspects that
+    /// may run in one process together, including this one. Each further crash at least halves it, down to 1.
     pub suspect_slots: Option<u32>,
     /// Whether it has no try left.
     pub has_failed: bool,
@@ -85,7 +87,7 @@ pub struct TaskRead(pub MessageRead);
 pub struct Task {
     /// The timer that was stored when a turn started the task.
     pub timer: Message,
-    /// When the owner must next attend to the task.
+    /// When the owner must next look at the task, for example to start its next attempt.
     pub time: i64,
     /// The text of its [`TaskRecord`].
     pub record: Option<Arc<str>>,
@@ -173,6 +175,6 @@ pub trait TaskStore {
     /// Reads each task, unless it is gone or its object was deleted.
     async fn tasks(&self, namespace: &str, reads: &[&TaskRead]) -> Result<Vec<Option<Task>>, Error>;
 
-    /// Changes different tasks in one transaction.
+    /// Applies all swaps in one transaction. Each swap must be for a different task.
     async fn swap_tasks(&self, namespace: &str, swaps: &[&TaskSwap]) -> Result<Vec<Swapped>, Error>;
 }

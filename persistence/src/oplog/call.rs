@@ -27,7 +27,8 @@ pub(super) enum Call {
         writer: Writer,
         chunk: Chunk,
     },
-    /// Entries without their bodies, and the chunk that has them whole.
+    /// An append straight to the archive layer. `stubs` are the entries without their bodies, and `chunk` has the
+    /// complete entries.
     AppendChunk {
         stubs: Append,
         chunk: Chunk,

@@ -40,7 +40,7 @@ impl Record {
     }
 }
 
-/// Whether appends are checked against the record. Only benchmarks are built with a choice.
+/// Whether appends are checked against the record. Only builds for benchmarks can turn that off.
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Fencing {

@@ -41,11 +41,11 @@ pub enum Call {
     Recorded,
     /// [`super::layers::ChunkStore::move_out`]
     MoveOut,
-    /// [`super::layers::ChunkStore::page`], where it is not part of a read
+    /// [`super::layers::ChunkStore::page`], when it is called directly and not as part of a read
     Page,
     /// [`super::layers::ChunkStore::chunks`]
     Chunks,
-    /// [`super::layers::ChunkStore::look_up`], where it is not part of [`OplogStore::find`]
+    /// [`super::layers::ChunkStore::look_up`], when it is called directly and not as part of [`OplogStore::find`]
     LookUp,
     /// [`super::layers::ChunkStore::listing`]
     Listing,

@@ -254,8 +254,8 @@ pub trait OplogStore: Send + Sync + 'static {
 
     /// Removes all entries and keeps the record (F5). This is fenced, and may be repeated.
     ///
-    /// `expected` must be the next index. So a delayed deletion removes nothing from a new life that already has
-    /// entries.
+    /// `expected` must be the next index. So if a deletion arrives late, after a new life has begun and has entries, it
+    /// fails and removes nothing.
     ///
     /// # Errors
     /// As [`OplogStore::append`]. A fenced deletion removes nothing.

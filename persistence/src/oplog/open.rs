@@ -7,8 +7,8 @@ use leasehold_model::{ClusterName, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Stores in memory share one mark: executors that keep nothing may work together, but not beside those that keep
-/// oplogs.
+/// The mark of every store in memory. All executors of a cluster must have the same mark. So executors with oplogs in
+/// memory can join the same cluster, but cannot be mixed with executors that have a durable store.
 const MEMORY_MARK: StoreMark = StoreMark::from_u128(1);
 
 /// A store, and what an operator should know of it.
@@ -68,8 +68,8 @@ pub async fn open(url: &StoreUrl, cluster: &ClusterName, step_around_after: Dura
         StoreUrl::Sqlite(folder) => {
             let settings = super::sqlite::Settings { step_around_after, ..Default::default() };
             let store = super::SqliteOplogStore::open(folder, settings).await?;
-            // If another cluster name opened this folder but stored no oplog, that was a mistake, and this cluster may
-            // take it.
+            // The folder may be registered to another cluster name, and yet hold no oplog. Assume that it was opened
+            // under that name by mistake, and let this cluster take it.
             if super::sqlite::owner::check(folder, cluster).is_err() && store.is_empty().await? {
                 super::sqlite::owner::forget(folder)?;
             }

@@ -1,8 +1,9 @@
 //! Turns a write into etcd transactions, which are limited in size.
 //!
 //! A write that is too large for one transaction is split into *parts*. The writer may die between them, so the
-//! operations are ordered such that the state is valid after each one (see `leasehold_model::rows`). The shards of one
-//! chunk change together. Records have no such order, so the `journal` makes their changes atomic.
+//! operations are ordered such that the state is valid after each one (see `leasehold_model::rows`). Shards are stored
+//! in groups, called *chunks*, with one key for each. So the shards of one chunk change together. Records have no safe
+//! order, so the `journal` makes their changes atomic instead.
 
 use super::journal;
 use super::keys::Keys;
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The most that a transaction holds.
+/// The size limits of one etcd transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Limits {
     /// The most operations, including the one that writes the head.
@@ -91,7 +92,8 @@ pub(super) struct Planned {
     pub parts: Vec<Part>,
     /// The rows after the last part.
     pub after: Rows,
-    /// The operations that need a journal if the write is split. This is `None` once the journal has been added.
+    /// The range of operations that must take effect together. If the write is split, they go through a journal. This
+    /// is `None` once the journal has been added.
     atomic: Option<Range<usize>>,
 }
 
@@ -145,9 +147,9 @@ impl Rows {
 
     /// Splits `write` into transactions.
     ///
-    /// The head of every part has the revision after the write. An earlier part may already have shards that are
-    /// releasing since that revision, and a successor must count on from it. Nobody learns of the revision before the
-    /// last part is stored.
+    /// Every part writes a head with the write's final revision. The reason is that an early part may store shards that
+    /// are `Releasing` since that revision. If the writer dies then, the next leader must continue from that revision,
+    /// not from the previous one. The revision is not announced until the last part is stored.
     ///
     /// # Panics
     /// When the write changes a shard that does not exist.
@@ -160,8 +162,8 @@ impl Rows {
 
         let records = &write.records;
         after.excludes_older_managers |= records.excludes_older_managers;
-        // An older manager would lead from the stored rows without finishing a journal. So while one may still take
-        // over, the journal covers only the records.
+        // A manager of an older build knows no journal, and would use the stored rows without finishing it. So while
+        // such a manager can still take over, only the records go through the journal.
         let atomic_from = if after.excludes_older_managers { 0 } else { ops.len() };
         ops.extend(
             records.put.iter().map(|(key, value)| Op { key: keys.record(key), value: Some(value.clone().into()) }),
@@ -197,7 +199,7 @@ pub(super) fn groups_of(ops: Vec<Op>, limits: Limits) -> Vec<Vec<Op>> {
     let mut bytes = HEAD_BYTES;
     for op in ops {
         let group = groups.last_mut().expect("there is one at least");
-        // One operation is the head's.
+        // Leave room for the operation that writes the head.
         if !group.is_empty() && (group.len() + 1 >= limits.operations || bytes + op.bytes() > limits.bytes) {
             groups.push(Vec::new());
             bytes = HEAD_BYTES;
@@ -208,7 +210,7 @@ pub(super) fn groups_of(ops: Vec<Op>, limits: Limits) -> Vec<Vec<Op>> {
     groups
 }
 
-/// Divides `ops` into parts, whose numbers follow those of the `landed` parts that are stored already.
+/// Divides `ops` into parts. `landed` parts are stored already, so the new ones are numbered from `landed + 1`.
 fn parts_of(ops: Vec<Op>, limits: Limits, landed: usize, head: &HeadValue) -> Vec<Part> {
     let groups = groups_of(ops, limits);
     let parts = landed + groups.len();

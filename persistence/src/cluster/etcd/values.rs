@@ -14,9 +14,10 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::BTreeMap;
 
-/// Raised with every change of a value that an older build would misread.
+/// The schema version of the values. Raise it with every change of format that an older build would misread.
 const SCHEMA: u32 = 1;
-/// The head's schema once the cluster has held a quota. Managers that know no quotas refuse it.
+/// The head's schema once the cluster has held a quota. Managers of builds without quotas refuse a head with this
+/// schema.
 const HEAD_WITH_QUOTAS: u32 = 2;
 
 /// Fixed bytes as hexadecimal digits.
@@ -61,19 +62,21 @@ pub(super) struct HeadValue {
     schema: u32,
     pub cluster: ClusterName,
     pub shard_count: ShardCount,
-    /// 0 only where a first write was fenced off and nothing was written since.
+    /// The state's revision. It is 0 only if the very first write was cancelled (see `fenced`), and nothing has been
+    /// written since.
     pub revision: Revision,
     /// The tag of the last write. There is none at revision 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<Tag>,
-    /// The number of that write's last stored part, from 1. The write has `parts` in all.
+    /// How many parts of the last write are stored. The write is complete when this equals `parts`.
     pub part: usize,
     pub parts: usize,
     /// The etcd revision at which the writer's leader key was created. With it, etcd's history shows which leader wrote
     /// what.
     #[serde(default)]
     pub leadership: i64,
-    /// The tag of a write whose outcome was unknown. This head was written to make that write's condition fail.
+    /// The tag of a write whose outcome was unknown. This head was written to cancel that write: if the write still
+    /// arrives, its condition fails.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fenced: Option<Tag>,
 }

@@ -31,8 +31,8 @@ impl Op {
     }
 }
 
-/// A fault of one call. A call can have several, and their order in the list does not matter, except among those that
-/// change the store.
+/// A fault of one call. A call can have several faults. Those that change the store are applied in the order of the
+/// list. The order of the others does not matter.
 #[derive(Debug, Clone)]
 pub enum Fault {
     /// The call waits this long, on tokio's clock, before it is applied.
@@ -41,7 +41,7 @@ pub enum Fault {
     DelayAfter(Duration),
     /// The call is refused with [`Error::Unavailable`], and nothing is applied.
     Refuse(String),
-    /// The call never arrives. A commit fails with [`Error::Unknown`], and another call with [`Error::Unavailable`].
+    /// The call never arrives. A commit fails with [`Error::Unknown`], and any other call with [`Error::Unavailable`].
     LoseRequest,
     /// The call is applied, but fails as with [`Fault::LoseRequest`].
     LoseAnswer,

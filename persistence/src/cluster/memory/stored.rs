@@ -12,7 +12,8 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 pub struct Snapshot(pub(super) Stored);
 
-/// The stored data. It is kept as rows, so that the next load notices a write that omits a changed row.
+/// The stored data. It is kept as separate rows, as in a database. So if a write omits a row that it should have
+/// changed, the next load shows the mistake.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Stored {
     /// The head, and the tag of the last write.

@@ -31,13 +31,13 @@ pub(crate) struct Title {
     pub id: i32,
     /// The token of this takeover. Each write compares it with the one in the cluster's row.
     pub owner: [u8; 16],
-    /// The timeline of the server that has the lock, unless it refuses to say.
+    /// The timeline of the server that has the lock, or `None` if the server does not reveal it.
     pub timeline: Option<u32>,
-    /// The system that this timeline belongs to.
+    /// The identifier of the PostgreSQL system that this timeline belongs to.
     pub system: u64,
 }
 
-/// What an elected owner commits to show that its server is still the primary.
+/// A row that an elected leader commits regularly, to show that its server is still the primary.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Heartbeat {
     pub title: Title,
@@ -79,7 +79,7 @@ pub(crate) async fn try_take(
     Ok(is_taken.then_some(key))
 }
 
-/// The error for a lock that another session holds. It names that session as far as the server tells.
+/// The error for a lock that another session holds. It describes that session with whatever details the server reveals.
 async fn held_by_another(server: &Server, cluster: &ClusterName, connection: &mut PgConnection, key: i64) -> Error {
     // Look only in this database: the same key in another database is another lock.
     let find_session = format!(
@@ -187,7 +187,7 @@ impl LockHandle {
         self.lost.get().is_some()
     }
 
-    /// Drops the connection at once, whatever is under way on it and whoever else has a handle.
+    /// Drops the connection at once, even if a query is running on it or other handles exist.
     pub fn release(&self) {
         self.end(RELEASED.to_owned());
     }
@@ -247,7 +247,8 @@ impl LockSession {
         self.expect_row(beat, "its row in table head is gone, or says that another manager took over").await
     }
 
-    /// Runs `statement`. If it returns no row, the ownership is lost for the reason `otherwise`.
+    /// Runs `statement`. If it returns no row, the ownership is lost, and the text `otherwise` is reported as the
+    /// reason.
     async fn expect_row(&mut self, statement: Query<'_, Postgres, PgArguments>, otherwise: &str) -> Result<(), Error> {
         if let Some(why) = self.lost.get() {
             return Err(Error::NotOwner(why.clone()));
@@ -296,8 +297,8 @@ impl LockSession {
 
 /// Starts the task that keeps `connection`, which must hold the lock.
 ///
-/// The task ends when every handle is gone. It also ends as soon as a server on a later timeline than `timeline` is
-/// seen to accept writes, because the lock is then on a former primary.
+/// The task ends when every handle is gone. It also ends as soon as a server is seen that accepts writes on a later
+/// timeline than `timeline`. That means that there was a failover, and the lock is on the former primary.
 pub(crate) fn spawn(
     server: &Arc<Server>,
     connection: PgConnection,

@@ -76,7 +76,7 @@ WITH condition AS ( \
 const WRITE: &str = write_statement!("", "");
 
 /// A write with records. `put` upserts the keys `$29` with the values `$30`, and `deleted` deletes the keys `$31`.
-/// Unless `$32` is NULL, `raised` records it as a schema version, which older managers refuse.
+/// Unless `$32` is NULL, the step `raised` stores `$32` as the schema version. Older managers then refuse the store.
 const WRITE_WITH_RECORDS: &str = write_statement!(
     ", put AS ( \
     INSERT INTO records (cluster, key, value) \
@@ -232,7 +232,8 @@ pub(super) async fn read_state(
     }
     drop(rows);
 
-    // A store that has held a quota must have the table.
+    // Read the records if their table exists. A store with the schema version for quotas must have that table, so read
+    // them then too: a missing table is reported as an error.
     const HAS_RECORDS: &str =
         "SELECT 1 WHERE to_regclass('records') IS NOT NULL UNION SELECT 1 FROM _sqlx_migrations WHERE version = $1";
     let has_records = query(HAS_RECORDS).bind(schema::WITH_QUOTAS).fetch_all(&mut *connection).await;

@@ -1,4 +1,4 @@
-//! What a manager asks of its sessions, and the tables that it needs.
+//! Sets up a manager's PostgreSQL sessions, and creates the tables that it needs.
 
 use super::{Options, rows};
 use crate::cluster::{Error, schema};
@@ -15,7 +15,8 @@ const TABLES: TableGroup = TableGroup {
     ..TableGroup::first(&[(1, "cluster", include_str!("../../../migrations/cluster_postgres/0001_cluster.sql"))])
 };
 
-/// The server frees the lock of a vanished machine after 6 s, so a successor can renew `lan` leases before they lapse.
+/// With these TCP keepalives, the server notices a vanished machine after 6 s, and frees its lock. That leaves the next
+/// leader time to renew leases of the profile `lan`, which last 12 s.
 const KEEPALIVES: Keepalives = Keepalives { idle: 3, interval: 1, count: 3 };
 
 /// The database of `cluster`.

@@ -22,7 +22,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// A load may take this many times as long as one answer, because it consists of several queries.
+/// A load's timeout is this many times the timeout for one answer (`silence`), because a load consists of several
+/// queries.
 const LOAD_TIMEOUT_FACTOR: u32 = 3;
 
 pub(super) struct Writer {
@@ -35,7 +36,7 @@ pub(super) struct Writer {
     connection: Option<PgConnection>,
     /// Whether the cluster's row has the current connection's number.
     joined: bool,
-    /// Whether the last connection was closed for being read-only, so that nothing can be under way on it.
+    /// Whether the last connection was closed because it was read-only. If so, no write can still be under way on it.
     was_read_only: bool,
     /// Whether the table `records` is known to exist.
     has_records: bool,
@@ -85,7 +86,8 @@ impl Writer {
 
         if !self.joined {
             self.check_timeline(&mut connection).await?;
-            // Each attempt gets a new number, so that an earlier one whose answer was lost is not mistaken for it.
+            // Each attempt to join uses a new number. An earlier attempt whose answer was lost may have stored its
+            // number, and must not be mistaken for this one.
             self.connection_number += 1;
             let join = query(rows::REJOIN).bind(self.title.id).bind(self.title.owner).bind(self.connection_number);
             let joined = self.server.bounded(join.execute(&mut connection)).await;
@@ -100,9 +102,11 @@ impl Writer {
 
     /// Opens a new connection.
     ///
-    /// If the last one was closed for being read-only, the new one keeps its number and need not join, which would be a
-    /// write. So the store can be read while the primary refuses writes. A connection to a replica must still try to
-    /// join, and fail, because its reads may be stale.
+    /// Joining is a write. But if the last connection was closed because it was read-only, the new one takes over its
+    /// number and skips the join. So the store can still be read while the primary refuses writes.
+    ///
+    /// A connection to a replica does not skip the join. The join fails there, which is intended, because a replica's
+    /// reads may be stale.
     async fn reconnect(&mut self) -> Result<PgConnection, Error> {
         let server = &self.server;
         let keeps_number = std::mem::take(&mut self.was_read_only);
@@ -118,8 +122,8 @@ impl Writer {
         Ok(fresh)
     }
 
-    /// Gives up the lock if `connection` is on another timeline. A promoted replica has this owner's token too, but not
-    /// its lock.
+    /// Gives up the lock if `connection` is on another timeline. The token alone would not reveal that: a promoted
+    /// replica has a copy of the token, but not of the lock.
     async fn check_timeline(&self, connection: &mut PgConnection) -> Result<(), Error> {
         let Some(own) = self.title.timeline else { return Ok(()) };
         let place = &self.server.place;

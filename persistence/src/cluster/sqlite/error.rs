@@ -2,7 +2,7 @@
 
 use crate::cluster::Error;
 
-/// Result codes (<https://www.sqlite.org/rescode.html>). The lowest byte of an extended one is its primary.
+/// Result codes (<https://www.sqlite.org/rescode.html>). The lowest byte of an extended code is its primary code.
 mod code {
     pub const ERROR: i32 = 1;
     pub const BUSY: i32 = 5;
@@ -25,13 +25,14 @@ fn primary_code(error: &sqlx::Error) -> Option<i32> {
 
 /// Whether a sync of the write-ahead log failed.
 ///
-/// The whole transaction may then be in the log. This connection does not see it, but the next one to open the file
-/// does.
+/// The whole transaction may then be in the log. This connection does not see the transaction, but the next connection
+/// that opens the file does.
 pub(super) fn sync_failed(error: &sqlx::Error) -> bool {
     matches!(extended_code(error), Some(code::IOERR_FSYNC | code::IOERR_DIR_FSYNC))
 }
 
-/// Converts an error after which nothing was written. That is true of every error before COMMIT, after a rollback.
+/// Converts an error after which nothing was written. That is true of any error that comes before COMMIT, once the
+/// transaction is rolled back.
 pub(super) fn unwritten(place: &str, error: &sqlx::Error) -> Error {
     let corrupt = || Error::Corrupt { place: place.to_owned(), what: error.to_string() };
     match primary_code(error) {

@@ -61,7 +61,7 @@ fn real(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// The resolved `path` with `suffix` appended, which is the same whichever link a process uses.
+/// Resolves `path` and appends `suffix`. All processes get the same result, whichever symbolic link they use.
 fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = real(path).into_os_string();
     name.push(suffix);
@@ -155,8 +155,9 @@ impl Ownership {
     /// Takes the file at `path`, creating it if there is none. `path` is absolute.
     ///
     /// # Errors
-    /// [`Error::NotOwner`] when somebody has it, naming whom; [`Error::Incompatible`] when no file can be at such a
-    /// path, or none that this user may write; [`Error::Unavailable`] when it cannot be opened otherwise.
+    /// [`Error::NotOwner`], which names the owner, if the file is owned already. [`Error::Incompatible`] if the path is
+    /// invalid, or this user may not write there. [`Error::Unavailable`] if the file cannot be opened for another
+    /// reason.
     pub fn take(path: &Path, address: Option<&str>) -> Result<Self, Error> {
         let unavailable = |why: io::Error| unopened(path, &why);
         let mut held = held();

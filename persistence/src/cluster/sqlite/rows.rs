@@ -11,7 +11,7 @@ use leasehold_model::{ClusterName, ExecutorId, Revision, ShardCount, ShardId};
 use sqlx::sqlite::{SqliteConnection, SqliteRow};
 use sqlx::{Either, Executor as _, QueryBuilder, Row, Sqlite, query};
 
-/// Rows in one statement. At ten columns they stay below SQLite's 32,766 parameters.
+/// The most rows in one statement. With ten columns in a row, that stays below SQLite's limit of 32,766 parameters.
 const ROWS_PER_STATEMENT: usize = 2048;
 /// A write with at most this many rows is kept as a prepared statement.
 const KEPT_ROWS: usize = 8;
@@ -26,14 +26,15 @@ pub(super) enum Failed {
     Commit(sqlx::Error),
 }
 
-/// Aborts the script unless the previous statement changed one row. It fails by an overflow: the smallest integer has
-/// no absolute value.
+/// Aborts the script unless the previous statement changed one row. To abort, it takes the absolute value of the
+/// smallest integer, which is an overflow error.
 const OR_FAIL: &str = "SELECT abs(iif(changes() = 1, 1, -9223372036854775807 - 1))";
 
 /// The statements of one write.
 struct Script {
     sql: QueryBuilder<Sqlite>,
-    /// For each statement, what it works on, such as [`HEAD`]. Errors name that, and it decides which rows are counted.
+    /// For each statement, what it works on, such as [`HEAD`]. This label is shown in errors, and decides whether the
+    /// statement's rows are counted.
     about: Vec<&'static str>,
 }
 
@@ -58,7 +59,8 @@ const COMMIT: &str = "commit";
 
 /// Builds a whole write as one script, because each call to SQLite goes to another thread and back.
 ///
-/// The transaction is immediate: one that began as a read would fail without waiting if another connection writes.
+/// The script uses `BEGIN IMMEDIATE`. A transaction that began as a read would fail at once if another connection
+/// writes, instead of waiting for the lock.
 fn script(write: &Transaction) -> Script {
     let changes = &write.changes;
     let mut script = Script { sql: QueryBuilder::new(""), about: Vec::new() };
@@ -118,8 +120,8 @@ fn script(write: &Transaction) -> Script {
     script
 }
 
-/// The table is made with the first record. Lists are bound as JSON, so the statements are the same for any number of
-/// records.
+/// Adds the statements that change `records`. They create the table if it is missing. Lists are bound as JSON, so the
+/// statements are the same for any number of records.
 fn write_records(script: &mut Script, records: &RecordChanges) {
     const CREATE: &str =
         "CREATE TABLE IF NOT EXISTS records (key TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT, WITHOUT ROWID";
@@ -244,8 +246,8 @@ impl Columns for SqliteRow {
     }
 }
 
-/// Adds the columns for the cluster's oplog store unless they are there. This is no migration: builds that do not know
-/// the columns ignore them, but would refuse a newer schema version.
+/// Adds the columns for the cluster's oplog store unless they are there. This is deliberately not a migration. Older
+/// builds ignore the extra columns, but would refuse a newer schema version.
 pub(super) async fn add_oplog_columns(connection: &mut SqliteConnection) -> Result<(), sqlx::Error> {
     // If the table itself is missing, the load reports that.
     const LACKING: &str = "SELECT 1 FROM sqlite_schema WHERE name = 'head' \
@@ -258,7 +260,8 @@ pub(super) async fn add_oplog_columns(connection: &mut SqliteConnection) -> Resu
     Ok(())
 }
 
-/// Creates the table `history`. This is no migration, because older builds would refuse a newer schema version.
+/// Creates the table `history`. This is deliberately not a migration, because older builds would refuse a newer schema
+/// version.
 pub(super) const ADD_HISTORY: &str =
     "CREATE TABLE IF NOT EXISTS history (revision INTEGER PRIMARY KEY, entry BLOB NOT NULL) STRICT";
 
@@ -292,7 +295,8 @@ pub(super) async fn read_state(
     }
     drop(rows);
 
-    // A store that has held a quota must have the table.
+    // Read the records if their table exists. A store with the schema version for quotas must have that table, so read
+    // them then too: a missing table is reported as an error.
     const HAS_RECORDS: &str =
         "SELECT 1 FROM sqlite_schema WHERE name = 'records' UNION SELECT 1 FROM _sqlx_migrations WHERE version = ?";
     let has_records = query(HAS_RECORDS).bind(schema::WITH_QUOTAS).fetch_all(&mut *connection).await;

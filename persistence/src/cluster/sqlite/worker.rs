@@ -20,7 +20,8 @@ use tokio::sync::mpsc;
 static MIGRATIONS: LazyLock<Migrator> = LazyLock::new(|| {
     let mut migrator =
         crate::migrations::migrator(&[(1, "cluster", include_str!("../../../migrations/cluster/0001_cluster.sql"))]);
-    // `WITH_QUOTAS` has no migration. `check_file` refuses what is newer.
+    // A file may record the version `WITH_QUOTAS`, which has no migration, so sqlx must accept unknown versions.
+    // `check_file` refuses a file with a newer version.
     migrator.set_ignore_missing(true);
     migrator
 });
@@ -142,7 +143,8 @@ impl Worker {
     }
 
     fn close(mut self) {
-        // The ownership outlives the connection: closing the locked file first would drop SQLite's locks under it.
+        // Close the connection before `ownership` is dropped. Closing the locked file first would remove the locks that
+        // SQLite still holds on it.
         if let Some(connection) = self.connection.take()
             && let Err(error) = block_on(connection.close())
         {

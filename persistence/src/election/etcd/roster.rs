@@ -2,7 +2,7 @@
 //!
 //! Each manager keeps the key `/leasehold/CLUSTER/managers/ADDRESS` under a long lease, which it revokes when it stops
 //! cleanly. A key without a place in the election's queue is therefore a manager that vanished, and any later leader
-//! can report it until that lease ends.
+//! can report it as missing until the key's lease ends.
 
 use super::join_tokens::{self, TokenEntry};
 use super::{EtcdElections, FORMAT, Place, repeatable};
@@ -19,7 +19,8 @@ use leasehold_model::{Address, ClusterName, Ttl};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long etcd may take to answer. `status` divides its time among all managers, so this is short.
+/// How long etcd may take to answer. It is short, because the command `status` must share its own timeout among all
+/// managers.
 const DEADLINE: Duration = Duration::from_millis(800);
 /// How often a manager renews its key.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
@@ -30,7 +31,8 @@ const MAX_MANAGERS: i64 = 1024;
 #[derive(Debug)]
 pub struct EtcdRoster {
     elections: EtcdElections,
-    /// One connection for each configured endpoint. Credentials go to no other address.
+    /// One connection for each configured endpoint. Members at other addresses are never contacted, so that they get no
+    /// credentials.
     endpoints: Vec<EtcdConnection>,
     tokens: TokenEntry,
 }
@@ -239,7 +241,7 @@ impl Roster for EtcdRoster {
         let mut troubles = Vec::new();
         let mut cause = "etcd has no quorum, or cannot be reached";
         while let Some((member, _)) = probes.next().await {
-            // One member without trouble proves that there is a quorum, and so no outage.
+            // One healthy member proves that there is a quorum. There is no outage then, and `?` returns `None`.
             let trouble = member.trouble()?;
             troubles.push(trouble);
             if member.state == MemberState::NoLeader {

@@ -1,7 +1,7 @@
 //! Opens the sessions of the election.
 //!
-//! Each session is on the primary, and has made sure that the tables exist. The server ends it if it is silent for the
-//! ttl.
+//! Each session is on the primary, and opening it creates any missing tables. The server ends a session that is idle
+//! for the leadership's ttl.
 
 use super::{PostgresOptions, locked};
 use crate::cause::Cause;
@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 /// The first version of PostgreSQL that has `idle_session_timeout`.
 const OLDEST_VERSION: u32 = 14;
 
-/// The last heartbeat of each cluster. `server` is the start time of the server that took it.
+/// The last heartbeat of each cluster. `server` is the start time of the server on which the heartbeat was committed.
 const HEARTBEATS: Table = (
     "heartbeats",
     "cluster INTEGER PRIMARY KEY, owner BYTEA NOT NULL, number BIGINT NOT NULL, ttl_ms BIGINT NOT NULL, \
@@ -37,7 +37,8 @@ const MANAGERS: Table = (
 /// A statement whose rows are read as `T`.
 pub(super) type Query<'q, T> = sqlx::query::QueryAs<'q, Postgres, T, PgArguments>;
 
-/// Reports what looks like damage as an outage. A server that is being restored or replaced can answer anything.
+/// Turns `Error::Corrupt` into `Error::Unavailable`. A server that is being restored or replaced can look damaged for a
+/// while, so the caller should retry.
 pub(super) fn as_outage(error: Error) -> Error {
     if let Error::Corrupt { place, what } = error { Error::Unavailable(format!("{place}: {what}")) } else { error }
 }
@@ -50,7 +51,7 @@ pub(super) struct Database {
     pub request_timeout: Duration,
     pub has_demotion_time: bool,
     pub is_unit: bool,
-    /// The host that last answered a query, and when that was sent.
+    /// The host that last answered a query, and when that query was sent.
     answered: std::sync::Mutex<Option<(String, Instant)>>,
 }
 

@@ -34,7 +34,7 @@ impl Link {
         Self { database, session: Arc::clone(&self.session) }
     }
 
-    /// Returns `kept` unless a failover has replaced its server, and otherwise a new session.
+    /// Returns the session `kept`. Opens a new one if there is none, or if a failover has replaced its server.
     async fn current(&self, kept: Option<Session>) -> Result<Session, Error> {
         match kept.filter(|it| self.database.server.is_current(it)) {
             Some(session) => Ok(session),

@@ -1,8 +1,12 @@
-//! The election on PostgreSQL: whoever holds the cluster's advisory lock leads. See docs/internals/decisions/0012.
+//! The election on PostgreSQL: the manager that holds the cluster's advisory lock leads. See
+//! docs/internals/decisions/0012.
 //!
 //! There is no queue. Each standby polls the lock, which this module calls a *look*. When the lock is free, an enlisted
 //! standby takes it on the session with which it looked. The leader's keepalive is a *heartbeat*: a row that it
 //! commits. If a leader's session is silent for the ttl, the server ends it, which frees the lock.
+//!
+//! A *unit* is one `shard-manager up`, which runs a manager together with the application. A standby *hears* the leader
+//! while it has an open gRPC stream from it. That stream ends when the leader resigns or its process ends.
 
 mod database;
 mod join_tokens;
@@ -46,7 +50,8 @@ const POLL: Duration = Duration::from_millis(100);
 /// The pause between two looks while no takeover is likely: this standby has a stream from the leader, and the leader's
 /// heartbeats are on time.
 const CALM_POLL: Duration = Duration::from_millis(500);
-/// A leader asks whether it has the lock when no heartbeat or grant has done so for this long.
+/// Heartbeats and grants confirm the leader's lock as a side effect. If neither has done so for this long, the leader
+/// confirms the lock with a separate query.
 const LEADER_POLL: Duration = Duration::from_secs(1);
 /// The pause after the reserved session could not be opened.
 const RESERVE_RETRY: Duration = Duration::from_secs(1);
@@ -58,15 +63,17 @@ pub struct PostgresOptions {
     pub url: String,
     /// The leadership's ttl. The server ends a session of the election that is silent for so long.
     pub ttl: Ttl,
-    /// How long connecting, or one question, may take.
+    /// How long connecting, or one query, may take.
     pub request_timeout: Duration,
-    /// Whether executors need this process during an outage. If so, a refused login counts as an outage even at its
-    /// start.
+    /// Whether this manager is a witness, which extends leases while there is no leader. Executors need a witness
+    /// during an outage, so it must keep running. A refused login therefore counts as an outage, even when the process
+    /// starts.
     pub is_witness: bool,
     /// Whether `leadership.demotion_time` is set. If not, the roster notes when a failover can lose commits.
     pub has_demotion_time: bool,
-    /// Whether this is the manager of a unit. A unit reads its tokens from the database, so with a copy of the database
-    /// it could join the original's managers. It therefore trusts only managers that prove to use the same database.
+    /// Whether this is the manager of a unit. A unit reads its join tokens from the database. A unit that runs on a
+    /// copy of the database would therefore be accepted by the managers of the original. To prevent that, a unit trusts
+    /// only managers that prove that they use the same database.
     pub is_unit: bool,
 }
 
@@ -91,7 +98,7 @@ pub struct PostgresElections {
     /// Whether this process has a stream from the leader.
     hears_leader: watch::Receiver<bool>,
     watch: Mutex<Watch>,
-    /// When the last look was answered, if it has succeeded.
+    /// When the last look was answered, or `None` if it showed that nobody can lead on that server.
     looked: Mutex<Option<Instant>>,
     lone_leader: Mutex<LoneLeader>,
     proof: Mutex<LeaderProof>,
@@ -104,8 +111,8 @@ struct Candidacy {
     id: CandidacyId,
     /// The manager's address, which is set when the candidacy is enlisted.
     address: OnceLock<Address>,
-    /// Held during a takeover and during a keepalive. A keepalive therefore either precedes the first heartbeat, or is
-    /// a heartbeat.
+    /// Held during a takeover and during a keepalive. So a keepalive never overlaps a takeover: either it ends before
+    /// the takeover's first heartbeat, or it comes afterwards and commits a heartbeat itself.
     turn: tokio::sync::Mutex<()>,
     /// The leader's store and heartbeat, which are set when the candidacy wins. It can win only once.
     won: OnceLock<(Arc<PostgresClusterStore>, Heartbeat)>,
@@ -206,7 +213,8 @@ impl PostgresElections {
             tracing::warn!(%leader, "the leader runs without leadership.standbys, so it is not replaced if it freezes; set it there too");
         }
 
-        // A unit names only a leader that has proved to use this database, and not the original of a copy.
+        // In a copy of a database, the cluster's row still names the leader of the original. So a unit reports a leader
+        // only after that leader has proved that it uses this database.
         let is_proven = !self.database.is_unit || locked(&self.proof).accepts(observation.signs(), ttl, now);
         let judged = locked(&self.watch).judge(observation, now);
         match judged {
@@ -227,13 +235,14 @@ impl PostgresElections {
         judged
     }
 
-    /// Whether a standby's last look can stand in for its keepalive, which only has to show that it reaches the
-    /// database. That is allowed while the standby has a stream from the leader.
+    /// Whether a standby may skip the query of its keepalive. That query only has to show that the standby reaches the
+    /// database, and a recent look has shown the same. Skipping is allowed only while the standby has a stream from the
+    /// leader.
     fn has_just_looked(&self) -> bool {
         *self.hears_leader.borrow() && locked(&self.looked).is_some_and(|at| at.elapsed() < CALM_POLL + POLL)
     }
 
-    /// The leadership of this process with its lock, unless that is known to be lost.
+    /// The leadership of this process, and its lock. `None` if it does not lead, or knows that it has lost the lock.
     fn own_leadership(&self) -> Option<(Leading, lock::LockHandle)> {
         let candidacy = locked(&self.candidacy).clone()?;
         let (store, heartbeat) = candidacy.won.get().filter(|(store, _)| !store.lock().is_lost())?;
@@ -241,7 +250,7 @@ impl PostgresElections {
         Some((observation::leading(&heartbeat.title.owner, address), store.lock().clone()))
     }
 
-    /// Waits for the next look. That takes longer while nothing suggests a change of leader.
+    /// Waits for the next look. The wait is longer while nothing suggests a change of leader.
     async fn pause(&self) {
         let began = Instant::now();
         let ttl = self.database.ttl.as_duration();
@@ -287,7 +296,7 @@ impl PostgresElections {
     }
 
     /// Takes the lock on `session`, and returns its key. It first looks again on that session, because the last look
-    /// may have been at another server.
+    /// may have queried another server.
     async fn try_lock(&self, session: &mut Session) -> Result<Option<i64>, Error> {
         let database = &self.database;
         let observed = database.fetch(session, Observation::query(&database.cluster)).await;
@@ -312,14 +321,16 @@ impl PostgresElections {
         let mut session = self.link.take().await?;
         let Some(key) = self.try_lock(&mut session).await? else {
             self.link.replace(Some(session)).await;
-            // With a limit on sessions, a standby keeps none in reserve.
+            // If the number of sessions is limited, a standby must not keep a spare one. Close the session that was
+            // opened for this attempt.
             if server.max_sessions().is_some() {
                 *reserve = Reserve::default();
             }
             return Ok(None);
         };
 
-        // The reserved session becomes the leader's writer. It may be idle for long, so the server must not end it.
+        // The reserved session becomes the leader's writer. It may be idle for a long time, so turn its idle timeout
+        // off.
         let mut session = session.connection;
         let mut writer = reserve.take().connection;
         self.database.set_idle_timeout(&mut writer, None).await?;
@@ -350,7 +361,7 @@ impl Elections for PostgresElections {
     async fn check(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<(), Error> {
         let stored = sqlx::query_as("SELECT shard_count FROM head WHERE cluster = $1 AND shard_count IS NOT NULL");
         let stored: Option<(i64,)> = self.link.fetch(stored.bind(cluster.as_str())).await?.pop();
-        // A count that cannot be right is reported by whoever loads the state.
+        // Ignore an invalid shard count here. The leader reports it when it loads the state.
         let Some(stored) = stored.and_then(|(count,)| ShardCount::new(count.try_into().ok()?).ok()) else {
             return Ok(());
         };
@@ -365,7 +376,8 @@ impl Elections for PostgresElections {
         let candidacy =
             Arc::new(Candidacy { id, address: OnceLock::new(), turn: Default::default(), won: OnceLock::new() });
 
-        // With a limit on sessions, none is reserved. The next leader gets one that its predecessor has closed.
+        // If the number of sessions is limited, a standby reserves none in advance. It opens one when it takes over, in
+        // place of a session that the previous leader has closed.
         if self.database.server.max_sessions().is_none() {
             tokio::spawn(keep_reserve(
                 Arc::downgrade(&candidacy),

@@ -27,7 +27,8 @@ pub(super) fn candidacy(token: &[u8; 16]) -> CandidacyId {
     CandidacyId(i64::from_be_bytes(std::array::from_fn(|at| token[at])))
 }
 
-/// The leadership of `token`. `since` is not needed, because a candidacy wins only once.
+/// The leadership that `token` names. Its `since` is always 0: a candidacy wins only once, so its id alone identifies
+/// the leadership.
 pub(super) fn leading(token: &[u8; 16], address: Address) -> Leading {
     Leading { candidacy: candidacy(token), since: 0, address }
 }
@@ -50,7 +51,7 @@ struct LastHeartbeat {
     /// Its leader's token, and its number.
     id: ([u8; 16], i64),
     ttl: Duration,
-    /// Whether it was committed on this server, since that last started.
+    /// Whether it was committed on this server, and the server has not restarted since.
     on_this_server: bool,
 }
 
@@ -69,7 +70,8 @@ impl Observation {
         sqlx::query_as(OBSERVE).bind(cluster.as_str()).bind(crate::cluster::postgres::lock::name(cluster))
     }
 
-    /// Who holds the lock. For a moment after it has changed hands, this is still the predecessor.
+    /// The leader that the cluster's row names, if the lock is held. Right after a takeover, the row still names the
+    /// previous leader for a moment.
     pub fn leader(&self) -> Option<Leading> {
         if self.locked { self.owner.clone() } else { None }
     }
@@ -79,7 +81,7 @@ impl Observation {
         LeaderSigns { leader: self.leader().map(|it| it.candidacy), holds_token: self.holds_token, heartbeat }
     }
 
-    /// The leader, if the last heartbeat is not its own: it has just won, or it runs without standbys.
+    /// The leader, if it has committed no heartbeat. Such a leader either has just won, or runs without standbys.
     fn leader_without_heartbeat(&self) -> Option<Leading> {
         self.leader().filter(|leader| self.heartbeat.is_none_or(|beat| candidacy(&beat.id.0) != leader.candidacy))
     }
@@ -109,9 +111,9 @@ impl FromRow<'_, PgRow> for Observation {
 /// Whether a standby may take over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Vacancy {
-    /// The lock is held. This names the leader, unless that is unknown or its last heartbeat is too old.
+    /// The lock is held. The value is the leader, or `None` if the leader is unknown or its last heartbeat is too old.
     Taken(Option<Leading>),
-    /// The lock is free here, but the last leader may still be granting leases with another server.
+    /// The lock is free here, but the last leader may still be connected to another server, and granting leases.
     NotYet,
     /// No earlier leader can grant any more.
     Open,
@@ -137,7 +139,8 @@ impl Watch {
         self.seen.is_some_and(|(_, at)| now - at < within)
     }
 
-    /// The time since this process first saw `heartbeat`, or since it began the heartbeat if that is its own.
+    /// The time since this process first saw `heartbeat`. For a heartbeat of its own, it is the time since it began
+    /// that heartbeat.
     fn age_of(&mut self, heartbeat: &LastHeartbeat, now: Instant) -> Duration {
         if let Some((id, first_seen)) = self.seen
             && id == heartbeat.id
@@ -156,8 +159,9 @@ impl Watch {
 
     /// Decides whether a standby may take over, so that two leaders never grant leases at once, even across a failover.
     ///
-    /// On one server, a free lock proves that the last leader can confirm its leadership no more. A leader that is cut
-    /// off together with a former primary can still confirm it there, but only for the ttl of its last heartbeat.
+    /// If the last heartbeat was committed on this server, a free lock proves that the last leader cannot confirm its
+    /// leadership any more. Otherwise that leader may be cut off together with a former primary, and still confirm its
+    /// leadership there. It stops once the ttl of its last heartbeat has passed, so a standby waits for that long.
     ///
     /// # Errors
     /// Says why nobody can lead on this server.
@@ -178,8 +182,9 @@ impl Watch {
             return Ok(if heartbeat.on_this_server || age >= heartbeat.ttl { Vacancy::Open } else { Vacancy::NotYet });
         }
 
-        // A frozen leader's session ends within a ttl of its last statement, which is at most a ttl after its last
-        // heartbeat. If the lock is held for longer, the leader is not frozen, and its heartbeats cannot commit.
+        // A leader sends its last statement at most one ttl after its last heartbeat, and the server ends a silent
+        // session after one more ttl. So a frozen leader loses the lock within two ttls. If the lock is still held
+        // after that, the leader is running, but its heartbeats fail to commit.
         if is_leaders_heartbeat && age > heartbeat.ttl * 2 {
             let advice = "check that a synchronous replica is connected";
             return Err(format!("the lock is held, but no heartbeat has committed for {age:.0?}; {advice}"));
@@ -191,13 +196,15 @@ impl Watch {
     }
 }
 
-/// Finds a leader that makes no heartbeats. It holds that leader and when to report it, which is `None` once it is
+/// Detects a leader that makes no heartbeats, because it runs without standbys.
+///
+/// The value is that leader and the time at which to report it. The time becomes `None` once the leader has been
 /// reported.
 #[derive(Debug, Default)]
 pub(super) struct LoneLeader(Option<(CandidacyId, Option<Instant>)>);
 
 impl LoneLeader {
-    /// The address of a leader that has made no heartbeat for `ttl`, once for each such leader.
+    /// Returns the leader's address if it has made no heartbeat for `ttl`. Each leader is returned only once.
     pub fn newly_found(&mut self, observation: &Observation, ttl: Duration, now: Instant) -> Option<Address> {
         let leader = observation.leader_without_heartbeat()?;
         self.0.take_if(|(known, _)| *known != leader.candidacy);

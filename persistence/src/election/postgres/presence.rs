@@ -1,8 +1,8 @@
 //! Tells which stored addresses of managers belong to processes that use this database now.
 //!
 //! A copy of a database has the original's rows, however recent, but none of its locks. So a unit's manager proves its
-//! presence by holding an advisory lock that is named after its row. Other managers, and those of 0.1.3, hold no such
-//! lock. They count as present once their row is seen to change.
+//! presence by holding an advisory lock that is named after its row. Managers that belong to no unit, and all managers
+//! of version 0.1.3, hold no such lock. They count as present once their row is seen to change.
 
 use super::database::Query;
 use leasehold_model::Address;
@@ -39,8 +39,9 @@ pub(super) struct LeaderProof {
     proven: Option<CandidacyId>,
     /// The number of the heartbeat at the previous look.
     last_number: Option<i64>,
-    /// A leader without heartbeats, and since when the row has named it. A leader without standbys makes none, so it
-    /// counts as proved once it has been named for longer than a takeover lasts.
+    /// A leader that has made no heartbeat, and since when the row has named it. A leader that runs without standbys
+    /// never makes one. It counts as proved once the row has named it for more than the ttl, because no takeover takes
+    /// that long.
     lone_since: Option<(CandidacyId, Instant)>,
 }
 
@@ -75,8 +76,8 @@ pub(super) type ManagerRow = (String, String, bool);
 pub(super) struct ManagerProof(BTreeMap<String, String>);
 
 impl ManagerProof {
-    /// Selects the rows whose process id is that of a session of this database, the latest first. That alone is no
-    /// proof, because in a copy the ids may match by chance.
+    /// Selects the managers whose stored process id belongs to a current session of this database, the most recently
+    /// renewed first. That alone is no proof, because in a copy the ids may match by chance.
     pub fn query(cluster: &str) -> Query<'_, ManagerRow> {
         const LIST: &str = "SELECT address, extract(epoch FROM seen)::text, \
              NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold manager ' || cluster || ' ' || address, 0)) \

@@ -13,11 +13,14 @@ use sqlx::{Connection, Row, raw_sql};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// How long the database may take to answer. `status` divides its time among all managers, so this is short.
+/// How long the database may take to answer. It is short, because the command `status` must share its own timeout among
+/// all managers.
 pub(super) const DEADLINE: Duration = Duration::from_millis(800);
-/// How long after its start a failed probe is repeated. The roster's own session has answered its ping by then.
+/// A failed probe is repeated this long after the probing began. The roster pings its own session at the same time, and
+/// this leaves time for that answer to arrive.
 const REPEAT_AFTER: Duration = Duration::from_millis(300);
-/// How long connecting may take. It is below [`DEADLINE`], so that a full pooler can be told from a silent server.
+/// How long connecting may take. It is below [`DEADLINE`], so that a pooler without a free connection can be
+/// distinguished from a server that does not answer.
 const DIAL_WITHIN: Duration = Duration::from_millis(750);
 
 /// How one server answered.

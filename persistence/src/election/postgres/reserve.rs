@@ -11,8 +11,8 @@ use crate::postgres::error::is_transient;
 pub(super) struct Reserve(Option<Session>);
 
 impl Reserve {
-    /// Uses the session, so that the server does not end it as idle. If there is none, or a leader could not write on
-    /// it, this opens a new one.
+    /// Sends a query on the session, so that the server does not end it as idle. Opens a new session if there is none
+    /// yet, or if a leader could not write on the existing one.
     pub async fn refresh(&mut self, database: &Database) -> Result<(), Error> {
         if let Some(mut session) = self.0.take().filter(|it| database.server.is_current(it)) {
             let checked = database.server.check_writable(&mut session, database.request_timeout).await;

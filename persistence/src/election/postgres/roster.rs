@@ -28,10 +28,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How often a manager renews its row. A unit's manager may wait longer, since its advisory lock shows that it lives.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
-/// For how long the servers' answers are reused, so that many reports open no more connections than one.
+/// For how long the servers' answers are reused, so that a burst of reports opens no more connections than a single
+/// report.
 const PROBES_KEPT_FOR: Duration = Duration::from_millis(500);
 
-/// The roster of one cluster. Its session is not the election's, so that it delays neither that nor a write.
+/// The roster of one cluster. It does not use the election's session, so that it delays neither the election nor a
+/// write.
 pub struct PostgresRoster {
     database: Arc<Database>,
     link: Link,
@@ -108,7 +110,8 @@ impl PostgresRoster {
 
     /// Renews this manager's row, and returns whether the row is new.
     ///
-    /// The commit waits for no replica, because while that is down each attempt would leave a waiting session behind.
+    /// The commit does not wait for a synchronous replica. If it did, each renewal would leave a blocked session behind
+    /// while the replica is down.
     async fn renew(&self, address: &Address, http_port: u16) -> Result<bool, Error> {
         // Removes the cluster's rows that are older than $4 seconds, and stores this one. For a unit ($5), it also
         // takes the lock that proves the manager's presence. `xmax = 0` holds for a row that was inserted.
@@ -134,8 +137,10 @@ impl PostgresRoster {
 
     /// Removes the row of one manager that had vanished before this one `arrived`.
     ///
-    /// A unit often comes back at another address, so a unit with a new address is taken to replace a missing one.
-    /// Returns whether to try again, since the session of a vanished machine lasts for a while.
+    /// A restarted unit often has another address. So assume that a unit with a new address replaces a missing one.
+    ///
+    /// Returns whether to try again later. The server keeps the session of a vanished machine for a while, so its
+    /// manager may not count as missing yet.
     async fn replace_missing(&self, arrived: Instant) -> Result<bool, Error> {
         const REPLACE: &str = "DELETE FROM managers WHERE cluster = $1 AND address = (SELECT address FROM managers \
              WHERE cluster = $1 AND seen < now() - make_interval(secs => $2) AND (seen < now() - make_interval(secs => $3) \
@@ -186,8 +191,8 @@ impl Roster for PostgresRoster {
              RETURNING set_config('synchronous_commit', 'off', true)";
         let keep_listed = async {
             let mut is_listed = true;
-            // When this unit's row was new. It is `None` again once the unit has replaced a missing one, or has given
-            // up.
+            // When this unit inserted its row. While this is set, the unit looks for the row of a missing manager to
+            // remove. It is reset once the unit has removed one, or has stopped looking.
             let mut arrived = None;
             loop {
                 let renew = async {
@@ -261,7 +266,7 @@ impl Roster for PostgresRoster {
         Ok(locked(&self.proof).accepted(&rows))
     }
 
-    /// Every build that has this election reads the present format.
+    /// Always `false`, because every build that has the election on PostgreSQL reads the current store format.
     async fn has_older_manager(&self) -> Result<bool, Error> {
         Ok(false)
     }

@@ -1,8 +1,8 @@
 //! The table `units`, in which each running unit keeps a note for the others.
 //!
-//! The first unit makes the table, and no write waits for a replica. A row is *live* while it is renewed and its unit
-//! holds the advisory lock that is named after it. In a copy of the database no row is live, because locks are not
-//! copied.
+//! A *unit* is one `shard-manager up`. The first unit makes the table, and no write waits for a replica. A row is
+//! *live* while it is renewed and its unit holds the advisory lock that is named after it. In a copy of the database no
+//! row is live, because locks are not copied.
 
 use super::ClusterValues;
 use crate::cluster::Error;
@@ -36,9 +36,13 @@ impl ClusterValues {
     /// # Errors
     /// As [`Self::read`].
     pub async fn renew_unit(&self, id: &str, note: &str) -> Result<Vec<UnitRow>, Error> {
-        // Takes the cluster ($1), the id ($2), the note ($3), and the seconds for which a row stays live ($4). `dead`
-        // removes rows after an hour. `own` stores this unit's row and takes its lock. `recent` has the other rows that
-        // were renewed in time, of which the last step keeps those whose lock is held.
+        // The parameters are the cluster ($1), the id ($2), the note ($3), and the seconds for which a row stays live
+        // ($4). The steps are:
+        //
+        // - `dead` removes the rows that were not renewed for an hour.
+        // - `own` stores this unit's row, and takes its lock.
+        // - `recent` selects the other rows that were renewed in time.
+        // - The final query returns this unit's row, and the recent rows whose lock is held.
         const RENEW: &str = "WITH dead AS (DELETE FROM units WHERE id IN (SELECT id FROM units WHERE cluster = $1 \
              AND id <> $2 AND seen < now() - interval '1 hour' FOR UPDATE SKIP LOCKED)), \
              own AS (INSERT INTO units VALUES ($2, $1, $3, now(), now()) \

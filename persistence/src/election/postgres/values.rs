@@ -1,5 +1,5 @@
-//! The values that the units of a cluster agree on, such as its secret, in the table `cluster_values`. The first unit
-//! makes it.
+//! The values that the units of a cluster agree on, such as its secret, in the table `cluster_values`. A *unit* is one
+//! `shard-manager up`. The first unit makes the table.
 //!
 //! Operators' commands also use this module, to find the clusters in a database and their managers.
 
@@ -22,10 +22,11 @@ use tokio::time::{Instant, sleep};
 
 const VALUES: Table = ("cluster_values", "cluster TEXT, name TEXT, value TEXT NOT NULL, PRIMARY KEY (cluster, name)");
 
-/// How long a command waits for a manager to renew its row, which proves its presence, and how often it checks.
+/// How long an operator's command waits for a manager to renew its row. A renewal proves that the manager uses this
+/// database. The command checks every `PROOF_POLL`.
 const PROOF_PATIENCE: Duration = Duration::from_secs(3);
 const PROOF_POLL: Duration = Duration::from_millis(100);
-/// The most managers that a command is told of.
+/// The most managers that `live_managers` returns.
 const MAX_MANAGERS: usize = 16;
 
 /// A table, and whether it is known to exist. After a failure it is looked for again, since a restore can remove it.
@@ -149,7 +150,8 @@ impl ClusterValues {
             let rows = rows.map_err(|failed| server.refused(&failed))?;
             let live = proof.accepted(&rows);
 
-            // One unit is enough, since it names the leader. Other standbys may have their ports closed.
+            // One unit's manager is enough, because it can name the leader. Without a unit, wait for all managers,
+            // because other standbys may have their ports closed.
             let has_unit = rows.iter().any(|(.., holds_lock)| *holds_lock);
             let are_all_live = !live.is_empty() && live.len() >= rows.len();
             if has_unit || are_all_live || began.elapsed() >= PROOF_PATIENCE {
@@ -187,7 +189,9 @@ impl ClusterValues {
         Some(format!("{} ({}: {failed})", cause_of(&failed)?, server.place))
     }
 
-    /// Up to 1,000 clusters of this database that have the value `name`, or managers with standbys. It changes nothing.
+    /// Finds the clusters of this database that have the value `name`, and those that have a row in the table
+    /// `managers`. Only managers that run with standbys write such rows. It reads up to 1,000 clusters from each table.
+    /// It changes nothing.
     ///
     /// # Errors
     /// As [`Self::read`].

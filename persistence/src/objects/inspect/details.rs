@@ -212,7 +212,7 @@ impl Inspector {
 
     /// The object's logs and maps, and whether it has more than [`MAX_COLLECTIONS`].
     ///
-    /// Each is found by one step in the index. The places of a log begin with `l`, and those of a map with `m`.
+    /// Each log or map is found by one index lookup. The places of a log begin with `l`, and those of a map with `m`.
     async fn collections(&self, object: [&str; 3], limit: u32) -> Result<(Vec<Collection>, bool), Error> {
         let [namespace, kind, key] = object;
         let next =
@@ -258,7 +258,8 @@ impl Inspector {
         ))
     }
 
-    /// Counts the messages that meet the condition `which`, and reads the first `limit`, those that have failed first.
+    /// Counts the messages that meet the condition `which`, and reads up to `limit` of them. Those that have failed
+    /// most often come first.
     async fn sent(&self, which: &str, order: &str, object: &[&str], limit: u32) -> Result<(u64, Vec<Sent>), Error> {
         let fields = self.sent_fields().await?;
         let from = format!("FROM messages WHERE {which}");

@@ -23,7 +23,7 @@ pub const MAX_COUNTED: u64 = 1_000_000;
 /// The most namespaces that are listed.
 const MAX_NAMESPACES: u32 = 32;
 
-/// The most statements that run at a time. A command runs only one.
+/// The most statements that run at a time. An operator's command runs only one at a time.
 pub(super) const MAX_SESSIONS: usize = 4;
 
 /// Where the SQL of the databases differs.
@@ -143,8 +143,8 @@ impl Inspector {
         self.values("namespace", &format!("FROM namespaces ORDER BY namespace LIMIT {MAX_NAMESPACES}"), &[]).await
     }
 
-    /// The shard count of `namespace`, or `None` if no service has used it. The methods that list or read objects need
-    /// a namespace that has one.
+    /// The shard count of `namespace`, or `None` if no service has used it. Check this first: the methods that list or
+    /// read objects require a namespace that has a shard count.
     pub async fn shard_count(&self, namespace: &str) -> Result<Option<u32>, Error> {
         if !self.has_table("namespaces").await? {
             return Ok(None);
@@ -160,7 +160,8 @@ impl Inspector {
         Ok(self.values("secret", "FROM secrets WHERE namespace = $1", &[namespace]).await?.pop())
     }
 
-    /// The kinds that have objects. Each is found by one step in the index, so that no kind is scanned to its end.
+    /// The kinds that have objects. Each kind is found by one index lookup, without scanning the objects of the
+    /// previous kind.
     pub async fn kinds(&self, namespace: &str, selection: Selection<'_>) -> Result<Vec<KindCount>, Error> {
         let mut kinds = Vec::<KindCount>::new();
         for _ in 0..selection.limit {
@@ -254,8 +255,8 @@ impl Inspector {
 }
 
 impl Selection<'_> {
-    /// The SQL that applies this selection to `column`, from the condition to the limit, and its parameters. These are
-    /// numbered from `first`.
+    /// Builds the SQL that applies this selection to `column`: a condition, followed by `ORDER BY` and `LIMIT`. Also
+    /// returns the values of its parameters, which are numbered from `first`.
     fn sql(self, column: &str, first: u32) -> (String, Vec<String>) {
         let (comparison, start) = if self.after < self.prefix { (">=", self.prefix) } else { (">", self.after) };
         let mut parameters = vec![start.to_owned()];

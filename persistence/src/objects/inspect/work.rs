@@ -32,7 +32,7 @@ pub enum WorkState {
     Failed,
 }
 
-/// How many of one method or task are in one state.
+/// The number of messages, timers or tasks that have the same kind, method and state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkCount {
     /// The kind that runs them.
@@ -88,7 +88,8 @@ enum Range {
 impl WorkState {
     const ALL: [Self; 5] = [Self::Running, Self::Waiting, Self::Scheduled, Self::Failing, Self::Failed];
 
-    /// The range that has the tasks in this state. A task stays due while it runs.
+    /// The range that has the tasks in this state. Running tasks are in `Range::Due`, because a task stays due while it
+    /// runs.
     const fn range(self) -> Range {
         match self {
             Self::Running | Self::Waiting => Range::Due,
@@ -128,8 +129,8 @@ impl Inspector {
         Ok(all)
     }
 
-    /// Lists up to `limit` of the rows that [`Self::work_counts`] counts. Failures begin with the newest, and the
-    /// others with the first that is due.
+    /// Lists up to `limit` of the rows that [`Self::work_counts`] counts. Failures are listed newest first. Other rows
+    /// are listed in the order in which they are due.
     pub async fn work(
         &self,
         namespace: &str,

@@ -44,7 +44,8 @@ impl Tables {
         for (_, left_ms) in self.outcomes.values_mut() {
             *left_ms = left_ms.saturating_sub(by_ms);
         }
-        // Only the sweep removes the status of an output.
+        // The status of a task's output is stored as an outcome too. Keep it when it expires, because only
+        // `sweep_outputs` may remove it.
         self.outcomes.retain(|(_, id), (_, left)| *left > 0 || id.starts_with(outputs::STATUS_PREFIX));
     }
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 /// A copy of `write` that shares no `Arc<Received>` with it.
 ///
-/// An owner keeps an id in the inbox while a commit holds its `Arc`. A write that is delayed on a real network holds
-/// none, so a simulated one must not either.
+/// An owner keeps an id in the inbox while a commit holds its `Arc`. A write that is delayed on a real network holds no
+/// `Arc`, so a write that this store delays must not hold one either.
 pub(super) fn detached(write: &Write) -> Write {
     let (fence, mut commit) = write.clone();
     if let Some(effects) = &mut commit.effects {

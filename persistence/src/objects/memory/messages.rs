@@ -50,7 +50,8 @@ impl Messages {
         for (name, keeps_results) in effects.ended_names() {
             let mut ended = self.0.timers(from, Some(name));
             if keeps_results {
-                // A timer that has a record, and is no task, carries the result of an ended task.
+                // Spare the timers that carry the result of a finished task. They are the ones that have a record, but
+                // are not tasks.
                 ended.retain(|timer| timer.record.is_none() || timer.waiting.is_task());
             }
             let ids = Vec::from_iter(ended.iter().map(|timer| timer.sent.id));

@@ -20,7 +20,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// A coordinator counts as serving for this long after a statement. An idle executor sends one every 2 s.
+/// A coordinator counts as serving objects for this long after its last statement on a worker. Even an idle executor
+/// sends a statement every 2 s.
 const SERVES_FOR: Duration = Duration::from_secs(5);
 /// How long a starting store waits for the checks of the workers. A slower worker is checked before its first
 /// statement.
@@ -52,7 +53,8 @@ impl Workers {
             }
         }
 
-        // Let unfinished checks run on: at its own deadline, each ends its session at the server.
+        // Do not abort the unfinished checks. A check that runs until its own deadline also ends its session at the
+        // server.
         checks.detach_all();
         Ok(JoinSet::from_iter([self.watch(url.to_owned())]))
     }
@@ -73,7 +75,8 @@ impl Workers {
         let mut is_upgrade_settled = false;
         loop {
             match self.log_durability(&mut logged).await {
-                // This is no warning, because `status` reports the partitions of a worker that does not answer.
+                // Log this only at debug level, because `status` reports the partitions of a worker that does not
+                // answer.
                 Err(error) => tracing::debug!(%error, "a worker could not be asked for its settings"),
                 // The upgrade changes the schema, which needs every worker to answer.
                 Ok(()) if !is_upgrade_settled => is_upgrade_settled = self.upgrade(&url).await,
@@ -98,8 +101,8 @@ impl Workers {
         answers.into_iter().try_for_each(|answer| answer.map(drop))
     }
 
-    /// Adds guards.sql to a database that 0.1.4 has converted without it. Returns `false` if that has failed, and is
-    /// worth another try.
+    /// Applies distribute/guards.sql if the database lacks it, as it does if version 0.1.4 has converted it. Returns
+    /// `false` if that has failed, and is worth another try.
     async fn upgrade(&self, url: &str) -> bool {
         let added = async {
             let has_guards = !self.coordinator.read(query(distribute::FIND_GUARDS)).await?.is_empty();
@@ -144,14 +147,15 @@ impl PostgresObjectStore {
 
     /// The durability settings of this partition's worker.
     async fn durability(&self) -> Result<Option<Durability>, Error> {
-        // The condition only routes the query: a statement goes to the worker if it names a partition's table, and has
-        // at least one parameter.
+        // The `WHERE` clause is there only to route the query. A statement goes to the worker if it names a table of
+        // the partition and has at least one parameter.
         let ask = format!("{} WHERE NOT EXISTS (SELECT FROM shards LIMIT $1)", Durability::query());
         Ok(self.run(&self.readers, query_as(AssertSqlSafe(ask)).bind(0)).await?.pop().map(Durability::from_row))
     }
 }
 
-/// Whether the worker runs statements of objects for a process that this coordinator does not have.
+/// Whether another coordinator uses this worker. That is so if the worker has lately run a statement for a backend
+/// process that does not exist on this coordinator.
 async fn has_other_coordinator(route: &Route, connection: &mut PgConnection) -> sqlx::Result<bool> {
     const UNKNOWN: &str =
         "SELECT unnest($1::bigint[]) EXCEPT SELECT pid FROM pg_stat_activity WHERE datname = current_database()";

@@ -4,8 +4,8 @@
 //! that of `pg_dump`, and a search from the pair's start would step over them all. So the store remembers a *floor* for
 //! each busy pair: a number below which the pair has no message.
 //!
-//! Only the sender's commits add messages, one after the other. So a floor stays true as long as the sender's fence is
-//! the recorded one, and all floors are cleared at each acquisition.
+//! Only the sender's commits add messages, one after the other. So a floor stays valid as long as this process holds
+//! the sender's fence. All floors are cleared whenever it acquires a shard.
 
 use super::template::Binder;
 use crate::objects::messages::Pair;
@@ -28,7 +28,7 @@ struct Known {
 /// The pairs to which one batch sends.
 pub(super) struct BatchPairs {
     pairs: LinkedHashMap<Pair, Listed>,
-    /// For each send, the number of its pair. A timer has none.
+    /// For each send of the batch, the position of its pair in `pairs`, from 1. It is `None` for a timer.
     of_sends: Vec<Option<i32>>,
     /// [`Known::clearings`] when the batch began.
     clearings: u64,
@@ -54,8 +54,8 @@ impl Floors {
         self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// Forgets all floors. Before an acquisition, another owner may have written, or the database may have been
-    /// restored.
+    /// Forgets all floors. Each acquisition calls this, because another owner may have written in the meantime, or the
+    /// database may have been restored.
     pub fn clear(&self) {
         let mut known = self.known();
         known.floors.clear();

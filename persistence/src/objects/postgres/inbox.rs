@@ -36,8 +36,9 @@ impl InboxStore for PostgresObjectStore {
     }
 
     async fn confirm_gone(&self, _: &str, ids: &[MessageId]) -> Result<Vec<bool>, Error> {
-        // A deletion whose wait for the replica was cancelled is visible, although a failover could undo it. Emitting a
-        // message to the write-ahead log makes this statement wait until the replica has all that came before.
+        // If a deletion's wait for the synchronous replica was cancelled, the deletion is visible although a failover
+        // could still undo it. So this statement writes a message to the write-ahead log. Its commit then waits until
+        // the replica has everything before that message, including the deletion.
         const GONE: &str = "SELECT (SELECT true FROM messages WHERE id = g.id) IS NULL \
              FROM pg_logical_emit_message(true, 'leasehold', ''), unnest($1::bigint[]) WITH ORDINALITY AS g (id, n) ORDER BY n";
         Ok(self.run(&self.writers, query_as(GONE).bind(ids)).await?.into_iter().map(|(is_gone,)| is_gone).collect())

@@ -117,8 +117,9 @@ impl PostgresObjectStore {
 
     /// Makes the group if it is missing, and checks that this login may use it.
     async fn prepare(&self, late: &LateGroup) -> Result<(), Error> {
-        // Takes the schema ($1), the table of versions ($2), the group's tables ($3), and whether it has a trigger
-        // ($4). Returns whether this login may use the tables, and whether they are missing and it may create them.
+        // The parameters are the schema ($1), the table of versions ($2), the group's tables ($3), and whether the
+        // group has a trigger ($4). The first result says whether this login may use the tables. The second is true if
+        // the tables are missing and this login may create them.
         const ASK: &str = "SELECT bool_and(coalesce(has_table_privilege(to_regclass(name), privilege), false)) \
                  AND coalesce(has_table_privilege(to_regclass($2), 'SELECT'), false), \
              to_regclass(($3::text[])[1]) IS NULL AND coalesce(has_schema_privilege(to_regnamespace($1), 'CREATE'), false) \

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 const USUAL: Duration = Duration::from_millis(100);
 /// The shortest `lock_timeout` that PostgreSQL accepts.
 const SHORT: Duration = Duration::from_millis(1);
-/// How long waits stay short after a usual one has timed out. A long transaction thus blocks commits for a twentieth of
-/// the time.
+/// How long waits stay short after a usual one has timed out. So a long transaction blocks commits for only about 100
+/// ms in every 2 s.
 const SHORT_FOR: Duration = Duration::from_secs(2);
 
 #[derive(Default)]

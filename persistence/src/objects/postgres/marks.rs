@@ -91,8 +91,9 @@ impl MarkStore for PostgresObjectStore {
     }
 
     async fn write_marks(&self, namespace: &str, writes: &[&MarkWrite]) -> Result<Vec<Marked>, Error> {
-        // The statement checks each fence, and applies the entries whose fence is confirmed. For each entry it returns
-        // whether its fence was confirmed, and `false` as the second column if it marks a key that is not watched.
+        // The statement checks each fence, and applies the entries whose fence is confirmed. It returns two flags for
+        // each entry. The first says whether the fence was confirmed. The second is `false` if the entry marks a key
+        // that is not watched.
         let statement = fenced(include_str!("write_marks.sql"), namespace, &each(writes, |(scope, _)| &scope.fence))
             .bind(each(writes, |(scope, _)| scope.work.as_str()))
             .bind(each(writes, |(scope, _)| &*scope.kind))

@@ -119,7 +119,8 @@ impl MessageStore for PostgresObjectStore {
 
     async fn first_messages(&self, namespace: &str, pairs: &[&Pair]) -> Result<Vec<Option<Waiting>>, Error> {
         // The search begins at the pair's floor ($7). If this process has lost the shard, its floor may be too high for
-        // the messages of the next owner. A message just below the floor shows that, and the search then begins at 0.
+        // the messages of the next owner. The query detects that by looking for a message just below the floor. If
+        // there is one, the search begins at 0 instead.
         const FIRST: &str = waiting!(
             "FROM unnest($2::int[], $3::text[], $4::text[], $5::text[], $6::text[], $7::bigint[]) \
                  AS g (shard, kind, key, to_kind, to_key, floor), LATERAL ( \

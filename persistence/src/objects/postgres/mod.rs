@@ -64,7 +64,8 @@ const TIMEOUTS: Timeouts = Timeouts {
     lock: Duration::from_secs(2),
     // This is the minimum. A longer `store_timeout` replaces it.
     statement: Duration::from_secs(3),
-    // This is shorter than a lease with witnesses, so that a frozen owner's locks are gone before its shards move.
+    // This is shorter than the leases of a cluster with witnesses, which are the managers that extend leases while
+    // there is no leader. So a frozen owner's locks are gone before its shards move.
     idle_transaction: Duration::from_secs(3),
     // This is short enough to look up a commit whose answer was lost, within the commit's default deadline.
     silence: Duration::from_secs(4),
@@ -96,8 +97,8 @@ type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
 pub(super) struct PostgresObjectStore {
     writers: Pool,
     readers: Pool,
-    /// The sessions that were lost during a statement. No keys are tracked with them, because an owner rules out its
-    /// lost writes by acquiring a new generation.
+    /// The sessions that were lost during a statement. There is no need to track which objects they wrote: an owner
+    /// fences its unanswered writes by acquiring the shard with a new generation.
     unsettled: Arc<Unsettled<()>>,
     marks: LateTables,
     effects: LateTables,
@@ -112,7 +113,8 @@ pub(super) struct PostgresObjectStore {
     route: Option<Route>,
     /// On Citus, the start time of the server that has last passed [`Self::check_coordinator`].
     checked_coordinator: AtomicI64,
-    /// The store of each partition. Each has its own sessions, so that a node which hangs delays no other.
+    /// The store of each partition. Each has its own sessions, so that a node which hangs does not delay the partitions
+    /// on other nodes.
     partitions: Vec<Arc<dyn ObjectStore>>,
     /// If the URL names several hosts, the task that watches for a failover.
     _promotions: Option<JoinSet<()>>,
@@ -218,7 +220,8 @@ impl PostgresObjectStore {
 
     /// Lends a session, or returns `None` if one of `fences` was acquired on another server than the session's.
     ///
-    /// A promoted replica has the same records as its primary. Without this check, one generation could write on both.
+    /// A promoted replica has the same records as its primary. Without this check, the same fence would be accepted by
+    /// both servers, and its owner could write to both.
     async fn lend_fenced(&self, fences: &[&Fence], sessions: &Pool) -> Result<Option<Lent>, Error> {
         let lent = sessions.lend().await?;
         let server = lent.backend().started;
@@ -271,9 +274,10 @@ impl PostgresObjectStore {
             let unsettled = if self.route.is_none() {
                 Box::pin(sessions.bury(lost)).await
             } else {
-                // A partition's session is not ended here, for two reasons. Ending it may reveal a commit that no
-                // replica has, so the caller must first give up its fence. And a session that waits for a frozen node
-                // does not end, even after that node has been replaced.
+                // A partition's session is not ended here, for two reasons:
+                //
+                // - Ending it may make a commit visible that no replica has. The caller must give up its fence first.
+                // - A session that waits for a frozen node cannot be ended, even after that node has been replaced.
                 Some(Lost::replaceable(lost))
             };
             if let Some(lost) = unsettled {
@@ -383,8 +387,8 @@ impl ObjectStore for PostgresObjectStore {
     }
 
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
-        // For each fence, the statement returns the count of writes if it has recorded the fence, and then the record
-        // as it was before.
+        // The statement returns a row for each fence. The first column is the count of writes, or NULL if the fence was
+        // not recorded. The other columns are the shard's record as it was before.
         let lent = self.writers.lend().await?;
         let server = lent.backend().started;
         let statement = fenced(include_str!("acquire.sql"), namespace, fences);
@@ -392,10 +396,12 @@ impl ObjectStore for PostgresObjectStore {
 
         self.floors.clear();
         if fences.iter().any(|fence| fence.generation > 1) {
-            // A shard is acquired again after a failure, in which a restore may have removed the tables.
+            // A generation above 1 means that the shard is acquired again after a failure. That failure may have been a
+            // restore that removed the tables of effects, so check for them again.
             self.effects.doubt();
         }
-        // Look only after the acquisition, when no earlier owner can make the tables and write to them any more.
+        // Look for the tables of effects only after the acquisition. Until then, an earlier owner could still create
+        // them and write to them.
         self.look_for(&self.effects).await?;
 
         let mut answers = Vec::new();

@@ -7,15 +7,18 @@ use crate::objects::{Error, ObjectId, RESULTS_KEPT_MS, columns};
 use async_trait::async_trait;
 use sqlx::query_as;
 
-/// One step of an erasure. After the fence, it takes the kind ($6), the key ($7) and the limit ($8). It returns whether
-/// the fence is confirmed, the most rows that it changed of any one sort, and the highest id of an outcome that it
-/// replaced.
+/// One step of an erasure. Its parameters are the namespace and the fence ($1 to $5), the kind ($6), the key ($7) and
+/// the limit ($8). It returns:
+///
+/// - whether the fence is confirmed;
+/// - the most rows that it changed of any one sort;
+/// - the highest id of an outcome that it replaced.
 const ERASE: &str = concat!(
     include_str!("erase.sql"),
     "SELECT EXISTS (TABLE fence), (SELECT count(*) FROM erased_results), NULL::text"
 );
-/// As [`ERASE`], for a database with outcomes. It also takes the id after which to go on ($9), and their new text
-/// ($10).
+/// As [`ERASE`], for a database with outcomes. It also takes the id after which to go on ($9), and the text that
+/// replaces an outcome ($10).
 const ERASE_WITH_OUTCOMES: &str = concat!(include_str!("erase.sql"), include_str!("erase_outcomes.sql"));
 
 #[async_trait]

@@ -146,11 +146,12 @@ impl Route {
         )
     }
 
-    /// On Citus, a `WITH` clause that has a `DELETE` of no row for each table which `marked` writes.
+    /// Builds a `WITH` clause that makes Citus lock each table that `marked` writes. For each such table, the clause
+    /// has a `DELETE` that matches no row. Without Citus, the result is empty.
     ///
-    /// Citus cannot see the writes inside `run`, and this clause makes the query an ordinary write. The coordinator
-    /// then locks the tables and the Citus shard before it chooses the node, and holds the locks until the node has
-    /// committed. So no write is lost when Citus moves the partition.
+    /// Citus cannot see the writes inside `run`, but with this clause it treats the query as an ordinary write. The
+    /// coordinator then locks the tables and the Citus shard before it chooses the node, and holds the locks until the
+    /// node has committed. So no write is lost when Citus moves the partition.
     fn locks(&self, marked: &str) -> String {
         let is_written = |table: &&str| {
             ["INTO", "UPDATE", "DELETE FROM"].iter().any(|it| marked.contains(&format!("{it} @{table}@")))
@@ -169,7 +170,8 @@ impl Route {
     }
 }
 
-/// Writes each of [`TABLES`] as `@name@`, and adds the partition to each unique key. `None` if it names no such table.
+/// Writes each of [`TABLES`] as `@name@`, and adds the partition to each unique key. Returns `None` if `sql` names none
+/// of those tables.
 fn mark_tables(sql: &str) -> Option<String> {
     let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '_';
     let mut marked = String::new();

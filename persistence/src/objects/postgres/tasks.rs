@@ -61,8 +61,8 @@ impl PostgresObjectStore {
         done
     }
 
-    /// Writes a batch in which some commits need the column `task`. While it cannot be added, those are answered with
-    /// [`Written::Locked`], and the others are written.
+    /// Writes a batch in which some commits need the column `task`. While the column cannot be added, those commits are
+    /// answered with [`Written::Locked`], and the other commits are written.
     pub(super) async fn write_with_tasks(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
         if self.add_task_column().await? {
             return self.with_task_column(self.write_batch(namespace, writes)).await;

@@ -68,8 +68,9 @@ impl Variant {
         Self { sql, used }
     }
 
-    /// Begins to bind the parameters. Set `as_text` for a partition, whose function `run` takes text. Otherwise a node
-    /// of Citus parses each array and prints it again, which takes a tenth of the time of a small write.
+    /// Begins to bind the parameters. Set `as_text` for a partition, because its SQL function `run` takes text. Without
+    /// it, a Citus node would parse each array only to print it as text again, which costs a tenth of the time of a
+    /// small write.
     pub fn binder<'a, T: for<'r> FromRow<'r, PgRow>>(&'static self, as_text: bool) -> Binder<'a, T> {
         Binder { statement: query_as(self.sql.as_str()), used: &self.used, taken: 0, as_text }
     }

@@ -21,7 +21,8 @@ use tokio::time::Instant;
 
 const TEMPLATE: &str =
     concat!(include_str!("write_checks.sql"), include_str!("write_effects.sql"), include_str!("write_rows.sql"));
-/// The names after `-- #if`. They are few, because each session keeps a plan for each combination.
+/// The names of the template's optional parts, as they appear after `-- #if`. Keep them few, because each session keeps
+/// a plan for each combination.
 const PARTS: [&str; 9] =
     ["creates", "uncommon", "effects", "lives", "sends", "removals", "tasks", "inbox", "partition"];
 
@@ -156,7 +157,8 @@ impl PostgresObjectStore {
         let began = Instant::now();
         let rows = match self.execute(lent, &self.writers, statement, bytes).await? {
             Ok(rows) => rows,
-            // A timeout that took as long as the session's own was a wait for a whole table. That is an ordinary
+            // The statement's own short lock timeout has fired, so it was waiting for a row. A wait for a whole table
+            // lasts until the session's longer timeout instead. That case is left to the next arm as an ordinary
             // failure, because a smaller batch would have to wait too.
             Err(failed) if code(&failed) == Some(LOCK_NOT_AVAILABLE) && began.elapsed() < TIMEOUTS.lock => {
                 self.lock_waits.note_timeout(lock_wait);

@@ -8,7 +8,8 @@ use sqlx::sqlite::SqliteConnection;
 use sqlx::{query, query_as, query_scalar};
 use std::sync::atomic::Ordering;
 
-/// Reads an outcome. It has the parameters and the columns of the statement that reads a row, with the call's id as ?4.
+/// Reads an outcome. It has the same parameters and columns as the statement `READ` in sqlite.rs, except that ?4 is the
+/// call's id.
 pub(super) const READ_OUTCOME: &str = "SELECT ?6, version, size, iif(size <= ?5, outcome, NULL), NULL, NULL, ?7 \
      FROM (SELECT 1) LEFT JOIN (SELECT 1 AS version, octet_length(outcome) AS size, outcome FROM outcomes \
          WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id = ?4)";

@@ -25,7 +25,8 @@ pub(super) async fn apply(
     id: &ObjectId,
     effects: &Effects,
 ) -> sqlx::Result<Option<Receipt>> {
-    // Begins the life ?4 of the object ?1 to ?3 unless it has one, and merges ?5 into the last numbers of its logs.
+    // Gives the object (?1 to ?3) a life with the id ?4, unless it has one already. ?5 is a JSON object with the new
+    // last numbers of its logs, which is merged into the stored one.
     const LIVE: &str = "INSERT INTO lives VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE SET logs = json_patch(logs, ?5) RETURNING life";
     // PUT and DELETE take the life (?1) and the name of the log or map (?2). PUT then takes the place (?3), the receipt
     // (?4) and the value (?5). DELETE takes a JSON array of places (?3).

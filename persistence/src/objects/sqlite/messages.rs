@@ -231,8 +231,8 @@ impl SqliteObjectStore {
             return Ok(Vec::new());
         }
 
-        // The statements borrow from the caller, so they must be the transaction's argument. That is passed by shared
-        // reference, and the mutex lets the work take them out.
+        // The statements borrow from the caller, so they must be passed as the transaction's `arguments`. The closure
+        // gets only a shared reference to those, so it needs the mutex to move the statements out.
         let read = self.reader.transaction(Mutex::new(statements), |db, statements| {
             Box::pin(async move {
                 let statements = std::mem::take(&mut *statements.lock().await);

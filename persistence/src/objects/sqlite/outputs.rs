@@ -42,7 +42,7 @@ async fn sweep(db: &mut SqliteConnection, now: i64, limit: u32) -> sqlx::Result<
             let removed = query(ITEMS).bind(life).bind(task).bind(left).execute(&mut *db).await?.rows_affected();
             left -= removed.cast_signed();
         } else {
-            // The name and the status go last, in a step that finds no item left.
+            // All items are gone, so finally remove the task's entry in `#outputs`, and the status.
             query(NAME).bind(life).bind(status.name.as_deref()).bind(task).execute(&mut *db).await?;
             query("DELETE FROM outcomes WHERE rowid = ?").bind(row).execute(&mut *db).await?;
         }

@@ -38,7 +38,7 @@ async fn swap(db: &mut SqliteConnection, namespace: &str, swaps: &[&TaskSwap]) -
 
     let mut answers = Vec::new();
     for TaskSwap { id, old, change, output } in swaps {
-        // A task that has the new record already fits too, so that a swap may be repeated.
+        // The swap also succeeds if the task has the new record already, so that it can be repeated.
         let columns::RecordParameters { record: new, failures, error } = columns::recorded(change);
         let fits = |it: Option<String>| it.as_deref() == old.as_deref() || (new.is_some() && it.as_deref() == new);
         if !record(db, namespace, *id).await?.is_some_and(fits) {

@@ -14,13 +14,13 @@ const ENTRIES: u32 = 512;
 /// How often the check of one oplog is tried, if its life or its database file keeps changing meanwhile.
 const ATTEMPTS: u32 = 16;
 
-/// What to check, and what to take for granted.
+/// Which oplogs to check, and where an operator's intervention explains a falling epoch.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     /// The oplogs to check. If this is empty, all are checked.
     pub only: Vec<String>,
-    /// The oplogs whose writer an operator has cleared, each with its next index at each clearing. At those indexes,
-    /// the epoch may fall.
+    /// The oplogs whose writer an operator has replaced with `OplogAudit::clear`. Each has the indexes that were its
+    /// next index when that was done. The epoch is allowed to fall at those indexes.
     pub cleared: BTreeMap<String, BTreeSet<u64>>,
 }
 
@@ -28,8 +28,8 @@ pub struct Options {
 ///
 /// # Errors
 /// [`Error::Unavailable`] if the store cannot be read, [`Error::Corrupt`] if it is not a valid store, and
-/// [`Error::Invalid`] if `only` names a missing oplog. Problems in records and entries are no errors: they are in the
-/// report.
+/// [`Error::Invalid`] if `only` names a missing oplog. Problems in records and entries are not returned as errors. They
+/// are listed in the report.
 pub async fn check(
     layers: Layers<'_>,
     options: &Options,
@@ -127,8 +127,8 @@ async fn walk_parts(
     let mut part = first;
     loop {
         let more = part.more;
-        // If the oplog has begun a new life, these findings are false. But another part always follows one with chunks,
-        // and then the change of life discards this attempt.
+        // These findings are false if the oplog has begun a new life meanwhile. That does no harm: a part with chunks
+        // is never the last one, so the next part reveals the new life, and this attempt is discarded.
         for (index, what) in misdirected_keys(layers, name, &part.chunks).await? {
             walk.seen.find(Rule::KeysFound, Some(index), None, what);
         }

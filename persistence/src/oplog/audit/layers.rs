@@ -19,7 +19,7 @@ const ATTEMPTS: u32 = 16;
 pub struct Layers<'a> {
     /// The store that has the records, the primary layer and the list of chunks.
     pub store: &'a dyn OplogAudit,
-    /// The blob storage, which has the chunks that are not in the list itself.
+    /// The blob storage. It has the bytes of those chunks that are not stored in the list itself.
     pub blobs: Option<&'a dyn Blobs>,
 }
 
@@ -54,7 +54,7 @@ pub struct ChunkPart {
 /// What one step of a [`Reader`] found: chunks, or entries of the primary layer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// The record, of the same moment as the entries.
+    /// The record, read in the same snapshot as the entries.
     pub record: Result<Record, Damage>,
     /// Chunks of the archive layer.
     pub chunks: Vec<Result<ChunkPart, Damage>>,
@@ -193,8 +193,8 @@ impl Reader<'_> {
         )))
     }
 
-    /// Checks that the list of chunks, if it ends in `listed`, ends where the primary layer begins. Also returns the
-    /// index at which the next part begins.
+    /// If `listed` reaches the end of the list of chunks, checks that the list ends where the primary layer begins.
+    /// Also returns the index at which the next part begins.
     fn seam(&self, at: EntryIndex, listed: &ChunkPage) -> (Option<Damage>, EntryIndex) {
         let past = |chunk: &Result<Chunk, Damage>| match chunk {
             Ok(chunk) => chunk.last.0.saturating_add(1),

@@ -50,7 +50,7 @@ pub struct Record {
     pub standing: AgentStatus,
     /// The first index of the present life.
     pub base: EntryIndex,
-    /// Entries of this life before it are in the archive layer.
+    /// The first index of the primary layer. Earlier entries of this life are in the archive layer.
     pub primary_from: EntryIndex,
     /// The next index, as a claim would return it.
     pub next: EntryIndex,
@@ -87,7 +87,8 @@ pub struct Page {
     pub entries: Vec<Result<Read, Damage>>,
     /// Where the next page begins, or `None` if this is the last one.
     pub more: Option<EntryIndex>,
-    /// The generation of the SQLite file that was read. It is 0 for other backends.
+    /// The generation of the SQLite file that was read. It rises when a writer replaces the file with a copy, to get
+    /// past a frozen process. It is 0 for other backends.
     pub source: u64,
 }
 
@@ -204,7 +205,7 @@ impl Damage {
     }
 }
 
-/// The text of `error`. That of a corruption omits the place, because a finding names the place itself.
+/// The text of `error`. For `Error::Corrupt` it omits the place, because the finding already names it.
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
 fn describe(error: &Error) -> String {
     match error {

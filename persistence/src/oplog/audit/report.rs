@@ -7,7 +7,7 @@ use std::fmt;
 /// The most findings that a report lists. Further ones are only counted.
 pub const MAX_FINDINGS: usize = 100;
 
-/// What the fence promises of a store.
+/// A rule that holds in every store whose fencing has worked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rule {
     /// Indexes have no gaps, from the first of the oplog's life to the record's next index. The list of chunks ends
@@ -17,7 +17,7 @@ pub enum Rule {
     EpochsNeverFall,
     /// In an oplog, each epoch has one writer.
     OneWriterPerEpoch,
-    /// No entry has a higher epoch than the record, or the record's epoch with another executor.
+    /// No entry has a higher epoch than the record. An entry with the record's epoch also has the record's executor.
     RecordNotBelow,
     /// An idempotency key appears only once in an oplog.
     KeysUnique,
@@ -103,7 +103,7 @@ pub struct Usage {
     pub snapshots: u64,
     /// Bytes of the entries' bodies.
     pub bytes: u64,
-    /// Entries in the archive layer among them, also if their chunks cannot be read.
+    /// How many of the entries are in the archive layer, including those whose chunks cannot be read.
     pub archived: u64,
     /// Chunks that they are in.
     pub chunks: u64,

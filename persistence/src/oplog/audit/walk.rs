@@ -56,7 +56,8 @@ pub(super) struct Walk {
     pub seen: Seen,
     /// The index that the next entry should have.
     next: u64,
-    /// The indexes ahead at which an operator cleared the writer, so that the epoch may fall there.
+    /// The indexes at which an operator cleared the writer, and which the walk has not reached yet. The epoch may fall
+    /// at each of them.
     cleared: BTreeSet<u64>,
     /// The writer of the previous entry.
     last: Option<Writer>,

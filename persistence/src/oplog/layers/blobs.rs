@@ -21,8 +21,8 @@ pub trait Blobs: Send + Sync + 'static {
     /// An existing object is never replaced, if the storage supports conditional puts.
     ///
     /// # Errors
-    /// [`Error::Unavailable`]. The object may have been stored, or may appear later, which is harmless because no list
-    /// names it. The same error is returned if another object is at `path`.
+    /// [`Error::Unavailable`]. The object may have been stored, or may appear later, which is harmless because no
+    /// oplog's list of chunks refers to it. The same error is returned if another object is at `path`.
     async fn put(&self, path: &str, bytes: Vec<u8>) -> Result<(), Error>;
 
     /// An object's bytes, or `None` if it does not exist.

@@ -11,8 +11,8 @@
 //! | the entries, as one zstd frame | the rest |
 //!
 //! Each entry: kind (1: invocation, 2: snapshot), epoch (8), executor (16), length of the key (2; 0: none), key, length
-//! of the body (4), body. Numbers are big-endian. Decoding is total: any bytes are a chunk or an error that says what
-//! is wrong.
+//! of the body (4), body. Numbers are big-endian. Decoding never panics: any input yields either a chunk, or an error
+//! that says what is wrong.
 
 use crate::oplog::{
     Entry, EntryIndex, EntryKind, MAX_BODY_BYTES, MAX_ENTRIES_PER_APPEND, MAX_KEY_BYTES, NewEntry, Writer,
@@ -27,7 +27,8 @@ pub const FORMAT: u8 = 1;
 /// The most entries of a chunk.
 pub const MAX_ENTRIES: usize = 1024;
 
-/// A move ends its chunk with the entry that reaches this many bytes, before compression.
+/// The target size of a chunk before compression. Archiving adds entries to a chunk until it has at least this many
+/// bytes.
 pub const TARGET_BYTES: usize = 1 << 20;
 
 /// The most bytes of a chunk before compression: those of the largest append.
@@ -202,8 +203,8 @@ pub(crate) fn decode_any(bytes: &[u8]) {
     assert_eq!(decode(&agent, ends, &written), Ok(entries));
 }
 
-/// Decompresses `frame`, which must yield `length` bytes. The buffer grows with the data, so a false `length` allocates
-/// nothing.
+/// Decompresses `frame`, which must yield `length` bytes. The buffer grows with the data, so a wrong `length` cannot
+/// cause a huge allocation.
 fn decompress(frame: &[u8], length: usize) -> Result<Vec<u8>, Error> {
     if length > MAX_RAW {
         return Err(Error::Compression(format!("they are to be {length} bytes, {MAX_RAW} at most make sense")));

@@ -1,7 +1,7 @@
 //! [`Layered`], which presents both layers as one oplog store, and moves entries into the archive layer.
 //!
-//! A move reads the oldest entries, compresses them, stores the bytes, and then lists the chunk. Only that last step
-//! changes the oplog, so a move can be interrupted at any point.
+//! A move reads the oldest entries, compresses them, stores the bytes, and then adds the chunk to the oplog's list of
+//! chunks. Only that last step changes the oplog, so a move can be interrupted at any point.
 
 use super::blobs::Blobs;
 use super::cache::Cache;
@@ -17,8 +17,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Entries of the primary layer that are read at a time for a move.
 const PAGE: u32 = 256;
 
-/// The most chunks that one append to the archive layer moves to empty the primary layer. If more are left, the append
-/// fails, and its retry continues.
+/// An append to the archive layer must first empty the primary layer. This is the most chunks that it moves for that.
+/// If entries are still left, the append fails, and a retry moves the next ones.
 const MOVES_BEFORE_APPEND: u32 = 64;
 
 /// Where new chunks go.
@@ -58,7 +58,8 @@ pub trait Archive: Send + Sync + 'static {
     /// As [`OplogStore::append`].
     async fn append_straight(&self, shard: ShardId, append: Append) -> Result<EntryIndex, Error>;
 
-    /// Removes the agent's objects that no list names or ever will. Any process may call this at any time.
+    /// Removes the agent's objects in blob storage that are not in its list of chunks, and can never be added to it.
+    /// Any process may call this at any time.
     ///
     /// # Errors
     /// [`Error::Unavailable`]: some may be left, which a later sweep finds.

@@ -73,7 +73,7 @@ pub struct Listed {
 pub struct Page {
     /// The first index of the agent's present life.
     pub first: EntryIndex,
-    /// Entries before it are in the archive layer, all others in the primary one.
+    /// The first index of the primary layer. Earlier entries are in the archive layer.
     pub primary_from: EntryIndex,
     /// Consecutive entries of the primary layer. They start at the requested index, or at `primary_from` if that is
     /// later.
@@ -183,8 +183,9 @@ impl Found {
     }
 }
 
-/// Turns the index conflict of a move into success if its chunk is listed already, because an earlier attempt moved it.
-/// Any other `outcome` is returned as it is.
+/// Makes a move repeatable. A repeated move fails with an index conflict, because the first attempt has moved the
+/// entries already. So if `outcome` is such a conflict and the chunk is in the list, this returns success. Any other
+/// `outcome` is returned as it is.
 #[cfg(any(feature = "sqlite", feature = "postgres", feature = "redis"))]
 pub(super) async fn moved_before(
     store: &dyn ChunkStore,

@@ -49,7 +49,7 @@ pub fn agent_folder(shard: ShardId, agent: &AgentId) -> String {
     format!("{}{}/", shard_folder(shard), escaped(agent.as_str()))
 }
 
-/// The longest part of a path that every file system takes, less some room.
+/// The longest name of a single folder, in bytes. It is safely below the limit of common file systems, which is 255.
 const MAX_PART: usize = 200;
 
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -74,7 +74,7 @@ fn escaped(id: &str) -> String {
 
     let mut text = String::from("+");
     for (number, group) in id.as_bytes().chunks(3).enumerate() {
-        // Parts of 200 digits: 50 groups.
+        // Begin a nested folder after every `MAX_PART` digits. Each group of three bytes makes four digits.
         if number > 0 && number.is_multiple_of(MAX_PART / 4) {
             text.push('/');
         }
@@ -119,8 +119,8 @@ fn unescaped(text: &str) -> Option<String> {
 /// The last part of an object's path. Its numbers are padded, so that an agent's objects sort in the order of their
 /// entries.
 ///
-/// Only the writer in the name ever adds the object to the list, and only while the primary layer begins with its first
-/// entry. So the name shows whether an unlisted object can still be listed.
+/// An object can be added to the list of chunks only by the writer in its name, and only while the primary layer begins
+/// at `first`. So the name is enough to decide whether an unlisted object could still be added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObjectName {
     /// The chunk's first entry.
@@ -161,7 +161,8 @@ impl ObjectName {
 }
 
 impl ObjectPath {
-    /// Whether this object, seen in blob storage *before* `listing` was read, is in no list and never will be.
+    /// Whether this object is not in its oplog's list of chunks, and can never be added to it. The object must have
+    /// been seen in blob storage *before* `listing` was read.
     #[must_use]
     pub fn is_garbage(&self, listing: &Listing) -> bool {
         let text = self.to_string();

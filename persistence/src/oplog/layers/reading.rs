@@ -85,8 +85,8 @@ impl Layered {
         Ok(Some(found))
     }
 
-    /// Called when no chunk has the archived entry `at`. That is fine if the oplog has begun a new life, and otherwise
-    /// the entry is lost.
+    /// Finds out why no chunk has the archived entry `at`. If the oplog has begun a new life since the page `before`
+    /// was read, this succeeds. Otherwise the entry is lost, and this reports corruption.
     async fn check_gap(&self, agent: &AgentId, writer: Writer, at: EntryIndex, before: &Page) -> Result<(), Error> {
         let now = self.store.page(agent, writer, at, 0).await?;
         if now.first != before.first {

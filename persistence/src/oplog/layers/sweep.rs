@@ -1,9 +1,11 @@
-//! Sweeps blob storage for objects that no list names. Interrupted moves, fenced writers and deleted agents leave them
-//! behind.
+//! Deletes objects from blob storage that are in no oplog's list of chunks. Interrupted moves, fenced writers and
+//! deleted agents leave them behind.
 //!
 //! An object is deleted only if no list can ever name it (see [`ObjectPath::is_garbage`]), which needs no clock. A
-//! sweep lists the objects first and reads the oplog's list afterwards, so it finds a chunk that was listed in between.
-//! An agent without a record keeps its objects, because its store may have been wiped or restored.
+//! sweep first finds the objects in blob storage, and only then reads the oplog's list of chunks. So it does not miss a
+//! chunk that was added to the list in between.
+//!
+//! If an agent has no record, its objects are kept, because the oplog store may have been wiped or restored.
 
 use super::names::ObjectPath;
 use super::{Layered, blobs::Blobs};

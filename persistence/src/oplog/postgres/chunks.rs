@@ -17,8 +17,8 @@ const CHUNKS: &str = "SELECT r.epoch AS held_epoch, r.executor AS held_executor,
      FROM records r LEFT JOIN chunks c ON c.oplog = r.id AND c.last >= greatest($3::bigint, r.base) \
      WHERE r.cluster = $1 AND r.agent = $2 ORDER BY c.last LIMIT $4";
 
-/// Reads the record, with the chunks that begin between `$3` and `$4`. `$5` bounds their last index, which is what the
-/// primary key has.
+/// Reads the record, with the chunks that begin between `$3` and `$4`. `$5` is an upper bound on their last index. It
+/// lets the query use the primary key, which has a chunk's last index but not its first.
 const LISTING: &str = "SELECT r.epoch AS held_epoch, r.executor AS held_executor, greatest(r.base, r.primary_from) AS primary_from, \
      c.first, c.last, c.object FROM records r LEFT JOIN chunks c ON c.oplog = r.id \
      AND c.last BETWEEN greatest($3::bigint, r.base) AND $5 AND c.first BETWEEN $3 AND $4 \

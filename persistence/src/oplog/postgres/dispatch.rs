@@ -3,8 +3,9 @@
 //! The statement returns only the calls that it wrote. For the others, a second query reads their records to find out
 //! why they were refused.
 //!
-//! A call whose record another transaction has locked (a commit that the server holds, a predecessor's last write) goes
-//! back to the queue. It does not wait in the server, where it would hold up the others.
+//! Another transaction may have locked a call's record, such as a commit that hangs in the server, or the previous
+//! owner's last write. That call goes back to the queue. If it waited in the server, it would hold up the other calls
+//! of its batch.
 
 use super::ends::Ends;
 use super::error::{Outcome, of_write};
@@ -27,7 +28,7 @@ use tokio::time::Instant;
 /// How soon a call whose record was locked is tried again.
 const TRY_LOCKED_AFTER: Duration = Duration::from_millis(25);
 
-/// The most rounds of removing a deleted life's entries, which is enough for 2^32 of them.
+/// The most statements that are run to remove the entries of a deleted life. That is enough for 2^32 entries.
 const MAX_PURGES: usize = 1 << 20;
 
 pub(super) struct Job {
@@ -60,7 +61,7 @@ impl Queued for Job {
     }
 }
 
-/// Runs batches of writes. All concurrent batches share one.
+/// Runs batches of writes. Concurrent batches share one dispatcher.
 pub(super) struct Dispatcher {
     pub sessions: Pool,
     pub settings: Settings,
@@ -220,7 +221,8 @@ impl Dispatcher {
 
     /// Reads the records of the `refused` calls, and answers each with the reason.
     ///
-    /// Returns the calls that their records allow, which only another transaction's lock can have stopped.
+    /// If a record shows no reason for the refusal, the call is assumed to have met another transaction's lock. Such
+    /// calls are returned for a retry.
     async fn explain_refusals(&self, mut lent: Lent, refused: Vec<Job>) -> Vec<Job> {
         if refused.is_empty() {
             self.sessions.put_back(lent);
@@ -259,7 +261,8 @@ impl Dispatcher {
 
     /// Handles calls that broke a unique constraint, and answers each with the index or key that is taken.
     ///
-    /// If neither is, rows of a deleted life were in the way. They are purged, and the call is returned for a retry.
+    /// If neither the index nor a key is taken, the conflict was with leftover rows of a deleted life. They are purged,
+    /// and the call is returned for a retry.
     async fn find_taken(&self, mut lent: Lent, batch: Vec<Job>) -> Vec<Job> {
         let mut locked = Vec::new();
         for job in batch {

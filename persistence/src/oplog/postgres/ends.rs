@@ -1,9 +1,11 @@
 //! Remembers where the oplogs that this process writes end, so that an append can use a cheaper statement.
 //!
-//! An append normally checks that the previous entry exists. But only the record's writer can extend an oplog, and
-//! nothing shortens it within a life. So while the record names the same writer, which every append checks, there is no
-//! gap before an index that the server once returned as the next. This holds only for that run of that server: a
-//! restored or promoted one may have lost entries.
+//! An append normally checks that the previous entry exists, to rule out a gap. It can skip that check if the server
+//! has already returned its index as the oplog's next one. That is safe because only the record's writer can extend an
+//! oplog, and nothing shortens an oplog within a life. Every append still checks that the record names the same writer.
+//!
+//! A known end is valid only until the server restarts or is replaced, because a restored or promoted server may have
+//! lost entries.
 
 use super::writes::Done;
 use crate::oplog::call::Call;
@@ -71,7 +73,8 @@ impl Ends {
         }
     }
 
-    /// The calls, if all are appends of one executor that go on where `server` said that their oplogs end.
+    /// Returns the calls as appends if they can use the cheaper statement. They must all be appends of one executor,
+    /// and each must begin at the end that `server` last reported for its oplog.
     pub fn continued_by<'a>(&self, calls: &[&'a Call], server: i64) -> Option<Continued<'a>> {
         let known = self.known();
         let continued = |call: &&'a Call| {

@@ -14,7 +14,8 @@ impl PostgresOplogStore {
         let server = &self.readers.server;
         let mut lent = self.readers.lend().await?;
         let answer = server.bounded(mark(lent.connection(), self.cluster, fresh)).await;
-        // If a lost session still writes the mark, the next opening reads it.
+        // A lost session need not be watched. If it still writes the mark, the store reads that mark when it is next
+        // opened.
         let _ = self.readers.give_back(lent, &answer);
         let text = answer.map_err(|failed| server.refused(&failed))?;
         text.parse().map_err(|error| corrupt(&format!("{}, table clusters, column mark", self.place()), error))

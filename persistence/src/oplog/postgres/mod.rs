@@ -16,9 +16,9 @@
 //!
 //! # Unknown outcomes
 //! A statement that was cancelled, or whose session was lost, may have been committed. Before the caller learns that,
-//! the session is ended at the server, so that a later read shows the final outcome. Sometimes that fails, or is unsafe
-//! because the commit waits for a synchronous standby. Then the session is watched, and reads of the oplogs that it
-//! wrote are unavailable until it has ended (see `unsettled`).
+//! the session is ended at the server, so that a later read shows the final outcome. Ending the session may fail. It is
+//! also unsafe while the commit waits for a synchronous standby. In both cases the session is watched instead, and
+//! reads of the oplogs that it wrote are unavailable until it has ended (see `unsettled`).
 //!
 //! # Sessions
 //! Writes and reads have separate sessions. Writes of different agents are grouped into one statement and one commit. A
@@ -68,7 +68,8 @@ pub struct Settings {
     pub lock_timeout: Duration,
     /// How long the server works on one statement. Default 5 s.
     pub statement_timeout: Duration,
-    /// After how long without an answer a session is given up. Default 10 s; above the statement timeout.
+    /// A session is given up if the server does not answer for this long. Default 10 s. Keep it above
+    /// `statement_timeout`.
     pub silence: Duration,
     /// Always on, except in benchmarks.
     pub fencing: Fencing,
@@ -123,8 +124,8 @@ impl PostgresOplogStore {
     ///
     /// # Errors
     /// [`Error::Invalid`] when the URL, the credentials or the database are wrong, when a newer build made the tables,
-    /// or when a pooler in transaction mode is between; [`Error::Corrupt`] when the tables are not as we made them;
-    /// [`Error::Unavailable`] otherwise.
+    /// or when a pooler in transaction mode is in front of the server; [`Error::Corrupt`] when the tables are not as we
+    /// made them; [`Error::Unavailable`] otherwise.
     pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let settings = Settings { writers: settings.writers.max(1), readers: settings.readers.max(1), ..settings };
         let server = setup::server(url, cluster, &settings)?;

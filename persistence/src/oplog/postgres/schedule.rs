@@ -11,10 +11,11 @@ use tokio::time::{Instant, sleep_until};
 /// The limits of a batch, which is one statement.
 pub(super) const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 50 };
 
-/// Waiting calls are split over free sessions only if each gets this many.
+/// Waiting calls are split over several free sessions only if each session gets at least this many calls.
 const WORTH_A_SESSION: usize = 64;
 
-/// How long a few calls wait for a much larger batch to end, so that they can share the next batch with its callers.
+/// A few calls are held back while a much larger batch is running, for at most this long after that batch started. The
+/// callers of that batch will probably write again, and all can then share one commit.
 ///
 /// The server flushes commits one after the other, and a small commit delays the others as much as a large one.
 const JOIN_WITHIN: Duration = Duration::from_millis(10);
@@ -56,7 +57,7 @@ impl Scheduler {
         self.dispatcher.settings.writers - self.batches.len()
     }
 
-    /// Starts as many batches as it can. If the remaining calls wait only for a time, returns that time.
+    /// Starts as many batches as it can. If calls are held back until a certain time, returns the earliest such time.
     fn start_batches(&mut self) -> Option<Instant> {
         let now = Instant::now();
         while self.free_sessions() > 0 && self.queue.waiting().len() > 0 {
@@ -85,7 +86,8 @@ impl Scheduler {
     }
 
     fn finish(&mut self, ended: Result<Ended, JoinError>) {
-        // The agents of a batch that panicked stay busy: nothing is known of its writes.
+        // If a batch has panicked, nothing is known of its writes. Its agents then stay marked as busy, so none of
+        // their later calls is started.
         let (agents, again) = ended.unwrap_or_default();
         self.queue.finish(agents, again);
     }

@@ -1,4 +1,4 @@
-//! What an executor asks of its sessions, and the tables that it needs.
+//! Sets up an executor's PostgreSQL sessions, and defines the tables that it needs.
 
 use super::Settings;
 use super::error::corrupt;

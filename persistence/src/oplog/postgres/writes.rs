@@ -9,9 +9,9 @@
 //! transaction that has just committed. An append therefore relies on that snapshot only where it is safe (see
 //! [`APPEND`]). A statement that needs the end of an oplog calls the SQL function `stands`, which takes a new snapshot.
 //!
-//! Except in [`APPEND_AT_KNOWN_END`], `$1` is the cluster, and `$2` to `$4` are arrays of the calls' agents, epochs and executors. A
-//! record's `state` is 0 for suspended, 1 for running and 2 for deleted. Its `base` is the first index of the present
-//! life.
+//! Except in [`APPEND_AT_KNOWN_END`], `$1` is the cluster, and `$2` to `$4` are arrays of the calls' agents, epochs and
+//! executors. A record's `state` is 0 for suspended, 1 for running and 2 for deleted. Its `base` is the first index of
+//! the present life.
 //!
 //! A *stub* is the row of an archived entry, without its body. One is kept for each entry with an idempotency key, for
 //! the newest snapshot, and for the oplog's last entry, which determines the next index.
@@ -159,9 +159,9 @@ macro_rules! append {
 
 /// The fenced append.
 ///
-/// The entries' primary key ensures that the expected index is free. To rule out a gap, the index must be the first of
-/// the primary layer, or the previous entry must exist. If the statement's snapshot misses that entry, the call is
-/// tried again.
+/// The entries' primary key ensures that the expected index is free. To rule out a gap, either the index must be the
+/// first of the primary layer, or the previous entry must exist. If the statement's snapshot misses that entry, the
+/// call is tried again.
 const APPEND: &str = append!(
     " FOR NO KEY UPDATE SKIP LOCKED",
     " AND h.epoch = w.epoch AND h.executor = w.executor AND (w.expected = h.floor OR (w.expected > h.floor \
@@ -196,8 +196,11 @@ macro_rules! append_at_known_end {
 
 /// The fenced append at ends that this process knows, where there can be no gap (see [`super::ends`]).
 ///
-/// `floor` is compared with the append's first index. Comparing each entry's own index could write the end of an append
-/// without its beginning. `IS NOT DISTINCT FROM` stands for `=`, which would make the join hash the epochs too.
+/// `floor` is compared with the first index of the append, not with each entry's own index. Otherwise the statement
+/// could write the end of an append without its beginning.
+///
+/// The epochs are compared with `IS NOT DISTINCT FROM` instead of `=`. The result is the same, but with `=` the join
+/// would hash the epochs too.
 const APPEND_AT_KNOWN_END: &str = append_at_known_end!(
     "SELECT id, epoch, greatest(base, primary_from) AS floor FROM records \
      WHERE id = ANY ($1) AND state <> 2 AND executor = $4 FOR NO KEY UPDATE SKIP LOCKED",
@@ -260,8 +263,8 @@ macro_rules! outdated {
 /// 2. `changed` moves the start of the primary layer past the chunk.
 /// 3. `moved` finds each oplog's last entry (`tip`) and newest snapshot (`newest`).
 /// 4. `listed` inserts the chunks.
-/// 5. `removed` deletes the entries that need no stub. That includes the one just before the chunk, which may have had
-///    a stub for being the last.
+/// 5. `removed` deletes the entries that need no stub. That includes the entry just before the chunk, whose stub may
+///    have been kept only because it was the oplog's last entry.
 /// 6. `emptied` turns the other entries into stubs, and `outdated` deletes old stubs of snapshots.
 const MOVE: &str = concat!(
     wanted!(", $5::bigint[], $6::bigint[], $7::text[], $8::bytea[]", "first, last, object, content,"),

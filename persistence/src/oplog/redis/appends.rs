@@ -4,9 +4,9 @@
 //! An append is carried out even if its caller has gone. Other calls about an agent wait until its earlier appends [are
 //! settled](Appends::settled), so all calls about an agent keep their order.
 //!
-//! If a script gets no answer in time, all its appends have an unknown outcome. After a quarter of
-//! [`Settings::silence`](super::Settings), the task also gives up as soon as one more of the script's callers stops
-//! waiting.
+//! If a script gets no answer in time, all its appends have an unknown outcome. The task may also give up earlier. Once
+//! a script has been unanswered for a quarter of [`Settings::silence`](super::Settings), the task gives up as soon as
+//! any caller that was still waiting for it stops waiting.
 
 use super::link::{Effect, Failure, Link, Place};
 use super::values::{Answer, accepted, encode, epoch};
@@ -22,7 +22,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use tokio::time::timeout;
 
-/// The limits of a batch. Such a script blocks the server for about 2 ms.
+/// The limits of a batch. The script of a full batch blocks the server for about 2 ms.
 const BATCH: BatchLimits = BatchLimits { calls: 256, bytes: 1 << 20, idle_yields: 8 };
 
 /// An append, and whom to answer.
@@ -93,7 +93,7 @@ async fn run(place: Arc<Place>, link: Arc<Link>, mut queue: Queue<Asked>) {
         for call in calls {
             match call {
                 Asked::Append(job) => batch.jobs.push(job),
-                // The agent's earlier appends were in earlier batches.
+                // Answer at once: the agent's earlier appends were in earlier batches, which have ended.
                 Asked::Settled(_, answer) => drop(answer.send(Ok(()))),
             }
         }

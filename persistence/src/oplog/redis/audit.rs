@@ -70,8 +70,8 @@ return found
     )
 });
 
-/// One step of a scan for fields that do not belong in an oplog. An entry must be in the primary layer, and an
-/// idempotency key must lead into the present life.
+/// One step of a scan for fields that do not belong in an oplog. An entry belongs there if its index is in the primary
+/// layer. An idempotency key belongs there if it points to an index of the present life.
 ///
 /// KEYS: the oplog. ARGV: the scan's cursor, and the number of fields. Returns the next cursor, and the stray field if
 /// it found one.
@@ -213,8 +213,8 @@ impl RedisAudit {
     }
 }
 
-/// Fails if the cluster has never stored anything here. This uses its own connection, because opening a link would
-/// create the key of the layout's version.
+/// Fails if the cluster has never stored anything here. This uses its own connection, because opening a `Link` would
+/// create the key `schema`, which is the key that this looks for.
 async fn require_schema_key(place: &Place) -> Result<(), Error> {
     let Place { client, settings, name, schema } = place;
     let limit = settings.connect_timeout;

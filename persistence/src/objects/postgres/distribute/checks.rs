@@ -88,8 +88,9 @@ impl Conversion<'_> {
         }
     }
 
-    /// Fails if a service is connected. Its sessions are recognized by their application name. A URL may set another
-    /// name, so they are also recognized by their last query, because an executor keeps reading its fences.
+    /// Fails if a service is connected. Its sessions are recognized by their application name. A URL may override that
+    /// name, so they are also recognized by the text of their last query. That works because an executor reads its
+    /// fences regularly, even when it is idle.
     pub(super) async fn check_stopped(&mut self) -> Result<(), Error> {
         const CLIENTS: &str = "SELECT DISTINCT coalesce(host(client_addr), 'an unknown address') FROM pg_stat_activity \
              WHERE datname = current_database() AND pid <> pg_backend_pid() AND application_name <> 'leasehold-operator' \

@@ -12,15 +12,15 @@ use sqlx::{AssertSqlSafe, Row, query};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The disk blocks of one page of rows, which make 2 MiB.
+/// How many disk blocks are copied at a time, as one page of rows. That is 2 MiB.
 const BLOCKS: i64 = 256;
 const TELL_EVERY: Duration = Duration::from_secs(2);
 
 /// One old table, which the SQL calls `t`.
 struct Table {
     name: &'static str,
-    /// A query for three columns that locate a row: its shard if it has one, and otherwise its object's key and the
-    /// namespace's shard count.
+    /// A query for the three values from which a row's shard is found: the shard, the object's key, and the namespace's
+    /// shard count. It returns either the first, or the other two.
     place: &'static str,
     /// The condition for the rows to copy. It leaves out what remains of deleted objects.
     kept: &'static str,
@@ -45,8 +45,8 @@ const TABLES: [Table; 9] = [
     Table { name: "crash_marks", place: BY_SHARD, kept: "true" },
 ];
 
-/// The shard of a row that has the columns of [`Table::place`] after its first. The checks before a conversion ensure
-/// that every object has a shard.
+/// The shard of a row whose columns 1 to 3 are those of [`Table::place`]. The checks before a conversion ensure that
+/// every object has a shard.
 fn shard(row: &PgRow) -> Option<u32> {
     let number = |at| row.get::<Option<i32>, usize>(at).map(i32::unsigned_abs);
     if let Some(shard) = number(1) {

@@ -1,5 +1,8 @@
 //! Divides the tables of objects into partitions, while no service runs.
 //!
+//! The old tables are *set aside* before they are copied: they move into the schema `leasehold_unconverted`, and views
+//! that refuse every statement take their place.
+//!
 //! | Step | If the conversion is interrupted in it |
 //! | --- | --- |
 //! | check, and build the empty tables | The database serves as before. The next run builds them anew. |
@@ -24,7 +27,7 @@ pub const DEFAULT_PARTITIONS: u32 = 8;
 /// The most partitions. Every executor needs a session for each.
 pub const MAX_PARTITIONS: u32 = 128;
 
-/// This is long, because one statement compares a whole table.
+/// The statement timeout of a conversion. It is long, because one statement compares a whole table.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 const PATIENT: Timeouts = Timeouts {
@@ -52,7 +55,7 @@ pub struct Options {
 /// Converts the database at `url`, and returns the number of its partitions. `tell` gets a line for each step.
 ///
 /// # Errors
-/// [`Error::Invalid`] names what must be changed first. After any other, run it again.
+/// [`Error::Invalid`] names what must be changed first. After any other error, run the conversion again.
 pub async fn run(url: &str, options: Options, tell: &(dyn Fn(&str) + Sync)) -> Result<u32, Error> {
     let mut conversion = Conversion::connect(url, PATIENT, tell).await?;
     let layout = conversion.server.bounded(Layout::read(&mut conversion.connection)).await;

@@ -39,7 +39,7 @@ fn load(path: &Path) -> Result<AwsCredential, String> {
     keys(&file.read()?.text).map_err(|why| file.error(format_args!("cannot be used: {why}")).into())
 }
 
-/// The keys in `text`, in the section `default` or before any.
+/// Parses the keys in `text`. Only the section `default`, and the lines before the first section, are read.
 ///
 /// # Errors
 /// Which key is missing or malformed.
@@ -58,7 +58,8 @@ fn keys(text: &str) -> Result<AwsCredential, String> {
         let Some((name, value)) = line.split_once('=') else { continue };
 
         let value = value.trim();
-        // Such a value is invalid in an HTTP header, and the error about that would show it.
+        // Refuse whitespace and control characters here. Otherwise the value would be refused later as an HTTP header,
+        // with an error that shows the secret.
         if value.chars().any(|c| c.is_control() || c.is_whitespace()) {
             return Err(format!("the value of {} has spaces in it", name.trim().to_lowercase()));
         }

@@ -130,7 +130,8 @@ impl Place {
     fn hint(&self, error: &object_store::Error) -> Hint {
         match &self.kind {
             #[cfg(feature = "files")]
-            // A listing stops at such a file, and misses the objects after it.
+            // The folder has a file whose name is not a valid object path. A listing stops at that file, and misses the
+            // objects after it.
             Kind::Files if matches!(error, object_store::Error::InvalidPath { .. }) => {
                 Hint::settings("a file there has a name that no object has; move it away")
             }

@@ -20,7 +20,8 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
-/// The file that marks a folder as an archive. It tells the archive from an empty mount point or a recreated folder.
+/// The file that marks a folder as an archive. It distinguishes the archive from an empty mount point, or from a folder
+/// that was deleted and created again.
 const MARK: &str = "leasehold-archive";
 
 /// The folder that the archive's URL names.
@@ -56,7 +57,8 @@ impl Folder {
         })
     }
 
-    /// Syncs an object and every folder from this one down to it, whoever created them.
+    /// Syncs `object`, and every folder on the way to it from the archive's root. That includes folders that another
+    /// put has created.
     pub async fn sync(&self, object: &Path) -> Outcome<()> {
         let root = self.path.clone();
         let parts: Vec<_> = object.parts().map(|part| part.as_ref().to_owned()).collect();
@@ -137,8 +139,8 @@ fn opened(path: &std::path::Path) -> io::Result<Arc<LocalFileSystem>> {
     Ok(Arc::new(store.with_fsync(true).with_automatic_cleanup(true)))
 }
 
-/// Opens the folder at `path`. If it has no archive, `begin` says whether to create one. Otherwise every call fails
-/// until there is one.
+/// Opens the folder at `path`. If it has no archive, `begin` says whether to create one. If none is created, every call
+/// fails until the archive exists.
 pub(super) async fn open(
     path: &std::path::Path,
     cluster: &ClusterName,

@@ -36,7 +36,7 @@ const CA_KEY: &str = "oplog.archive.ca_file";
 pub(super) struct Connector {
     tls: tls::Connector,
     attempt: Duration,
-    /// S3's own host. A request to any other host is one for credentials.
+    /// S3's own host. A request to any other host is a request for credentials.
     host: String,
 }
 
@@ -135,7 +135,8 @@ fn may_be_refusal(status: StatusCode) -> bool {
 
 /// Turns an error answer into a [`Refusal`], unless it only says that the object does not exist.
 ///
-/// That needs the code `NoSuchKey`. The status 404 alone may also mean a wrong bucket, or a server that is not S3.
+/// Only the code `NoSuchKey` counts as a missing object. The status 404 alone may also mean a wrong bucket, or a server
+/// that is not S3.
 fn refusal(parts: &Parts, body: &str) -> Result<(), HttpError> {
     let code = body.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>")).map_or("", |(code, _)| code);
     if parts.status == StatusCode::NOT_FOUND && code == "NoSuchKey" {

@@ -227,9 +227,9 @@ impl ObjectBlobs {
     /// [`ObjectBlobs::check`].
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the settings make no sense (names what to do) or the backend was not built in (names the
-    /// cargo feature); [`Error::Unavailable`] when the folder may be usable later: its file system is full, read-only
-    /// or slow.
+    /// [`Error::Invalid`], with advice, if the settings are invalid or this build lacks the backend.
+    /// [`Error::Unavailable`] if the folder may become usable later, because its file system is full, read-only or
+    /// slow.
     pub async fn open(url: &ArchiveUrl, cluster: &ClusterName, settings: &Settings) -> Result<Self, Error> {
         Self::open_or(Begin::IfNone, url, cluster, settings).await
     }
@@ -295,8 +295,8 @@ impl ObjectBlobs {
     /// show the object, because listings may lag.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the storage refuses for a reason that waiting does not mend; [`Error::Unavailable`] when
-    /// it is away or slow.
+    /// [`Error::Invalid`] when the storage refuses and a retry would not help. [`Error::Unavailable`] when it is
+    /// unreachable or slow.
     pub async fn check(&self) -> Result<(), Error> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let folder = format!("check/{:x}-{:x}/", now.as_nanos(), std::process::id());
@@ -461,8 +461,8 @@ impl ObjectBlobs {
 }
 
 impl Inner {
-    /// Puts an object and makes it durable. If one exists already, that is made durable before the conflict is
-    /// reported.
+    /// Puts an object and makes it durable. If an object exists at `at` already, the existing object is made durable
+    /// before the conflict is reported.
     async fn put(&self, to: &dyn ObjectStore, at: &Path, payload: PutPayload, conditional: bool) -> Outcome<()> {
         let mode = if conditional { PutMode::Create } else { PutMode::Overwrite };
         let put = to.put_opts(at, payload, PutOptions { mode, ..PutOptions::default() }).await;

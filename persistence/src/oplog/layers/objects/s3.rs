@@ -57,7 +57,7 @@ fn open_in(
     let connector = Connector::new(endpoint.host().to_owned(), endpoint.is_encrypted(), ca_file, attempt)?;
     let builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
-        // A web identity uses this endpoint, unless the environment names another.
+        // A web identity token is exchanged for credentials at this STS endpoint. `AWS_ENDPOINT_URL_STS` overrides it.
         .with_config(Key::StsEndpoint, amazon_endpoint("sts", &region))
         .with_region(region)
         .with_endpoint(endpoint.as_str())
