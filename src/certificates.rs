@@ -62,7 +62,8 @@ impl Authority {
         let key = KeyPair::from_pem(&read(&key_file)?).map_err(|_| unusable(&key_file, "not a PKCS #8 key in PEM"))?;
         let authority = Self { folder: folder.to_owned(), key };
 
-        // Only an authority that `create` made for this key has the name that is derived from the key.
+        // `create` derives the authority's name from its key. So if no certificate in the file contains that name, the
+        // file was not made by `create` for this key.
         let pem = read(&cert_file)?;
         let name = authority.name();
         let mut certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
@@ -72,7 +73,8 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Writes a certificate that serves for a client and for a server at `hosts`. Returns the settings for mutual TLS.
+    /// Writes a certificate that is valid both as a client certificate and for a server at `hosts`. Without `hosts`, it
+    /// is only a client certificate. Returns the settings for mutual TLS.
     ///
     /// # Errors
     /// Exit code 64 for an invalid name or host, 1 for a file that cannot be written.

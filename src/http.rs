@@ -45,7 +45,8 @@ pub(crate) fn operations(operations: Operations) -> Router {
 pub(crate) fn leaderz(status: watch::Receiver<LeaderStatus>, own: leasehold_model::Address) -> Router {
     let answer = move || {
         let status = status.borrow();
-        // The last leader that this process saw may be its own former leadership.
+        // The last leader that this process saw may be the process itself, from before it lost the leadership. Do not
+        // name that one.
         let answer = match (status.leadership(), status.leader().filter(|leader| **leader != own)) {
             (Some(_), _) => (StatusCode::OK, "this process leads\n".to_owned()),
             (None, Some(leader)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{leader} leads\n")),

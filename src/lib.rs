@@ -15,7 +15,7 @@
 //! | `testkit` | testing a backend of your own (feature `testkit`) |
 //! | [`cli`], [`runtime`] | what the two binaries share |
 //!
-//! These modules are the public API, as `api/` lists it. [`page`] serves our benchmark, and may change.
+//! These modules are the public API, as `api/` lists it. [`page`] is public only for our benchmark, and may change.
 //!
 //! The protocol itself is in `leasehold_model`. `docs/internals/architecture.md` shows how the crates fit together.
 

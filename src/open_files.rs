@@ -8,7 +8,8 @@ const RESERVE: u64 = 256;
 
 static FIRST_LIMIT: OnceLock<Option<u64>> = OnceLock::new();
 
-/// The soft limit before it was raised. A child gets it back, since `select` fails on high descriptors.
+/// The soft limit before it was raised. Child processes are started with this limit, because programs that use `select`
+/// fail on high descriptor numbers.
 pub(crate) fn first_limit() -> Option<u64> {
     *FIRST_LIMIT.get()?
 }
@@ -21,7 +22,8 @@ pub(crate) fn raise_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-/// Warns if the limit is too low for that many tunnels. It counts one file for each, though `executor.via` takes more.
+/// Warns if the limit is too low for that many tunnels. It assumes one file for each tunnel, although an executor with
+/// `executor.via` needs more.
 pub(crate) fn warn_if_too_few_for_tunnels(tunnels: u32) {
     let needed = u64::from(tunnels) + RESERVE;
     if let Some(limit) = getrlimit(Resource::Nofile).current.filter(|limit| *limit < needed) {

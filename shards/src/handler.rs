@@ -88,7 +88,7 @@ impl Handler for () {
     async fn on_lost(&self, _: &Lease, _: Lost) {}
 }
 
-/// Why a shard went without an orderly hand-over.
+/// Why this process lost a shard without an orderly hand-over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Lost {
@@ -122,7 +122,7 @@ pub(crate) enum Objection {
     Elsewhere(String),
     /// See [`Refusal::fenced`].
     Fenced(u64),
-    /// The process that the lease was delegated to has lost it.
+    /// The shard was delegated to another process (see `Lease::delegate`), and that process has lost it.
     Dropped,
     /// The answer of the default `on_prepare`.
     DoesNotPrepare,
@@ -135,7 +135,8 @@ impl Refusal {
         Self(Objection::Elsewhere(why.to_string()))
     }
 
-    /// Storage has recorded the epoch `recorded` for another writer. The manager assigns the shard again above it.
+    /// Storage has recorded the epoch `recorded` for another writer. The manager assigns the shard again, under an
+    /// epoch above `recorded`.
     ///
     /// This is how a cluster recovers after the manager's store was wiped or restored from a backup.
     #[must_use]

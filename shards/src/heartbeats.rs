@@ -1,10 +1,10 @@
-//! The heartbeats by which a unit (`shard-manager up`) tells that its application does not hang.
+//! The heartbeats that show a unit (`shard-manager up`) that its application is not hung.
 //!
 //! The lease thread keeps running even if the service hangs, so its reports alone prove nothing. They therefore carry a
 //! heartbeat: a number that rises only while the service works.
 //!
-//! - In a Rust service, a task on the service's runtime raises the number. It does not while a method or an alarm's
-//!   callback blocks its thread.
+//! - In a Rust service, a task on the service's runtime raises the number. The number stops rising while an object's
+//!   method or alarm callback blocks its thread.
 //! - The holder, which is the helper process of a Python or Node.js application, passes on that application's number.
 
 use crate::lock;
@@ -20,8 +20,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Heartbeats {
     /// The number of this process's last heartbeat.
     number: AtomicU64,
-    /// How many polls of watched work are running: those that began while `number` was even, and while it was odd. Two
-    /// counters are enough to tell the polls that began since the last heartbeat from older ones.
+    /// How many polls of the futures passed to `watch` are running now. The first counter has the polls that began
+    /// while `number` was even, and the second those that began while it was odd. Two counters are enough to tell the
+    /// polls that began since the last heartbeat from older ones.
     polls: [AtomicU32; 2],
     /// In a holder: the application's last heartbeat and its stall timeout, which replace this process's own.
     delegated: Mutex<Option<(u64, Duration)>>,
@@ -45,7 +46,8 @@ impl Heartbeats {
     /// Makes a heartbeat, unless a poll that began before the last heartbeat is still running.
     pub(crate) fn beat(&self) {
         let next = self.number.load(Ordering::Relaxed) + 1;
-        // `next` shares its counter with the number before the current one.
+        // `next` has the same parity as the previous heartbeat's number, so its counter holds exactly the polls that
+        // began before the current heartbeat.
         if self.polls_under(next).load(Ordering::Relaxed) == 0 {
             self.number.store(next, Ordering::Relaxed);
         }

@@ -4,7 +4,8 @@
 //! runs the *lease holder*: the actor `LeaseHolder`, which registers and renews. [`Link`] passes the actor's orders to
 //! the service's [`Host`], and [`forward`] passes the service's answers back.
 //!
-//! The same thread follows the routing table, and reports to the unit (`shard-manager up`) if there is one.
+//! The same thread keeps a copy of the routing table up to date. If a unit (`shard-manager up`) has started this
+//! process, the thread also reports to that unit.
 
 use crate::handler::Objection;
 use crate::host::Host;
@@ -178,8 +179,8 @@ impl<H: Handler> LeaseThread<H> {
         loop {
             match managers.deregister(predecessor.clone()).await {
                 Ok(()) => return Ok(()),
-                // Usually the predecessor's registration has ended already. If the refusal concerns this process too,
-                // its own registration will fail with it.
+                // Usually the predecessor's registration has ended already. If the reason applies to this process too,
+                // its own registration will be refused next and report the error.
                 Err(CallError::Refused(refusal)) if refusal.class() != Class::Retry => {
                     tracing::debug!(executor = %predecessor.executor, %refusal, "the predecessor was not deregistered");
                     return Ok(());
@@ -221,12 +222,13 @@ async fn stop_when_leaving<H: Handler>(
         file.mark_leaving();
     }
 
-    // The tasks of objects may outlast the shards, and their quotas need the lease. So keep it until they end.
+    // The tasks of objects may still run after all shards are handed over, and they can use quotas only while the
+    // process has its lease. So keep the lease until those tasks end.
     let needs_quotas = member.leaving.initialized() && member.quotas.has_any();
     lease_holder.do_send(FromHost(HostEvent::NeedsQuotas(needs_quotas)));
     lease_holder.do_send(Shutdown);
 
-    // Those tasks keep their own deadline. This timeout matters only if the service's runtime hangs.
+    // Those tasks enforce their own deadline. This timeout matters only if the service's runtime hangs.
     timeout(member.last_work_time.saturating_add(LAST_WORK_SLACK), member.last_work.join()).await.ok();
     lease_holder.do_send(FromHost(HostEvent::NeedsQuotas(false)));
 }
@@ -278,7 +280,8 @@ fn send_answer(holder: &Addr<LeaseHolder>, shard: ShardId, epoch: ShardEpoch, an
             holder.do_send(Fenced { shard, held: epoch, recorded });
         }
         Err(Refusal(Objection::Dropped)) => holder.do_send(FromHost(HostEvent::Dropped { shard, epoch })),
-        // This includes `Fenced` with an epoch too high for the manager to exceed, so that an operator sees it.
+        // A `Fenced` whose epoch is too high for the manager to exceed also ends up here. It is reported as an ordinary
+        // refusal, so that an operator sees the reason.
         Err(refusal) => holder.do_send(FromHost(HostEvent::Refused { shard, epoch, reason: refusal.to_string() })),
     }
 }
@@ -333,7 +336,8 @@ impl<H: Handler> ShardHost for Link<H> {
     }
 
     fn granted_on(&self, timeline: Timeline) {
-        // The answer of a former leader may come late. It must not replace a later timeline, if both are binding.
+        // A former leader's answer may arrive late, and name an earlier PostgreSQL timeline than the known one. Ignore
+        // it if both timelines are binding, which means that they forbid grants on earlier timelines.
         let outranks = |known: &Timeline| known.is_binding && timeline.is_binding && known.outranks(&timeline);
         self.host.member.timeline.send_modify(|known| {
             if !known.as_ref().is_some_and(outranks) {

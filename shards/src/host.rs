@@ -91,14 +91,16 @@ impl<H: Handler> Host<H> {
         futures::future::join_all(shards.into_iter().map(|shard| self.revoke(shard))).await;
     }
 
-    /// An entry, if the lease is live and the shard is loaded.
+    /// Admits one call to `shard`. `None` unless the lease is live and the shard is loaded.
     pub(crate) fn enter(&self, shard: ShardId) -> Option<Entry<H::State>> {
         let admitted = self.member.fence.admit(self.member.clock.now(), shard).ok()?;
         self.slots.enter(shard).filter(|entry| entry.lease().0.epoch == admitted.epoch)
     }
 
-    /// Adds to a renewal's `progress` the shards that are still loading, a failure, the preparations and the load.
-    /// `claimed` are the shards that the renewal lists as held.
+    /// Fills in the `progress` that a renewal reports. `claimed` are the shards that the renewal lists as held.
+    ///
+    /// The report says which shards are still loading, whether this process has failed, how far its preparations are,
+    /// and how much load each shard has had.
     pub(crate) fn add_progress(&self, claimed: &Holdings, progress: &mut Progress) {
         let assignments = lock(&self.assignments);
         for (shard, _) in claimed.iter().filter(|(shard, _)| !self.slots.is_loaded(*shard)) {
@@ -121,7 +123,8 @@ impl<H: Handler> Host<H> {
 
     /// Follows the leader's advice: notes whether this process has settled, and prepares the shards that are coming.
     ///
-    /// An older manager sends no advice. The process then counts as settled once it has loaded all that it holds.
+    /// A process has *settled* once it has loaded its share of the shards. An older manager sends no advice. The
+    /// process then counts as settled once it has loaded all that it holds.
     pub(crate) fn advise(self: &Arc<Self>, advice: Option<&Advice>) {
         let has_settled = match advice {
             Some(advice) => advice.settled,
@@ -159,7 +162,8 @@ impl<H: Handler> Host<H> {
         lock(&self.assignments).iter().all(|(shard, it)| !it.lease.admits() || self.slots.is_loaded(*shard))
     }
 
-    /// An entry of each loaded shard. The iterator enters a shard only when it gets to it.
+    /// Yields one entry for each loaded shard. The iterator is lazy: it enters each shard only when that item is
+    /// requested.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Entry<H::State>> {
         let assignments = lock(&self.assignments);
         let held: Vec<_> = assignments.iter().filter(|(_, it)| it.lease.admits()).map(|(shard, _)| *shard).collect();

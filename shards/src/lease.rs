@@ -20,8 +20,8 @@ use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep};
 
-/// How often [`Lease::guard`] checks again, when the lease's deadline has passed but the lease thread has not yet ended
-/// or renewed it.
+/// The lease's deadline can pass before the lease thread has ended or renewed the lease. In that gap, [`Lease::guard`]
+/// checks again at this interval.
 const RECHECK: Duration = Duration::from_millis(5);
 
 /// The right to serve one shard under one epoch. Once it is over, it stays over.
@@ -46,7 +46,8 @@ pub(crate) struct Terms {
     pub(crate) tasks: Tasks,
     /// The [`Delegation`]s that exist.
     pub(crate) delegations: Tasks,
-    /// The guards of `LeaseExt::delay_release`: writes that the release waits for after an orderly hand-over.
+    /// Writes that have asked, through `LeaseExt::delay_release`, to finish before the shard is released. Only an
+    /// orderly hand-over waits for them.
     pub(crate) last_writes: Tasks,
     /// When the grace ends. Set when a hand-over begins.
     pub(crate) revoked: SetOnce<Instant>,
@@ -110,7 +111,8 @@ impl Lease {
         self.0.epoch.get()
     }
 
-    /// The UUID of this process's registration. Store it with the epoch: a manager that lost its data repeats epochs.
+    /// The UUID of this process's registration. Store it with the epoch. A manager that has lost its data grants the
+    /// same epochs again, and then only this id tells two writers apart.
     #[must_use]
     pub fn writer(&self) -> &str {
         &self.0.writer
@@ -119,8 +121,8 @@ impl Lease {
     /// How long the shard stays yours without another renewal. During a hand-over, at most the rest of the grace.
     #[must_use]
     pub fn valid_for(&self) -> Duration {
-        // Read the process's deadline before `over`. The deadline of a later registration is set only after this lease
-        // is marked as over, so in this order it is never taken for this lease's.
+        // The order of these two reads matters. If the process registers again, it marks this lease as over first, and
+        // sets the new deadline afterwards. So if the deadline read here is the new one, `over` is already set.
         let left = self.0.member.lease_left();
         if self.0.over.initialized() {
             return Duration::ZERO;
@@ -170,8 +172,8 @@ impl Lease {
     }
 
     /// Lets another process work on the shard, as `shard-executor hold` does. The shard is not released while the
-    /// returned [`Delegation`] exists, even after the grace. Drop it once that process has stopped, or its time has run
-    /// out.
+    /// returned [`Delegation`] exists, even after the grace. Drop the delegation once that process has stopped working
+    /// on the shard, or its deadline has passed.
     ///
     /// `None` if the shard is released already.
     #[must_use]
@@ -179,7 +181,7 @@ impl Lease {
         Some(Delegation { lease: self.clone(), _token: self.0.delegations.token()? })
     }
 
-    /// Adds to the load of this shard, for `rebalance.by = "load"`. Each call that is admitted counts as 1 already.
+    /// Adds to the load of this shard, for `rebalance.by = "load"`. Each admitted call adds 1 automatically.
     pub fn add_cost(&self, cost: u32) {
         let member = &self.0.member;
         if let Some(count) = member.fence.shard_count() {
@@ -231,7 +233,8 @@ impl Lease {
     }
 
     /// Like [`guard`](Self::guard), for a write to your storage. After three failed writes in a row,
-    /// `shard-manager status` names this process, until a write succeeds or none has failed for a minute.
+    /// `shard-manager status` reports that this process's writes fail. The report ends when a write succeeds, or after
+    /// a minute without a failure.
     ///
     /// # Errors
     /// The write failed, or the lease ended first.

@@ -37,7 +37,7 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, SetOnce, watch};
 
-/// This many failed writes in a row are reported to the manager.
+/// After this many failed writes in a row, renewals tell the manager that writes are failing.
 const FAILURES_REPORTED: u32 = 3;
 /// Failed writes are forgotten after this long without another.
 const FAILURES_KEPT: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ pub(crate) struct Member {
     pub(crate) reach: Option<Reach>,
     /// The id of the current registration.
     pub(crate) life: CurrentLife,
-    /// Says without a lock which shards this process holds, and until when.
+    /// Which shards this process holds, and until when. It can be read without a lock.
     pub(crate) fence: Fence,
     pub(crate) clock: SharedClock,
     /// `None` until the first routing table arrives.
@@ -67,7 +67,8 @@ pub(crate) struct Member {
     pub(crate) awaits_admission: AtomicBool,
     /// Why the unit has ordered this process to step aside, if it has. That makes the process unfit too.
     pub(crate) aside: watch::Sender<Option<String>>,
-    /// Set when the service seems to await a call of an object before it opens its port. The unit warns of that.
+    /// Set if the service seems to wait for a call to an object before it opens its own port. The unit admits the
+    /// process only once that port is open, so it logs a warning.
     pub(crate) calls_early: SetOnce<()>,
     pub(crate) heartbeats: Heartbeats,
     /// How many partitions the service's database of objects has, once that is known.
@@ -118,7 +119,7 @@ pub(crate) struct Member {
     failures: Mutex<Option<Failures>>,
 }
 
-/// The failure of the process that the shards are delegated to, with its details if they are known.
+/// Says that the process to which the shards are delegated hangs or has ended. Holds the details, if they are known.
 pub(crate) struct Failed(pub Option<Failure>);
 
 /// Whether the service accepted or refused each assignment.
@@ -289,7 +290,10 @@ impl Member {
         *failures = Some(updated);
     }
 
-    /// The load and the failing writes, for a renewal. The fields of `Condition` are named after agent executors.
+    /// The load and the failing writes, for a renewal.
+    ///
+    /// `Condition` was designed for executors that host agents. Here `agents` carries the sum of `Handler::load`,
+    /// `running` the number of running calls, and `oplog_failing_ms` how long writes to storage have been failing.
     pub(crate) fn condition(&self, now: Tick) -> Condition {
         let failing = lock(&self.failures).filter(|it| it.count >= FAILURES_REPORTED && it.are_recent(now));
         // 0 means that nothing fails, so a failure counts as 1 ms at least.

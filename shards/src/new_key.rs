@@ -8,8 +8,8 @@ use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ShardCount, ShardId};
 use std::fmt::Write;
 
-/// How many rounds are tried. A round tries as many keys as there are shards. So if only one shard is served, all
-/// rounds miss it with a probability of about e^-64.
+/// How many rounds are tried. A round tries as many keys as there are shards. Even if this process serves only one
+/// shard, the chance that no key lands on it is about e^-64.
 const ROUNDS: u32 = 64;
 
 /// Returns a key and its shard, or `None` if no shard is served (F8). The key is 128 random bits and a counter, in

@@ -46,8 +46,8 @@ impl Owner {
     }
 }
 
-/// A shard is not served here now. Its response promises that nothing was done, so callers repeat the call.
-/// The [`ShardLayer`](crate::ShardLayer) withholds that response from a request that has entered a shard.
+/// A shard is not served here now. Its response promises that nothing was done, so callers repeat the call. If the
+/// request has already entered a shard, the [`ShardLayer`](crate::ShardLayer) answers with a 500 instead.
 ///
 /// Return it from an axum handler, or convert it into an [`http::Response`]. The body is `application/problem+json`.
 ///
@@ -58,7 +58,7 @@ impl Owner {
 /// | 400 | `INVALID_FIELD` | pass [`enter_shard`](crate::Shards::enter_shard) a shard that exists |
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotMine {
-    /// `None` if there is no shard for a new key.
+    /// `None` if the refusal is about no particular shard, as when `new_key` finds none that is served here.
     shard: Option<ShardId>,
     owner: Option<Owner>,
     refusal: Box<Refusal>,
@@ -108,7 +108,8 @@ impl NotMine {
         Self { shard: None, owner: None, refusal: Box::new(refusal) }
     }
 
-    /// The shard that was asked for, or `u32::MAX` from [`new_key`](crate::Shards::new_key).
+    /// The shard that was asked for. If the error came from [`new_key`](crate::Shards::new_key), there is no such
+    /// shard, and this returns `u32::MAX`.
     #[must_use]
     pub const fn shard(&self) -> u32 {
         if let Some(shard) = self.shard { shard.0 } else { u32::MAX }

@@ -60,7 +60,8 @@ pub(crate) fn is_in_use(address: &str, port: u16) -> bool {
     let in_use = |result: io::Result<()>| result.is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
     match address.parse().map(try_bind) {
         Ok(Ok(())) => false,
-        // A host name or a translated address does not say which interface the server binds.
+        // `address` is a host name, or it cannot be bound here, as behind NAT. The server's interface is then unknown,
+        // so try the wildcard addresses.
         Ok(Err(_)) | Err(_) => {
             in_use(try_bind((Ipv4Addr::UNSPECIFIED, port).into()))
                 || in_use(try_bind((Ipv6Addr::UNSPECIFIED, port).into()))

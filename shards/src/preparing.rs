@@ -21,7 +21,7 @@ use tracing::Instrument;
 pub(crate) struct Limits {
     /// How many shards are prepared at a time.
     pub(crate) slots: u32,
-    /// How long the first attempt to prepare a shard may take.
+    /// How long a preparation may take. The leader allows more time after preparations have timed out.
     pub(crate) within: Duration,
 }
 
@@ -31,7 +31,7 @@ impl Default for Limits {
     }
 }
 
-/// Where a prepared state arrives.
+/// The channel on which an assignment receives the state that was prepared for it.
 pub(crate) type Promised<S> = oneshot::Receiver<S>;
 
 /// One preparation. Its task keeps the state, so that no destructor of the service runs on the lease thread. Dropping
@@ -140,7 +140,7 @@ impl<H: Handler> Host<H> {
         }
     }
 
-    /// Records how a preparation has ended, and has the leader told.
+    /// Records how a preparation has ended, and wakes the lease thread to report that to the leader.
     fn end_job(&self, outcome: &OnceLock<Result<(), Refusal>>, result: Result<(), Refusal>) {
         match &result {
             Ok(()) => tracing::debug!("shard prepared"),

@@ -1,13 +1,14 @@
 //! Keeps a process that was started twice by mistake from replacing the running one.
 //!
 //! A process that registers under a running member's name takes that member's place. If the old process still has the
-//! port, the new one cannot serve, and so neither does. The new process therefore checks before it registers.
+//! port, then neither can serve: the old one has lost its shards, and the new one has no port. The new process
+//! therefore checks before it registers.
 //!
-//! Each member binds an abstract Unix socket, whose name says who the member is and in which [`Phase`]. Like ports,
-//! these names belong to the network namespace, whatever the user or the temporary folder, and they end with their
-//! process. Only Linux has them.
+//! Each member binds an abstract Unix socket, whose name contains the member's identity and its [`Phase`]. Like a port,
+//! such a name is visible in the whole network namespace, to all users, and disappears when its process ends. Only
+//! Linux has abstract sockets.
 //!
-//! Safety does not rest on this check, so a process that cannot make it joins anyway.
+//! Safety does not depend on this check, so a process that cannot perform the check joins anyway.
 
 use crate::Error;
 use crate::member::Member;
@@ -22,12 +23,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How long a member counts as starting after it has joined. Many servers open their port only then.
+/// How long a member counts as starting after it has joined. Many servers open their port only after joining, and this
+/// gives them time to do so.
 const BIND_WITHIN: Duration = Duration::from_secs(2);
 /// How often to check again while another process with this name is starting.
 const STARTING_POLL: Duration = Duration::from_millis(100);
 
-/// Where a member is in its life. Of several members that have the port, the one with the greatest phase counts.
+/// Whether a member is starting, running or leaving. If several members have the port, the phase that is listed last
+/// here decides: a running member outranks a leaving one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Starting,
@@ -70,7 +73,8 @@ impl Presence {
         Some(Self { prefix: format!("leasehold/{hash:016x}/"), namespace, server, address, port, socket: None })
     }
 
-    /// Waits until no member of this name keeps the server from its port, and announces this one.
+    /// Waits until no other member with this name occupies the port that this process's server needs. Then binds this
+    /// member's socket, so that later processes can see it.
     pub(crate) async fn take(&mut self, join_timeout: Duration) -> Result<(), Error> {
         let began = Instant::now();
         let mut wait = None;
@@ -111,12 +115,13 @@ impl Presence {
         std::future::pending().await
     }
 
-    /// The phase of another member with this name that keeps the server from its port. It is `Starting` if nobody
-    /// listens yet, but such a member may be about to.
+    /// Looks for another member with this name that occupies the server's port, and returns that member's phase.
+    ///
+    /// `Starting` means that nothing listens on the port yet, but another member is starting and may open it soon.
     fn obstacle(&self) -> io::Result<Option<Phase>> {
         let sockets = std::fs::read("/proc/net/unix")?;
         let mut others: Vec<_> = String::from_utf8_lossy(&sockets).lines().filter_map(|it| self.parse(it)).collect();
-        // One process may join several clusters.
+        // Ignore this server's own sockets, because one process may join more than once.
         others.retain(|(pid, _)| *pid != Some(self.server));
         if others.is_empty() {
             return Ok(None);
@@ -133,8 +138,8 @@ impl Presence {
             return Ok(None);
         }
 
-        // A member that the port does not serve, as behind a proxy, is no obstacle either. One that it serves counts as
-        // running even if it still says that it is starting.
+        // Ignore members that do not listen on the port themselves, for example because a proxy has it. A member that
+        // does listen counts as running, even if its socket's name still says that it is starting.
         others.retain(|(pid, _)| pid.is_none_or(|pid| listeners.may_serve(pid)));
         Ok(others.into_iter().map(|(_, phase)| if phase == Phase::Starting { Phase::Running } else { phase }).max())
     }

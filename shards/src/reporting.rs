@@ -15,8 +15,8 @@ use tokio::sync::SetOnce;
 #[derive(Default)]
 pub(crate) struct OpenProblems {
     last_number: u64,
-    /// Each problem by its number, with the signal of its retry. Numbers rise, so a report that cannot list all
-    /// problems prefers the older ones.
+    /// Each problem by its number, with a flag that is set when an operator asks for a retry. Numbers rise, so a report
+    /// that cannot list all problems prefers the older ones.
     open: BTreeMap<u64, (Problem, Arc<SetOnce<()>>)>,
 }
 

@@ -18,8 +18,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The first pause between two requests for the list of managers.
 const LIST_AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// The longest such pause. The requests never stop, because a manager without an application comes and goes without a
-/// change of the table.
+/// The longest such pause. The list is polled even while the routing table does not change, because a manager that runs
+/// without an application can start or stop without affecting the table.
 const LIST_EVERY: Duration = Duration::from_secs(30);
 
 /// Watches the leader's table. A watch ends with the leadership, the connection or a gap in its updates, and is then opened again.
@@ -50,8 +50,9 @@ pub(crate) async fn follow(member: &Member, managers: &Managers) -> Infallible {
     }
 }
 
-/// Keeps the list of managers current, by asking the leader. The executor of a unit dials that unit's manager. If the
-/// unit is killed, the executor needs the other managers to hand its shards over.
+/// Keeps the list of managers current, by asking the leader. An executor under `shard-manager up` dials the manager
+/// that runs inside that `up` process. If `up` is killed, the executor must know other managers, so that it can still
+/// hand its shards over.
 pub(crate) async fn follow_managers(member: &Member, managers: &Managers) -> Infallible {
     // A new unit's manager may be listed later than its executor. So after each change, ask repeatedly with growing
     // pauses.

@@ -38,14 +38,15 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// The scope of the running task. A task or thread that the service has spawned has no [`CURRENT`], and gets
-    /// `inherited` while that request still runs.
+    /// The scope of the running task. A task or thread that the service has spawned has no [`CURRENT`]. It gets
+    /// `inherited` instead, which is the scope of the request that cloned its `Shards` handle, if that request still
+    /// runs.
     #[inline]
     pub(crate) fn current(inherited: &Weak<Self>) -> Option<Arc<Self>> {
         CURRENT.try_with(Clone::clone).unwrap_or_else(|_| inherited.upgrade())
     }
 
-    /// Notes `entry`, and returns the one to give to the request.
+    /// Records that the request has entered the shard of `entry`, and returns the entry that the request should use.
     pub(crate) fn record<S: Send + Sync + 'static>(&self, entry: Entry<S>) -> Entry<S> {
         let terms = &entry.lease().0;
         let mut entered = lock(&self.entered);
@@ -63,7 +64,8 @@ impl Scope {
         Entry::sharing(shared)
     }
 
-    /// Another entry of a shard that the request holds, while its lease lasts.
+    /// Enters `shard` again, even during a hand-over. `None` unless the request still holds an entry of that shard and
+    /// the lease is valid.
     pub(crate) fn reenter<S: Send + Sync + 'static>(&self, member: &Arc<Member>, shard: ShardId) -> Option<Entry<S>> {
         let held = upgrade::<S>(lock(&self.entered).get(&place(member, shard))?)?;
         if held.lease().is_valid() { Some(Entry::sharing(held)) } else { None }

@@ -22,7 +22,7 @@ use tower::{BoxError, Service, ServiceExt};
 
 /// How long callers with a stale routing table are still redirected.
 const REDIRECT_FOR: Duration = Duration::from_secs(1);
-/// The last responses get this long even if leaving has used up the time.
+/// Running requests get at least this long to finish, even if leaving the cluster has used up the time for the stop.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 /// The pause when no connection can be accepted, usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ impl<H: Handler> Shards<H> {
     /// HTTP/1 and HTTP/2, without TLS. Each request has its peer's [`SocketAddr`] as an extension.
     ///
     /// At the signal the process [leaves](Self::leave), redirects callers for a second, closes the port, and waits for
-    /// running requests. Those may take the grace plus 1.5 times the drain time, counted from the signal.
+    /// running requests. Counted from the signal, they get at most `grace + 1.5 * stop_drain` to finish.
     ///
     /// # Errors
     /// The process cannot stay in the cluster, which also stops the server. Or the signals cannot be handled.

@@ -20,10 +20,12 @@ use tokio::time::timeout;
 pub struct Shards<H: Handler> {
     pub(crate) host: Arc<Host<H>>,
     pub(crate) count: ShardCount,
-    /// Keeps the process in the cluster. It is `None` in the handles of callbacks and of a tunnel's routes: those live
-    /// until the process leaves, so they would keep it from ever leaving.
+    /// Keeps the process in the cluster. It is `None` in the handles that callbacks and a tunnel's routes get. Those
+    /// handles are dropped only when the process leaves, so with a membership they would keep the process in the
+    /// cluster for ever.
     membership: Option<Arc<Membership>>,
-    /// The request in which this handle was cloned, for tasks and threads that the request starts.
+    /// The request during which this handle was cloned. A task or thread that uses the handle counts as part of that
+    /// request.
     pub(crate) request: Weak<Scope>,
 }
 
@@ -129,7 +131,8 @@ impl<H: Handler> Shards<H> {
         Ok(key)
     }
 
-    /// Records for the layer that a refusal was made, in the current request or outside any. Returns `refusal`.
+    /// Records a refusal for the layer's later check: in the current request's scope, or in `Strays` if there is no
+    /// request. Returns `refusal` unchanged.
     pub(crate) fn noted(&self, refusal: NotMine) -> NotMine {
         match Scope::current(&self.request) {
             Some(request) => request.record_refusal(),
@@ -181,7 +184,8 @@ impl<H: Handler> Shards<H> {
         self.host.member.lease_left()
     }
 
-    /// Says that this process cannot serve. Its shards are handed over in order, and it gets none until [`fit`](Self::fit).
+    /// Says that this process cannot serve. Its shards get an orderly hand-over, and it is assigned no others until
+    /// [`fit`](Self::fit).
     pub fn unfit(&self, why: impl fmt::Display) {
         self.set_unfit(Some(why.to_string()), None);
     }
@@ -211,8 +215,10 @@ impl<H: Handler> Shards<H> {
         self.host.member.is_ready()
     }
 
-    /// Whether this process has loaded its share of the shards: the manager has planned with it, and no shard is
-    /// loading here, has failed to, or is due to move here. A rollout can wait for this. Once true, it stays true.
+    /// Whether this process has loaded its share of the shards. A rollout can wait for this. Once true, it stays true.
+    ///
+    /// It turns true when the manager has included this process in its placement, and no shard is outstanding. A shard
+    /// is outstanding if it is loading here, has failed to load here, or is due to move here.
     #[must_use]
     pub fn settled(&self) -> bool {
         self.host.member.settled.initialized()
@@ -236,11 +242,12 @@ impl<H: Handler> Shards<H> {
         crate::metrics::text(&self.host.member)
     }
 
-    /// Waits for `signal`, then [leaves](Self::leave). Stop your server after this returns, so that it can redirect, and
-    /// wait for its running requests. [`serve_until_signal`](Self::serve_until_signal) does all of that.
+    /// Waits for `signal`, then [leaves](Self::leave). Keep your server running until this returns, so that it can
+    /// redirect callers. Then stop it, and wait for its running requests.
+    /// [`serve_until_signal`](Self::serve_until_signal) does all of that.
     ///
     /// # Errors
-    /// Returns early if the process cannot stay in the cluster. An unreachable manager is no such case.
+    /// Returns early if the process cannot stay in the cluster. An unreachable manager does not cause this error.
     pub async fn run_until(&self, signal: impl Future) -> Result<(), Error> {
         tokio::select! {
             _ = signal => {}
@@ -249,9 +256,11 @@ impl<H: Handler> Shards<H> {
         self.leave().await
     }
 
-    /// Hands every shard over and leaves the cluster. Each shard is served until its turn comes, for the
-    /// [drain time](crate::Builder::stop_drain) at most. Afterwards [`enter`](Self::enter) names the new owners.
-    /// It also waits for the running tasks of objects, for the grace plus 1.5 times the drain time at most.
+    /// Hands every shard over and leaves the cluster. Each shard is still served until the manager moves it, but no
+    /// longer than the [drain time](crate::Builder::stop_drain). Afterwards [`enter`](Self::enter) names the new
+    /// owners.
+    ///
+    /// This also waits for the running tasks of objects, which get at most `grace + 1.5 * stop_drain` to finish.
     ///
     /// # Errors
     /// The process had to leave earlier, or could not hand over.

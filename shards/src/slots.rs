@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 /// One call's access to a shard. It dereferences to the shard's [`State`](crate::Handler::State).
 ///
-/// A hand-over waits until every entry is dropped, for at most the grace. A loss does not wait. Entries of one shard
-/// exist side by side, so put a lock in the state where calls must take turns.
+/// A hand-over waits until every entry is dropped, for at most the grace. A loss does not wait. Several calls can hold
+/// entries of the same shard at once. If they must take turns, put a lock in the state.
 ///
 /// A connection that keeps its entry must drop it on [`Lease::ending`].
 ///
@@ -24,8 +24,8 @@ pub struct Entry<S>(Access<S>);
 
 enum Access<S> {
     Direct(Arc<Loaded<S>>),
-    /// All entries that one request has of a shard share one inner entry. Its `Scope` has a weak pointer to that, and
-    /// so knows whether the request still holds the shard.
+    /// All entries that one request has of a shard share one inner entry. The request's `Scope` has a weak pointer to
+    /// the inner entry, and so knows whether the request still holds the shard.
     Shared(Arc<Entry<S>>),
 }
 
@@ -89,7 +89,7 @@ type Slot<S> = RwLock<Lent<S>>;
 struct Lent<S> {
     /// The state that new calls get.
     current: Option<Arc<Loaded<S>>>,
-    /// The state that was last taken out of `current`. It lives for as long as calls have it entered.
+    /// The state that was last taken out of `current`. It stays alive until its last entry is dropped.
     last: Weak<Loaded<S>>,
 }
 
@@ -110,8 +110,8 @@ impl<S> Slots<S> {
             .map(|loaded| Entry(Access::Direct(Arc::clone(loaded))))
     }
 
-    /// An entry of a shard that is being handed over. It is given only while other calls still have the shard entered,
-    /// and only in the first half of the grace.
+    /// Enters a shard that is being handed over. This succeeds only in the first half of the grace, and only until the
+    /// last entry has returned the state to the assignment.
     pub(crate) fn enter_leaving(&self, shard: ShardId) -> Option<Entry<S>> {
         let slot = self.0.get()?.get(shard.index())?.read().unwrap_or_else(PoisonError::into_inner);
         let loaded = slot.current.clone().or_else(|| slot.last.upgrade());
@@ -141,8 +141,8 @@ impl<S> Slots<S> {
         let (owner, returned) = oneshot::channel();
         let mut entry = Some(Arc::new(Loaded { lease: lease.clone(), state: Some((state, owner)) }));
         let mut lent = slot.write().unwrap_or_else(PoisonError::into_inner);
-        // A load that returns late must not replace the state of a later assignment. Swap, so that what is left over is
-        // dropped after the lock.
+        // A load that returns late must not replace the state of a later assignment. Swap instead of assigning, so that
+        // the replaced state is dropped only after the lock is released.
         if lease.admits() {
             std::mem::swap(&mut lent.current, &mut entry);
         }

@@ -6,8 +6,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// When the last strays were made. Time is counted in requests, so it stands still in a process without the layer.
-/// There, calls only read these fields and never contend for them.
+/// When the last stray entry and the last stray refusal were made.
+///
+/// The "time" is the number of requests that the layer has begun. In a process without the layer it stays 0, so calls
+/// only read these fields and never contend for them.
 #[derive(Debug, Default)]
 pub(crate) struct Strays {
     /// How many requests have begun.

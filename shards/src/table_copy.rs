@@ -7,8 +7,8 @@ use leasehold_model::InvalidValue;
 use leasehold_model::membership::Routing;
 use leasehold_model::routing::Difference;
 
-/// How many changed executors, tunnels and gateways may wait for a reader. Changed routes need no limit, because the
-/// shard count bounds them.
+/// The most changes of executors, tunnels and gateways that are kept pending. With more, the table is updated without
+/// waiting for a reader. Changed routes need no limit, because the shard count bounds them.
 const MAX_PENDING: usize = 4096;
 
 pub(crate) struct TableCopy {

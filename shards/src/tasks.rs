@@ -13,7 +13,8 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::SetOnce;
 use tracing::Instrument;
 
-/// A group of running work. Each piece holds a share of the token, and a new piece can start only while a share exists.
+/// A group of running work. Each piece of work holds a *share*: a clone of the token's `Arc`. Once the last share is
+/// dropped, the group has ended and no new work can start.
 pub(crate) struct Tasks {
     token: Weak<Token>,
     /// The group's own share, which keeps it open while no work runs. [`Self::join`] drops it.

@@ -157,8 +157,9 @@ impl<H: Handler> TestShards<H> {
         self.shards.clone()
     }
 
-    /// Says that `shard` is coming, and waits for [`Handler::on_prepare`]. The next [`assign`](Self::assign) promotes its state.
-    /// Write to your storage in between, as the owner would.
+    /// Announces that `shard` will move here, and waits for [`Handler::on_prepare`]. The next [`assign`](Self::assign)
+    /// passes the prepared state to `on_promoted`. Between the two calls, write to your storage as the shard's current
+    /// owner would.
     ///
     /// # Errors
     /// The handler refused, panicked, or has no `on_prepare`.
@@ -174,6 +175,7 @@ impl<H: Handler> TestShards<H> {
             match host.preparing.outcome(id) {
                 Some(outcome) => return outcome,
                 None if host.preparing.report().shards.contains_key(&id) => changed.await,
+                // "Cold" means that the shard was assigned before its preparation had finished.
                 None => return Err(Refusal::elsewhere("the move was called off, or went on cold")),
             }
         }
@@ -191,7 +193,8 @@ impl<H: Handler> TestShards<H> {
         self.shards.host.member.meter.total(ShardId(shard))
     }
 
-    /// Assigns `shard` and waits until it is loaded. Its epochs are 1, 3, 5 and so on; `other` gets those between.
+    /// Assigns `shard` and waits until it is loaded. Successive assignments of a shard get the epochs 1, 3, 5 and so
+    /// on, because the pretend process `other` owns the shard in between.
     ///
     /// # Errors
     /// The handler refused the shard, or lost it while loading.
@@ -242,8 +245,8 @@ impl<H: Handler> TestShards<H> {
         self.release(&assignment).await
     }
 
-    /// Waits until the code under test has [given `shard` back](Lease::give_back), or one of its tasks has panicked, and the
-    /// shard is released. Returns the reason that the manager would hear.
+    /// Waits until `shard` is [given back](Lease::give_back), by the code under test or because one of its tasks has
+    /// panicked. Then waits until the shard is released, and returns the reason that would be sent to the manager.
     pub async fn given_back(&self, shard: u32) -> String {
         let lease = self.assignment(shard).lease.clone();
         lease.ending().await;
@@ -276,7 +279,8 @@ impl<H: Handler> TestShards<H> {
         self.quotas.register();
     }
 
-    /// Defines or changes the resource `name`. This process gets all of it. A [`freeze`](Self::freeze) loses its slots.
+    /// Defines or changes the resource `name`. This process is granted the whole limit. At a [`freeze`](Self::freeze),
+    /// it loses the concurrency slots that it has reserved.
     pub fn define_quota(&self, name: &str, quota: Quota) {
         self.quotas.define(name, quota.0);
     }

@@ -1,8 +1,8 @@
 //! The executor's connection to its *unit*: the `shard-manager up` or `dev` that has started this process.
 //!
 //! The unit supervises the process, and decides when it may take shards. Over a Unix socket, the executor reports its
-//! state and its heartbeats. The unit first *admits* the executor, and may later order it to step aside.
-//! `leasehold_model::unit` describes the messages.
+//! state and its heartbeats. The unit first *admits* the executor, which lets it take shards. It may later order the
+//! executor to *step aside*, which means to give its shards up. `leasehold_model::unit` describes the messages.
 
 use crate::host::Host;
 use crate::member::Member;
@@ -37,8 +37,9 @@ pub(crate) struct Unit {
 }
 
 impl Unit {
-    /// Tells the unit that the process `application` is the one that joins. That holds until the returned connection is
-    /// dropped. Without an announcement, the unit signals the application's whole process group.
+    /// Tells the unit the PID (`application`) of the process that joins the cluster, so that the unit can send signals
+    /// to that process. Keep the returned connection open until the process has left. Without an announcement, the unit
+    /// signals the application's whole process group.
     pub(crate) fn announce(socket: &Path, application: u32) -> Option<UnixStream> {
         let announcement = Announcement { application, sender: std::process::id() };
         let sent = UnixStream::connect(announcement_socket(socket)).and_then(|mut stream| {
@@ -97,7 +98,7 @@ async fn listen(mut reader: ReadHalf<'_>, member: &Member) -> io::Result<Infalli
     Err(ErrorKind::UnexpectedEof.into())
 }
 
-/// Has the service's runtime make the heartbeats.
+/// Makes each heartbeat in a task on the service's runtime, so that the heartbeats stop if that runtime hangs.
 async fn beat<H: Handler>(host: &Host<H>) -> io::Result<Infallible> {
     loop {
         let member = Arc::clone(&host.member);

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// A gateway spends much of its time allocating, on several threads.
+/// Replaces the system allocator, because a gateway spends much of its time allocating, on several threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-/// The gateway of a unit spends much of its time allocating, on several threads.
+/// Replaces the system allocator, because the gateway inside `up` spends much of its time allocating, on several
+/// threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

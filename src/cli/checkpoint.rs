@@ -103,8 +103,8 @@ impl Saved {
         written().map_err(|error| Failure::new(Exit::Failed, why(error)))
     }
 
-    /// Like [`Saved::write`], but before the first invocation. A failure then means that `--progress` names a wrong
-    /// place.
+    /// Like [`Saved::write`], but before the first invocation. A failure at that point counts as a wrong `--progress`
+    /// argument.
     ///
     /// # Errors
     /// Exit code 64 when it cannot be written.

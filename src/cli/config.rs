@@ -24,7 +24,7 @@ pub struct ConfigOptions {
     pub set: Vec<String>,
 }
 
-/// The variable that names a file where the command line does not.
+/// The environment variable that names the configuration file if `--config` is not given.
 const FILE_VARIABLE: &str = "LEASEHOLD_CONFIG";
 
 impl ConfigOptions {
@@ -55,7 +55,8 @@ impl ConfigOptions {
         Ok(find_security(binary, &self.sources(Vec::new()))?)
     }
 
-    /// Checks `--config` and `--set` for a command that needs no managers from them, so that a mistake is not ignored.
+    /// Validates `--config` and `--set`, if they are given. A command that gets its addresses elsewhere calls this, so
+    /// that a mistake in these options is still reported.
     ///
     /// # Errors
     /// As [`ConfigOptions::managers`].
@@ -79,8 +80,8 @@ impl ConfigOptions {
     }
 }
 
-/// Moves every `--set` to the front of a command line. If they stand on both sides of a subcommand, clap keeps only the
-/// later ones, and a dropped security key would leave a listener open.
+/// Moves every `--set` to the front of a command line. If `--set` appears both before and after a subcommand, clap
+/// keeps only the later ones. A security setting could then be dropped silently, and leave a listener unprotected.
 pub(super) fn gather_sets(mut args: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut front = Vec::from_iter(args.next());
     let mut rest = Vec::new();

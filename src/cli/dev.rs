@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Mutex;
 
-/// Warnings, and the lines of `route.access_log`, which exist only if the user has asked for them.
+/// The default log filter of `dev`. It shows warnings, and also the access log if `route.access_log` is on.
 const DEFAULT_LOG: &str = "warn,leasehold::access=info";
 
 /// What to run.
@@ -105,7 +105,7 @@ enum Ask {
     },
 }
 
-/// Runs `dev`, or asks the one that runs.
+/// Runs a development cluster. With a subcommand, it acts on the cluster of a `dev` that is already running.
 ///
 /// # Errors
 /// What could not start, or what the running `dev` refused.
@@ -159,8 +159,8 @@ fn render(executor: &ExecutorName, killed: &Killed) -> String {
 impl DevOptions {
     /// Turns the options into a [`Setup`].
     ///
-    /// Settings in the environment, and `LEASEHOLD_CONFIG`, are meant for real processes and are ignored. Only with an
-    /// application, `LEASEHOLD_KEY` and `PORT` are read, as `up` does.
+    /// Settings in the environment, and `LEASEHOLD_CONFIG`, are meant for real processes and are ignored. The
+    /// exceptions are `LEASEHOLD_KEY` and `PORT`: if `dev` runs an application, it reads them as `up` does.
     fn setup(self, config: &ConfigOptions, folder: &Path, transport: &Transport) -> Result<Setup, Failure> {
         let Self { copies, key, port, store, keyless, uses, command, .. } = self;
 
@@ -193,7 +193,8 @@ impl DevOptions {
     }
 }
 
-/// Defines the `quotas`, and waits for the application. If that has a `store`, it starts and returns the local page.
+/// Defines the `quotas`, and waits for the application. If the application has a `store` of objects, this also starts
+/// the local page, and returns it.
 async fn finish_start(
     cluster: &Cluster,
     quotas: Definitions,
@@ -293,7 +294,8 @@ fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, 
         let key_header = KeySource::Header("Leasehold-Key".to_owned());
         let request = example_request(&url, Some(cluster.keys.first().unwrap_or(&key_header)));
         let running = format!("a manager and a gateway wait for your service to hold {shards} shards");
-        // The manager is asked for the owner, because `--key` may forward every path of the gateway.
+        // The `/v1/where` example goes to the manager. With `--key`, the gateway might forward that path to the
+        // service.
         let to_try = format!(
             "# Start your service, and let it join {}. Then:\
              \n  {request}\n  curl {scheme}://{}/v1/where/alice",

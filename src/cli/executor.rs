@@ -98,7 +98,7 @@ struct InvokeArgs {
     json: bool,
 }
 
-/// Parses the time that a call is given.
+/// Parses the `--timeout` of a call.
 pub(super) fn within(text: &str) -> Result<Duration, String> {
     let within = Some(typed::short_duration(text)?).filter(|it| (Duration::from_millis(1)..=WITHIN_MOST).contains(it));
     within.ok_or_else(|| "expected a duration such as 5s or 250ms, 1ms to 1h".to_owned())

@@ -13,7 +13,7 @@ use leasehold_rpc::manager::Manager;
 use serde_json::json;
 use std::time::Duration;
 
-/// The pause between two questions of `watch`.
+/// How often `watch` polls the manager.
 const POLL: Duration = Duration::from_secs(1);
 /// How many ranges of consecutive shards one line lists.
 const LISTED: usize = 3;
@@ -78,8 +78,8 @@ fn cells(at_ms: i64, transfer: &Transfer) -> [String; 7] {
     ]
 }
 
-/// Prints each move after the report `first`, and the summary sentence whenever it changes. It keeps trying while no
-/// manager answers.
+/// Prints each move that happens after the status `first` was taken. Also prints the cluster's one-sentence summary
+/// whenever that changes. It keeps trying while no manager answers.
 pub(super) async fn watch(manager: &impl Manager, first: ClusterStatus, json: bool) -> Result<Exit, Failure> {
     let sentence_of = |report: ClusterStatus| report.summary.map(|summary| summary.sentence);
     let mut query = Query { after: first.revision, ..Query::default() };

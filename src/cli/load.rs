@@ -91,7 +91,8 @@ struct Load {
     file: Option<PathBuf>,
 }
 
-/// A finished call: its ordinal, how long it took, and either whether its answer was replayed or why it failed.
+/// A finished call: its ordinal, how long it took, and its result. `Ok(true)` means that the call had run before, and
+/// its stored answer was replayed.
 type Done = (u64, Duration, Result<bool, CallFailure>);
 
 /// Runs `load`.

@@ -187,7 +187,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     }
 }
 
-/// Refuses what [`serve`] would refuse for its configuration alone.
+/// Runs the configuration checks of [`serve`], without starting a manager.
 fn check(options: &ConfigOptions) -> Result<(), Failure> {
     let leasehold_config::Loaded { config, security, .. } = options.load::<ManagerConfig>(Vec::new())?;
     certificate::check_manager(&Security::load(&security)?, config.leadership.as_ref(), config.listen.grpc)?;
@@ -386,8 +386,8 @@ async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
     let (key, shard) = if what.bytes().all(|byte| byte.is_ascii_digit()) {
         let number = what.parse().map_err(|_| InvalidValue::new("shard", what, "a shard's number, or a key"))?;
         if number >= ShardCount::MAX {
-            // The manager's refusal would name the range of the largest cluster. This one names the range of this
-            // cluster.
+            // The manager would refuse this number with the range of the largest possible cluster. Check it against
+            // this cluster's shard count instead, so that the error names the range that applies.
             ask.answer(manager.status(Detail::Brief)).await?.shard_count.shard(number)?;
         }
         (None, ShardId(number))

@@ -10,7 +10,8 @@ use std::time::Duration;
 /// How long a command waits before it tells the user that it is waiting.
 const SILENT_MOST: Duration = Duration::from_secs(3);
 
-/// Awaits `work`. If that takes long, it says once on standard error that it will try for the time `within`.
+/// Awaits `work`. If that takes long, this prints one notice on standard error, which names `within` as the time limit.
+/// It does not enforce that limit.
 pub(super) async fn patiently<T>(work: impl Future<Output = T>, within: Duration) -> T {
     let mut work = pin!(work);
     if let Ok(done) = tokio::time::timeout(SILENT_MOST, &mut work).await {
@@ -23,7 +24,8 @@ pub(super) async fn patiently<T>(work: impl Future<Output = T>, within: Duration
 /// Writes `text` and a newline to standard output.
 ///
 /// # Errors
-/// A quiet, fine end ([`Failure::reader_gone`]) when the pipe is closed; exit code 1 when writing fails otherwise (a full disk).
+/// If the pipe is closed, the error is [`Failure::reader_gone`], which exits silently with code 0. Any other failure,
+/// such as a full disk, has exit code 1.
 pub fn say(text: &str) -> Result<(), Failure> {
     written(write_line(&mut io::stdout().lock(), text))
 }

@@ -51,7 +51,7 @@ fn filter(text: &str) -> Result<Targets, Failure> {
     text.parse().map_err(|error: ParseError| refused(&error))
 }
 
-/// Starts logging for the whole process: as `options` say, otherwise as `configured`. Call it once.
+/// Starts logging for the whole process. The command line's `options` override the `configured` settings. Call it once.
 /// A thread of its own writes the lines; [`super::finish`] waits for the last ones.
 ///
 /// # Errors
@@ -79,15 +79,15 @@ pub fn init_logging(options: &LogOptions, configured: Log) -> Result<(), Failure
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start logging: {error}")))
 }
 
-/// From now on a panic on any thread says where it was and aborts the process, also a panic in an agent.
+/// Installs a panic hook that prints the panic and aborts the process. It applies to every thread, and also to agents.
 ///
-/// [`abort_on_unsupervised_panic`] lets the restart policies run instead.
+/// Use [`abort_on_unsupervised_panic`] instead if supervised actors should be restarted after a panic.
 pub fn abort_on_panic(binary: &'static str) {
     std::panic::set_hook(Box::new(move |panic| abort(binary, panic)));
 }
 
-/// From now on a panic aborts the process, unless it is in an actor that is restarted: an agent, a leadership or one of its
-/// sessions. A process must never go on renewing or admitting with a dead part inside.
+/// From now on a panic aborts the process, unless it is in an actor that is restarted: an agent, a leadership or one of
+/// its sessions. A process in which some other part has died must not keep renewing its lease or admitting calls.
 ///
 /// The process also aborts when it uses a lock that such an actor held as it panicked.
 pub fn abort_on_unsupervised_panic(binary: &'static str) {

@@ -59,8 +59,8 @@ pub(super) async fn gather(
     others.extend(gateways.iter().map(|address| (format!("gateway {address}"), address)));
     findings.extend(stream::iter(others.into_iter().map(&ask)).buffered(CONCURRENCY).collect::<Vec<_>>().await);
 
-    // During `security.transition`, a process that could not be asked is shown. Otherwise it would seem to have no
-    // insecure callers left.
+    // During `security.transition`, a process that could not be asked is shown. If it were left out, the operator would
+    // conclude that it has no insecure callers left.
     let show_errors = !gateways.is_empty() || findings.iter().any(|finding| finding.status.transition);
     findings.retain(|finding| finding.status != SecurityStatus::default() || (show_errors && finding.error.is_some()));
     findings

@@ -46,7 +46,7 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
     exit_of(&end)
 }
 
-/// Refuses what [`executor`] would refuse for its configuration alone.
+/// Runs the configuration checks of [`executor`], without starting an executor.
 ///
 /// # Errors
 /// Exit code 78, naming the key.
@@ -63,8 +63,8 @@ pub(super) async fn check(options: &ConfigOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a `folder` whose path leads through a file. A start finds that out by making the folder, but a check must
-/// not.
+/// Refuses a `folder` whose path leads through a file. A real start would notice this when it creates the folder, but
+/// `config check` must create nothing.
 fn check_can_be_folder(key: &str, folder: &Path) -> Result<(), Failure> {
     let Some(file) = folder.ancestors().find(|path| path.exists() && !path.is_dir()) else { return Ok(()) };
     let why = format!("{key}: {} is not a folder; move it away, or correct the path", file.display());

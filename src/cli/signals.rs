@@ -55,7 +55,7 @@ impl Signals {
         Ok(Self { stops_on_hangup, ..Self::for_server()? })
     }
 
-    /// As [`Signals::listen`], for a server. It outlives SIGHUP, which log rotation and reloads send.
+    /// As [`Signals::listen`], for a server. A server ignores SIGHUP, because log rotation and reload commands send it.
     pub(super) fn for_server() -> Result<Self, Failure> {
         let listen = |kind| {
             unix::signal(kind)
@@ -99,8 +99,8 @@ impl Signals {
 
     /// Awaits `stopping`, unless a later Ctrl-C forces the end with exit code 1.
     pub(super) async fn unless_forced<T>(&mut self, stopping: impl Future<Output = T>) -> Result<T, Failure> {
-        // The process may be stopping by itself. That counts as the first request, so that a SIGTERM does not force the
-        // end.
+        // The process may be stopping without having had a signal. Count that as the first request to stop. Otherwise
+        // `recv` would return at the first SIGTERM, and cut the orderly stop short.
         self.first_request.get_or_insert_with(Instant::now);
         tokio::select! {
             end = stopping => Ok(end),

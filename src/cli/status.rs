@@ -9,10 +9,10 @@ use leasehold_model::membership::{GatewayStatus, PresenceReport};
 use leasehold_model::report::{ManagerRole, ManagerStatus, MemberState, ProgramStatus, StoreMember, span};
 use leasehold_model::status::{ClusterStatus, ExecutorStatus, PlacementStatus};
 
-/// Adds to a `failure` to reach any manager whether their store is the cause.
+/// If no manager could be reached, checks whether the managers' store is down, and adds the result to `failure`.
 ///
-/// Standbys keep their gRPC port closed by default, so only the store itself can tell. Only a manager's configuration
-/// says where the store is.
+/// Standbys keep their gRPC port closed by default, so running standbys without a leader look like no managers at all.
+/// Only the store shows the difference. Only a manager's configuration says where the store is.
 pub(super) async fn explain_silence(failure: Failure, options: &ConfigOptions) -> Failure {
     if failure.exit != Exit::NobodyAnswers {
         return failure;

@@ -183,7 +183,7 @@ pub struct Progressing {
 }
 
 impl Progressing {
-    /// Starts to show a load that has `from` of its `total` invocations behind it.
+    /// Starts to show the progress of a load of `total` invocations, of which `from` are already done.
     #[must_use]
     pub fn start(from: u64, total: u64) -> Self {
         let bar = io::stderr().is_terminal().then(|| {

@@ -30,11 +30,12 @@ use tokio::time::{Instant, sleep, timeout};
 /// The most managers that a command takes.
 const ADDRESSES_MOST: usize = 16;
 
-/// How long calls to a gateway must have failed before its address is checked for a wrong port. While a gateway
-/// restarts, a proxy in front of it looks like a wrong port.
+/// How long calls to a gateway must have failed before its address is checked for a wrong port. An earlier check could
+/// mislead: while a gateway restarts, a proxy in front of it looks like a wrong port.
 const WRONG_PORT_AFTER: Duration = Duration::from_secs(3);
 
-/// How long an attempt under way may go on after a signal. It is longer than making a connection may take.
+/// How long an attempt under way may go on after a signal. This exceeds the connect timeout, so an attempt that cannot
+/// connect is known not to have run.
 const WAIT_AFTER_SIGNAL: Duration = Duration::from_millis(1500);
 /// How often that wait checks whether the attempt has turned out not to have run.
 const POLL_AFTER_SIGNAL: Duration = Duration::from_millis(10);
@@ -137,8 +138,8 @@ impl ExecutorDialer for TcpExecutors {
 }
 
 impl Target {
-    /// Calls the owners that `managers` name. Unlike in a gateway, all calls may wait for one owner, since there are no
-    /// other callers to keep room for.
+    /// Calls the owners that `managers` name. A gateway limits how many calls may wait for one owner, to keep room for
+    /// other callers. A command has no other callers, so all of its calls may wait for the same owner.
     #[must_use]
     pub fn direct(managers: Vec<Address>) -> Self {
         Self::through(Dialer::tcp(), managers)
@@ -300,8 +301,8 @@ fn in_doubt(error: CallError) -> CallError {
     }
 }
 
-/// The failure for an address at which something other than a gateway answers, as `there` describes it. `reached` says
-/// that an earlier attempt may have reached a gateway.
+/// The failure to report when something other than a gateway answers at the address. `there` describes what answers.
+/// `reached` is true if an earlier attempt may have reached a real gateway, and so may have run the call.
 fn elsewhere(there: &str, reached: bool) -> Failure {
     let failure = wrong_port::refused(there, Wanted::Gateway);
     if reached {
@@ -416,7 +417,8 @@ impl Through {
             return CallFailure { reason, failure: Failure::new(Exit::NotPermitted, why) };
         }
 
-        // An unknown outcome before the deadline means a strange answer, which may come from a wrong port.
+        // An unknown outcome before the deadline is no timeout, so something has answered unexpectedly. The address may
+        // lead to a wrong port.
         let is_strange = matches!(error, CallError::Unknown(_)) && Instant::now() < deadline;
         let there = if is_strange { self.address.look().await } else { None };
         let failure = there.map_or_else(|| error.into(), |there| elsewhere(&there, reached));

@@ -1,4 +1,4 @@
-//! `shard-manager up`: runs a unit until it is told to stop.
+//! `shard-manager up`: runs a *unit* (a manager, a gateway and the user's application) until it is told to stop.
 
 use super::config::{ConfigOptions, show_values};
 use super::{Exit, Failure, LogOptions, Signals, init_logging};
@@ -21,7 +21,8 @@ pub(super) struct UpArgs {
 }
 
 pub(super) async fn run(args: UpArgs, config: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failure> {
-    // Listen at once: as process 1 of a container, this process gets no signal that it does not listen for.
+    // Install the signal handlers first. If this is process 1 of a container, the kernel drops any signal for which it
+    // has no handler.
     let mut signals = Signals::for_server()?;
     let folder = tempfile::Builder::new().prefix("leasehold-up-").tempdir().map_err(|error| {
         Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}; set TMPDIR to a writable one"))
@@ -69,7 +70,8 @@ pub(super) async fn run(args: UpArgs, config: &ConfigOptions, log: &LogOptions) 
     Ok(Exit::Fine)
 }
 
-/// The settings that `--show` prints: the manager's, the gateway's further ones, and those that only a unit has.
+/// The settings that `--show` prints. The manager's come first, then the gateway's keys that the manager lacks, and
+/// then the settings of `up` itself.
 fn shown(plan: &Plan) -> Vec<ShownValue> {
     let mut shown = plan.manager.render_show();
     let known = BTreeSet::from_iter(shown.iter().map(|it| it.key.clone()));

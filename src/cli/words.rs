@@ -21,7 +21,8 @@ use unicode_normalization::char::is_combining_mark;
 /// The largest file that is read: 64 MiB.
 pub const FILE_MOST: u64 = 64 * 1024 * 1024;
 
-/// The longest word or line that is counted under its own name, in bytes: as long as a tally's words may be.
+/// The longest word or line, in bytes, that is used as its own key. A longer one is counted under its hash. The limit
+/// is that of the `tally` agent for a word.
 const KEY_MOST: usize = 256;
 
 /// What one invocation is made of.
@@ -50,7 +51,8 @@ pub struct Input {
     text: Vec<u8>,
     units: Vec<Range<usize>>,
     per: Per,
-    /// Whether letters beyond ASCII were looked for. The same text then has other words than [`Input::new`] finds.
+    /// Whether words were split by Unicode letters, and not only by ASCII letters as in [`Input::new`]. The two ways
+    /// find different words in the same text, so this is part of the fingerprint.
     unicode_words: bool,
 }
 
@@ -162,7 +164,8 @@ impl Input {
     }
 }
 
-/// Converts `text` to NFC, and removes soft hyphens and the byte order marks that joined files have in their middle.
+/// Converts `text` to NFC, and removes soft hyphens and byte order marks. Concatenated files can have such marks in the
+/// middle.
 fn composed(text: String) -> String {
     if text.is_ascii() { text } else { text.chars().filter(|c| !matches!(c, '\u{ad}' | '\u{feff}')).nfc().collect() }
 }

@@ -58,7 +58,8 @@ pub(super) async fn look(address: &Address, wanted: Wanted) -> Option<String> {
     Some(format!("{address} is not a {}'s gRPC port: {there}", wanted.name()))
 }
 
-/// Adds to `failure` which of `addresses` are wrong ports. If all of them are, that replaces the failure.
+/// Adds to `failure` which of `addresses` are wrong ports. If all of them are wrong, the original failure is dropped
+/// and only this is reported.
 pub(super) async fn explained(failure: Failure, addresses: &[Address], wanted: Wanted) -> Failure {
     let found = join_all(addresses.iter().map(|address| look(address, wanted))).await;
     let wrong: Vec<String> = found.into_iter().flatten().collect();

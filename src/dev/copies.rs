@@ -85,8 +85,8 @@ async fn vouch(status: watch::Receiver<Status>, manager: ManagerHandle) {
 }
 
 impl Copy {
-    /// Kills the copy if it answers no probe. At a breakpoint it cannot stop in order, and Ctrl-C would take half a
-    /// minute.
+    /// Kills the copy if it answers no probe. A copy that is paused at a breakpoint cannot stop in order, so `dev`
+    /// would otherwise wait for its timeout after Ctrl-C.
     pub async fn kill_if_paused(&self) {
         let Some(member) = self.application.status().borrow().serving() else { return };
         if let Err(CallError::Unknown(why)) = probe_service(&self.dialer, &member).await {
@@ -95,8 +95,8 @@ impl Copy {
         }
     }
 
-    /// Waits until the copy is ready. There is no deadline, since it may stand at a breakpoint. The log says what is
-    /// missing.
+    /// Waits until the copy is ready. There is no deadline, since it may be paused at a breakpoint. Meanwhile the log
+    /// says why it is not ready.
     pub async fn ready(&self, name: &ExecutorName) -> Result<(), Failure> {
         let mut status = self.application.status();
         let ready =

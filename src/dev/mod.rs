@@ -177,8 +177,8 @@ impl Cluster {
         })
     }
 
-    /// Waits until each copy of the application has settled, and then makes the health path report ready. Fails if a
-    /// copy ends before that.
+    /// Waits until each copy of the application has loaded its shards, and then makes the health path report ready.
+    /// Fails if a copy ends before that.
     pub(crate) async fn application_ready(&self) -> Result<(), Failure> {
         try_join_all(self.copies().map(|(name, copy)| copy.ready(name))).await?;
         self.started.get_or_init(|| Statuses::of(self.copies().map(|(_, copy)| &copy.application)));

@@ -40,7 +40,8 @@ pub(super) struct Registered {
     file: File,
 }
 
-/// How often a `dev` tries to lock its file. A command that looks at the file holds the lock for an instant.
+/// How often a `dev` tries to lock its file. One try is not enough, because a command that checks whether the file is
+/// stale takes the lock for an instant.
 const TRIES: u32 = 100;
 /// The pause between two tries.
 const PAUSE: Duration = Duration::from_millis(10);

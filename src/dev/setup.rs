@@ -92,8 +92,8 @@ impl Setup {
         }
     }
 
-    /// Starts the gateway. With an application it probes no executor, because one at a breakpoint would lose its
-    /// shards.
+    /// Starts the gateway. If `dev` runs an application, the gateway does not probe the executors. An executor that is
+    /// paused at a breakpoint would fail the probes, and lose its shards.
     pub(super) async fn gateway(
         &self,
         plan: &Plan,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tower::ServiceExt;
 
-/// Routes behind access control. A listener serves nothing else.
+/// Routes behind access control. Listeners accept only this type, so no route can be served without its check.
 #[derive(Clone)]
 pub(crate) struct Guarded {
     routes: Router,
@@ -33,16 +33,18 @@ pub(crate) struct Guarded {
 
 impl Guarded {
     pub(crate) fn new(routes: Router, access: &Access) -> Self {
-        // axum lists its paths only in `Debug`. The test of all routes reads them from this line.
+        // axum reveals a router's paths only through `Debug`. The test that covers all routes reads them from this log
+        // line.
         tracing::debug!(?routes, "HTTP routes");
         // `with_state` builds the handlers once, instead of for each request.
         let routes = routes.layer(from_fn_with_state(access.clone(), check)).with_state(());
         Self { routes, forwarder: None, access: access.clone(), cores: None, idle_timeout: SILENCE }
     }
 
-    /// The routes of a gateway. `forwarder` takes the requests that it wants, and checks their callers itself.
+    /// The routes of a gateway. Requests for a service go to `forwarder` instead, which does its own access check.
     pub(crate) fn forwarding(routes: Router, access: &Access, forwarder: Arc<Forwarder>, cores: Arc<Cores>) -> Self {
-        // A check that cannot fail would still cost each call several allocations.
+        // If everybody is admitted, leave the check out. It could not fail, and would cost each call several
+        // allocations.
         let routes = if access.admits_everybody() { routes.with_state(()) } else { Self::new(routes, access).routes };
         Self { routes, forwarder: Some(forwarder), access: access.clone(), cores: Some(cores), idle_timeout: SILENCE }
     }
@@ -52,7 +54,7 @@ impl Guarded {
         Self { idle_timeout: idle_timeout.unwrap_or(SILENCE), ..self }
     }
 
-    /// How long the caller of `request` may pause in reading its answer. Only a gateway knows such a time.
+    /// How long the caller of `request` may pause in reading its answer. `None` unless this is a gateway.
     pub(super) fn longest_pause(&self, request: &Request) -> Option<Duration> {
         self.forwarder.as_ref().map(|forwarder| forwarder.longest_pause(request))
     }
@@ -62,13 +64,13 @@ impl Guarded {
         self.forwarder.is_some()
     }
 
-    /// Whether forwarded requests may fill the port that probes use.
+    /// Whether forwarded requests and health probes use the same port, so that the former can use up its connections.
     pub(super) fn shares_port_with_probes(&self) -> bool {
         self.forwarder.as_ref().is_some_and(|forwarder| forwarder.shares_port())
     }
 
-    /// Answers `request`, by forwarding it or from the routes. On a gateway, it first waits for a place, unless it is a
-    /// probe.
+    /// Answers `request`, by forwarding it or from the routes. On a gateway, the request first waits until its
+    /// connection fits within the connection limit (see `places`). A health probe does not wait.
     pub(super) async fn answer(&self, peer: &Peer, admission: &Admission, request: Request) -> Response {
         let Some(forwarder) = &self.forwarder else { return self.answer_itself(peer, request).await };
         let origin = forwarder.cross_origin(&request);

@@ -59,13 +59,14 @@ pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<
 
     let mut response = routes.answer(peer, admission, request).await;
 
-    // The connection ends after an unread body. A client that is not told would send its next request there.
+    // The connection also closes if the request's body was not read to its end. The client must be told, or it would
+    // send its next request on the closing connection.
     let will_close =
         *stop.begun.borrow() || !admission.has_place() || unread.is_some_and(|unread| unread.load(Ordering::Relaxed));
     if is_http1 && will_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    // hyper caches its own date, which stands still after the wall clock is set back.
+    // Set `Date` here, because hyper's cached date stops advancing after the wall clock is set back.
     response.headers_mut().insert(header::DATE, date());
 
     // HTTP/1.0 has no chunks, so only the end of the connection delimits a body of unknown length.
@@ -95,14 +96,16 @@ impl HttpBody for AnswerBody {
         }
 
         match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-            // At an error hyper discards what it has not written yet, which may be the head. A balancer takes a
-            // connection that closes without a head for a failed server. So hyper gets a turn to write first.
+            // At an error hyper discards what it has not written yet, which may be the head. If a connection closes
+            // without a head, a load balancer concludes that the server has failed. So delay the error by one poll, in
+            // which hyper can write.
             Some(Err(failure)) => {
                 self.failure = Some(failure);
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
-            // HTTP/2 drops the body while its last chunk may still wait for a slow reader, so each chunk has a guard.
+            // With HTTP/2, hyper drops the body while its last chunk may still be queued for a slow reader. So each
+            // chunk keeps the connection marked as busy by itself.
             Some(Ok(frame)) if !self.is_http1 => {
                 let guarded = |bytes| Bytes::from_owner(Chunk { bytes, _busy: self.busy.clone() });
                 Poll::Ready(Some(Ok(frame.map_data(guarded))))

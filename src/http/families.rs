@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, HashSet};
 
 /// The last line of an OpenMetrics text.
 pub(super) const END: &str = "# EOF\n";
-/// The prefixes of the families that are taken from an application. The expiry of certificates is left out: they are
-/// the unit's, and their alert would fire once more for each copy.
+/// The prefixes of the families that are taken from an application. The metric of certificate expiry is left out. The
+/// application uses the certificates of its unit (`shard-manager up`), which reports them already, so an alert would
+/// fire again for each copy of the application.
 const OF_APPLICATION: [&str; 2] = ["leasehold_objects_", "leasehold_executor_"];
 
 #[derive(Default)]
@@ -70,9 +71,9 @@ impl Families {
     }
 }
 
-/// Splits `sample` into two parts that leave out the `.0` of a bucket's bound.
+/// Removes the `.0` from the bound of a histogram bucket. Returns the text of `sample` before and after it.
 ///
-/// Prometheus's own format writes `le="2"` for `le="2.0"`, and a scraper would take the two for different series.
+/// Prometheus's own format writes `le="2"` for `le="2.0"`, and a scraper would treat the two as different series.
 fn with_plain_bound(sample: &str) -> [&str; 2] {
     let from_bound = ["{le=\"", ",le=\""].into_iter().find_map(|label| Some(sample.split_once(label)?.1));
     let end = from_bound.and_then(|rest| Some(sample.len() - rest.len() + rest.find('"')?));

@@ -1,4 +1,5 @@
-//! Answers `/metrics`. With `?scope=unit`, the gateway of a unit adds those of its application and its manager.
+//! Answers `/metrics`. With `?scope=unit`, the gateway of a unit (`shard-manager up`) adds the metrics of the unit's
+//! application and manager.
 
 use super::families::{END, Families};
 use super::quality;

@@ -1,11 +1,11 @@
 //! Decides which connections a listener serves, when more are open than `limits.connections` allows.
 //!
-//! Each served connection holds a *place*. A connection is *busy* while a request, an answer or a WebSocket is under way
-//! on it, and *idle* otherwise. When no place is free, a new connection gets that of the connection that has been idle
-//! longest, provided that this is at least [`MIN_IDLE`]. If there is none, the new connection waits.
+//! Each served connection holds a *place*. A connection is *busy* while a request, an answer or a WebSocket is under
+//! way on it, and *idle* otherwise. When no place is free, the connection that has been idle longest is closed, and a
+//! new connection gets its place. If no connection has been idle for at least [`MIN_IDLE`], the new connection waits.
 //!
-//! A listener accepts [`SPARE`] connections beyond its limit. If a service and the probes share the port, requests on
-//! these connections are read, so that a full port fails no probe:
+//! A listener accepts [`SPARE`] connections beyond its limit. If a service and the health probes share the port,
+//! requests on these spare connections are read too, so that probes still succeed when the port is full:
 //!
 //! | request on a connection without a place | answer |
 //! | --- | --- |
@@ -26,9 +26,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// How many connections are accepted beyond the limit.
 pub(super) const SPARE: usize = 192;
-/// How many requests may wait for a place. The other spare connections stay available, because they turn over quickly.
+/// How many requests may wait for a place. This is less than `SPARE`, so waiting requests cannot use up the spare
+/// connections. The others are answered or closed quickly, which leaves room for probes.
 const MAX_WAITING: usize = 64;
-/// How long a connection must be idle before it is closed for lack of places. Until then its next request is likely.
+/// How long a connection must be idle before it is closed for lack of places. A connection that was used more recently
+/// is likely to send another request.
 pub(super) const MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// The places of one listener.
@@ -37,8 +39,9 @@ pub(super) struct Places {
     free: Arc<Semaphore>,
     queue: Semaphore,
     next_id: AtomicU64,
-    /// The connections that hold a place, by [`State::listed_at`] and id. A connection has been idle at most since that
-    /// time. Lock this before the state of a connection.
+    /// The connections that hold a place, by [`State::listed_at`] and id. Requests do not update this list, so a
+    /// connection may have been busy after the time under which it is listed. Lock this before the state of a
+    /// connection.
     holders: Mutex<BTreeMap<(Instant, u64), Arc<Connection>>>,
 }
 
@@ -55,7 +58,7 @@ struct State {
     busy: usize,
     /// When the last of them was dropped.
     idle_since: Instant,
-    /// Its time in [`Places::holders`], while it has a place.
+    /// The time under which the connection is listed in [`Places::holders`], while it has a place.
     listed_at: Instant,
 }
 
@@ -132,7 +135,7 @@ impl Admission {
 
     /// Like [`Self::has_place`], but closes an idle connection if no place is free.
     fn make_room(&self) -> bool {
-        // A freed place goes first to those who wait already, so one eviction may not be enough.
+        // A freed place goes first to connections that are already waiting, so one eviction may not be enough.
         while !self.has_place() {
             if self.places.evict().is_err() {
                 return false;
@@ -176,7 +179,7 @@ impl Admission {
     }
 
     /// Waits for a place on behalf of a request. Fails if too many requests wait or no place comes in time. The error
-    /// is the limit of connections, for the answer to name.
+    /// value is the connection limit, which the 429 answer quotes.
     pub(super) async fn take_place_within(&self, patience: Duration) -> Result<(), usize> {
         if self.make_room() {
             return Ok(());

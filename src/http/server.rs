@@ -37,8 +37,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a client may be silent within a request, and by default before one. It exceeds the 60 s for which proxies
-/// usually keep an idle connection.
+/// How long a client may be silent in the middle of a request. It is also the default for how long an idle connection
+/// is kept. It exceeds the 60 s for which proxies usually keep an idle connection.
 pub(super) const SILENCE: Duration = Duration::from_secs(75);
 
 /// How long a stopping server waits for TCP handshakes that are under way: several round trips of a local network.
@@ -56,12 +56,13 @@ pub(crate) struct Closing {
 }
 
 impl Closing {
-    /// Gives a proxy the time to use up its idle connections.
+    /// Waits long enough for a proxy to send a last request on each idle connection. The answer tells the proxy to
+    /// close that connection.
     pub(crate) const PATIENT: Self =
         Self { linger: Duration::from_millis(1500), grace: Duration::from_secs(10), waits_for_uploads: false };
     /// For a gateway, whose callers may be on slow networks.
     pub(crate) const GATEWAY: Self = Self { waits_for_uploads: true, ..Self::PATIENT };
-    /// For the only manager of a cluster: no lease is renewed until it has ended and started again.
+    /// For a manager without standbys. It must stop quickly, because no lease is renewed until it has restarted.
     pub(crate) const QUICK: Self =
         Self { linger: Duration::from_millis(100), grace: Duration::from_millis(300), waits_for_uploads: false };
 
@@ -70,8 +71,8 @@ impl Closing {
         Self { grace, ..self }
     }
 
-    /// How long after the stop WebSockets are closed. That is when the port closes, so that their clients cannot
-    /// reconnect here, but at the latest after half the grace.
+    /// How long after the stop WebSockets are closed. They stay open until the port closes, so that their clients
+    /// cannot reconnect to this server. But they are closed after half the grace at the latest.
     pub(crate) fn websockets_after(self) -> Duration {
         self.linger.min(self.grace / 2)
     }
@@ -103,14 +104,16 @@ pub(crate) async fn bind(what: &str, address: SocketAddr) -> io::Result<TcpListe
     listener.map_err(|error| cannot_listen(what, address, &error))
 }
 
-/// Keeps others from `address` until the socket is dropped. It does not listen: a balancer would send requests into the
-/// backlog, which are lost when the socket closes.
+/// Binds `address`, so that no other socket can take it until the returned one is dropped.
+///
+/// The socket does not listen. If it did, a load balancer could send requests into its backlog, and they would be lost
+/// when the socket closes.
 ///
 /// # Errors
 /// As [`bind`].
 pub(crate) fn reserve(what: &str, address: SocketAddr) -> io::Result<TcpSocket> {
     let reserved = bound_socket(address).and_then(|socket| {
-        // While this option is on, only a socket that listens keeps others out.
+        // With `SO_REUSEADDR` on, others could bind the same address, because this socket does not listen.
         socket.set_reuseaddr(false)?;
         Ok(socket)
     });
@@ -168,10 +171,12 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-/// Makes the kernel refuse new connections and keep the backlog. Returns whether it does: Linux can from 5.7 on.
+/// Makes the kernel refuse new connections and keep the backlog. Returns whether that has worked, which needs Linux 5.7
+/// or later.
 ///
-/// Closing a listener resets the connections in its backlog. A proxy may have sent a request on one, and does not repeat a
-/// POST. It does repeat a refused connection at another server.
+/// Closing a listener resets the connections in its backlog. A proxy may already have sent a request on such a
+/// connection, and it does not retry a POST. If the connection is refused instead, the proxy safely tries another
+/// server.
 pub(super) fn refuse_new_connections(listener: &TcpListener) -> bool {
     let refusing = Platform::current().refuse_new_connections(listener);
     refusing.inspect_err(|error| tracing::debug!(%error, "the HTTP port takes connections until it closes")).is_ok()
@@ -309,7 +314,8 @@ where
             _ = closing.join_next() => {}
         }
 
-        // hyper would wait for the rest of a first request's head. Between later requests it closes by itself.
+        // If no request has arrived yet, just drop the connection: hyper's graceful shutdown would wait for the rest of
+        // the first request's head. After the first request, it closes an idle connection by itself.
         let Some(version) = client.version.get() else { return };
         closer.close_at_once();
         connection.as_mut().graceful_shutdown();

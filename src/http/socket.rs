@@ -26,13 +26,13 @@ pub(super) struct Socket<T> {
     /// The timeout for a silent client, and the bytes of [`PREFACE`] that have not come yet. `None` once the version of
     /// HTTP is known.
     silent: Option<(Pin<Box<Sleep>>, &'static [u8])>,
-    /// The timeout for a silent client, and the latest time to which it may be put off. `None` until our side has
-    /// ended.
+    /// While the closing connection is drained: the timeout for a silent client, and the deadline for the whole drain.
+    /// `None` until our side has shut down.
     draining: Option<(Pin<Box<Sleep>>, Instant)>,
     close_at_once: watch::Receiver<bool>,
 }
 
-/// Watches and hastens the end of a [`Socket`].
+/// Lets the server wait for a [`Socket`] to close, or make it close without draining.
 pub(super) struct Closer(watch::Sender<bool>);
 
 impl<T> Socket<T> {

@@ -1,7 +1,8 @@
 //! Percent-encodes the bytes of an HTTP/1 request's target that nginx accepts and hyper refuses, as in `?q={"a":1}`.
 //!
-//! hyper has no setting for this, so the bytes are changed before it reads them. To find each request on a connection, the
-//! lengths of the bodies are followed. After anything that hyper might read in another way, nothing more is changed.
+//! hyper has no setting for this, so the bytes are changed before it reads them. To find where each request on a
+//! connection begins, this module tracks the lengths of the bodies. If it meets anything that hyper might parse
+//! differently, it leaves the rest of the connection unchanged.
 
 use axum::body::Bytes;
 use std::io;
@@ -30,8 +31,8 @@ enum State {
     Target {
         in_query: bool,
     },
-    /// A target, from the first byte that may need encoding. Its rest is held back, because a character may come in
-    /// parts.
+    /// A target, from the first byte that may need encoding. The rest of the target is held back until it is complete,
+    /// because a UTF-8 character may be split between two reads.
     OddTarget {
         in_query: bool,
     },
@@ -181,7 +182,7 @@ impl Line {
     fn after_header(framing: Option<Framing>, text: &[u8]) -> Option<State> {
         let colon = match text.iter().position(|byte| *byte == b':') {
             Some(colon) => colon,
-            // A name that fills the kept part of the line is none of those below.
+            // The header's name is longer than the kept part of the line, so it is none of the names checked below.
             None if text.len() == MAX_LINE => 0,
             None => return None,
         };
@@ -199,8 +200,8 @@ impl Line {
             }
             Some(Framing::Chunked)
         } else if is("upgrade") && !value()?.eq_ignore_ascii_case(b"h2c") {
-            // Another protocol may follow an upgrade. h2c is never granted, and Java's client offers it with each
-            // request.
+            // After an upgrade, the bytes may belong to another protocol, so stop rewriting. h2c is exempt: this server
+            // never grants it, and Java's client offers it with each request.
             return None;
         } else {
             framing

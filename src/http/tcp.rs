@@ -1,4 +1,5 @@
-//! The TCP options of a caller's connection: they find a caller that has vanished, and show a caller that its answer was cut.
+//! Sets the TCP options of a caller's connection. They detect a caller that has vanished, and let a caller notice that
+//! its answer was cut short.
 //!
 //! The stream lies below TLS and hyper, where requests cannot reach it. They state their needs in [`Wishes`], and the stream
 //! applies those before its next write.
@@ -23,7 +24,7 @@ const VANISHED_AFTER: Duration = Duration::from_secs(65);
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(5)).with_retries(7);
 
-/// What the requests of one connection need of its socket. A wish is never taken back.
+/// What the requests of one connection need of its socket. Once a flag is set, it stays set for the whole connection.
 #[derive(Debug, Default)]
 pub(super) struct Wishes {
     reset_unless_shut_down: AtomicBool,
@@ -31,7 +32,8 @@ pub(super) struct Wishes {
 }
 
 impl Wishes {
-    /// Makes any end but an orderly shutdown reset the connection, even the death of this process.
+    /// Makes the connection end with a TCP reset unless it is shut down in order. That applies even if this process
+    /// dies.
     ///
     /// This is for a body that only the end of the connection delimits. A plain close would make it look complete.
     pub(super) fn reset_unless_shut_down(&self) {
@@ -75,7 +77,7 @@ impl Tcp {
             self.resets_on_close = true;
         }
         if !self.allows_long_pauses && self.wishes.allow_long_pauses.load(Ordering::Relaxed) {
-            // A system that refuses this has refused the limit too.
+            // Ignore an error: a system that cannot lift the limit did not set it in the first place.
             drop(Platform::current().limit_unacknowledged(&self.stream, None));
             self.allows_long_pauses = true;
         }
@@ -112,7 +114,8 @@ impl AsyncWrite for Tcp {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// hyper shuts a connection down only after a complete answer. A reset would now discard what is still unsent of it.
+    /// hyper shuts a connection down only after a complete answer. So turn the reset off here, because it would discard
+    /// the part of that answer that is still unsent.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.resets_on_close {
             SockRef::from(&self.stream).set_linger(None)?;

@@ -21,9 +21,9 @@ pub enum Change {
     Operate(ObjectId, Operation),
     /// Retries every problem that `status` lists for one object.
     RetryObject(ObjectId),
-    /// Retries a method's messages, a definition's tasks, or else the kind's alarms.
+    /// Retries all messages to `method`, or all tasks named `task`. If neither is given, it retries the kind's alarms.
     RetryAll { kind: String, method: Option<String>, task: Option<String> },
-    /// Drops a definition's tasks, of one object or of the whole kind.
+    /// Drops the tasks named `task`: those of the object `key`, or without a key those of the whole kind.
     DropTasks { kind: String, task: String, key: Option<String>, only_failed: bool },
 }
 
@@ -124,7 +124,8 @@ pub const fn is_unserved(error: &Error) -> bool {
     matches!(error, Error::Unreachable(_) | Error::StoreUnavailable(_) | Error::Overloaded(_))
 }
 
-/// The failure for an owner's `error`, worded as "`what` is not `done`". Only exit code 75 leaves the outcome open.
+/// The failure for an owner's `error`, worded as "`what` is not `done`". Exit code 75 means that the change may have
+/// happened. Any other code means that it has not.
 pub fn failure(what: &str, done: &str, error: &Error) -> Failure {
     let why = line(&error.to_string(), MAX_REASON);
     if matches!(error, Error::OutcomeUnknown(_)) {

@@ -43,7 +43,8 @@ pub(super) async fn tasks(
 
 /// Drops the tasks of `selection` for which `is_meant` holds, and counts them in `dropped`.
 ///
-/// The pages are in the order of the ids, which are random. So the loop ends even while new tasks are started.
+/// Pages are read in the order of the task ids. Those are random, so new tasks do not all sort after the current page,
+/// and the loop ends even while tasks are being started.
 async fn drop_tasks(
     namespace: &Namespace,
     owners: &Client,

@@ -42,8 +42,8 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Opens the namespace `name`. The default is the name of the given cluster, or else the database's only namespace.
-    /// Only if neither settles it is a manager asked for its cluster's name.
+    /// Opens the namespace `name`. Without `name`, it uses the name of the given cluster, or else the database's only
+    /// namespace. If the database has several, it asks a manager for the cluster's name.
     pub async fn open(ask: Asked, name: Option<String>) -> Result<Self, Failure> {
         let inspector = Inspector::open(ask.store()?, ask.timeout).await.map_err(unread)?;
         let known = inspector.namespaces().await.map_err(unread)?;
@@ -91,7 +91,8 @@ impl Namespace {
         routing::shard_of_key(key, self.shard_count)
     }
 
-    /// The way to the managers, and the cluster's status. Fails if the cluster's shard count is not the namespace's.
+    /// Returns the client for the managers, and the cluster's status. Fails if the cluster's shard count is not the
+    /// namespace's.
     pub async fn cluster(&self) -> Result<(&Asked, ClusterStatus), Failure> {
         let ask = &self.ask;
         let status = status(ask).await?;
@@ -116,7 +117,7 @@ impl Namespace {
         owners(ask, &status, SecretSource::Store(settings), https).await
     }
 
-    /// A client for asking owners questions. It never makes the secret, because that would create tables.
+    /// A client for read-only requests to owners. It never makes the secret, because that would create tables.
     pub async fn ask_owners(&self, status: &ClusterStatus, https: HttpsArgs) -> Result<Client, Failure> {
         let secret = self.inspector.secret(&self.name).await.map_err(unread)?;
         let secret = secret.ok_or_else(|| Failure::new(Exit::Failed, NO_SECRET))?;

@@ -44,8 +44,8 @@ pub(super) async fn all(
     })
 }
 
-/// Retries the problems of one object. The leader only passes the request on, so this waits until the owner has
-/// withdrawn them.
+/// Retries the problems of one object. The leader only passes the request on, so this polls the status until the owner
+/// has stopped reporting those problems.
 pub async fn object(object: &ObjectName, ask: &Asked) -> Result<String, Failure> {
     let manager = ask.manager();
     let deadline = Instant::now() + ask.timeout;

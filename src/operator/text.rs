@@ -1,4 +1,5 @@
-//! Formats what users have stored. A key or a state must not be able to steer a terminal, or to pass for another line.
+//! Formats stored user data for printing. A key or a state must not be able to send control sequences to a terminal, or
+//! to fake another line of output.
 
 use leasehold_persistence::objects::inspect::MAX_COUNTED;
 use std::fmt::Write;
@@ -31,7 +32,8 @@ pub fn line(text: &str, most: usize) -> String {
 
 /// Whether `letter` is safe to print. Control characters are not, nor those that reorder text or are invisible.
 fn is_printable(letter: char) -> bool {
-    // `escape_debug` leaves only printable characters as they are. The `a` makes it accept a combining mark too.
+    // `escape_debug` leaves only printable characters as they are. It would escape a combining mark at the start of a
+    // string, so an `a` is put in front.
     letter.is_ascii_graphic() || String::from_iter(['a', letter]).escape_debug().count() == 2
 }
 

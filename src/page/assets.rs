@@ -20,7 +20,7 @@ pub(crate) fn document() -> Response {
     document_for("manager", None)
 }
 
-/// `mode` tells the script who serves it: `manager`, `local` or `read-only`.
+/// The page's HTML. `mode` tells the page's script which kind of server it talks to: `manager`, `local` or `read-only`.
 pub(super) fn document_for(mode: &str, cluster: Option<&ClusterName>) -> Response {
     let document = include_str!("assets/index.html").replace("{mode}", mode);
     // A cluster's name has no character that means anything in HTML.

@@ -49,7 +49,8 @@ pub(super) async fn apply(
     query: Parameters<Change>,
     request: Request,
 ) -> Result<Response, Problem> {
-    // This is stricter than the route's rule: without a token, any web site could make a visitor's browser send this.
+    // Require the admin token even if the route's access rule would not. Otherwise any web site could make a visitor's
+    // browser start a drain.
     let admin = TokenKind::Admin;
     let has_token = admin
         .find(request.headers())

@@ -1,8 +1,8 @@
 //! The stream of server-sent events that keeps the page up to date.
 //!
-//! Many viewers must not cost the leader more than one. So a single task gathers and encodes the page's *parts* (see
-//! [`super::parts`]), and it runs only while there are viewers. It publishes a *frame*, the newest event of each part.
-//! Each viewer is sent the parts that changed since its last frame, so nothing queues up for a slow viewer.
+//! The leader's work must not grow with the number of viewers. So a single task gathers and encodes the page's *parts*
+//! (see [`super::parts`]), and it runs only while there are viewers. It publishes a *frame*, the newest event of each
+//! part. Each viewer is sent the parts that changed since its last frame, so nothing queues up for a slow viewer.
 
 use super::parts::{Frame, HEARTBEAT, Parts};
 use super::{Page, forward};
@@ -27,13 +27,14 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
-/// The pause between two questions to the leader.
+/// The shortest pause between two polls of the leader.
 const TICK: Duration = Duration::from_millis(250);
-/// In a large cluster the pause is this many times as long as the update took, up to [`HEARTBEAT`].
+/// In a large cluster an update is slow, so the pause after it grows: it is this many times the update's duration, but
+/// at most [`HEARTBEAT`].
 const PAUSE_PER_UPDATE: u32 = 9;
-/// The pause between two questions to the store about its members and the managers.
+/// The pause between two polls of the store for its members and the managers.
 const PEERS_TICK: Duration = Duration::from_secs(2);
-/// The pause between two questions about quotas.
+/// The pause between two polls of the quotas.
 const QUOTAS_TICK: Duration = Duration::from_secs(1);
 const MAX_VIEWERS: usize = 1024;
 
@@ -55,7 +56,7 @@ impl Feed {
         registry.register("leasehold_page_viewers", "Open event streams of the page", viewers.clone());
         registry.register("leasehold_page_updates", "Times the page's data was gathered", updates.clone());
 
-        // Viewers must leave connections for probes.
+        // Viewers may use at most half of the connections, so that health probes still get through.
         let limit = MAX_VIEWERS.min(connections / 2);
         Self { frames: Mutex::default(), limit, slots: Arc::new(Semaphore::new(limit)), stopping, viewers, updates }
     }
@@ -154,7 +155,7 @@ async fn overview(page: &Page) -> Option<(ManagerHandle, ClusterOverview)> {
 /// Publishes frames until the last viewer has left, or the process stops.
 async fn produce(page: Arc<Page>, frames: watch::Sender<Frame>) {
     let (peers, mut known) = watch::channel(None);
-    // The store is asked in a loop of its own, so that a server of it that hangs delays nothing else.
+    // The store is asked in a loop of its own, so that the other updates go on if one of the store's servers hangs.
     let ask_peers = async {
         loop {
             peers.send_replace(Some(Arc::new(page.source.peers().await)));

@@ -1,6 +1,7 @@
 //! A standby passes the page's requests on to the leader's HTTP port, because a browser may reach only the standby.
 //!
-//! A request is passed on once, with the caller's tokens and never with the standby's. Both managers check them.
+//! A request is forwarded at most once. It carries the caller's tokens, never the standby's own, and both the standby
+//! and the leader check those tokens.
 
 use super::Page;
 use super::parts::event;

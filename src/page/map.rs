@@ -54,14 +54,16 @@ pub(super) fn moving(view: &View) -> Moving {
 
 #[derive(Debug, PartialEq, Serialize)]
 pub(super) struct Load {
-    /// The highest load per minute of each of the shades `b` to `f`. Shade `g` is any higher load, and `a` an unknown
-    /// one.
+    /// The map colours each shard by its load, in shades named by letters. These are the upper bounds of the shades `b`
+    /// to `f`, in load per minute. Shade `g` is any higher load, and `a` an unknown one.
     bounds: [u64; 5],
-    /// For each run its shade, then its length unless that is 1: `c12ac3`.
+    /// The shades of all shards, run-length encoded. A length of 1 is left out, so `c12ac3` means twelve shards of
+    /// shade `c`, one of `a`, and three of `c`.
     shades: String,
 }
 
-/// `None` if no load is known. The bounds follow the mean, so that even load has one shade.
+/// Encodes the load of each shard. `None` if no load is known. The bounds are multiples of the mean, so evenly loaded
+/// shards all get the same shade.
 pub(super) fn load(loads: &[Option<u64>]) -> Option<Load> {
     let known = || loads.iter().flatten();
     let sum = known().fold(0_u64, |sum, load| sum.saturating_add(*load));

@@ -84,7 +84,8 @@ pub(crate) async fn refusal(denied: Denied) -> Response {
     Response::from_parts(head, problem.to_string().into())
 }
 
-/// Whether this is a request of the page that carries a proxy's Basic password. A browser forgets that at each 401.
+/// Whether this is a request of the page that carries a proxy's Basic password. A browser forgets that password
+/// whenever it gets a 401.
 pub(crate) fn is_behind_basic_proxy(request: &Request) -> bool {
     let has_password =
         request.headers().get(header::AUTHORIZATION).is_some_and(|it| it.as_bytes().starts_with(b"Basic "));

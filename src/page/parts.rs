@@ -18,9 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often leases are sent if nothing else changes. The page takes a longer silence for a lost connection.
+/// How often leases are sent if nothing else changes. If the stream stays silent for much longer, the page assumes that
+/// the connection is lost.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// The version of the parts' format. The script checks it, because behind a standby it may be of another release.
+/// The version of the parts' format. The page's script checks it, because the script may come from a standby that runs
+/// another release than the leader.
 const FORMAT: u32 = 2;
 /// How many of the last transfers are sent.
 const TRANSFERS: usize = 200;
@@ -95,7 +97,8 @@ impl Parts {
         self.set("moving", &map::moving(&overview.view));
         self.set("placement", &overview.status.placement.as_ref().map(placement));
 
-        // A round without any call does not raise `load_round`, though it takes every load to zero.
+        // A round of load measurement without any call sets every load to zero, but does not increase `load_round`. So
+        // `is_idle` is compared too.
         let is_idle = overview.status.placement.as_ref().is_none_or(|it| it.hottest.is_empty());
         let load_of = Some((manager, overview.view.load_round(), is_idle));
         if self.load_of != load_of {

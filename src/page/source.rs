@@ -102,7 +102,8 @@ impl Source {
         let mut leader_http = None;
         let reason = match timeout(DEADLINE, question).await {
             Ok(Ok(answer)) => return Ok(answer),
-            // The last leader that this process saw may be its own former leadership.
+            // The last leader that this process saw may be the process itself, from before it lost the leadership. Do
+            // not name that one.
             Ok(Err(CallError::Refused(Refusal::NotLeader { leader: Some(leader) })))
                 if leader.as_str() != self.address() =>
             {

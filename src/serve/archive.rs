@@ -20,7 +20,8 @@ pub(crate) struct Layers {
     pub archiver: Option<Archiver>,
 }
 
-/// Combines `store` with the archive that `config` names. Archived entries stay readable, wherever new ones go now.
+/// Combines `store` with the archive that `config` names. Entries that were archived earlier stay readable, even if
+/// `oplog.archive.to` has changed since.
 ///
 /// # Errors
 /// Exit code 78 if the archive can never be used as it is configured.
@@ -60,7 +61,8 @@ pub(crate) fn policy(config: &ExecutorConfig) -> Option<ArchivePolicy> {
 
 /// Whether a new archive may be created if none is found.
 ///
-/// It may not if the store lists archived objects, because then the archive exists and is only not mounted.
+/// This is forbidden if the oplog store refers to archived objects. An archive must then exist already, and is probably
+/// just not mounted.
 async fn may_begin(store: &dyn ChunkStore, storage: &BlobStorage) -> Result<Begin, Failure> {
     // An error may come from a mount that hangs, and so does not show that there is no archive.
     if ObjectBlobs::is_begun(&storage.url, storage.request_timeout).await != Ok(false) {

@@ -20,7 +20,8 @@ fn with_any_port(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(listen.ip(), 1)
 }
 
-/// Checks a manager's certificate. The address that members dial is known only if standbys redirect them to it.
+/// Checks a manager's certificate. It is checked against the manager's own address only with `standby_grpc = redirect`,
+/// because standbys then send members to that address. Otherwise it is not known which address members dial.
 pub(crate) fn check_manager(
     security: &Security,
     leadership: Option<&Leadership>,
@@ -64,7 +65,8 @@ pub(super) fn register_expiry(registry: &mut Registry, security: &Security, for_
         loop {
             let file = file.clone();
             let read = tokio::task::spawn_blocking(move || Some((file.key, expiry(&file.read().ok()?)?)));
-            // An invalid file keeps the last date. The store's client reports it.
+            // If the file is invalid, the metric keeps the last expiry date. The store's client reports the invalid
+            // file.
             if let Ok(found @ Some(_)) = read.await {
                 sender.send_replace(found);
             }

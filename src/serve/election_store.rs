@@ -20,7 +20,8 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a start waits for etcd's first answer. It is short, because probes fail until HTTP is served.
+/// How long a start waits for etcd's first answer. It is short, because HTTP is served only after this wait, and health
+/// probes fail until then.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
 
 /// A store that is configured and not yet reached.

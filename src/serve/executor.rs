@@ -286,14 +286,15 @@ pub(super) fn make_folder(folder: &Path) -> Result<(), Failure> {
 /// A number that is the same for all executors that use the store at `url`.
 ///
 /// Executors report it in [`leasehold_model::message::Condition`]. The manager needs it to notice executors on
-/// different copies of a store, because a copy has the same mark as its original.
+/// different copies of a store, because a copy has the same *mark* (the id that is kept inside the store) as its
+/// original.
 ///
 /// A folder is identified by its machine, device and inode, because containers may know it by different paths. A server
 /// is identified only by its kind, because one server has many names.
 fn store_fingerprint(url: &StorageUrl) -> u64 {
     let known = match url {
         StorageUrl::Sqlite(folder) => {
-            // The line break is part of the number that earlier releases report.
+            // Keep the line break: earlier releases hash it too, and all executors must report the same number.
             let place = Platform::current().boot_id().zip(std::fs::metadata(folder).ok());
             place.map(|(machine, at)| format!("{machine}\n/{}/{}", at.dev(), at.ino()))
         }

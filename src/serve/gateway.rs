@@ -48,7 +48,8 @@ pub(crate) struct Public {
     pub not_ready: Arc<dyn Fn() -> Option<String> + Send + Sync>,
     /// The unit's own executor, while that is ready. See [`forward::Unit::executor`].
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
-    /// Whether the unit has stepped aside. See [`forward::Unit::is_aside`].
+    /// Whether the unit has *stepped aside*: taken itself out of service because of a broken network link. See
+    /// [`forward::Unit::is_aside`].
     pub is_aside: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The metrics of the unit's other parts, which the gateway's `/metrics` can add.
     pub metrics: Arc<UnitMetrics>,
@@ -182,7 +183,8 @@ impl GatewayProcess {
         self.servers.failed().await.message
     }
 
-    /// Resolves when the managers keep refusing its credentials, it cannot join the cluster, or its address is another's.
+    /// Resolves if the gateway cannot go on: the managers keep refusing its credentials, it cannot join the cluster, or
+    /// another gateway answers at its address.
     pub(crate) async fn rejected(&self) -> Failure {
         let not_joined = async { self.tunnels.as_ref()?.joined().await.err() };
         let taken = async { Some(self.tunnels.as_ref()?.address_taken(&self.dialer).await) };
@@ -225,7 +227,8 @@ pub(crate) fn service_dialer(loaded: &Loaded<GatewayConfig>, security: &Security
     Ok(Some(Dialer::tcp().secured(&security)))
 }
 
-/// With `route.buffer_uploads`, checks that temporary files can be made. Otherwise only the first upload would tell.
+/// With `route.buffer_uploads`, checks that temporary files can be made. Without this check, the problem would show
+/// only at the first upload.
 fn check_buffer_folder(loaded: &Loaded<GatewayConfig>) -> Result<(), Failure> {
     if loaded.forwarding.buffer_space_mib.is_none() {
         return Ok(());

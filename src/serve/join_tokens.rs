@@ -1,7 +1,8 @@
 //! Keeps a manager out of the election of another cluster that has the same store and name.
 //!
-//! Each manager with join tokens lists their fingerprints in the store while it runs. A starting one takes no part in the
-//! election until it shares a token with every listed manager. Older managers, and those without tokens, list nothing.
+//! Each manager with join tokens lists their fingerprints in the store while it runs. A starting manager takes no part
+//! in the election until it shares a token with every listed manager. Older managers, and those without tokens, list
+//! nothing.
 //!
 //! A *stranger* is a listed manager that shares no token with this one.
 
@@ -20,14 +21,15 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The pause between two renewals of this manager's entry, after a failure or a rotation of tokens. Otherwise the pause
-/// is twice as long.
+/// This manager normally renews its entry after two such pauses. If the last renewal has failed, or the tokens have
+/// changed, it renews after one.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// The longest pause between two comparisons.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long another manager must stay listed to count as live. The entry of a killed manager expires sooner.
 const PATIENCE: Duration = JoinTokens::LISTED_FOR.saturating_add(Duration::from_secs(2));
-/// How often the list may fail while the election works. Then the manager starts without the check.
+/// How many times the list of tokens may be unusable while the store is otherwise healthy. After that, the manager
+/// starts without the check.
 const MAX_FAILURES: u32 = 10;
 
 /// Whether this manager may take part, or why not.
@@ -150,7 +152,8 @@ impl TokenCheck {
 
     /// Lists this manager, unless there is a stranger. Returns the stranger's address if there is one.
     ///
-    /// The second look, after listing, ensures that of two strangers that start together at most one stays listed.
+    /// It looks for strangers again after listing this manager. So if two managers with different tokens start at the
+    /// same time, at least one sees the other and removes its own entry.
     async fn enter(&self) -> Result<Option<Address>, Error> {
         let own = self.own();
         let mut stranger = self.stranger(&own).await?;

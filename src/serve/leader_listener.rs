@@ -1,9 +1,9 @@
 //! Keeps a manager's gRPC port open only while the manager leads (`leadership.standby_grpc = closed`).
 //!
-//! A leader that cannot be reached is worse than none: it renews its own lease and nobody else's. So if a new leader
-//! cannot bind its port within [`PORT_PATIENCE`], the process gives up its leadership and ends. Merely standing by
-//! would not do, because the next election could make it the leader again. A restarted process binds the port *before*
-//! it joins the election, so it disturbs nobody while the port is taken.
+//! A leader that cannot be reached is worse than none: it keeps renewing its own leadership, while no executor can
+//! renew its lease. So if a new leader cannot bind its port within [`PORT_PATIENCE`], the process gives up its
+//! leadership and ends. Merely standing by would not do, because the next election could make it the leader again. A
+//! restarted process binds the port *before* it joins the election, so it disturbs nobody while the port is taken.
 
 use super::servers::{log_failure, told};
 use crate::cli::Failure;

@@ -108,7 +108,7 @@ fn folder_to_make(config: &ManagerConfig) -> Option<&Path> {
     path.parent().filter(|folder| config.has_built_in_store() && !folder.exists())
 }
 
-/// Refuses a store that has no folder, as a start would; for `config check`.
+/// For `config check`: fails if the store's folder does not exist and a start would not create it.
 ///
 /// # Errors
 /// Exit code 78, naming the key.

@@ -76,7 +76,8 @@ pub(crate) fn limits(of: &leasehold_config::Limits) -> Limits {
         calls: of.calls,
         watches: of.connections,
         renewals: of.connections.max(defaults.renewals),
-        // Hosts may share a connection. Each has a stream of shard sets, a watch and a renewal.
+        // Many executors may share one connection. Each needs three streams: one for its shard sets, one to watch the
+        // routing table, and one for a renewal.
         streams_per_connection: of.connections.saturating_mul(3).max(of.calls).max(1024),
         grace: GRACE,
         ..defaults

@@ -1,8 +1,9 @@
 //! Keeps a leader that runs on a copy of the database from calling the witnesses of the original cluster.
 //!
-//! The copied leases name those witnesses, and even a poll can harm them: it can make them refuse executors, and a
-//! later timeline in it stops the original's leader. So a witness is called only if it is known to belong to this
-//! cluster.
+//! A *witness* is a manager that can extend executors' leases while no leader can. The leases in the copied database
+//! still name the original cluster's witnesses, and even polling those can do harm. A poll can make them refuse
+//! executors. If it carries a later PostgreSQL timeline, it also stops the original cluster's leader. So a witness is
+//! called only if it is known to belong to this cluster.
 
 use async_trait::async_trait;
 use leasehold_model::Address;

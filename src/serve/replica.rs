@@ -55,7 +55,7 @@ pub struct ReplicaProcess {
     servers: Servers,
 }
 
-/// What a manager gets from its unit, if it runs in one.
+/// What a manager gets from its *unit*, if it runs inside `shard-manager up`.
 pub(crate) struct InUnit {
     pub host: Arc<dyn HostingUnit>,
     pub mandate: watch::Receiver<Mandate>,
@@ -72,8 +72,10 @@ fn listed_witnesses(loaded: &Loaded<ManagerConfig>) -> Vec<Address> {
     loaded.witnesses.iter().flat_map(|it| it.terms.managers.addresses()).cloned().collect()
 }
 
-/// `proof` is given for a unit's manager, whose database may be a copy of another cluster's. It says which executors
-/// (the table) and which managers (the roster) are known to belong to this cluster.
+/// Builds the context for the manager's actors.
+///
+/// `proof` is given under `up`, where the database may be a copy of another cluster's. Its routing table names the
+/// executors that are known to belong to this cluster, and its roster names the managers.
 fn manager_context(
     loaded: &Loaded<ManagerConfig>,
     dialer: &Dialer,
@@ -94,7 +96,8 @@ fn manager_context(
     }
 }
 
-/// Starts a thread for the store's calls. A leader asks its store before it grants, so no other work may delay them.
+/// Starts a thread for the store's calls. A leader asks its store before it grants a lease, so no other work may delay
+/// these calls.
 fn store_thread(servers: &Servers) -> Result<Handle, Failure> {
     on_own_thread("store", servers.shutdown())
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the store's thread: {error}")))
@@ -153,7 +156,8 @@ impl ReplicaProcess {
         let parts = ElectionParts {
             mandate: unit.as_ref().map(|unit| unit.mandate.clone()),
             elections,
-            // The patience is one lease, which is how long a successor would wait for a dead leader.
+            // A leader that answers nothing is given up after `patience`. That is one leader lease, which is also how
+            // long a successor would wait for a dead leader.
             election: election::Settings {
                 ttl: store.ttl,
                 allowance: config.lease.allowance,
@@ -175,7 +179,8 @@ impl ReplicaProcess {
         servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), http.port(), servers.stopping()));
         let not_ready = not_ready(leader_status.clone(), leadership.standby_grpc, Arc::clone(&signs), store.name());
 
-        // The witness runs even without `witness.managers`: during a rollout of that setting, a leader may list it.
+        // The witness runs even if this manager has no `witness.managers`. While that setting is rolled out, the leader
+        // may already have it, and list this manager as a witness.
         let witness =
             Witness::start(address.clone(), Arc::new(GranterClock), leader_status.clone(), peers, &mut registry);
         servers.spawn_until_stop(witness.clone().recover());
@@ -250,7 +255,8 @@ impl ReplicaProcess {
 const PATHS: &str =
     "/, /v1/status, /v1/may-restart, /v1/where/KEY, /v1/presence/NAME, /livez, /readyz, /leaderz and /metrics";
 
-/// `/readyz` needs no credentials, so the store's own error stays in the log.
+/// The hint that `/readyz` gives in place of the store's own error. That error is only logged, because anybody can read
+/// `/readyz`.
 const CHECK_STORE: &str = "if this lasts, the store is down or read-only, and this manager's log says which";
 
 /// The facts that decide `/readyz`, besides who leads.
@@ -258,7 +264,7 @@ const CHECK_STORE: &str = "if this lasts, the store is down or read-only, and th
 struct Signs {
     /// Whether the gRPC port is open. It matters only with `standby_grpc = closed`.
     open: Arc<AtomicBool>,
-    /// The store has said once who leads.
+    /// Whether this manager has learnt from the store who leads, at least once.
     introduced: AtomicBool,
     /// The process has been told to stop.
     leaving: AtomicBool,

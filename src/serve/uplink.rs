@@ -78,7 +78,7 @@ pub(super) fn prepare(
     let (dialer, addresses) = if !uplink.via {
         (dialer, managers)
     } else if uplink.managers_named {
-        // The gateways carry the connection, and may lead only to the named managers.
+        // The gateways carry the connection, and it may go only to the managers that the configuration names.
         (dialer.via(gateways, managers.clone()), managers)
     } else {
         (dialer.via(gateways.clone(), []), gateways)

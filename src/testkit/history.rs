@@ -9,9 +9,10 @@
 //! still exact, and takes `n log n` steps:
 //!
 //! 1. The positions fix the order of the acknowledged appends.
-//! 2. Each position that no answer names must belong to an append with an unknown outcome.
-//! 3. These appends fill those positions in the order in which they were called. That is the best choice: an append must
-//!    have been called before anything at a later position was answered, which is hardest for the earliest position.
+//! 2. Each position that was returned to no caller must belong to an append with an unknown outcome.
+//! 3. These appends fill those positions in the order in which they were called. No other order can do better. An
+//!    append must have been called before any call at a later position was answered. The lowest position has the
+//!    earliest such deadline, so it gets the earliest call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,7 +25,7 @@ pub enum Ended {
     Appended {
         /// When the answer came.
         at: Duration,
-        /// Where its token stands, from 1.
+        /// The position of its token, counted from 1.
         position: u64,
     },
     /// It certainly had no effect.
@@ -55,7 +56,7 @@ pub struct Read {
     pub length: u64,
 }
 
-/// What was there in the end, read by a caller when no call was under way any more.
+/// The final contents of the register, read after all calls have ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Contents {
     /// How many tokens there are.
@@ -113,7 +114,8 @@ pub enum Violation {
     Shorter {
         /// How many are there.
         length: u64,
-        /// The greatest position that was answered, length that was read, or number of tokens that were found there.
+        /// The greater length that was observed: a position in an answer, the result of a read, or the number of tokens
+        /// found at the end.
         seen: u64,
     },
     /// The positions put two calls in one order, and the clock puts them in the other.
@@ -175,7 +177,7 @@ pub fn check(history: &History) -> Result<Explained, Vec<Violation>> {
         violations.push(Violation::Shorter { length, seen: there });
     }
 
-    // The positions that no answer names go to the appends with an unknown outcome.
+    // The positions that were returned to no caller go to the appends with an unknown outcome.
     let unknown = landed(history, &mut violations);
     let missing: Vec<u64> = (1..=length.max(seen)).filter(|position| !placed.contains_key(position)).collect();
     let landed = missing.len().min(unknown.len());

@@ -42,7 +42,8 @@ const PASSWORD_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The log says after this long why an application is not ready, and then again after each [`REPEAT_EVERY`].
 const EXPLAIN_AFTER: Duration = Duration::from_secs(8);
 const REPEAT_EVERY: Duration = Duration::from_secs(30);
-/// The variable by which the packages find their holder.
+/// The variable that tells the Python and Node.js packages which program to start as their *holder*: the helper process
+/// that keeps the lease for them.
 const HOLDER_VARIABLE: &str = "LEASEHOLD_EXECUTOR";
 
 /// How to run one copy of the application.
@@ -52,7 +53,8 @@ pub(crate) struct Launch {
     pub options: JoinOptions,
     /// Where the application listens, and where others dial it. `None` for a worker.
     pub port: Option<(SocketAddr, Address)>,
-    /// The executor's name under `dev`. With a name here, the executor's lease outlasts a breakpoint.
+    /// The executor's name, which is set only under `dev`. Setting it also turns on debugging mode, in which the
+    /// executor keeps its lease while it is paused at a breakpoint.
     pub debugged_as: Option<ExecutorName>,
     /// Keeps the executor's identity file for the next run of the unit. Without a folder, that file is temporary.
     pub identity_folder: Option<UnitFolder>,
@@ -65,7 +67,7 @@ pub(crate) struct Launch {
     pub runs_once: bool,
     /// Connects to the application's port.
     pub dialer: Dialer,
-    /// `None` under `dev`, which admits any service.
+    /// Checks that the application is this cluster's service. `None` under `dev`, which admits any service.
     pub service: Option<ServiceCheck>,
 }
 
@@ -234,7 +236,8 @@ async fn wait_while_refused(database: &ClusterValues) {
     }
 }
 
-/// Starts, watches and ends the lives of one application.
+/// Starts, watches and ends the child process of one application. A *life* lasts from one start of the child to its
+/// end.
 struct Supervisor {
     command: Vec<OsString>,
     variables: Variables,
@@ -310,8 +313,8 @@ impl Supervisor {
 
     /// Waits for `pause`, and after repeated failures also while the database refuses the password.
     ///
-    /// Each new process would try the refused password at once, because it knows of no earlier refusal. So the unit tries
-    /// the password instead, since its own logins are paced.
+    /// Each new process would try the refused password at once, because it knows of no earlier refusal. So the unit
+    /// tests the password instead, because it limits the rate of its own logins.
     async fn wait_for_restart(&self, pause: Duration, failures: u32) {
         let pause = sleep(pause);
         if let Some(database) = &self.database
@@ -386,7 +389,8 @@ impl Supervisor {
         exit.is_some()
     }
 
-    /// Waits until an executor that takes no orders has to step aside. One of 0.1.4 gives up its shards only by leaving.
+    /// Resolves when the executor must give up its shards but does not understand the order to step aside. An executor
+    /// of version 0.1.4 is such a case. It gives up its shards only when it leaves, so the caller restarts it.
     async fn refuses_to_step_aside(&self) {
         let refuses = |status: &Status| status.is_aside && status.report.as_ref().is_some_and(|it| !it.takes_orders);
         self.status.subscribe().wait_for(refuses).await.expect("the sender lives in `self`");
@@ -395,7 +399,8 @@ impl Supervisor {
 
     /// Watches the application's heartbeats, and kills it when it hangs.
     ///
-    /// SIGKILL lets nothing end in order, so the work and the loads that were running count as crashed.
+    /// SIGKILL allows no cleanup, so the work that was running and the shards that were loading count as having
+    /// crashed.
     async fn kill_when_hung(&self, processes: &Recipients) -> Infallible {
         let Some(mut watchdog) = self.hung_after.map(Watchdog::new) else { return std::future::pending().await };
 
@@ -422,7 +427,8 @@ impl Supervisor {
         std::future::pending().await
     }
 
-    /// Signals the application's processes, and waits for them. Those that outlast the wait are killed when they are dropped.
+    /// Signals the application's processes, and waits for them. Any that are still running afterwards are killed when
+    /// `processes` is dropped.
     ///
     /// No signal reaches the holder of a Python or Node.js application, which is in another process group. So the holder can
     /// hand the shards over after a crash.

@@ -147,8 +147,9 @@ pub(super) fn send(pid: Pid, signal: Signal) {
 pub(crate) struct Children {
     running: Rc<RefCell<HashMap<Pid, Child>>>,
     user_signals: broadcast::Sender<Signal>,
-    /// The sessions of this process and of the children that it had at its start, such as a database proxy that a
-    /// script has started. Processes in these sessions are not the application's, so a stop leaves them alone.
+    /// The Unix sessions of this process and of the children that it already had at its start. Such a child may be a
+    /// database proxy that a wrapper script has started. Processes in these sessions are not the application's, so a
+    /// stop leaves them alone.
     foreign_sessions: Rc<[Option<Pid>]>,
 }
 
@@ -197,7 +198,8 @@ impl Children {
         }
     }
 
-    /// Ends the processes that the stopped applications have left outside their groups. SIGKILL comes by `deadline`.
+    /// Ends the processes that the stopped applications have left behind outside their process groups. They get SIGTERM
+    /// first, and SIGKILL at `deadline` at the latest.
     pub(crate) async fn end_orphans(&self, deadline: Instant) {
         for pid in self.orphans() {
             send(pid, Signal::TERM);

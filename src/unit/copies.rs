@@ -73,7 +73,8 @@ impl Statuses {
         None
     }
 
-    /// The exit code for `--once`, after the copies have stopped: the first one other than 0, as a shell would give it.
+    /// The exit code for `--once`, after the copies have stopped. It is the first non-zero code among the copies, or 0.
+    /// A copy that a signal has ended counts as 128 plus the signal's number, as in a shell.
     pub(crate) fn exit_code(&self) -> i32 {
         const BY_SIGNAL: i32 = 128;
         let code = |status: &watch::Receiver<Status>| {

@@ -27,11 +27,12 @@ use tokio::time::{sleep, timeout};
 const MAX_OPEN: usize = 256;
 /// The most bytes that are read from one announcement.
 const MAX_BYTES: u64 = 4096;
-/// How much later than the first worker of a server a second one may begin to join.
+/// After a server's first worker has joined, the unit waits this long for a second worker to begin joining.
 const SIBLING_PATIENCE: Duration = Duration::from_secs(5);
 /// If a second worker ends because it is refused, its server reaps it well within this time.
 const REAPED_WITHIN: Duration = Duration::from_secs(40);
-/// If a server ends because it has lost a worker, it begins to within this time after reaping the worker.
+/// Some servers exit when they lose a worker. Such a server is expected to begin exiting within this time after it has
+/// reaped the worker.
 const CRASHES_WITHIN: Duration = Duration::from_secs(5);
 const FORKS: &str = "the application forks its own workers, and only one of them can join; let it run one worker, and \
     set --copies to use more cores";
@@ -66,7 +67,8 @@ impl Announcements {
         let Some(line) = lines.next_line().await? else { return Ok(()) };
         let Announcement { application, sender } = serde_json::from_str(&line)?;
 
-        // If the kernel knows the sender by another id, it is in another PID namespace. Its ids name other processes here.
+        // If the kernel reports another PID than the sender states, the sender is in another PID namespace. Ignore its
+        // announcement, because its PIDs would refer to other processes here.
         if peer != Some(sender.cast_signed()) {
             return Ok(());
         }
@@ -74,7 +76,8 @@ impl Announcements {
 
         let is_new = !self.status.borrow().processes.contains(&pid);
         self.status.send_modify(|status| {
-            // An application that replaces its holder is not hung, however long the new holder takes to join.
+            // The application may be starting a new holder, the helper process that keeps its lease. Forget the old
+            // heartbeat, so that the application does not count as hung while the new holder joins.
             if !status.is_connected {
                 status.heartbeat = None;
             }
@@ -109,10 +112,11 @@ fn joining_processes(status: &Status) -> Vec<Pid> {
     status.processes.iter().copied().filter(|pid| status.joining.contains(pid)).collect()
 }
 
-/// Delays the admission of a server's first worker until the server has survived the refusal of its second (U13).
+/// Delays the admission of a server's first worker if the server has more than one (U13).
 ///
-/// Some servers exit when a worker fails, and such a server should get no shards. With `waits_for_sibling`, a process that
-/// looks like a second worker gets time to begin joining.
+/// The second worker is refused and ends. Some servers then exit, and such a server should get no shards. So this waits
+/// to see whether the server survives. With `waits_for_sibling`, a process that looks like a second worker first gets
+/// time to begin joining.
 pub(super) async fn outlast_other_workers(status: &watch::Sender<Status>, waits_for_sibling: bool) {
     let mut changes = status.subscribe();
     let worker = joining_processes(&status.borrow()).pop();

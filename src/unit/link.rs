@@ -30,7 +30,8 @@ const PROBE_PAUSE: Duration = Duration::from_millis(50);
 const DIAGNOSE_AFTER: Duration = Duration::from_secs(2);
 /// The pause after the database or the socket has failed.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How long a service that is not recognised may take to declare more kinds.
+/// An application is recognised partly by its kinds of object, which it may declare only after it has joined. If it
+/// does not clearly match the cluster's service, the verdict waits this long for more kinds.
 const KINDS_PATIENCE: Duration = Duration::from_secs(2);
 /// How often the service is recorded again, since a restore of the database may have removed the record.
 const RECORD_EVERY: Duration = Duration::from_secs(10);
@@ -118,7 +119,8 @@ impl Link {
         self.wait_until_listening().await;
         self.status.send_modify(|status| status.has_listened = true);
 
-        // Only a first start under `up` waits for a second worker, which may never come. `dev` and restarts do not.
+        // Waiting for a second worker costs time, and there may be none. So only the first start under `up` waits.
+        // Restarts and `dev` do not.
         let is_rollout = self.service.is_some() && !self.status.borrow().was_ready;
         outlast_other_workers(&self.status, is_rollout).await;
 
@@ -141,7 +143,7 @@ impl Link {
         }
     }
 
-    /// Waits until the links between the units let this copy hold shards.
+    /// Waits until no broken network link keeps this copy from holding shards.
     async fn wait_for_clearance(&self, clearance: &Clearance) {
         while let Some(why) = clearance.obstacle() {
             self.note_obstacle(why.clone());
@@ -163,7 +165,8 @@ impl Link {
         }
     }
 
-    /// Stores what the application says of its service, whenever that changes and every [`RECORD_EVERY`].
+    /// Stores the application's description of its service (name, program and kinds) in the database, whenever that
+    /// changes and every [`RECORD_EVERY`].
     async fn keep_recording(&self, service: &ServiceCheck) -> Infallible {
         let mut status = self.status.subscribe();
         loop {

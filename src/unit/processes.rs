@@ -92,7 +92,7 @@ impl Processes {
         *parent != getpid() && self.children(*parent).any(|it| it.pid != pid && it.name == *name)
     }
 
-    /// `top` if it handles `signal`, or else the nearest descendants that do.
+    /// Returns `top` if it has a handler for `signal`. Otherwise returns its nearest descendants that have one.
     pub fn first_to_handle(&self, top: &Process, signal: Signal) -> Vec<Pid> {
         if top.handles(signal) {
             return vec![top.pid];

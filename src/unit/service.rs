@@ -18,7 +18,7 @@ const VALUE: &str = "service";
 /// How many kinds a message lists.
 const MAX_SHOWN: usize = 8;
 
-/// What the applications of a cluster have said of themselves, all together.
+/// All service names, programs and kinds that the admitted applications of a cluster have reported.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Known {
@@ -45,7 +45,9 @@ impl Known {
         self
     }
 
-    /// Compares by the service's name if both sides have one, or else by a shared kind, or else by the program.
+    /// Decides whether `service` is the recorded service. If both sides have a service name, the names decide.
+    /// Otherwise, if both have kinds of object, they must share a kind. Otherwise the program must be a recorded one,
+    /// and the record must have no service name.
     fn judge(&self, service: &Service, cluster: &ClusterName) -> Verdict {
         let is_same = match &service.name {
             Some(name) if !self.names.is_empty() => self.names.contains(name),

@@ -32,7 +32,8 @@ impl Settings {
         self.defaults.extend(defaults.into_iter().map(|(key, value)| (key, value.to_string())));
     }
 
-    /// Loads the configuration of one part. The values in `fixed` override the user's, which are meant for the other part.
+    /// Loads the configuration of one part. The values in `fixed` cannot be overridden. If the user sets such a key,
+    /// the setting applies only to the other part.
     pub(crate) fn load<T: Configuration>(&self, fixed: &[(&'static str, String)]) -> Result<Loaded<T>, Failure> {
         Ok(Part { command: self.command, defaults: &self.defaults, fixed, keys: &self.keys }.load(&self.sources)?)
     }

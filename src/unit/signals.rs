@@ -32,8 +32,9 @@ impl Recipients {
 
     /// Sends SIGTERM to the child and to the joined processes, and to the whole group once those have ended (U14).
     ///
-    /// If no process has joined, the child's orphans get SIGTERM before the group, such as a task queue under `sh -c`. If a
-    /// process has joined without saying which one it is, the whole group gets SIGTERM at once.
+    /// If no process has joined, the child's orphans get SIGTERM before the group does. An example is a task queue
+    /// whose `sh -c` wrapper has ended. If a process has joined without saying which one it is, the whole group gets
+    /// SIGTERM at once.
     pub async fn terminate(&self) {
         let mut signalled = Vec::new();
         while !self.status.borrow().has_unknown_process() {
@@ -77,7 +78,8 @@ impl Recipients {
         }
     }
 
-    /// Chooses who gets SIGUSR1 or SIGUSR2. A wrapper must not, because these signals end a process that has no handler.
+    /// Chooses the processes that get SIGUSR1 or SIGUSR2. A wrapper must be left out, because these signals kill a
+    /// process that has no handler for them.
     fn recipients_of(&self, signal: Signal) -> Vec<Pid> {
         let all = Processes::list();
         let joined = self.joined();

@@ -20,7 +20,8 @@ pub(crate) struct Status {
     pub obstacle: Option<String>,
     /// Whether the executor was admitted, and then told to step aside.
     pub is_aside: bool,
-    /// The last heartbeat of this life. It outlasts the connection, since a hung application does not replace a lost holder.
+    /// The last heartbeat of this life. It is kept after the executor's connection closes. A hung application does not
+    /// restart a lease holder process that it has lost, and must still be detected as hung.
     pub heartbeat: Option<Heartbeat>,
     /// Whether the last heartbeat is too long ago.
     pub is_silent: bool,
@@ -39,7 +40,8 @@ pub(crate) struct Status {
 impl Status {
     /// Why the application is not ready, if it is not.
     ///
-    /// Once the executor has settled, the answer depends neither on the database nor on the leader.
+    /// Once the executor has loaded its share of the shards, the answer depends neither on the database nor on the
+    /// leader.
     pub(crate) fn not_ready(&self) -> Option<String> {
         let last_exit = self.last_exit.map(|exit| format!(" (it last ended with {exit})")).unwrap_or_default();
         if !self.is_running {

@@ -14,9 +14,10 @@ pub(super) const STEP: Duration = Duration::from_millis(250);
 const LONGEST_STEP: Duration = Duration::from_millis(500);
 /// A shorter silence means nothing, because heartbeats can be a second apart and take a moment to arrive.
 const SHORTEST_SILENCE: Duration = Duration::from_secs(2);
-/// The least default of `--hung-after`.
+/// The default of `--hung-after`, unless twice the application's `stall_timeout` is longer.
 const SHORTEST_DEFAULT: Duration = Duration::from_secs(30);
-/// The least default of `--hung-after` until the application has listened. Until then it has no shard, and may be loading.
+/// Replaces `SHORTEST_DEFAULT` until the application has opened its port. Until then it holds no shard, and may just be
+/// slow to start.
 const SHORTEST_DEFAULT_AT_START: Duration = Duration::from_secs(600);
 
 /// `--hung-after`.
@@ -59,7 +60,7 @@ pub(super) struct Watchdog {
     last: Option<Heartbeat>,
     /// The time since the last heartbeat.
     pub silence: Duration,
-    /// The time since the executor last said something new.
+    /// The time since any field of the reported heartbeat last changed.
     report_age: Duration,
 }
 
@@ -68,7 +69,8 @@ impl Watchdog {
         Self { hung_after, ..Self::default() }
     }
 
-    /// The application has answered a probe. The first answer ends its silence, since the next heartbeat may come later.
+    /// Records that the application has answered a probe. The first answer resets the silence, because the shorter
+    /// limit applies from now on, and the next heartbeat may not have arrived yet.
     pub const fn note_listening(&mut self) {
         if !self.has_listened {
             self.has_listened = true;
@@ -88,7 +90,8 @@ impl Watchdog {
         self.silence = if is_same_beat { self.silence + passed } else { Duration::ZERO };
         self.report_age = if last == Some(heard) { self.report_age + passed } else { Duration::ZERO };
 
-        // The application is left alone while its executor keeps shards that no leader could move.
+        // Without a leader, the executor's shards could not move elsewhere. So the application is not judged until the
+        // lease on those shards has run out.
         if self.report_age < Duration::from_millis(heard.keeps_shards_ms) {
             return Verdict::Fine;
         }

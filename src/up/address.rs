@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long [`wait_until_free`] waits for a connection to be accepted, and then for it to be closed.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Addresses that are reserved for documentation. No network has them, so they reveal the default route.
+/// Addresses that are reserved for documentation. No real network uses them, so the route to them is the default route.
 const FAR_AWAY: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
@@ -72,7 +72,8 @@ pub(crate) fn peers(listed: &[String], port: u16) -> Result<Vec<Address>, Failur
     }
 }
 
-/// The wildcard address of `ip`'s family. `::` cannot stand for both families, since not every server takes IPv4 on it.
+/// The wildcard address of `ip`'s family. `::` is not used for IPv4, because not every server accepts IPv4 connections
+/// on it.
 fn any_like(ip: IpAddr) -> IpAddr {
     if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
@@ -130,7 +131,7 @@ async fn find_interface(database: &[String]) -> Result<IpAddr, Failure> {
     Err(Failure::new(Exit::BadConfiguration, why))
 }
 
-/// The entries of `peers` that have the host `given`, or without one, this machine's name.
+/// The entries of `peers` whose host is `given`. If `given` is `None`, the entries that have this machine's name.
 fn peers_by_name<'a>(peers: &'a [Address], given: Option<&str>) -> Vec<&'a Address> {
     let machine = rustix::system::uname().nodename().to_string_lossy().to_lowercase();
     let first_label = |name: &str| name.split('.').next().unwrap_or_default().to_lowercase();
@@ -141,7 +142,8 @@ fn peers_by_name<'a>(peers: &'a [Address], given: Option<&str>) -> Vec<&'a Addre
     peers.iter().filter(|peer| is_own_name(host_of(peer))).collect()
 }
 
-/// The entries of `peers` that resolve to an IP address of the host `given`, or without one, of this machine.
+/// The entries of `peers` that resolve to an IP address of the host `given`. If `given` is `None`, the entries that
+/// resolve to an address of this machine.
 async fn peers_by_ip<'a>(peers: &'a [Address], given: Option<&str>) -> Vec<&'a Address> {
     let given_ips = futures::future::OptionFuture::from(given.map(resolve)).await;
     let is_here = |ip: &IpAddr| match &given_ips {
@@ -154,7 +156,8 @@ async fn peers_by_ip<'a>(peers: &'a [Address], given: Option<&str>) -> Vec<&'a A
 
 /// Finds this unit's entry in `peers`. `given` is `--address`.
 async fn find_listed(peers: &[Address], given: Option<&str>, port: u16) -> Result<Option<Address>, Failure> {
-    // Names count before IP addresses, because DNS may still have the address of this unit's predecessor.
+    // Match by name first and by IP address only second, because DNS may still have the address of this unit's
+    // predecessor.
     let mut own = peers_by_name(peers, given);
     if own.len() != 1 {
         own = peers_by_ip(peers, given).await;
@@ -177,7 +180,8 @@ async fn find_listen_ip(host: &str, database: &[String]) -> IpAddr {
         return own;
     }
 
-    // Behind NAT, the host is the address of another machine.
+    // Behind NAT, `host` resolves to an address that this machine does not have. Listen on all interfaces of that
+    // address family.
     if let Some(other) = ips.iter().min()
         && !other.is_loopback()
     {

@@ -14,7 +14,8 @@ pub(crate) const ADVICE: &str =
 const SCHEMES: [&str; 9] =
     ["postgres", "postgresql", "postgis", "pgsql", "psql", "pdo-pgsql", "timescale", "asyncpg", "ecto"];
 
-/// The parameters that only set up the application's pool, statements and tables, in lower case and without `_`.
+/// The URL parameters that are left out, because they concern only the application's own pool, statements and tables.
+/// They are listed in lower case and without `_`.
 const OF_APPLICATION: &str = "schema currentschema searchpath schemasearchpath timezone charset encoding serverversion \
     pgbouncer supa uselibpqcompat pool poolsize pooltimeout connectionlimit minsize maxsize maxoverflow checkouttimeout \
     poolmaxconns poolminconns poolmaxconnlifetime poolmaxconnidletime maxconnectionlifetime maxidleconnectionlifetime \
@@ -102,7 +103,8 @@ fn parameters(query: &str) -> Vec<String> {
         kept.push(format!("sslmode={mode}"));
     }
 
-    // Direct negotiation only saves a round trip. The usual negotiation is as safe if the mode insists on TLS.
+    // Leave out `sslnegotiation=direct` if the mode requires TLS. The usual negotiation is then just as safe, and only
+    // costs one more round trip.
     if strictest.and_then(strength) >= strength("require") {
         kept.retain(|pair| pair != "sslnegotiation=direct");
     }

@@ -58,7 +58,7 @@ pub(crate) struct Unit {
     is_stopping: Arc<AtomicBool>,
     /// Keeps the token files current, and deregisters the executors of an earlier run. Dropping the set ends both tasks.
     _background_tasks: JoinSet<()>,
-    /// Has the token files, which are removed with it.
+    /// The folder of the token files. Dropping it removes them.
     token_folder: TempDir,
 }
 
@@ -156,7 +156,8 @@ impl Unit {
 
     /// Describes the gateway's public port, which speaks plain HTTP to the load balancer (U2).
     fn public_port(&self) -> Result<Public, Failure> {
-        // Callers need a token only if the operator has set one. The token that follows from the secret is for private ports.
+        // Callers need a token only if the operator has set one. The caller token that is derived from the cluster's
+        // secret protects only the private ports.
         let mut security = SecuritySettings::default();
         let caller_tokens = self.plan.gateway.security.caller_token_file.clone();
         security.caller_token_file = caller_tokens.filter(|file| !file.starts_with(self.token_folder.path()));

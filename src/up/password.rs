@@ -40,8 +40,8 @@ pub(super) async fn locked_out(plan: &Plan, statuses: &Statuses) -> Failure {
 
 /// Whether the database refuses the password, as the unit or its application has seen.
 ///
-/// The application's failed logins may have got this machine blocked before the unit itself saw a refusal. So the
-/// application's report counts too, unless the unit's own login succeeds.
+/// The application's failed logins may make the database block this machine. The unit's own login then fails without a
+/// refusal of the password. So a refusal that the application reports counts too, unless the unit's own login succeeds.
 async fn is_refused(plan: &Plan, statuses: &Statuses) -> bool {
     if plan.values.refuses_password().await {
         return true;

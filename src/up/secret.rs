@@ -1,8 +1,9 @@
 //! Gives all units of a cluster the same tokens, without any setup by the operator (U2).
 //!
-//! The first unit generates the cluster's *secret* and stores it in the database. So whoever has the database's URL can
-//! join. Each unit derives the join, admin and caller tokens from the secret, and writes them into files that its parts
-//! read. Its [`Keeper`] follows a secret that was replaced, and restores one that has vanished.
+//! The first unit generates the cluster's *secret* and stores it in the database. So any unit that has the database's
+//! URL can join. Each unit derives the join, admin and caller tokens from the secret, and writes them into files that
+//! its parts read. The unit's [`Keeper`] updates those files if the secret is replaced, and writes the secret back if
+//! it vanishes from the database.
 //!
 //! A unit that must start while the database is away needs a [`Local`] copy of the secret.
 
@@ -40,7 +41,7 @@ const WRITE_BACK_PATIENCE: Duration = Duration::from_secs(10);
 /// The pause between the steps of a rotation. Within it, every unit has read the database and its own token files again.
 const ROTATION_STEP: Duration = Duration::from_secs(10);
 
-/// So long after a secret was replaced, units that reach the database accept its tokens.
+/// Within this time after the secret is replaced, all units that reach the database accept the new tokens.
 pub(crate) const ACCEPTED_AFTER: Duration = Duration::from_secs(5);
 
 /// Gives access to the named values, such as the secret, that `cluster` has in the database of `--store`.
@@ -80,7 +81,8 @@ pub(crate) fn token_file(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("{name}.token"))
 }
 
-/// Writes the token files. The tokens of each secret are accepted, and those of the first are sent.
+/// Writes the token files. A process that uses these files accepts the tokens of all `secrets`, and sends the tokens of
+/// the first.
 pub(crate) fn write_tokens(folder: &Path, cluster: &ClusterName, secrets: &[&Secret]) -> Result<(), Failure> {
     // Each secret is also accepted without its byte order mark. A unit that starts without the database cannot know
     // whether the stored secret has one.
@@ -112,8 +114,8 @@ pub(crate) enum Local {
 impl Local {
     /// Chooses [`VARIABLE`] if it is set, or else a file in the state folder if `keeps_file`. `folder` is `--state-dir`.
     pub(crate) fn find(keeps_file: bool, folder: Option<PathBuf>, cluster: &ClusterName) -> Result<Self, Failure> {
-        // `typed` only says whether the variable counts as set. The raw value keeps its byte order mark, which the stored
-        // secret may have too.
+        // `typed::variable_os` only decides whether the variable counts as set. The value is read raw, because `typed`
+        // would strip a byte order mark, and the stored secret may have that mark too.
         if typed::variable_os(VARIABLE).is_some()
             && let Some(given) = std::env::var_os(VARIABLE)
         {
@@ -196,7 +198,8 @@ async fn first_secret(values: &ClusterValues, cluster: &ClusterName) -> Result<S
 
     loop {
         let attempt = async {
-            // If the cluster runs, a new secret would give this unit other tokens than everyone else's.
+            // If the secret is missing while the cluster runs, wait for a running unit to write it back. A new secret
+            // would give this unit tokens that the others refuse.
             let is_lost = values.read(VALUE).await?.is_none() && values.has_live_manager().await?;
             if is_lost && lost_since.get_or_insert_with(Instant::now).elapsed() < WRITE_BACK_PATIENCE {
                 return Err(Error::Unavailable(

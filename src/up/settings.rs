@@ -32,8 +32,8 @@ const RECOMMENDED: [(&str, &str); 6] = [
 const DEMOTION_TIME: &str = "30s";
 /// The database sessions that a leading unit keeps beside those of its application.
 const OWN_SESSIONS: u16 = 3;
-/// The least `limits.connections` of the manager. An operator who lowers that key means the public port, and the units
-/// themselves must still reach the manager.
+/// The lower bound of the manager's `limits.connections`. The gateway and the manager share that key. An operator
+/// lowers it to limit the public port, and that must not keep the units from reaching the manager.
 const MIN_MANAGER_CONNECTIONS: u32 = 1024;
 
 /// The private ports, as offsets from `--cluster-port`.
@@ -162,7 +162,8 @@ impl Options {
         Ok(format!("{url}{separator}max_sessions={}", (all - OWN_SESSIONS) / self.copies))
     }
 
-    /// The name of the environment variable that has set the configuration key `key`, if a variable did and not a flag.
+    /// The environment variable from which the configuration key `key` got its value. `None` if the value came from
+    /// elsewhere, such as a flag.
     pub(crate) fn variable_of(&self, key: &str) -> Option<&'static str> {
         let (variable, given) = match key {
             "cluster.name" => ("LEASEHOLD_NAME", self.name.clone()?),
@@ -241,8 +242,9 @@ impl Plan {
         options.check_name()?;
         let mut settings = options.settings(sources, &store, times, folder);
 
-        // Finding the unit's place needs the database, and so the cluster's name, which a first load provides. That load
-        // leaves `demotion_time` out, because this key needs the witnesses, which follow from the place.
+        // The configuration is loaded twice. The first load gives the cluster's name, which is needed to set up access
+        // to the database and then to find the unit's address (`Place`). That load leaves `demotion_time` out: the key
+        // is valid only with witnesses, and those are set only once the place is known.
         let without_witnesses = [("leadership.demotion_time", String::new())];
         let ManagerConfig { cluster, store: managers_store, .. } = settings.load(&without_witnesses)?.config;
         let values = secret::values(&store, &cluster)?;
@@ -294,7 +296,7 @@ impl Plan {
         matches!(&self.manager.config.store, StorageUrl::Postgres(url) if *url == self.store)
     }
 
-    /// The option from which the default of `key` follows, unless it is a constant.
+    /// For `--show`: the option from which `up` derives the default of `key`. `None` if the default is a constant.
     pub(crate) fn origin(&self, key: &str) -> Option<&'static str> {
         Some(match key {
             "store.url" if self.options.store.as_ref().is_none_or(String::is_empty) => "DATABASE_URL",

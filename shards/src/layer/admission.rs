@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 /// The upper bound of [`silence_limit`].
 const MAX_SILENCE: Duration = Duration::from_secs(1);
 
-/// How long a hand-over waits for a caller that sends nothing.
+/// How long a hand-over waits for an HTTP client that has stopped sending.
 pub(super) fn silence_limit(lease: &Lease) -> Duration {
     MAX_SILENCE.min(lease.0.grace / 4)
 }
@@ -44,7 +44,8 @@ impl Admission {
         Self { lease, waiting_since: Mutex::default(), cut: OnceLock::new() }
     }
 
-    /// Checks that the request may go on, which reads the clock. After one failure, every later check fails too.
+    /// Checks that the request may go on, by comparing the lease's deadline with the clock. After one failure, every
+    /// later check fails too.
     pub(super) fn check(&self) -> Result<(), Cut> {
         match self.cut.get() {
             Some(why) => Err(*why),
@@ -76,7 +77,8 @@ impl Admission {
         })
     }
 
-    /// Records whether the service is waiting for the caller to send more. A wait that goes on keeps its start.
+    /// Records whether the service is waiting for the caller to send more. Repeated calls with `true` keep the time of
+    /// the first one.
     pub(super) fn set_waiting_for_upload(&self, is_waiting: bool) {
         let mut since = lock(&self.waiting_since);
         if !is_waiting {
@@ -91,8 +93,8 @@ impl Admission {
         let grace_ends = *self.lease.0.revoked.wait().await;
         let grace = self.lease.0.grace;
         let hand_over_began = grace_ends - grace;
-        // The last quarter of the grace is kept for `on_revoked`. That holds for every handler, because nothing shows
-        // whether one implements that callback.
+        // The last quarter of the grace is kept for `on_revoked`. This applies even to a handler without its own
+        // `on_revoked`, because the layer cannot detect that.
         let latest = grace_ends - grace / 4;
 
         loop {

@@ -16,7 +16,7 @@ pub(super) fn probe() -> Answer {
     answer
 }
 
-/// 421, for a request that a gateway meant for another registration than `id`.
+/// 421, for a request that a gateway addressed to another member. `id` is this process's registration.
 pub(super) fn wrong_member(id: &str) -> Answer {
     let detail = format!("this is member {id}, and the request is meant for another");
     problem::response(StatusCode::MISDIRECTED_REQUEST, "WRONG_MEMBER", &detail, json!({})).map(Into::into)
@@ -29,7 +29,8 @@ pub(super) fn invalid_key(invalid: InvalidValue) -> Answer {
     problem::response(StatusCode::BAD_REQUEST, refusal.reason(), &refusal.to_string(), fields).map(Into::into)
 }
 
-/// 500, in place of a refusal that would falsely promise that nothing has run.
+/// 500, for a request that was refused `shard` after it had already entered a shard. The usual refusal would tell the
+/// caller that nothing has run, which may be false.
 pub(super) fn refused_late(shard: &str) -> Answer {
     failure(&format!("the request had entered a shard when it was refused shard {shard}; a part of it may have run"))
 }

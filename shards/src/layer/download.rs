@@ -1,7 +1,8 @@
 //! The body of the answer to a request whose shard the layer has entered.
 //!
 //! The service may still use the shard's state while it streams the body. So the body keeps the request's entry, and a
-//! hand-over waits for it. To bound that wait, the body is ended early when the shard goes, as its [`Kind`] says.
+//! hand-over waits for it. To bound that wait, the body is ended early when the shard is handed over or lost. Its
+//! [`Kind`] decides how it ends.
 
 use super::ResponseBody;
 use super::admission::Admission;
@@ -17,12 +18,13 @@ use tokio::task::JoinHandle;
 /// What a poll of a body yields: a frame, an error, or `None` at the end.
 type Next = Option<io::Result<Frame<Bytes>>>;
 
-/// How a body ends when its shard goes.
+/// How a body ends when its shard is handed over or lost.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     /// An event stream. It ends cleanly when a hand-over begins, and its client connects again.
     Subscription,
-    /// Any other body. If it is cut, it ends with an error, so that nobody takes a part for the whole.
+    /// Any other body. If it is cut, it ends with an error, so that the client does not mistake a partial body for a
+    /// complete one.
     Result,
 }
 
@@ -33,8 +35,8 @@ pub(super) struct Download {
     admission: Arc<Admission>,
     kind: Kind,
     is_complete: bool,
-    /// The task that drops `open` when the body is due to end. `poll_frame` alone could not, because a server does not
-    /// poll a body whose caller reads nothing.
+    /// The task that drops `open` when the body is due to end. `poll_frame` cannot be relied on for that, because a
+    /// server does not poll a body whose caller reads nothing.
     timer: JoinHandle<()>,
 }
 

@@ -1,7 +1,8 @@
 //! Serves one request whose shard the layer has entered.
 //!
-//! The service's future, the request's body and the answer's body must all stop when the shard goes. This module ties
-//! them to one [`Admission`], and passes the entry on to whatever outlives the answer's head: a body or a WebSocket.
+//! The service's future, the request's body and the answer's body must all stop when the shard is handed over or lost.
+//! This module ties them to one [`Admission`]. A streamed body or a WebSocket goes on after the answer's headers are
+//! sent, so it takes over the request's entry.
 
 use super::admission::Admission;
 use super::download::{Download, Kind};
@@ -40,8 +41,8 @@ where
 
     let status = answer.status();
     if let Err(why) = admission.check() {
-        // The request was cut, so it must not report success. An error may pass: it acknowledges nothing, and may
-        // say more, such as that storage refused the write.
+        // The request was cut, so it must not report success. An error response is passed on: it acknowledges no write,
+        // and may be more specific than `OUTCOME_UNKNOWN`, for example if storage refused the write.
         let is_error = status.is_client_error() || status.is_server_error();
         return Ok(if is_error { answer } else { answers::unknown(why) });
     }

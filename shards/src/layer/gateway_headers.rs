@@ -6,7 +6,8 @@ use leasehold_model::InvalidValue;
 use leasehold_rpc::middleware::{ADDED, EXPECT, MEMBER};
 use leasehold_rpc::request_key::EncodedKey;
 
-/// Marks a request from a gateway. It stays in the extensions, for a nested layer.
+/// Marks a request from a gateway. The mark is kept in the request's extensions, so that a nested layer can still find
+/// it after the headers are removed.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Forwarded {
     /// Whether the request's body is held back until this process answers `100 Continue`.
@@ -26,8 +27,8 @@ pub(super) fn take(head: &mut Parts) -> Option<Forwarded> {
     head.extensions.get().copied()
 }
 
-/// Returns `key`, unless the gateway has routed the request by a different one (F9). A check in front of the service
-/// may have approved only that other key.
+/// Returns `key`, unless the gateway has routed the request by a different one (F9). An access check in front of the
+/// service may have approved only the gateway's key, so the service must not act on another.
 pub(super) fn check_routed_by(key: String, head: &Parts) -> Result<String, InvalidValue> {
     const ACCEPTED: &str = "the key that the service reads; check the gateway's route.key and route.trust_key_header";
     match EncodedKey::in_header(&head.headers).map(EncodedKey::decode).transpose()? {

@@ -5,7 +5,7 @@
 //! 1. `serve` refuses a request that a gateway meant for another process, and answers probes.
 //! 2. `enter` reads the request's key, enters that key's shard, and calls the service.
 //! 3. `check_refusal` checks the answer. A *refusal* ([`NotMine`]) promises that nothing has run, so callers repeat the
-//!    request. It must not get out if the request has entered a shard.
+//!    request. If the request has already entered a shard, that promise may be false, so the caller gets a 500 instead.
 
 mod admission;
 mod answers;
@@ -39,8 +39,9 @@ use std::time::Duration;
 use tower::{BoxError, Layer, Service, ServiceExt};
 
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
-/// The longest wait for a shard if the request came from a gateway, which retries by itself. The gateway must hear a
-/// refusal before its deadline, and while it still holds back a long body.
+/// The longest wait for a shard if the request came from a gateway, which retries by itself. The refusal must reach the
+/// gateway before the request's deadline. It must also arrive before the gateway starts to send a long body, because
+/// after that the body cannot be sent elsewhere.
 const MAX_GATEWAY_PATIENCE: Duration = Duration::from_millis(500);
 
 type Answer = Response<ResponseBody>;
@@ -75,14 +76,15 @@ impl<H: Handler> ShardLayer<H> {
         Self { shards, keys: Vec::new(), patience: DEFAULT_PATIENCE }
     }
 
-    /// Adds a place that holds the key, written and decoded as the gateway's `route.key`: `path:/rooms/{key}`,
-    /// `header:Leasehold-Key`, `query:room` or `cookie:sid`.
+    /// Adds a place in the request from which the key is read. `source` has the same syntax as the gateway's
+    /// `route.key`, and the key is decoded in the same way: `path:/rooms/{key}`, `header:Leasehold-Key`, `query:room`
+    /// or `cookie:sid`.
     ///
     /// The first place that has a value gives the key, and an empty value does not count. A request without a key
     /// enters no shard.
     /// A malformed key gets 400, as does a request that a gateway has routed by another key.
     ///
-    /// Inside a nested router the layer sees the path without the prefix, so leave that out of the pattern there.
+    /// Inside a nested router the layer sees the path without the prefix, so leave the prefix out of the pattern.
     ///
     /// # Errors
     /// `source` has none of these forms.
@@ -142,8 +144,8 @@ impl<H: Handler> ShardLayer<H> {
         let (mut head, body) = request.into_parts();
         let forwarded = gateway_headers::take(&mut head);
 
-        // A request without a key may call `new_key`, which fails if this process serves no shard. Refuse a long upload
-        // for that now: a gateway can send its body elsewhere only before it is read.
+        // A request without a key may call `new_key`, which fails if this process serves no shard. If the request is a
+        // long upload, refuse it now instead: a gateway can send the body elsewhere only if none of it has been read.
         let host = &self.shards.host;
         let is_keyless_upload = forwarded.is_some_and(|it| it.expects) && !head.headers.contains_key(KEY);
         if is_keyless_upload && host.entries().next().is_none() {
@@ -177,8 +179,8 @@ impl<H: Handler> ShardLayer<H> {
         }
     }
 
-    /// Replaces a refusal by a 500 if the request has entered a shard (F1). A refusal is known by its status and
-    /// header, so it does not matter which code has built it.
+    /// Replaces a refusal by a 500 if the request has entered a shard (F1). A refusal is recognized by its status and
+    /// its shard header, so it does not matter which code has built it.
     fn check_refusal(&self, scope: &Scope, began: Began, answer: Answer) -> Answer {
         if !matches!(answer.status(), StatusCode::MISDIRECTED_REQUEST | StatusCode::SERVICE_UNAVAILABLE) {
             return answer;
@@ -186,8 +188,9 @@ impl<H: Handler> ShardLayer<H> {
         let Some(shard) = answer.headers().get(SHARD) else { return answer };
         let shard = String::from_utf8_lossy(shard.as_bytes());
 
-        // A refusal that was not made in this scope may come from a task that works for all requests. No scope records
-        // what such a task enters.
+        // If this request's scope has recorded no refusal, the refusal may come from a task that all requests share. No
+        // scope records which shards such a task enters. So assume that it has entered one for this request if any such
+        // task has both entered and been refused since the request began.
         let may_have_entered = !scope.was_refused() && self.shards.host.member.strays.entered_and_refused_since(began);
         if scope.has_entered() || may_have_entered {
             tracing::error!(
@@ -196,8 +199,8 @@ impl<H: Handler> ShardLayer<H> {
             );
             answers::refused_late(&shard)
         } else if shard.parse().is_ok_and(|shard| scope.has_new_key(ShardId(shard))) {
-            // The shard of a key that this request has invented has moved. A repeated request invents another key, so
-            // the refusal names no shard.
+            // This request made a key with `new_key`, and the key's shard has moved away since. A retry will make
+            // another key, so there is no point in redirecting it to that shard's owner. Answer without naming a shard.
             NotMine::no_shard(&self.shards.host.member).into()
         } else {
             answer

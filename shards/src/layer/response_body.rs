@@ -25,7 +25,7 @@ impl ResponseBody {
         Self { body: body.map_err(io::Error::other).boxed_unsync(), scope: None }
     }
 
-    /// Makes the code that produces the body a part of its request.
+    /// Polls the body in `scope`, so that shards entered while it streams count as entered by its request.
     pub(super) fn within(self, scope: Arc<Scope>) -> Self {
         Self { scope: Some(scope), ..self }
     }

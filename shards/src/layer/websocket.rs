@@ -1,4 +1,4 @@
-//! Closes a WebSocket with code 1012 when its shard goes, whichever library serves it.
+//! Closes a WebSocket with code 1012 when its shard is handed over or lost, whichever library serves the WebSocket.
 //!
 //! The layer cannot ask an unknown library to send a close frame. So it gives the service a pipe in memory to upgrade,
 //! in place of the caller's connection. A [`Relay`] copies between the two, and can insert the close frame between two
@@ -49,7 +49,8 @@ impl Relay {
         Some(Self { caller, service })
     }
 
-    /// Copies until either side closes or the shard goes. The request lasts until then.
+    /// Starts a task that copies in both directions, until either side closes or the shard is handed over or lost. The
+    /// task keeps the request's entry and scope.
     pub(super) fn spawn<S: Send + Sync + 'static>(self, entry: Arc<Entry<S>>) {
         tokio::spawn(CURRENT.scope(Scope::current(&Weak::new()), self.run(entry)));
     }
@@ -77,7 +78,8 @@ impl Relay {
             join(sending, async { ended(receive(from_caller, to_service, &lease).await) }).await;
         };
 
-        // Once the shard goes or one direction has ended, the rest gets only a short time to close in order.
+        // Once the lease is ending or one direction has closed, whatever is still open gets only a short time to close
+        // cleanly.
         let overdue = async {
             tokio::select! {
                 () = lease.ending() => {}
@@ -93,7 +95,8 @@ impl Relay {
     }
 }
 
-/// Passes on the service's frames, and a close frame when the shard goes. Returns when the service has closed its end.
+/// Passes on the service's frames, and adds a close frame when the shard is handed over or lost. Returns when the
+/// service has closed its end.
 async fn send(
     mut service: impl AsyncRead + Unpin,
     mut caller: impl AsyncWrite + Unpin,
@@ -156,8 +159,8 @@ async fn receive(
     }
 }
 
-/// Makes a pipe, with the service's end as an `OnUpgrade`. Only hyper can make one of those, so this takes a hyper
-/// client through an upgrade in memory.
+/// Makes a pipe, with the service's end as an `OnUpgrade`. Only hyper can construct an `OnUpgrade`, so this runs an
+/// HTTP upgrade handshake with a hyper client over the pipe.
 async fn upgraded_pipe() -> io::Result<(OnUpgrade, DuplexStream)> {
     let (mut ours, theirs) = duplex(BUFFER_BYTES);
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(theirs));

@@ -29,7 +29,7 @@ pub(super) struct List {
 /// executor for a page.
 ///
 /// # Errors
-/// Who could not be asked, and why.
+/// The executor or shard for which the request has failed, and the error.
 pub(super) async fn list<Ask>(
     routes: &RoutingTable,
     wanted: &ShardsQuery,
@@ -69,7 +69,8 @@ where
     Ok(List { agents: agents.collect(), more })
 }
 
-/// Asks one executor for the agents of `left`, page by page. Returns them, and whether there may be more.
+/// Asks one executor for agents, page by page. `left` is the part of the query that is not answered yet. Returns the
+/// agents, and whether there may be more.
 async fn pages(
     mut left: ShardsQuery,
     ask: impl AsyncFn(ShardsQuery) -> Result<ShardsPage, CallError>,

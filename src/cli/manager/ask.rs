@@ -55,7 +55,8 @@ impl Change {
         }
 
         let asked = self.ask.find(options).await?;
-        // A change must not reach another cluster. If no status comes, the change itself will report why.
+        // Check first that the managers belong to the named cluster, so that the change does not hit another one. If
+        // the status call fails, go on: the call that makes the change will report the error.
         if asked.cluster.is_some()
             && let Ok(status) = asked.answer(asked.manager().status(Detail::Brief)).await
         {
@@ -80,7 +81,7 @@ pub(crate) struct Asked {
     _tokens: Option<Arc<TempDir>>,
 }
 
-/// The placeholder address for a cluster in which no unit runs. It is never dialled.
+/// The placeholder address for a cluster in which no unit (`shard-manager up`) runs. It is never dialled.
 const NO_UNIT: &str = "no-unit.invalid:1";
 
 impl Ask {
@@ -152,7 +153,8 @@ impl Asked {
         crate::up::secret::values(store, self.cluster.as_ref()?).ok()
     }
 
-    /// Why the managers cannot use the database of `--store`, if that is PostgreSQL and shows a reason.
+    /// Asks the database of `--store` why the managers might be unable to use it. `None` if it is not PostgreSQL, or if
+    /// no reason is found.
     async fn diagnose(&self) -> Option<String> {
         self.values()?.diagnose().await
     }
@@ -177,8 +179,9 @@ impl Asked {
             Err(error) => error,
         };
 
-        // With several managers, the error is only the last one's, so any of the others may be a wrong port. With one
-        // manager, only an unknown outcome that comes before the timeout points to a wrong port.
+        // Decide whether to check the addresses for a wrong port. With several managers, the error comes from the last
+        // one tried, so any of the others may have a wrong port. With one manager, only an unknown outcome before the
+        // timeout suggests it: something has answered, but not as a manager would.
         let may_be_wrong_port = match &error {
             CallError::Refused(_) => false,
             CallError::Unknown(_) => self.managers.len() > 1 || began.elapsed() < self.timeout,

@@ -1,4 +1,5 @@
-//! Finds the managers and the secret of a cluster of units, given only the database and the name that `up` was given.
+//! Finds the managers and the secret of a cluster of *units*, which are `shard-manager up` processes. It needs only the
+//! database and the name that `up` was given.
 //!
 //! `shard-manager tokens` is here too, because it prints and replaces that secret.
 
@@ -64,7 +65,7 @@ fn default_name() -> ClusterName {
 
 impl ClusterArgs {
     /// Looks the cluster up in the database, unless that is SQLite. If the database does not answer, it falls back on
-    /// the variables of a unit with `--peers`.
+    /// the environment variables that configure a unit with `--peers`.
     pub(super) async fn find(self) -> Result<Cluster, Failure> {
         let store = database_url::of_command(self.store.clone(), self.name.is_some())?;
         let known = Cluster { store, name: self.name.clone(), ..Cluster::default() };
@@ -103,7 +104,8 @@ impl ClusterArgs {
     }
 }
 
-/// The managers and the secret as a unit with `--peers` has them, if this process has its variables.
+/// Finds the managers and the secret without the database, as a unit with `--peers` does: from the environment and the
+/// state folder. `None` if no secret is found there.
 fn of_unit(name: &ClusterName, known: Cluster) -> Result<Option<Cluster>, Failure> {
     let port = variable("LEASEHOLD_CLUSTER_PORT").and_then(|port| port.parse().ok()).unwrap_or(Options::CLUSTER_PORT);
     let peers = Vec::from_iter(variable("LEASEHOLD_PEERS").unwrap_or_default().split(',').map(str::to_owned));

@@ -1,7 +1,8 @@
 //! `shard-manager drain` and `undrain`.
 //!
-//! A drain applies either to an executor's name, or with `--until-exit` to one *life* of it: one registration, which
-//! has its own id. With `--wait`, the command polls the status until others serve the shards.
+//! A drain normally applies to an executor's name, and so outlasts a restart. With `--until-exit` it applies only to
+//! the executor's current *life*: one registration, which has its own id. With `--wait`, the command polls the status
+//! until others serve the shards.
 
 use super::Asked;
 use crate::cli::{Exit, Failure, show};
@@ -15,9 +16,10 @@ use std::future::ready;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The pause between two questions to the manager.
+/// The pause between two polls of the manager's status.
 const POLL_PAUSE: Duration = Duration::from_millis(200);
-/// How many executors' reasons for taking no shards are quoted when a drain is held up.
+/// If a drain is held up, the message says why other executors do not take the shards. It quotes at most this many of
+/// them.
 const QUOTED: usize = 4;
 /// The variable from which a stop hook learns the name of its executor.
 const OWN_NAME: &str = "LEASEHOLD__EXECUTOR__NAME";
@@ -118,9 +120,9 @@ impl Drain<'_> {
         }
     }
 
-    /// Requests the drain, and waits until the executor holds no shard and all but parked and bad shards are served.
-    /// It keeps trying while no manager answers. The exit code is 75 when `within` has passed, and 1 if waiting cannot
-    /// help.
+    /// Requests the drain, and waits until the executor holds no shard and the cluster's shards are served. It does not
+    /// wait for shards that are parked, or that fail to load everywhere. It keeps trying while no manager answers. The
+    /// exit code is 75 when `within` has passed, and 1 if waiting cannot help.
     async fn wait(&mut self, within: Duration) -> Result<(), Failure> {
         let began = Instant::now();
         // The first attempt is not cut short, so even the shortest wait starts the drain.
@@ -140,8 +142,8 @@ impl Drain<'_> {
         Ok(())
     }
 
-    /// Requests the drain unless it is accepted already, and says what it still waits for. That may be a manager's
-    /// answer.
+    /// Requests the drain unless it is accepted already. Returns what the drain still waits for, or `None` if it is
+    /// complete. If no manager answers, that error's text is returned as the thing waited for.
     async fn poll(&mut self) -> Result<Option<String>, Failure> {
         let remaining = async {
             if !self.accepted {

@@ -95,10 +95,11 @@ pub(super) struct Fields {
 }
 
 impl Fields {
-    /// Fields that are not given keep their `stored` values. A burst that was the default follows the rate.
+    /// Applies these fields on top of the `stored` definition. Fields that are not given keep their stored values. The
+    /// exception is a burst that equals the old rate's default: it becomes the default for the new rate.
     fn over(self, stored: Option<Definition>) -> Result<Definition, InvalidValue> {
-        // The fields of a stored quota of another kind are not merged in. The manager refuses that change, and says
-        // why.
+        // If the command would change the quota's kind, such as from a rate to a capacity, ignore the stored fields.
+        // The manager then refuses the change, and explains why.
         let same_kind = |stored: &Definition| match stored.limit {
             Limit::Rate { .. } => self.concurrency.or(self.capacity).is_none(),
             Limit::Concurrency { .. } => self.rate.is_none() && self.capacity.is_none(),

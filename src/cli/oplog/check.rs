@@ -14,7 +14,8 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// How many of the oplogs that changed whenever they were read are named.
+/// An oplog that changes during every attempt to read it cannot be checked. The verdict names at most this many such
+/// oplogs.
 const NAMED: usize = 5;
 
 /// Arguments of `oplog check`.
@@ -42,7 +43,7 @@ struct Shown<'a> {
     /// The number of all findings. `findings` has the first hundred.
     found: u64,
     findings: Vec<ShownFinding<'a>>,
-    /// The oplogs that could not be checked, because they changed whenever they were read.
+    /// The oplogs that could not be checked, because they changed during every attempt to read them.
     unsettled: &'a [String],
     /// The first hundred oplogs whose archive in blob storage could not be read, each with the reason.
     unread: BTreeMap<&'a str, &'a str>,

@@ -201,7 +201,8 @@ fn judge(status: &ClusterStatus, config: &ExecutorConfig, named: &str) -> Result
         return refuse(Exit::Failed, why);
     }
 
-    // This manager may not know of leases from before it led, which another store may have recorded.
+    // Leases granted before this manager took over may be recorded in another store, and so be unknown to it. They have
+    // certainly lapsed only once it has led for a whole lease.
     let led = Duration::from_millis(status.leading_ms);
     let lease = config.lease.times.ttl().as_duration();
     if led < lease {

@@ -40,7 +40,7 @@ pub(super) async fn run(args: DumpArgs, opened: &Opened) -> Result<Exit, Failure
     }
 
     let mut left = limit.unwrap_or(u64::MAX);
-    // All parts must be of one life of the oplog. Another life means that it was deleted and begun again.
+    // An oplog that is deleted and created again gets a new `life`. All parts of the dump must have the same one.
     let mut life = None;
     let mut reader = opened.layers().read(agent.as_str(), EntryIndex(from), Depth::Bodies);
     let mut exit = Exit::Fine;
@@ -73,7 +73,7 @@ pub(super) async fn run(args: DumpArgs, opened: &Opened) -> Result<Exit, Failure
     Ok(exit)
 }
 
-/// The entries of `part` in order, the archived ones first, with the damage in the place of any that cannot be read.
+/// The entries of `part` in order, the archived ones first. An entry that cannot be read yields a `Damage` instead.
 fn lines(part: Part) -> impl Iterator<Item = Result<Read, Damage>> {
     let archived = part.chunks.into_iter().flat_map(|chunk| match chunk {
         Ok(ChunkPart { entries: Ok(entries), .. }) => entries.into_iter().map(Ok).collect(),

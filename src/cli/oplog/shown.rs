@@ -6,7 +6,7 @@ use serde::Serialize;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// How often a line is written where there is no bar.
+/// How often a line of progress is written if there is no progress bar.
 const PACE: Duration = Duration::from_secs(2);
 
 /// Shows progress: as a bar on a terminal, and elsewhere as a line now and then.

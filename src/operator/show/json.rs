@@ -103,7 +103,7 @@ fn task(row: &Sent) -> WithValue<'_> {
     with_value(fields, Some(&row.args), row.bytes)
 }
 
-/// Describes timers, messages or tasks. `rows` has their number, and the first of them.
+/// Describes timers, messages or tasks. `rows` has their total count, and the first few rows.
 fn sent(rows: &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> Listed<'_> {
     let (count, first) = rows;
     Listed { fields: json!({ "count": count }), items: first.iter().map(item).collect() }

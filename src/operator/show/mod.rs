@@ -30,12 +30,14 @@ pub struct Shown<'a> {
 pub struct Live {
     pub shard: ShardExplanation,
     pub problems: Vec<ProblemStatus>,
-    /// The turn that runs now, if any, or why the owner has not answered.
+    /// The object's running *turn* (one method call or other exclusive access), if it has one. The error says why the
+    /// owner has not answered.
     pub turn: Result<Option<RunningTurn>, String>,
 }
 
 impl<'a> Shown<'a> {
-    /// Reads the database. With `https`, it also asks the managers and the owner.
+    /// Reads the object from the database. If `https` is `Some`, it also asks the managers and the owner, and uses
+    /// those settings to reach the owner.
     pub async fn read(
         namespace: &'a Namespace,
         id: &'a ObjectId,

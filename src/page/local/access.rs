@@ -22,7 +22,8 @@ fn is_loopback(host: &str) -> bool {
     host.parse::<Authority>().is_ok_and(|it| ["127.0.0.1", "localhost", "[::1]"].contains(&it.host()))
 }
 
-/// Refuses a foreign name that resolves to loopback, and a request that another site has made.
+/// Refuses a request whose `Host` is not a loopback name, which guards against DNS rebinding. Also refuses a request
+/// whose `Origin` is another site.
 pub(super) async fn check_site(request: Request, next: Next) -> Result<Response, Error> {
     let headers = request.headers();
     let host = headers.get(header::HOST).and_then(|it| it.to_str().ok()).filter(|it| is_loopback(it));

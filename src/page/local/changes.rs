@@ -75,7 +75,7 @@ async fn apply(local: &Local, change: &Change) -> Result<Changed, Failure> {
         Err(Failure { exit: Exit::TryAgain, message }) => ("unknown", message),
         Ok(Changed { text: why, .. }) | Err(Failure { message: why, .. }) => ("refused", why),
     };
-    // This is logged as a warning, because commands log nothing lower by default.
+    // This is logged as a warning, because by default commands log only warnings and errors.
     tracing::warn!(target: "leasehold::audit", ?change, outcome, detail, user = user(), "change requested on the page");
     ended
 }

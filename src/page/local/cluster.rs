@@ -60,8 +60,8 @@ async fn pass_on(local: &Local, request: Request, within: Duration) -> Result<Re
     Ok(answer.map(forward::cut_when_silent))
 }
 
-/// Finds the leader's HTTP address. Its port is guessed only if the gRPC port is the default one, because whoever
-/// listens there gets the join token.
+/// Finds the leader's HTTP address. If the database does not have the port, the default HTTP port is assumed, but only
+/// if the leader's gRPC port is the default too. A wrong guess would send the join token to an unrelated process.
 async fn find_page(ask: &Asked) -> Result<Address, Failure> {
     let managers = ask.manager();
     let values = ask.values();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout};
 
-/// Counts stop here. `assets/format.js` shows that as "over 100,000".
+/// Queries stop counting rows at this number. `assets/format.js` shows it as "over 100,000".
 const MAX_COUNTED: u64 = 100_001;
 /// For how long managers and tokens are used before they are looked up again.
 const FOUND_FOR: Duration = Duration::from_secs(5);
@@ -24,7 +24,8 @@ struct Found {
 }
 
 pub(super) struct Connections {
-    /// What was found at the start. The database never changes, so reading it waits for no new search.
+    /// The result of the search at the start. The database's URL never changes, so reads of the database use this
+    /// result and need not wait for a new search.
     pub first: Asked,
     /// How to find the managers again. `None` under `dev`, where they do not change.
     search: Option<(Ask, ConfigOptions)>,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The least time between two questions to the executors, however many people look.
+/// The least time between two polls of the executors, however many viewers the page has.
 const PAUSE: Duration = Duration::from_millis(1500);
 /// The figures cover at most this time.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ pub(super) struct Samples {
     intervals: VecDeque<Interval>,
 }
 
-/// The time between two questions to the executors.
+/// The time between two polls of the executors.
 struct Interval {
     began: Instant,
     length: Duration,

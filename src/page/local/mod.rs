@@ -140,7 +140,8 @@ async fn root(local: Shared, request: Request) -> Response {
         .into_response()
 }
 
-/// Limits a request to three times `--timeout`. Each of its queries has `--timeout` by itself.
+/// Limits a request to three times `--timeout`. A request may make several queries, and each of them is limited to
+/// `--timeout`.
 async fn in_time(local: Shared, request: Request, next: Next) -> Result<Response, Error> {
     let within = local.connections.first.timeout.saturating_mul(3);
     let late = |_| Error(StatusCode::GATEWAY_TIMEOUT, format!("no answer within {within:?}"));

@@ -1,8 +1,9 @@
 //! Keeps a unit out of service while the network cuts it off from the other units.
 //!
-//! Any unit may get a request for any key, and must forward it to the key's owner. A unit can have the database and still
-//! be unable to reach the others: the network has split, or it is a laptop that was started with production's URL. If such
-//! a unit led or held shards, requests would fail. So every unit does the following, and decides only for itself:
+//! Any unit may get a request for any key, and must forward it to the key's owner. A unit can reach the database and
+//! still be unable to reach the other units. The network may have split, or the unit may run on a laptop that was given
+//! production's database URL. If such a unit led or held shards, requests would fail. So every unit does the following,
+//! and decides only for itself:
 //!
 //! 1. It *probes* the ports of the other units' managers and applications ([`probes`]). The way to one port is a *link*,
 //!    which counts as broken when its probes have failed for a while.
@@ -14,9 +15,9 @@
 //! The result is the unit's [`Verdict`]. A unit that steps aside fails its health check, its application gives up its
 //! shards, and its manager stays out of the election. The verdict's part for the manager is the [`Mandate`].
 //!
-//! The probe of a manager and its answer are both a [`Greeting`], which says when the serving group last had the database.
-//! So a unit without the database can tell whether it alone has lost it, and must step aside. In an outage that hits all
-//! units, the last verdict stands.
+//! The probe of a manager and its answer are both a [`Greeting`], which says when the serving group last reached the
+//! database. So a unit that cannot reach the database learns whether the others still can. If they can, it steps aside.
+//! If the outage hits all units, each keeps its last verdict.
 //!
 //! The decisions are made by the *core*, [`leasehold_model::contact::Contact`]. This module does its I/O, in one task for
 //! probes and one for rounds, so that neither waits for the other. A wrong verdict costs time and never correctness,
@@ -234,7 +235,8 @@ impl Greeter for Shared {
 }
 
 impl HostingUnit for Shared {
-    /// Adds the units' broken links to `status`. They block no restart, because a stray laptop must not halt a rollout.
+    /// Adds the units' broken links to `status`. They do not affect whether `status` allows a restart. Otherwise a unit
+    /// that somebody started on a laptop by mistake could halt a rollout.
     fn add_to(&self, status: &mut ClusterStatus) {
         if !self.has_witnesses {
             status.notes.push(NO_PEERS.to_owned());
@@ -244,7 +246,8 @@ impl HostingUnit for Shared {
         let mut problems = self.with_core(|core, now| core.problems(now));
         problems.retain(|problem| !status.troubles.iter().any(|trouble| trouble.contains(problem)));
 
-        // Troubles change the exit code of `status`, and notes do not. `--ignore-broken-links` keeps the exit code of 0.1.4.
+        // Troubles change the exit code of `status`, and notes do not. With `--ignore-broken-links`, broken links are
+        // only notes, so the exit code is the same as in version 0.1.4.
         let list = if self.ignores_links { &mut status.notes } else { &mut status.troubles };
         list.extend(problems.into_iter().take(MAX_PROBLEMS));
     }

@@ -1,4 +1,5 @@
-//! Finds out which ports of the units this unit can reach. The core says which probes are due, and gets their outcomes.
+//! Finds out which ports of the units this unit can reach. The *core*, `leasehold_model::contact::Contact`, decides
+//! which probes are due. This module runs them, and reports their outcomes to it.
 //!
 //! Each probe opens a new connection, because a new firewall rule may spare the connections that are already open.
 
@@ -57,14 +58,16 @@ async fn run_probe(shared: &Shared, dialers: &Dialers, probe: Probe) {
         // A copy of the application only has to accept the connection.
         outcome_of(open_http1(&dialers.copies, &probe.address)).await
     } else if probe.is_older {
-        // A manager of 0.1.4 knows no greetings, but it answers an empty poll of its witness.
+        // A manager of version 0.1.4 does not understand greetings. Send it an empty witness poll instead, which it
+        // does answer.
         let poll = Poll::empty(probe.address.clone(), Ttl::from_duration(ROUND).expect("it is within the range"));
         outcome_of(WitnessClient::new(dialers.managers.clone()).poll(poll)).await
     } else {
         greet(shared, &dialers.managers, &probe).await
     };
 
-    // Only a failure to connect counts against a link. `Slow` neither proves the link nor breaks it.
+    // `Slow` means that the connection was made, but no usable answer came. It keeps a working link working. On any
+    // other link it counts as a failure, so 15 s of `Slow` break a link that was never proven.
     let outcome = match answer {
         Ok(outcome) => outcome,
         // A refused token still proves the link. Tokens differ for a moment while the cluster's secret is replaced.

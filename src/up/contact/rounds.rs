@@ -15,11 +15,12 @@ use tokio::time::{Instant, sleep};
 
 /// The pause after a failed round, while the unit is still starting.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// After so many rounds in a row have failed for the table alone, the unit goes on without the table.
+/// A round can fail although the database works, for example if the role may not use the table. After this many such
+/// failures in a row, the unit goes on without the table.
 const MAX_TABLE_FAILURES: u32 = 3;
 /// The pause between rounds of a unit that has given up on the table without ever having read it.
 const UNUSABLE_PAUSE: Duration = Duration::from_secs(30);
-/// The pause between urgent rounds grows by one [`STEP`] after each so many of them.
+/// Each time that this many urgent rounds have run in a row, the pause between them grows by one [`STEP`].
 const ROUNDS_PER_STEP: u32 = 10;
 
 /// Runs rounds until the task is aborted.
@@ -104,8 +105,8 @@ impl Rounds {
             core.is_starting()
         });
 
-        // The table is at fault if the database answers another read. A starting unit whose managers have another store
-        // does not ask, because it can start without this database.
+        // The table is at fault if the database answers another read. Skip that read if the unit is starting and the
+        // managers use another store. Such a unit can start without this database, so any failure counts.
         let can_start_without_database = is_starting && self.managers_have_other_store;
         if can_start_without_database || self.shared.values.read(secret::VALUE).await.is_ok() {
             self.table_failures = self.table_failures.saturating_add(1);

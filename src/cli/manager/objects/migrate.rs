@@ -1,7 +1,8 @@
 //! `shard-manager objects migrate`: brings every stored object of a kind up to date.
 //!
 //! The command reads the keys from the database, page by page. It asks each object's owner to run the kind's `migrate`
-//! in a turn, and to store the result. After each page, [`RolloutCheck`] makes sure that all owners run the same code.
+//! on the object's state, and to store the result. After each page, [`RolloutCheck`] makes sure that all owners run the
+//! same code.
 
 use super::rollout::RolloutCheck;
 use super::{NamespaceArgs, tell};
@@ -26,7 +27,7 @@ use tokio::time::sleep;
 const PAGE: u32 = 256;
 /// The pauses before a busy or absent owner is asked again.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
-/// After this many objects in a row without an answer, the command takes the cluster to be down, and stops.
+/// After this many objects in a row without an answer, the command assumes that the cluster is down, and stops.
 const MAX_UNANSWERED: u32 = 16;
 /// The most failures in the report. Standard error has them all.
 const MAX_LISTED: usize = 1000;
@@ -166,8 +167,8 @@ impl Migration {
         loop {
             let selection = Selection { prefix: "", after: &after, limit: PAGE };
             let page = inspector.bare_keys(name, &self.kind, selection).await.map_err(unread)?;
-            // A kind without objects may be misspelt. Asking an owner to migrate any key shows that, and creates
-            // nothing.
+            // If the kind has no objects, its name may be misspelt. To find out, ask an owner to migrate an arbitrary
+            // key. That fails if the kind is unknown, and creates no object otherwise.
             if page.is_empty()
                 && after.is_empty()
                 && let unknown @ Err(Error::UnknownMethod(_)) = self.visit("any").await
@@ -202,7 +203,8 @@ impl Migration {
             report.borrow_mut().after = resume_after;
         }
         if finds_other_code? {
-            // Earlier pages may have met only the older code.
+            // Earlier pages may have passed the check only because all owners still ran the older code. So a later run
+            // must start from the beginning.
             report.borrow_mut().after = None;
             let why = "the executors run different code, so some objects may not be migrated; \
                  let the rollout finish, and run the command again from the start";
@@ -211,8 +213,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Has the owner migrate one object. An unknown outcome is not retried, because this state may have crashed its
-    /// owner.
+    /// Has the owner migrate one object. An unknown outcome is not retried, because migrating this object may be what
+    /// crashed its owner.
     async fn visit(&self, key: &str) -> Result<bool, Error> {
         let object = ObjectId { kind: self.kind.as_str().into(), key: key.into() };
         let ask = || self.owners.operate(object.clone(), Operation::Migrate, self.namespace.ask.timeout);

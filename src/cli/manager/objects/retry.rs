@@ -1,4 +1,5 @@
-//! `shard-manager objects retry`: runs stopped, held or failing work again.
+//! `shard-manager objects retry`: runs stopped, held or failing work again. Work is *held* while a circuit breaker
+//! postpones it, because its code keeps crashing processes.
 
 use super::apply;
 use crate::cli::config::ConfigOptions;

@@ -1,7 +1,8 @@
-//! Notices that `objects migrate` runs during a rollout.
+//! Detects that `objects migrate` is running during a rollout, while executors have different code.
 //!
-//! An owner with older code finds nothing to change, and no process knows which code is newer. So every owner gets the stored
-//! states, and says which ones its own `migrate` would change.
+//! An owner with the older code would report its objects as unchanged, although they still need the new migration. No
+//! process knows which code is newer. So the stored states are sent to every owner, and each reports which of them its
+//! own `migrate` would change. Different answers reveal different code.
 
 use crate::cli::{Exit, Failure};
 use crate::operator::change::MAX_REASON;
@@ -71,8 +72,9 @@ impl<'a> RolloutCheck<'a> {
 
     /// Whether the owners disagree about which of `states` they would change.
     ///
-    /// If all would change a state, that alone shows no rollout, because a turn may have stored it after its migration.
-    /// It does show one if an owner has left since the check began.
+    /// If all owners would change a state, that alone does not prove a rollout: the application may have written that
+    /// state after it was migrated. But if an owner has also left since the check began, it may have run older code, so
+    /// this returns `true`.
     async fn owners_differ(&self, table: &RoutingTable, states: Vec<String>) -> Result<bool, Failure> {
         let answers = self.client.would_migrate(table, self.kind, states.into(), self.namespace.ask.timeout).await;
         let answers = BTreeSet::from_iter(answers.map_err(|error| {

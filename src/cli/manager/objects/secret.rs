@@ -1,4 +1,4 @@
-//! `shard-manager objects secret`: prints, makes or replaces the secret of calls.
+//! `shard-manager objects secret`: prints, makes or replaces the secret that authenticates calls to objects' methods.
 
 use super::tell;
 use crate::cli::{Exit, Failure, say};
@@ -48,9 +48,11 @@ pub(super) async fn run(args: SecretArgs) -> Result<(), Failure> {
     say(&secret)
 }
 
-/// The namespace for a command that names none. If any service uses the database, it is one that a service uses.
+/// Chooses the namespace if the command names none. It prefers the default namespace if a service uses that, and then
+/// the only namespace in use. A database that no service uses yet gets the default.
 async fn choose_namespace(url: &str, replaces: bool) -> Result<String, Failure> {
-    // A script may ask before the service first starts. An inspector cannot open a database that does not exist yet.
+    // A script may run this command before the service has ever started. Connect as the service would, which sets the
+    // database up, because an inspector cannot open one that does not exist yet.
     let mut settings = Settings::new(url.to_owned());
     settings.connect_timeout = PATIENCE;
     settings.connect().await.map_err(unusable)?;
@@ -63,7 +65,7 @@ async fn choose_namespace(url: &str, replaces: bool) -> Result<String, Failure> 
     let used = inspector.namespaces().await.map_err(unread)?;
     match &used[..] {
         [] => Ok(DEFAULT_NAMESPACE.to_owned()),
-        // A new secret locks workers out, so it is never made on a guess.
+        // Replacing the secret locks out the workers that have the old one, so `--replace` does not guess here.
         [only] if !replaces => {
             tell(&format!("using the namespace {only:?}, the only one in the database"));
             Ok(only.clone())

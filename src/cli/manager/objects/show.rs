@@ -11,7 +11,7 @@ use leasehold_objects_calls::RunningTurn;
 use leasehold_objects_storage::Evidence;
 use leasehold_persistence::objects::inspect::{Collection, Extent, MAX_COLLECTIONS, Sent, StoredRow};
 
-/// The characters that are shown of a state, of an entry or arguments, and of an error.
+/// The most characters that are shown of a state. The next two limits are for entries and arguments, and for errors.
 const MAX_STATE: usize = 2000;
 const MAX_VALUE: usize = 200;
 const MAX_ERROR: usize = 500;
@@ -104,7 +104,8 @@ fn cluster(Live { shard, problems, turn }: &Live) -> Vec<String> {
     [field("owner", &owner), field("turn", &turn)].into_iter().chain(problems).collect()
 }
 
-/// The heading of a list of `all` items, of which the `which` ("first" or "last") `shown` are printed.
+/// The heading of a list, such as "timers (25, the first 10)". The list has `all` items, and `shown` of them are
+/// printed. `which` is "first" or "last".
 fn heading(name: &str, all: u64, which: &str, shown: usize) -> String {
     let part = if all > shown as u64 { format!(", the {which} {shown}") } else { String::new() };
     format!("\n{name} ({}{part})", count(all))
@@ -123,7 +124,7 @@ fn collection(Collection { name, is_log, count, entries }: &Collection) -> Vec<S
     lines
 }
 
-/// Lists timers, messages or tasks. `rows` has their number, and the first of them.
+/// Lists timers, messages or tasks. `rows` has their total count, and the first few rows.
 fn sent(title: &str, rows: &(u64, Vec<Sent>), describe: impl Fn(&Sent) -> String) -> Vec<String> {
     let (all, first) = rows;
     let mut lines = Vec::new();
