@@ -37,7 +37,7 @@ const READ = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND posi
 
 class Posts {
   readonly fans = new Map<string, Set<string>>();
-  /** The likes of each post whose write got no answer. It may have landed, or may land later. */
+  /** The likes of each post whose write got no answer. Such a write may be stored already, or later. */
   readonly unknown = new Map<string, Set<string>>();
   /** How far the log has been read. `pg` returns a `bigint` column as a string. */
   position = "0";

@@ -114,7 +114,7 @@ async function deliver(socket: WebSocket, messages: AsyncIterable<Message>): Pro
   for await (const message of messages) await send(JSON.stringify(message));
 }
 
-/** Serves a connection until it closes or the lease is ending. What is not stored by then, the client sends again. */
+/** Serves a connection until it closes or the lease is ending. The client resends messages that were not stored. */
 async function chat({ state: rooms, lease }: Entry<Rooms>, name: string, after: number, socket: WebSocket) {
   const room = rooms.get(name) ?? new Room(name);
   rooms.set(name, room);
@@ -175,7 +175,7 @@ sockets.on("connection", (socket, request) => {
   }, HEARTBEAT_MS);
   socket.on("close", () => clearInterval(heartbeat));
 
-  // The last write may outlast the connection, and so the middleware's entry. So the loop enters the shard itself.
+  // The middleware's entry ends with the connection, but the last write may take longer. So enter the shard here too.
   shards
     .enter(key, (entry) => chat(entry, key, after, socket))
     .catch((error) => console.error(`room ${key}: ${error}`));

@@ -24,8 +24,8 @@ export interface Client extends AsyncDisposable {
 export function connect(options?: Partial<ConnectOptions>): Promise<Client>;
 /**
  * Lets this process call, read and follow the objects of `kinds` in the cluster of `managers` (`host:port`, separated
- * by commas; `null` with the option `via`). It does not wait for a manager; each call does, until its timeout. The
- * process stays alive until it closes the client.
+ * by commas; `null` with the option `via`). Connecting does not wait for a manager. Instead each call waits for one,
+ * until that call's timeout. The process stays alive until it closes the client.
  * @throws LeaseholdError
  */
 export function connect(managers: string | readonly string[] | null, options: ConnectOptions): Promise<Client>;

@@ -8,12 +8,12 @@ import type { Shards } from "./shards.js";
 /**
  * What your service does when a shard comes or goes. `State` is what it keeps in memory for one assignment.
  *
- * Unless you refuse the shard, an assignment ends either when `onRevoked` returns or with one `onLost`.
+ * An assignment ends in one of three ways: you refuse the shard, `onRevoked` returns, or `onLost` is called once.
  */
 export interface Handler<State> {
   /**
-   * The shard is yours: record the epoch in storage, then load. Stop when `lease.ending` aborts.
-   * Throwing refuses the shard, and `Fenced` asks for a higher epoch.
+   * The shard is yours: record the epoch in storage, then load. Stop when `lease.ending` aborts. Throw to refuse the
+   * shard. Throw `Fenced` to get it again under a higher epoch.
    */
   onAssigned(lease: Lease): Awaitable<State>;
   /** The shard is gone and may have another owner: stop its work, and do not flush. Calls may still be running. */
@@ -47,27 +47,35 @@ export interface Lease {
   /** Aborts when the lease is over. Its reason is a `LeaseOver`. */
   readonly over: AbortSignal;
   /**
-   * The shards of this executor. Do not await `leave` in a callback or task: the hand-over would wait for its caller.
+   * The shards of this executor. Do not await `leave` in a callback or a task. The hand-over waits for that callback or
+   * task, so each would wait for the other.
    */
   readonly shards: Shards<unknown>;
   /** The cluster's quotas. */
   readonly quotas: Quotas;
   /**
-   * Starts a task that should return soon after `ending`. Its signal aborts at half the grace, or at once at a loss.
-   * `onRevoked` waits for it. If it throws, the shard is given back. Once `onRevoked` has begun, it does not run.
+   * Starts a background task, which should return soon after `ending` aborts. The task's own signal aborts when half
+   * the grace has passed, or at once if the shard is lost.
+   *
+   * `onRevoked` is called only after the task has ended. If the task throws, the shard is given back. A task that is
+   * spawned after `onRevoked` has begun does not run.
    */
   spawn(task: (signal: AbortSignal) => unknown): void;
   /**
-   * Runs `work` if the lease is valid, which includes a hand-over. `work` gets `over`, and must stop by itself.
+   * Runs `work` if the lease is valid. It is still valid during a hand-over. `work` gets the signal `over`, and must
+   * stop by itself when that aborts.
    * @throws LeaseOver as soon as the lease is over.
    */
   guard<T>(work: (signal: AbortSignal) => Awaitable<T>): Promise<T>;
   /**
-   * Like `guard`, for a write to storage. After three failures in a row, `status` names this executor.
+   * Like `guard`, for a write to storage. After three failures in a row, `shard-manager status` reports this executor.
    * If `work` throws `Fenced`, the shard is lost as with `fenced`.
    */
   write<T>(work: (signal: AbortSignal) => Awaitable<T>): Promise<T>;
-  /** Storage refused a write because it has recorded this epoch. The shard is lost at once. */
+  /**
+   * Call this if storage has refused a write because it has recorded the epoch `recorded` for another writer. The shard
+   * is lost at once.
+   */
   fenced(recorded: bigint | number | string): void;
   /** Begins an orderly hand-over. The manager offers the shard to others and quotes `why`. */
   giveBack(why: string): void;

@@ -43,7 +43,8 @@ export function installAdvice(): string {
 }
 
 /**
- * Loads the native hash, if it is installed. This avoids `import`, which a bundler would follow and fail at the addon.
+ * Loads the native hash, if it is installed. This avoids `import`, because a bundler would follow the import and fail
+ * on the native addon.
  */
 export function nativeXxh3(): ((key: string) => bigint) | undefined {
   const path = find("@node-rs/xxhash", installed);

@@ -49,8 +49,8 @@ export async function join<State>(first?: unknown, second?: unknown): Promise<Sh
   };
 
   try {
-    // Two workers of `node:cluster` must not share an address or a name. Under a unit the holder refuses the second
-    // worker instead, so that the unit learns of it.
+    // Two workers of `node:cluster` must not share an address or a name. Under a unit (`shard-manager up` or `dev`),
+    // the holder refuses the second worker instead, so that the unit learns of it.
     if (!wire.unit) {
       if (address) reserved.push(await reserveAmongWorkers(`address: "${address}"`, member, options.joinTimeoutMs));
       reserved.push(await reserveAmongWorkers(`name: "${name}"`, member, options.joinTimeoutMs));

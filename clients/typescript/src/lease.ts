@@ -33,7 +33,8 @@ export class ShardLease<S> implements Lease {
     return Math.max(0, Math.min(this.#table.validUntil, this.#assignment.deadline) - this.#table.clock());
   }
 
-  // The signals read the clock, so `lease.over.aborted` is right after a pause, before any timer has run.
+  // These getters read the clock first. So `lease.over.aborted` is correct after a pause of the process, even before
+  // any timer has run.
   get ending(): AbortSignal {
     this.#assignment.check();
     return this.#assignment.ending;

@@ -13,8 +13,8 @@ export interface RequestEntry<State> extends Entry<State> {
 
 /**
  * Enters the shard of each request, refuses requests for other executors, and ends connections when their shard moves.
- * It also receives other processes' calls to objects. A `NotMine` reaches the caller only if the request has entered
- * nothing.
+ * It also receives other processes' calls to objects. A `NotMine` reaches the caller only if the request has not
+ * entered any shard, because it promises that nothing ran. Otherwise the caller gets a 500.
  */
 export class ShardMiddleware<State> {
   readonly #middleware: Middleware<State, Lease>;
@@ -34,7 +34,10 @@ export class ShardMiddleware<State> {
     }
   }
 
-  /** Puts the middleware before all `request` and `upgrade` listeners of `server`, later ones too, and returns it. */
+  /**
+   * Puts the middleware before all `request` and `upgrade` listeners of `server`, including those that are added later.
+   * Returns `server`.
+   */
   attach<S extends Server>(server: S): S {
     this.#middleware.attach(server);
     return server;

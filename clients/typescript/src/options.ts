@@ -41,7 +41,7 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   address?: string;
   /**
    * Identifies this executor in the cluster, also across restarts. It has 1 to 128 letters, digits, `.`, `_` or `-`. A
-   * new executor replaces the one of its name. Default: from the address, as in `10.0.0.7-8080`.
+   * new executor replaces an existing one that has the same name. Default: from the address, as in `10.0.0.7-8080`.
    */
   name?: string;
   /**
@@ -53,11 +53,12 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   /** Where the package reports problems. Default: `console`. */
   logger?: Logger;
   /**
-   * Which service this executor belongs to. A manager whose `cluster.service` is another refuses it. Default: the name
-   * of the main script. Under `shard-manager up`, a service without this option is known by its kinds.
+   * Which service this executor belongs to. A manager refuses the executor if its `cluster.service` names a different
+   * service. Default: the name of the main script. Under `shard-manager up`, a service without this option is
+   * recognised by its kinds.
    */
   service?: string;
-  /** The managers' `cluster.name`. Those of another cluster refuse this executor. Default: `leasehold`. */
+  /** The managers' `cluster.name`. Managers with a different name refuse this executor. Default: `leasehold`. */
   cluster?: string;
   /** This executor's failure domain. It does not affect placement. Default: none. */
   zone?: string;
@@ -71,8 +72,8 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
    */
   graceMs?: number;
   /**
-   * How long a stopping executor serves on while its shards move. It then hands over the rest at once. At most an hour.
-   * Default: 10,000, or under pm2 a quarter of its kill timeout if that is less.
+   * How long a stopping executor keeps serving while its shards move. It then hands over the rest at once. At most an
+   * hour. Default: 10,000, or under pm2 a quarter of its kill timeout if that is less.
    */
   stopDrainMs?: number;
   /**
@@ -83,8 +84,9 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   /** How many shards are prepared at a time, 0 to 1,024. Default: 8 if the handler has `onPrepare`, else 0. */
   maxPreparing?: number;
   /**
-   * How long `onPrepare` may take. After that, a move for balance is tried later with twice the time, and a drain goes
-   * on without preparing. At most an hour. Default: 60,000.
+   * How long `onPrepare` may take. If it takes longer, a move that balances load is tried again later with twice the
+   * timeout. A move that drains an executor goes ahead without the preparation. The timeout may be at most an hour.
+   * Default: 60,000.
    */
   prepareTimeoutMs?: number;
   /**
@@ -105,8 +107,8 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   /** Dials the gateways in `via` through `HTTPS_PROXY`, except those in `NO_PROXY`. Default: `false`. */
   proxyFromEnv?: boolean;
   /**
-   * A file through which a restarted executor frees its earlier shards without waiting for their lease. Use a local
-   * disk, and one file for each executor. Default: in a temporary folder, or beside a sidecar's socket.
+   * A file through which a restarted executor frees its earlier shards without waiting for the old lease to expire. Use
+   * a local disk, and one file for each executor. Default: in a temporary folder, or beside a sidecar's socket.
    */
   identityFile?: string;
   /** A file whose first line is the cluster's join token. It is read again when it changes. Default: no token. */
@@ -246,8 +248,8 @@ export function joinOptions<S>(first: unknown, second: unknown): Resolved<JoinOp
   const inherited = own.managers || own.via ? {} : inheritedOptions();
   const options = { ...userOptionsIn(inherited, JOIN_OPTIONS), ...withoutUndefined(given) };
 
-  // A unit can also know a service by its kinds. So it gets the default name as `program`, to tell it from a `service`
-  // that the user has set.
+  // A unit (`shard-manager up` or `dev`) recognises a service by its kinds, unless the user has set `service`. So the
+  // unit must know that the default name is only a default, and gets it as `program`.
   const defaults = { [inherited.unit ? "program" : "service"]: programName() };
   const wire: Record<string, unknown> = {
     ...defaults,
@@ -287,7 +289,7 @@ export function workerOptions(first: unknown, second: unknown): Resolved<Partial
   return { options: { ...inherited, ...withoutUndefined(given) }, wire };
 }
 
-/** Tells the managers from the options. The caller may have left out the managers, or both. */
+/** Splits the arguments into managers and options. The caller may have left out the managers, or both. */
 function splitArguments<Options>(
   caller: string,
   first: unknown,

@@ -67,7 +67,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
   }
 
   /**
-   * Runs `work` as one call for `key`. On a loaded shard it sends nothing, and `work` starts at once.
+   * Runs `work` as one call for `key`. If the shard is loaded here, this needs no I/O, and `work` starts at once.
    * @throws NotMine if the key's shard is not served here.
    */
   enter<T>(key: string, work: (entry: Entry<State>) => Awaitable<T>, options?: EnterOptions): Promise<T> {
@@ -80,8 +80,8 @@ export class Shards<State = unknown> implements AsyncDisposable {
   }
 
   /**
-   * Like `enter`, for a connection. Release the entry when `lease.ending` aborts, or the shard moves without its flush.
-   * `ending` may have aborted by the time you get the entry.
+   * Like `enter`, for a connection. Release the entry when `lease.ending` aborts. Otherwise the hand-over times out,
+   * and the shard moves before it is flushed. `ending` may have aborted by the time you get the entry.
    */
   async acquire(key: string, options?: EnterOptions): Promise<OpenEntry<State>> {
     const shard = this.shardOf(key);
@@ -121,7 +121,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
     return ownerIn(await this.#member.requests.locate(this.shardOf(key)));
   }
 
-  /** This executor cannot serve. Its shards are handed over in order, and it gets none until `fit`. */
+  /** Reports that this executor cannot serve. It hands its shards over, and gets none until `fit` is called. */
   unfit(why: string): void {
     this.#setUnfit(describe(why));
   }
@@ -137,7 +137,10 @@ export class Shards<State = unknown> implements AsyncDisposable {
     return holderReady && table.valid && unfit === undefined && !leaving;
   }
 
-  /** For a rollout to wait on: nothing is loading, failed or due to move here. Once true, it stays true. */
+  /**
+   * Whether start-up is complete: no shard is loading, has failed to load, or is due to move here. A rollout waits for
+   * this before it stops the next process. Once true, it stays true.
+   */
   get settled(): boolean {
     return this.#member.settled;
   }
@@ -159,10 +162,14 @@ export class Shards<State = unknown> implements AsyncDisposable {
   }
 
   /**
-   * Waits for SIGTERM or SIGINT, and leaves while `server` still serves. Then lets it redirect for a second, and closes
-   * it. The last requests get two seconds, or the grace with a `ShardMiddleware`.
+   * Waits for SIGTERM or SIGINT, and then leaves the cluster while `server` keeps serving. After that, the server stays
+   * open for one more second, to redirect callers to the new owners. Then it is closed.
+   *
+   * Requests that are still running get two seconds to finish. With a `ShardMiddleware`, they get the grace if that is
+   * longer.
    * @param server The server to close. An executor without callers has none.
-   * @throws LeaseholdError early, with the server closed, if the executor cannot stay in the cluster.
+   * @throws LeaseholdError if the executor cannot stay in the cluster, even before a signal. The server is closed
+   * first.
    */
   runUntilSignal(server?: Closable): Promise<void> {
     // The last requests may call objects, so the holder must stay until the server has closed.
@@ -175,8 +182,11 @@ export class Shards<State = unknown> implements AsyncDisposable {
   }
 
   /**
-   * Hands every shard over and leaves the cluster. Each shard is served until its turn comes, so keep your server open.
-   * It waits for running tasks, for the grace and 1.5 times `stopDrainMs` at most, and then gives them back.
+   * Hands every shard over and leaves the cluster. Each shard is served until it is handed over, so keep your server
+   * open.
+   *
+   * Running tasks get at most `graceMs + 1.5 * stopDrainMs` to finish. Those still running are then interrupted, and
+   * start again elsewhere.
    * @throws LeaseholdError if the executor had to leave earlier, or could not hand over.
    */
   leave(): Promise<void> {

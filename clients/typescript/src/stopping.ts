@@ -1,8 +1,8 @@
 /**
  * Stops a service in an order that costs callers nothing.
  *
- * First the shards are handed over while the server still serves. Then it redirects callers with a stale routing table
- * for a moment. Only then is it closed.
+ * First the shards are handed over while the server still serves. Then the server stays open for a moment, to redirect
+ * callers whose routing table is stale. Only then is it closed.
  */
 
 import { setTimeout as sleep } from "node:timers/promises";

@@ -48,8 +48,8 @@ export interface TestOptions extends CacheOptions {
   /** Refuses a call that reuses an idempotency key with other arguments, as the option of `join` does. */
   strictIdempotency?: boolean;
   /**
-   * Keeps the times of production: due alarms run by themselves, and a message whose commit was lost pauses before it
-   * is repeated. Default: `false`.
+   * Uses the same timing as production. Due alarms then run without `advance`. A message whose commit had an unknown
+   * outcome is repeated after a pause, and not at once. Default: `false`.
    */
   exactTime?: boolean;
 }
@@ -64,9 +64,10 @@ export interface StepOptions {
 }
 
 /**
- * An executor named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`.
- * A step that makes no sense throws, such as revoking a shard that was never assigned.
- * Objects are stored in memory, and survive moves. A call for a shard that is not assigned waits for it.
+ * An executor named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`. The test
+ * drives the cluster by calling methods of this class, which are called steps. An impossible step throws, such as
+ * revoking a shard that was never assigned. Objects are stored in memory, and survive moves. A call for a shard that is
+ * not assigned waits for it.
  */
 export class TestShards<State = undefined> {
   /** The handle for the code under test. */
@@ -86,7 +87,7 @@ export class TestShards<State = undefined> {
   readonly #sets = { own: {} as Record<number, string>, leaving: {} as Record<number, number> };
   /** The shards that the executor is told to prepare. */
   readonly #coming = new Set<number>();
-  /** The executor's latest claim. */
+  /** The executor's latest claim: its report of the shards that it has. */
   #claim!: Claim & { line: number };
   #answers = 0;
   #writer = randomUUID();
@@ -175,7 +176,7 @@ export class TestShards<State = undefined> {
     for (let shard = 0; shard < this.shards.shardCount; shard++) if (!held.has(shard)) await this.assign(shard);
   }
 
-  /** Moves `shard` away in order, and waits until it is released. Returns how its lease ended. */
+  /** Hands `shard` over in an orderly way, and waits until it is released. Returns how its lease ended. */
   async revoke(shard: number): Promise<Outcome> {
     const lease = this.#lease(shard);
     if (shard in this.#sets.own) this.#sets.leaving[shard] = this.#graceMs;
@@ -205,7 +206,7 @@ export class TestShards<State = undefined> {
     return why;
   }
 
-  /** Runs `onPrepare`, and throws if that fails. The next `assign` promotes its state. */
+  /** Runs `onPrepare`, and throws if that fails. The next `assign` passes the prepared state to `onPromoted`. */
   async prepare(shard: number): Promise<void> {
     this.#checkAssignable(shard);
     if (this.#leases.has(shard)) await this.revoke(shard);
@@ -216,6 +217,7 @@ export class TestShards<State = undefined> {
     const isPrepared = (): boolean => this.#claim.prepared.includes(shard);
     const hasFailed = (): boolean => shard in this.#claim.prepare_failed || !this.#coming.has(shard);
     await this.#until(`shard ${shard} to be prepared`, () => isPrepared() || hasFailed());
+    // In this error, "cold" means that the shard was assigned before its preparation had finished.
     if (!isPrepared()) throw new Error(this.#claim.prepare_failed[shard] ?? "the move was called off, or went on cold");
   }
 
@@ -233,7 +235,7 @@ export class TestShards<State = undefined> {
     this.#sleptMs += VALID_MS;
   }
 
-  /** Ends a `freeze`: every shard and slot is lost, and the executor is a new writer. */
+  /** Ends a `freeze`: every shard and every reserved slot of a quota is lost, and the executor is a new writer. */
   async thaw(): Promise<void> {
     this.#frozen = false;
     this.#writer = randomUUID();
@@ -245,7 +247,7 @@ export class TestShards<State = undefined> {
   /**
    * Moves the clock of objects, which otherwise stands still, and returns when the due messages, timers, tasks and
    * alarms of the assigned shards have run. Without `exactTime`, alarms run only during this call, so `advance(0)` runs
-   * those that are due now. The timeouts of tasks go by this clock, and leases do not.
+   * those that are due now. The timeouts of tasks use this clock, and leases use real time.
    * @throws LeaseholdError as `deliver` does. The clock then stays at the time of that failure.
    */
   async advance(ms: number, options: StepOptions = {}): Promise<void> {
@@ -256,8 +258,8 @@ export class TestShards<State = undefined> {
   /**
    * Waits until the due messages and tasks of the assigned shards have run, and those that they cause. They also run
    * without this.
-   * @throws LeaseholdError if a message or a timer has failed, or the last try of a task without `onFailure`. So does
-   * `shards.leave`, unless a step has thrown it.
+   * @throws LeaseholdError if a message or a timer has failed, or if a task without `onFailure` has failed its last
+   * try. If no step has thrown such a failure, `shards.leave` throws it.
    */
   deliver(options: StepOptions = {}): Promise<void> {
     return this.#step(0, false, options);
@@ -271,8 +273,8 @@ export class TestShards<State = undefined> {
   }
 
   /**
-   * Gives the running attempts of an object back, as a stop does. They are signalled, use no try, and begin again at
-   * once. Returns how many there were.
+   * Interrupts the running task attempts of an object, as stopping the process would. Their signals abort, and the
+   * tasks begin again at once. This does not count against `tries`. Returns how many attempts there were.
    */
   async interruptTasks(kind: AnyKind, key: string): Promise<number> {
     if (!(kind instanceof Kind)) throw new TypeError("kind: expected a Kind");
@@ -282,7 +284,7 @@ export class TestShards<State = undefined> {
 
   /**
    * Makes the next commit of an object end as `OutcomeUnknown`.
-   * @param options.stored Whether the commit lands all the same.
+   * @param options.stored Whether the commit is stored despite the error.
    */
   failNextCommit(options: { stored: boolean }): void {
     if (typeof options?.stored !== "boolean") throw new TypeError("stored: expected true or false");
@@ -411,7 +413,7 @@ export interface TestApplication<App> {
  * ```
  * @param start Starts the application. It must join or connect once before it returns.
  * @param options.shardCount How many shards the cluster has. Default: the option of `join`, or 16.
- * @param options.exactTime Keeps the times of production, as in {@link TestOptions}.
+ * @param options.exactTime Uses the same timing as production, as in {@link TestOptions}.
  */
 export async function withoutManager<App>(
   start: () => Awaitable<App>,

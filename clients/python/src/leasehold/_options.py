@@ -1,8 +1,9 @@
 """The options of `join` and `connect`, and their form in the holder's `hello`.
 
-An option comes from the service's own arguments, or else from the unit that has started the process, or else from a
-default. The annotations of `Options` decide how each value is checked and converted. For example, a `float` is a
-duration in seconds, which the holder gets in milliseconds under the name with `_ms`.
+The service's own arguments come first. Next come the options from the unit, which is the `shard-manager up` or `dev`
+that has started the process. Any other option has its default. The annotations of `Options` decide how each value is
+checked and converted. For example, a `float` is a duration in seconds, which the holder gets in milliseconds under the
+name with `_ms`.
 """
 
 import difflib
@@ -33,7 +34,8 @@ NO_CLUSTER = (
 class Options(TypedDict, total=False):
     """The keyword arguments of `join`. Durations are in seconds. `None` selects the default.
 
-    Without `managers` and `via`, the defaults are first those that `shard-manager up` or `dev` gives.
+    Without `managers` and `via`, the options that `shard-manager up` or `dev` passes to the process override the
+    defaults below.
     """
 
     address: str | None
@@ -44,8 +46,8 @@ class Options(TypedDict, total=False):
     name: str | None
     """Identifies this process in the cluster, also across restarts.
 
-    It has 1 to 128 letters, digits, `.`, `_` or `-`. A new process replaces the member of its name. Default: from the
-    address, as in `10.0.0.7-8080`.
+    It has 1 to 128 letters, digits, `.`, `_` or `-`. A new process replaces an existing member that has the same name.
+    Default: from the address, as in `10.0.0.7-8080`.
     """
     via: Addresses | None
     """The tunnel ports of gateways that lead to the managers, as `host:port`.
@@ -57,11 +59,12 @@ class Options(TypedDict, total=False):
     service: str | None
     """The service that this executor belongs to.
 
-    A manager whose `cluster.service` is another refuses it, and so does `shard-manager up` if its name is known for
-    another. Default: the name of the main script; `up` first goes by the kinds.
+    A manager refuses the executor if its `cluster.service` names a different service. `shard-manager up` refuses it if
+    a different service is recorded under the same `--name`. Default: the name of the main script. Without this option,
+    `up` recognises the service by its kinds, if it has any.
     """
     cluster: str | None
-    """The managers' `cluster.name`. Those of another cluster refuse this process. Default: `leasehold`."""
+    """The managers' `cluster.name`. Managers with a different name refuse this process. Default: `leasehold`."""
     zone: str | None
     """This process's failure domain. It does not affect placement. Default: none."""
     weight: int | None
@@ -78,8 +81,9 @@ class Options(TypedDict, total=False):
     grace: float | None
     """How long a hand-over waits for calls, tasks and `on_revoked` together.
 
-    After that the shard is lost without its flush. If a request of `ShardMiddleware` runs into its last quarter,
-    `on_revoked` gets a quarter more, but at most 15 s. At most an hour. Default: 10.
+    After that the shard is lost without its flush. If a request under `ShardMiddleware` is still running in the last
+    quarter of the grace, `on_revoked` gets extra time: a quarter of the grace, up to 15 s. The grace may be at most an
+    hour. Default: 10.
     """
     stall_timeout: float | None
     """How long the event loop may be blocked before the shards go to others, 0.1 to 3,600.
@@ -87,7 +91,7 @@ class Options(TypedDict, total=False):
     They go sooner if the lease is shorter. Default: 10.
     """
     stop_drain: float | None
-    """How long a stopping process serves on while its shards move.
+    """How long a stopping process keeps serving while its shards move.
 
     It then hands over the rest at once. At most an hour. Default: 10, or under pm2 a quarter of its kill timeout if
     that is less.
@@ -95,8 +99,8 @@ class Options(TypedDict, total=False):
     prepare_timeout: float | None
     """How long `on_prepare` may take.
 
-    After that, a move for balance is tried later with twice the time, and a drain goes on without preparing. At most an
-    hour. Default: 60.
+    If it takes longer, a move that balances load is tried again later with twice the timeout. A move that drains an
+    executor goes ahead without the preparation. The timeout may be at most an hour. Default: 60.
     """
     join_timeout: float | None
     """How long joining waits for a manager, the store, or an earlier process that is leaving.
@@ -111,7 +115,7 @@ class Options(TypedDict, total=False):
     proxy_from_env: bool | None
     """Dials the gateways in `via` through `HTTPS_PROXY`, except those in `NO_PROXY`. Default: `False`."""
     identity_file: FilePath | None
-    """A file through which a restarted process frees its earlier shards without waiting for their lease.
+    """A file through which a restarted process frees its earlier shards without waiting for the old lease to expire.
 
     Use a local disk, and one file for each member. Default: in a temporary folder, or beside a sidecar's socket.
     """
@@ -197,8 +201,8 @@ def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
 
     inherited = _inherited(checked)
     defaults = {
-        # Under a unit, the script's name is sent as `program`. Two services may both be `main.py`, so the unit must
-        # know that nobody chose this name.
+        # Under a unit, the script's name is sent as `program` and not as `service`. Two services may both be called
+        # `main.py`, so the unit must know that the user did not choose this name.
         "program" if "unit" in inherited else "service": program_name(sys.argv[0] if sys.argv else ""),
         "max_preparing": DEFAULT_MAX_PREPARING if callback(handler, "on_prepare") else 0,
     }

@@ -64,8 +64,9 @@ def join(
     Args:
         managers: Each as `host:port`, in a list or separated by commas. Without it and the option `via`, the
             process joins the cluster of the `shard-manager up` or `dev` that has started it.
-        handler: Hears when shards come and go. Objects need none.
-        kinds: The kinds of object that this process serves and calls. Every executor of a cluster needs the same.
+        handler: Is called when shards come and go. Objects need none.
+        kinds: The kinds of object that this process serves and calls. Every executor of a cluster must list the same
+            kinds.
         **options: See [`Options`][leasehold.Options]. With `managers` or `via`, give at least `address` or `name`,
             and `store` for objects.
     """
@@ -148,7 +149,7 @@ class Shards(Generic[S]):
     def _declare(self, kind: Definition) -> None:
         self._objects.declare(kind)
         member = self._executor.member
-        # Claims list the declared kinds, so send a new claim.
+        # A claim, this process's regular report to its holder, lists the declared kinds. So send a new one.
         if member.channel.write is not None:
             member.on_loop(member.changed)
 
@@ -170,18 +171,21 @@ class Shards(Generic[S]):
         Args:
             kind: Names the rows: 1 to 128 letters, digits, `.`, `_` or `-`.
             initial: Makes the state of a key without a row.
-            codec: How states are stored. A JSON value, bytes, a dataclass or a Pydantic model needs none; `initial` is
-                called now to find out.
-            on_alarm: Called with the key at least once for a due alarm, outside a turn, and again after a pause if it
-                raises. A plain `def` runs in a thread.
+            codec: How states are stored. A JSON value, bytes, a dataclass or a Pydantic model needs no codec. Without
+                one, `initial` is called now to find the state's type.
+            on_alarm: Called with the key when an object's alarm is due, at least once and outside a turn. If it raises,
+                it is called again after a pause. A plain `def` runs in a thread.
             max_alarms: How many calls of `on_alarm` run at a time in this process, 1 to 4,096.
-            migrate: Gets each JSON state before it is decoded, old or new, and returns it with fields renamed or
-                removed. The other fields that a dataclass or a model does not know stay in the row.
-            strict: Refuses a turn that would lose such a field. Otherwise the loss is logged once.
-            store_initial: The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id
-                or reads the clock.
-            strict_values: Refuses to write a value that its declared type changes, or that breaks a constraint in a
-                dataclass, a `TypedDict` or a parameter's default. Otherwise that is logged once.
+            migrate: Gets each stored state as JSON before it is decoded, and returns it with fields renamed or removed.
+                It also gets states that are in the new form already. Any other field that a dataclass or a model does
+                not declare stays in the row.
+            strict: Refuses a turn that would drop a stored field that the state's class does not declare. Otherwise the
+                loss is logged once.
+            store_initial: Stores a new object at its first turn, even if the turn changes nothing. Set it if `initial`
+                generates an id or reads the clock, because each load would otherwise give a different state.
+            strict_values: Refuses to write a value that its declared type would change. Also refuses a value that
+                breaks a constraint in a dataclass, a `TypedDict` or a parameter's default. Otherwise each such problem
+                is logged once.
         """
         self._check_store()
         declared = Definition(
@@ -201,8 +205,8 @@ class Shards(Generic[S]):
     def enter(self, key: str, patience: float = 0.0) -> Entry[S]:
         """Admits one call for `key`, in an `async with`, or raises `NotMine`. A shard that is served here costs no I/O.
 
-        In a thread, use a plain `with`. Under `ShardMiddleware`, a request may enter a shard that it holds again, also
-        in a hand-over.
+        In a thread, use a plain `with`. Under `ShardMiddleware`, a request that is already inside a shard may enter it
+        again, even during a hand-over.
 
         Args:
             key: Decides the shard. Behind a gateway, it must be the key that the request was routed by.
@@ -241,11 +245,14 @@ class Shards(Generic[S]):
         return self._executor.member.known_shard_count()
 
     async def owner_of(self, key: str) -> Owner | None:
-        """The owner of `key`, which may be stale, or this process. `None` if it has none, or the holder cannot say."""
+        """The owner of `key`. The answer may be stale, and may be this process.
+
+        Returns `None` if the shard has no owner, or if the holder does not know or cannot be asked.
+        """
         return await self._executor.membership.owner_of(self.shard_of(key))
 
     def unfit(self, why: object) -> None:
-        """Says that this process cannot serve. Its shards are handed over in order, and it gets none until `fit`."""
+        """Reports that this process cannot serve. It hands its shards over, and gets none until `fit` is called."""
         member = self._executor.member
         member.on_loop(member.set_unfit, reason_text(why))
 
@@ -262,7 +269,10 @@ class Shards(Generic[S]):
 
     @property
     def settled(self) -> bool:
-        """For a rollout to wait on: nothing is loading, failed or due to move here. Once true, it stays true."""
+        """Whether start-up is complete: no shard is loading, has failed to load, or is due to move here.
+
+        A rollout waits for this before it stops the next process. Once true, it stays true.
+        """
         return self._executor.member.settled
 
     @property
@@ -276,9 +286,12 @@ class Shards(Generic[S]):
         return self._objects.metrics() + of_holder
 
     async def leave(self) -> None:
-        """Hands every shard over and leaves the cluster. Each is served until its turn comes, so keep your server open.
+        """Hands every shard over and leaves the cluster.
 
-        Afterwards `enter` names the new owners, until the `async with` ends. Raises as `ended` does.
+        Each shard is served until it is handed over, so keep your server open.
+
+        Afterwards `enter` raises a `NotMine` that names the new owner, until the `async with` ends. Raises as `ended`
+        does.
         """
         await self._executor.leave()
 
@@ -287,7 +300,10 @@ class Shards(Generic[S]):
         await self._executor.wait_until_ended()
 
     async def run_until_signal(self) -> None:
-        """Waits for SIGTERM or SIGINT, then leaves. It ends early as `ended` does. Stop your server afterwards."""
+        """Waits for SIGTERM or SIGINT, then leaves.
+
+        If the membership ends first, it returns or raises as `ended` does. Stop your server afterwards.
+        """
         self._executor.usable_member()
         with catching_stop() as stop:
             await self._executor.run_until(stop.asked)

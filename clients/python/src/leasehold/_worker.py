@@ -1,7 +1,7 @@
 """A worker: a process that holds no shards, and calls objects.
 
-A worker starts a holder of its own, which takes its calls and reads to the owners of the objects. It has no lease, and
-sends no claims. A `Session` is that holder with its connection, and belongs to one process and one event loop.
+A worker starts a holder of its own, which takes its calls and reads to the owners of the objects. A worker has no lease
+to renew. A `Session` is that holder with its connection, and belongs to one process and one event loop.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ log = logging.getLogger("leasehold")
 
 CONNECT_TIMEOUT_S = 30.0
 PAUSE_S = 0.02
-# A worker's holder sends nothing unless it is asked. So the worker sends it this invalid read every PROBE_S. The holder
-# refuses it at once, which shows that it is not frozen.
+# A worker's holder sends nothing unless it is asked, so silence alone does not show that it is frozen. The worker
+# therefore sends this invalid read every PROBE_S. A working holder refuses it at once.
 PROBE_LINE = 0
 PROBE_S = 1.0
 PROBE = encode({"type": "read", "line": PROBE_LINE})
@@ -156,8 +156,8 @@ def _refusal(error: Exception) -> LeaseholdError:
 class Worker:
     """What `connect` returns. Its kinds can be called while it is open.
 
-    In an `async with`, it uses that event loop. In a plain `with`, or after `start`, it runs one in a thread of its
-    own, and a forked child gets another at its first call.
+    In an `async with`, the worker uses the running event loop. In a plain `with`, or after `start`, it runs its own
+    event loop in a thread. A forked child starts a new loop and thread at its first call.
     """
 
     def __init__(self, options: dict[str, Any], kinds: list[Kind[Any]]) -> None:
@@ -245,8 +245,8 @@ class Worker:
         return self._session.requests
 
 
-# The sessions that a forked child has inherited. They are kept here, because collecting one would close sockets through
-# the event loop that both processes share.
+# The sessions that a forked child has inherited. They are kept here, because garbage-collecting one would close sockets
+# through the event loop that both processes share.
 _inherited: list[Session] = []
 
 

@@ -27,18 +27,20 @@ KeyFunction = Callable[[Scope], str | None]
 
 # If this header has the value `added`, the gateway has added the request's `Expect` header.
 EXPECT_HEADER = b"leasehold-expect"
-# The longest that a gateway's request waits for its shard, since the gateway retries by itself. It must get the refusal
-# before its deadline, and while it still holds back a long body.
+# The longest that a request from a gateway waits for its shard. It is short because the gateway retries by itself. For
+# that, the refusal must arrive before the gateway's deadline, and before the gateway begins to send a long body.
 MAX_GATEWAY_PATIENCE_S = 0.5
 
 
 def key_from_header(name: str = "Leasehold-Key", *, decode: bool = True) -> KeyFunction:
-    """Takes the key from a header. A request that has it with different values gets 400.
+    """Takes the key from a header. A request that repeats the header with different values gets 400.
 
     Args:
-        name: The header. A gateway sets `Leasehold-Key` wherever it found the key, in percent-encoded UTF-8.
-        decode: Whether another header is percent-decoded for a direct caller. A gateway does not decode it, and a
-            request that a gateway has routed by it keeps the gateway's key. With `False`, both get the same key.
+        name: The header. A gateway always copies the key into `Leasehold-Key` as percent-encoded UTF-8, no matter where
+            in the request it found the key.
+        decode: Whether to percent-decode a header other than `Leasehold-Key`. A gateway routes by the undecoded value,
+            so a request that it has routed by this header is never decoded. With `True`, a direct caller can therefore
+            get a different key for the same value. With `False`, both get the same key.
     """
     wanted = name.lower()
     if wanted == KEY_HEADER:
@@ -61,8 +63,8 @@ def key_from_path(pattern: str, *, allow_slash: bool = True) -> KeyFunction:
 
     Args:
         pattern: It may leave out the server's `root_path`, or the path at which the application is mounted.
-        allow_slash: With `False`, a key that has `%2F` gets 400. Frameworks decode it before they match a route, so
-            `/rooms/a%2Fb` has the key `a/b` and reaches the route `/rooms/{name}/b` with the name `a`.
+        allow_slash: With `False`, a key that has `%2F` gets 400. Frameworks decode `%2F` before they match a route. So
+            `/rooms/a%2Fb` has the key `a/b` here, but reaches the route `/rooms/{name}/b` with the name `a`.
     """
     wanted = pattern.rstrip("/").split("/")
     takes_rest = wanted[-1] == "{*key}" and "{key}" not in wanted
@@ -120,15 +122,19 @@ def key_from_cookie(name: str) -> KeyFunction:
 class ShardMiddleware:
     """Add it with `app.add_middleware(ShardMiddleware, shards=leasehold.join(...))`, or wrap any ASGI application.
 
-    It joins after your own start-up code, unless `shards` have joined already, and leaves before your shutdown code.
-    On SIGTERM or SIGINT it hands every shard over, redirects for `linger` seconds, and only then lets the server stop.
-    `NotMine` becomes its HTTP response, or a 500 if the request has entered a shard before. An `ObjectError` becomes
-    its response too. Other processes call methods through it, at `POST /.well-known/leasehold-call`.
+    It joins after your own start-up code, unless `shards` have joined already, and leaves before your shutdown code. On
+    SIGTERM or SIGINT it hands every shard over, redirects for `linger` seconds, and only then lets the server stop. A
+    `NotMine` becomes its HTTP response, which promises that nothing ran. If the request has already entered a shard,
+    the response is a 500 instead. An `ObjectError` becomes its response too. Other processes call methods through this
+    middleware, at `POST /.well-known/leasehold-call`.
 
-    If `key` returns a key for a request, its shard is entered with `patience` until the application returns, and the
-    entry is `request.state.entry`. At a hand-over or a loss, such a WebSocket is closed with code 1012, and the event
-    stream of a GET ends. Any other request gets the whole grace. Then, or at a loss, it is cancelled, and its caller
-    gets a 504 or a broken connection. A request that a gateway has routed by another key gets 400.
+    If `key` returns a key for a request, the middleware enters that key's shard, and waits up to `patience` for it. The
+    request stays inside until the application returns, and its entry is `request.state.entry`. A request that a gateway
+    has routed by a different key gets 400.
+
+    When the shard is handed over or lost, a WebSocket inside it is closed with code 1012, and the event stream of a GET
+    ends. Any other request gets the whole grace to finish. It is cancelled when the grace is over, or at once if the
+    shard is lost. Its caller then gets a 504 or a broken connection.
     """
 
     def __init__(
@@ -148,8 +154,8 @@ class ShardMiddleware:
             shards: What `leasehold.join` returned.
             key: Finds a request's key in its ASGI scope, as `key_from_header()` does. Without it, the middleware enters
                 no shard.
-            patience: How many seconds a request waits for a shard that is loading or moving. A gateway's request waits
-                0.5 at most, and is sent again.
+            patience: How many seconds a request waits for a shard that is loading or moving. A request from a gateway
+                waits at most 0.5 s, because the gateway retries it.
             linger: For how many seconds a stopping server redirects callers after its last shard has gone.
             max_upload_pause: For how many seconds an upload may pause during a hand-over before it is broken off. By
                 default it has the whole grace.
@@ -196,8 +202,9 @@ class ShardMiddleware:
             else:
                 Latest.caller = now()
 
-                # A gateway can send a long body elsewhere only before it is read. So if this process serves no shard,
-                # refuse such a request without a key now, rather than let `new_key` refuse it later.
+                # A gateway can send a long body elsewhere only before it is read. An upload without a key may call
+                # `new_key`, which fails if this process serves no shard. So refuse it now in that case, while it can
+                # still go elsewhere.
                 if not membership.serves_any and {MEMBER_HEADER, b"expect"} <= names and b"leasehold-key" not in names:
                     raise no_shard("this process serves no shard now")
 
@@ -237,7 +244,8 @@ class ShardMiddleware:
     def _key_of(self, scope: Scope, request: Request) -> str | None:
         """The request's key. Raises `BadKey` if a gateway has routed the request by another key.
 
-        The application must not get such a request, because a check on its way may have seen only the other key.
+        The application must not get such a request, because an access check in front of the service may have seen only
+        the gateway's key.
         """
         key = self._key(scope) if self._key else None
         if key is not None and request.is_from_gateway and gateway_key(scope) not in (None, key):

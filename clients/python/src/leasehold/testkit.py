@@ -44,10 +44,14 @@ S = TypeVar("S")
 class TestShards(Generic[S]):
     """A process named `test` in a pretend cluster. Shards that it gives up go to `other` at `other.invalid:1`.
 
-    A step that makes no sense raises `ValueError`. One that takes longer than `timeout` seconds raises `TimeoutError`.
+    The test drives the cluster by calling methods of this class, which are called steps. An impossible step, such as
+    revoking a shard that was never assigned, raises `ValueError`. A step that takes longer than `timeout` seconds
+    raises `TimeoutError`.
 
-    A message or a timer that fails raises `LeaseholdError` in `deliver` or `advance`, or else at the end of the block.
-    One that is `Rejected` is only logged. A task raises in the same way when it has no try left and no `on_failure`.
+    If a message or a timer fails, `deliver` or `advance` raises `LeaseholdError`. If neither is called, the end of the
+    block raises it. The same holds for a task that has used its last try and has no `on_failure`. A message or a timer
+    that is `Rejected` is only logged.
+
     A call or a read waits for its shard until its timeout, in real time.
     """
 
@@ -97,8 +101,8 @@ class TestShards(Generic[S]):
             grace: How many seconds a hand-over waits for calls, tasks and `on_revoked`.
             timeout: How many seconds a step may take.
             strict_idempotency: Refuses a call that reuses an idempotency key with other arguments, as in `join`.
-            exact_time: Keeps the times of production: `advance` also stops at each alarm, and a message whose commit
-                was lost pauses before it is repeated.
+            exact_time: Uses the same timing as production. `advance` then also stops at each alarm. A message whose
+                commit had an unknown outcome is repeated after a pause, and not at once.
         """
         handler = checked_handler(handler)
         if not 1 <= shard_count <= 65_536:
@@ -159,7 +163,7 @@ class TestShards(Generic[S]):
                 await self.assign(shard)
 
     async def revoke(self, shard: int) -> Over:
-        """Moves `shard` away in order, and waits until it is released. Returns how its lease ended."""
+        """Hands `shard` over in an orderly way, and waits until it is released. Returns how its lease ended."""
         assignment = self._assignment(shard)
         self._holder.revoke(shard)
         return await self._released(assignment)
@@ -183,9 +187,11 @@ class TestShards(Generic[S]):
         return self._member.refusals[shard][1]
 
     async def prepare(self, shard: int) -> None:
-        """Says that `shard` is coming, and waits for `on_prepare`. The next `assign` promotes its state.
+        """Announces that `shard` will move here, and waits for `on_prepare`.
 
-        Raises `LeaseholdError` with the code `PREPARE_FAILED` if that raises, or the move is called off.
+        The next `assign` passes the prepared state to `on_promoted`.
+
+        Raises `LeaseholdError` with the code `PREPARE_FAILED` if `on_prepare` raises, or if the move is called off.
         """
         self._check_unassigned(shard)
         self.call_off(shard)
@@ -220,7 +226,9 @@ class TestShards(Generic[S]):
         await self._until(lambda: not self._member.assignments, "the loss of every shard")
 
     def define_quota(self, name: str, limit: int, *, slots: bool = False, reject: bool = False) -> None:
-        """Defines or changes a budget that does not renew, or with `slots` a limit of concurrency.
+        """Defines or changes a quota.
+
+        By default the quota is a budget that is never refilled. With `slots`, it limits concurrency instead.
 
         Args:
             name: The name to reserve from.
@@ -233,8 +241,8 @@ class TestShards(Generic[S]):
     async def deliver(self, *, wait_for_tasks: bool = True) -> None:
         """Waits until the due messages, timers and tasks have run, and those that they cause.
 
-        They also run without this. One waits while the shard of its sender or its receiver is not assigned.
-        Raises `LeaseholdError` if one has failed.
+        They also run without this call. A message or a timer does not run while the shard of its sender or its receiver
+        is not assigned. Raises `LeaseholdError` if one has failed.
 
         Args:
             wait_for_tasks: Whether to wait for the functions of tasks. Turn it off while the test keeps one waiting.
@@ -245,8 +253,8 @@ class TestShards(Generic[S]):
         """Moves `Objects.now()` on, and returns when the due messages, timers, tasks and alarms have run.
 
         Only those of assigned shards run. The clock stops at each timer and task on its way, and with `exact_time` at
-        each alarm. Stored results, the pauses after failures and the timeouts of tasks also go by it. Leases and the
-        timeouts of calls do not.
+        each alarm. This clock also governs the expiry of stored results, the pauses after failures and the timeouts of
+        tasks. Leases and the timeouts of calls use real time.
 
         Raises `LeaseholdError` if a message, a timer or a task has failed. The clock then stays at that time.
 
@@ -294,9 +302,9 @@ class TestShards(Generic[S]):
             raise TimeoutError(why)
 
     async def interrupt_tasks(self, kind: Kind[Any], key: str) -> int:
-        """Gives the running attempts of an object back, as a stop does. Returns how many there were.
+        """Interrupts the running task attempts of an object, as stopping the process would. Returns their number.
 
-        Their functions are cancelled, and begin again at once. That uses no try.
+        Their functions are cancelled, and begin again at once. This does not count against a task's `tries`.
 
         Args:
             kind: The object's kind.
@@ -316,7 +324,7 @@ class TestShards(Generic[S]):
         A call is then repeated once, and a message until it succeeds. Each has one effect.
 
         Args:
-            stored: Whether the commit lands all the same.
+            stored: Whether the commit is stored despite the error.
         """
         self._holder.database.unknown_commits.append(stored)
 
@@ -365,13 +373,14 @@ def without_manager(
         with without_manager(service.shards) as test, TestClient(service.app) as client:
             client.portal.call(test.revoke, 3)
 
-    Run the steps of `test` on the application's event loop. If nothing else joins, `async with test` does.
-    The end of the block raises `LeaseholdError` for a failed message, timer or task that no step has raised.
+    Call the methods of `test` on the application's event loop. If the application does not join by itself, join with
+    `async with test`. The end of the block raises `LeaseholdError` for a failed message, timer or task that no step has
+    raised.
 
     Args:
         shards: What `leasehold.join` returned. They must not have joined yet.
         shard_count: How many shards the cluster has. By default it is the option of `join`, or 16.
-        exact_time: Keeps the times of production, as in `TestShards`.
+        exact_time: Uses the same timing as production, as in `TestShards`.
     """
     if not isinstance(shards, Shards):
         raise TypeError(f"shards must be the result of leasehold.join, not {shards!r}")

@@ -18,7 +18,10 @@ import type { ShardTable } from "./table.js";
 
 /** How often a waiting call asks the holder whether the shard has found another owner. */
 const ASK_AGAIN_MS = 20;
-/** Bounds the search of `newKey`. Even if only one shard is served here, all tries miss with a chance of e^-64. */
+/**
+ * `newKey` tries at most this many keys for each shard of the cluster. Even if only one shard is served here, the
+ * chance that all tries miss it is about e^-64.
+ */
 const TRIES_PER_SHARD = 64;
 
 export interface AdmissionSetup {
@@ -106,7 +109,8 @@ export class Admission<S, L> implements Membership<S, L> {
       const loadedMeanwhile = this.admit(shard);
       if (loadedMeanwhile) return loadedMeanwhile;
 
-      // Waiting is useless if the shard has another owner, or is parked and gets none.
+      // Waiting is useless if the shard has another owner, or is parked (left without an owner until an operator
+      // unparks it).
       const leftMs = deadline - table.clock();
       if (refusal.owner || "parked" in refusal.details || leftMs <= 0) throw this.#notedError(refusal);
 

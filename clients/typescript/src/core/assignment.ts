@@ -18,7 +18,10 @@ import type { WireInteger } from "./wire.js";
 
 /** The least time that `onLost` gets before the shard is released, even when the grace is used up. */
 const LOST_NOTICE_MS = 100;
-/** Without a flush, requests are cut this long before the grace ends, so that the hand-over is still orderly. */
+/**
+ * If the handler has no `onRevoked`, running requests are aborted this long before the grace ends. That leaves time to
+ * release the shard, so the hand-over still counts as orderly.
+ */
 const RELEASE_MARGIN_MS = 100;
 
 /** What an assignment needs of the table that lists it. */
@@ -72,7 +75,10 @@ export interface Past {
 export class Assignment<S, L> implements HeldShard {
   readonly shard: number;
   readonly epoch: bigint;
-  /** The epoch as the holder sent it. It is quicker to compare with later answers than the `bigint` is. */
+  /**
+   * The epoch as the holder sent it. Later answers are compared with this, which is faster than converting their epochs
+   * to `bigint`.
+   */
   readonly offered: WireInteger;
   /** The handle that the service gets. */
   readonly lease: L;
@@ -88,7 +94,10 @@ export class Assignment<S, L> implements HeldShard {
   /** Set from the end of the load until the shard is released. */
   loaded: { state: S } | undefined;
   admits = false;
-  /** The sum of the calls and costs of this assignment, which claims report to the holder. */
+  /**
+   * The sum of the calls and costs of this assignment, which each claim (the executor's regular report to its holder)
+   * includes.
+   */
   cost = 0;
   /** When the hand-over must have ended. It is infinite until the shard is revoked. */
   deadline = Number.POSITIVE_INFINITY;
@@ -130,13 +139,16 @@ export class Assignment<S, L> implements HeldShard {
   }
 
   /**
-   * Whether the assignment can go on after a stall. A hand-over or a spawned task cannot be paused, so it cannot then.
+   * Whether the assignment can go on after a stall. It cannot if a hand-over or a spawned task is running, because
+   * neither can be paused until the holder answers.
    */
   get mayResume(): boolean {
     return !this.over.aborted && !this.#isRevoked && this.#tasks.count === 0;
   }
 
-  /** Admits no more calls. `beginHandOver` must follow. Asking again never extends the grace. */
+  /**
+   * Admits no more calls. `beginHandOver` must follow. A second call can shorten the deadline, but never extends it.
+   */
   revoke(deadline: number): void {
     if (!this.check() || deadline >= this.deadline) return;
     this.deadline = deadline;
@@ -219,7 +231,8 @@ export class Assignment<S, L> implements HeldShard {
   }
 
   /**
-   * Ends the lease because storage has recorded another owner. Only an epoch above the recorded one is loaded later.
+   * Ends the lease because storage has recorded another owner. From now on, the shard is loaded only under an epoch
+   * above the recorded one.
    */
   fence(error: Fenced, why: Outcome = "FENCED"): void {
     if (error.recorded > this.past.floor) this.past.floor = error.recorded;
@@ -229,7 +242,7 @@ export class Assignment<S, L> implements HeldShard {
     this.end(why, error);
   }
 
-  /** Ends the lease. The first cause counts. */
+  /** Ends the lease. If it has ended already, the earlier cause is kept. */
   end(why: Outcome, cause?: unknown): void {
     if (this.over.aborted) return;
 
@@ -288,7 +301,7 @@ export class Assignment<S, L> implements HeldShard {
   /**
    * Loads the shard, serves it until `ending`, waits for its calls and tasks, and flushes it.
    *
-   * It returns only after the last call, task and callback other than `onLost`.
+   * It returns only when all calls, tasks and callbacks have ended. It does not wait for `onLost`.
    */
   async #serve(prepared: { state: S } | undefined): Promise<void> {
     while (this.#table.stall.mustWait()) await this.#table.stall.decided;

@@ -1,4 +1,4 @@
-/** One admitted call on a shard. A hand-over waits until it is released. The service knows it as an entry. */
+/** One admitted call on a shard. A hand-over waits until the call is released. The public API calls it an `Entry`. */
 
 import type { HeldShard, OpenCall } from "./interface.js";
 import { noteEntry, type Scope } from "./scope.js";

@@ -10,7 +10,10 @@ import { dirname, join } from "node:path";
 import { describe, LeaseholdError } from "./errors.js";
 import { within } from "./waiting.js";
 
-/** The path of a Unix socket may have about 100 bytes. */
+/**
+ * The path of a Unix socket is limited to about 100 bytes. If the temporary folder's path is longer than this, `/tmp`
+ * is used instead.
+ */
 const MAX_TMPDIR_BYTES = 60;
 const STOP_WITHIN_MS = 5000;
 
@@ -25,7 +28,8 @@ export interface Installation {
 const aliveFiles = new Map<string, number>();
 
 /**
- * Opens the `.alive` file that a unit makes beside the identity file, to become the holder's standard input.
+ * Opens the `.alive` file that a unit (`shard-manager up` or `dev`) creates beside the identity file. The descriptor
+ * becomes the holder's standard input.
  *
  * The holder locks the file, and the lock lasts while any process has this descriptor open. Never close it: a restarted
  * unit takes a free lock as proof that this process has ended.

@@ -9,15 +9,22 @@ import { uptime } from "node:os";
 /** Milliseconds since some moment. It never goes back. */
 export type Clock = () => number;
 
-/** How far the wall clock may move against the steady one before the uptime is read. */
+/**
+ * If the wall clock and the steady clock drift apart by more than this, the machine may have slept, and the uptime is
+ * read.
+ */
 const TOLERANCE_MS = 5;
 
 /**
- * `steady` stands still in sleep, and `sinceBoot` is slow to read. Sleep also moves `wall`, so `sinceBoot` is read only
- * when `wall` and `steady` disagree. Setting the wall clock costs one such reading and adds no time.
+ * Builds a clock that includes sleep. `steady` is cheap to read, but stops during sleep. `sinceBoot` includes sleep,
+ * but is slow to read.
+ *
+ * `wall` also advances during sleep, so `sinceBoot` is read only when `wall` and `steady` drift apart. If someone sets
+ * the wall clock, that only causes one extra reading, and does not move the result.
  */
 export function sleepAwareClock(steady: Clock, wall: Clock, sinceBoot: Clock): Clock {
-  // Both differences are read in the order in which a pause between the readings overstates the sleep.
+  // The order of the readings matters, here and below. If the process is paused between two readings, the sleep is
+  // overestimated. That is the safe direction, because the lease then ends early.
   const bootOffset = sinceBoot() - steady();
   let wallOffset = wall() - steady();
   let slept = 0;

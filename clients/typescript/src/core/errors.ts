@@ -46,7 +46,7 @@ const LOSSES = {
 const OUTCOMES = { ...LOSSES, HANDED_OVER: "the shard was handed over", REFUSED: "the shard was refused" };
 
 /**
- * Why a shard went without an orderly hand-over.
+ * Why a shard was lost without an orderly hand-over.
  *
  * - `LEASE_ENDED`: The lease was not renewed in time, or the event loop was blocked for too long.
  * - `GRACE_OVER`: The hand-over took longer than the grace.
@@ -68,7 +68,7 @@ export function isLoss(why: string | undefined): why is Lost {
   return why !== undefined && Object.hasOwn(LOSSES, why);
 }
 
-/** The lease is over. It is the reason of `lease.over`, and what `guard` and `write` then throw. */
+/** The lease is over. This error is the abort reason of `lease.over`, and `guard` and `write` throw it from then on. */
 export class LeaseOver extends Error {
   /** The name of the class. */
   override name = "LeaseOver";
@@ -82,7 +82,10 @@ export class LeaseOver extends Error {
   }
 }
 
-/** Throw it when storage has recorded the epoch `recorded` for another writer. The next epoch is above it. */
+/**
+ * Throw it when storage has recorded the epoch `recorded` for another writer. The shard's next assignment then gets a
+ * higher epoch.
+ */
 export class Fenced extends Error {
   /** The name of the class. */
   override name = "Fenced";
@@ -101,7 +104,7 @@ export class Fenced extends Error {
 }
 
 /**
- * @internal Makes `instanceof` accept the classes that other copies of this package have under the same names.
+ * @internal Makes `instanceof` also accept instances of the same classes from other copies of this package.
  *
  * An application may have several copies installed, and a library may throw the errors of its own copy. The user's
  * subclasses keep the usual test.

@@ -53,7 +53,10 @@ export interface HeldShard {
   readonly offered: WireInteger;
   /** True from the load until a hand-over or a loss. It does not read the clock. */
   readonly admits: boolean;
-  /** Whether the hand-over is still waiting for calls. One more call would then end before the flush begins. */
+  /**
+   * Whether the hand-over is still waiting for calls. If so, a call that is admitted now will also end before the flush
+   * begins.
+   */
   readonly awaitsCalls: boolean;
   /** Aborts when a hand-over begins or the lease is over. */
   readonly ending: AbortSignal;
@@ -71,12 +74,16 @@ export interface HeldShard {
   /** Ends what `beginCall` began. */
   endCall(): void;
   /**
-   * Like `beginCall`, and also counts the call as load. The request of `scope` can then not be refused as "not run".
+   * Like `beginCall`, and also counts the call as load. It marks the request of `scope` as having entered a shard, so
+   * no later refusal may tell its caller that nothing ran.
    */
   enter(scope: Scope | undefined): OpenCall;
   /** Adds to the shard's load. */
   addCost(cost: number): void;
-  /** Tells `watcher` of the hand-over and of the lease's end, at once if they have come already. */
+  /**
+   * Notifies `watcher` when the hand-over begins and when the lease ends. If that has happened already, it is notified
+   * at once.
+   */
   watch(watcher: Watcher): void;
   /** Ends what `watch` began. */
   unwatch(watcher: Watcher): void;
@@ -98,7 +105,7 @@ export interface OpenCall<S = unknown, L = unknown> extends Disposable {
 
 /** Work that must end when its shard goes. */
 export interface Watcher {
-  /** The work must end within `leftMs`. It is told again if that time gets shorter. */
+  /** The work must end within `leftMs`. This is called again if that time gets shorter. */
   onHandOver(leftMs: number): void;
   /** The work must end now. */
   onLeaseOver(): void;
@@ -108,8 +115,9 @@ export interface Watcher {
  * Lets work wait after a stall.
  *
  * An executor that wakes past its lease's deadline asks its holder whether it may keep its shards. Until the answer,
- * nothing is admitted, and a call of `HeldShard.check` loses that shard. So code that can wait does this first: `while
- * (stall.mustWait()) await stall.decided`.
+ * nothing is admitted, and a call of `HeldShard.check` loses that shard. So code that can wait does this first:
+ *
+ * `while (stall.mustWait()) await stall.decided`
  */
 export interface StallWait {
   /**
@@ -127,7 +135,10 @@ export interface StallWait {
 export interface SecondConnection {
   /** Connects unless it is connected. It is called at each answer of a holder that has joined. */
   open(): void;
-  /** Gets the number of the holder's latest order to drop the cache, before the answer that carries it is applied. */
+  /**
+   * An answer of the holder may carry the number of its latest order to drop the cache. This is called with that
+   * number, before the answer is applied.
+   */
   onDrop(drop: number): void;
   /** The process has left, and its last requests may still make calls until `close`. */
   onLeft(): void;

@@ -16,7 +16,7 @@ import { LATE_MS } from "./stall.js";
 import { Changes, MAX_DELAY_MS } from "./waiting.js";
 import { type Incoming, VERSION } from "./wire.js";
 
-/** The holder's errors that another connection would not mend. */
+/** The holder's errors after which connecting again would not help. */
 const FINAL_ERRORS = ["UNSUPPORTED_VERSION", "INVALID_OPTION", "REJECTED", "FAILED"];
 const FIRST_PAUSE_MS = 10;
 const MAX_PAUSE_MS = 2000;
@@ -26,8 +26,15 @@ const STARTING_PAUSE_MS = 10;
 const JOIN_MARGIN_MS = 5000;
 /** How long leaving may take beyond the drain and the grace. */
 const LEAVE_MARGIN_MS = 25_000;
-/** When the executor leaves, the holder lets tasks run for this multiple of the drain time, plus the grace. */
+/**
+ * When the executor leaves, the holder lets running tasks finish for at most
+ * `DRAINS_FOR_TASKS * stopDrainMs + graceMs`.
+ */
 const DRAINS_FOR_TASKS = 1.5;
+/**
+ * If the holder has left the cluster although the service did not ask for that, the link waits this long before it
+ * connects again.
+ */
 const REJOIN_AFTER_MS = 5000;
 /** How long the connection stays open after leaving, so that refused calls still name the new owners. */
 const LINGER_MS = 5000;
@@ -42,7 +49,9 @@ export interface LinkSetup {
   /** Rewrites a message of the holder with the names of options that the user wrote. */
   readonly inUserTerms: (message: string) => string;
   readonly installation: Installation;
-  /** Gets the holder's socket, and the id by which the holder pairs both connections. */
+  /**
+   * Makes the second connection. It gets the holder's socket, and the id by which the holder pairs both connections.
+   */
   readonly secondConnection: ((socket: string, application: string) => SecondConnection) | undefined;
 }
 
@@ -170,8 +179,8 @@ export class Link<S, L> {
 
     if (this.#joined && problem !== this.#lastProblem) logger.warn(`leasehold: no holder, trying again: ${problem}`);
     this.#lastProblem = problem;
-    // Remember a `BUSY` from any attempt. A busy holder closes the connection at once, so on other attempts a failed
-    // write may hide its error.
+    // Remember a `BUSY` from any attempt. A busy holder closes the connection at once. So a later attempt may fail on
+    // its write, before it reads the `BUSY`.
     this.#busy ||= error instanceof LeaseholdError && error.code === "BUSY";
 
     const justLeft = this.#left && !error;
@@ -194,8 +203,8 @@ export class Link<S, L> {
     this.#member.expire();
 
     const leftMs = table.validUntil - table.clock();
-    // The timer is due well before the deadline. A stall that ends just after the deadline then makes the timer late,
-    // and so is recognised as a stall.
+    // Set the timer well before the deadline. A stall is recognised by a late timer. A timer that was due at the
+    // deadline would hardly be late after a stall that ends just past the deadline.
     const pauseMs = Math.max(1, Math.min(leftMs, Math.max(leftMs / 2, LATE_MS), WATCH_EVERY_MS));
     stall.watchDue = Number.isFinite(leftMs) ? table.clock() + pauseMs : Number.POSITIVE_INFINITY;
     if (Number.isFinite(leftMs)) this.#watchdog = setTimeout(() => this.#watchDeadline(), pauseMs);
@@ -216,7 +225,8 @@ export class Link<S, L> {
   #onJoined(): void {
     this.#joined = true;
     if (!this.#ending) this.#silence = new Silence(() => this.#onSilent());
-    // A later holder must not join a cluster in which keys have other shards.
+    // Pin the shard count. A later holder must not join a cluster with a different count, because keys would map to
+    // different shards there.
     this.#wire.shard_count = this.#member.shardCount;
     if (!this.#member.leaving) clearTimeout(this.#limit);
   }

@@ -18,9 +18,15 @@ import type { Answer, Claim, Hello, Incoming } from "./wire.js";
 
 /** The most claims whose send times are kept while the holder does not answer. */
 const MAX_UNANSWERED = 256;
-/** A claim lists every shard, so it is delayed to gather changes: by one millisecond for each this many shards. */
+/**
+ * A claim lists every shard, so a large claim is expensive. It is therefore delayed by `shards / SHARDS_PER_MS`
+ * milliseconds, to collect several changes in one claim.
+ */
 const SHARDS_PER_MS = 200;
-/** The delay is shorter after an answer, because the holder then waits for the claim, and so does a drain. */
+/**
+ * Replaces `SHARDS_PER_MS` for the claim that follows an answer. That delay must be shorter, because the holder is
+ * waiting for the claim, and a drain cannot go on without it.
+ */
 const AWAITED_SHARDS_PER_MS = 4000;
 const SEND_METRICS_MS = 500;
 
@@ -36,11 +42,17 @@ export class Member<S, L> {
   readonly stall: Stall;
   readonly requests = new Requests();
   readonly reservations: Reservations;
-  /** Fulfilled when the holder is ready for the first time. In a unit, a lease is enough. */
+  /**
+   * Fulfilled when the holder is ready for the first time. Under a unit (`shard-manager up` or `dev`), it is fulfilled
+   * as soon as the lease is valid.
+   */
   readonly joined = new Deferred();
   /** Fulfilled when the service asks to leave. */
   readonly leaveAsked = new Deferred();
-  /** Settles when the server has answered its last request. The holder stays for their calls. */
+  /**
+   * Settles when the server has answered its last request. The holder is kept running until then, because those
+   * requests may call objects.
+   */
   lastRequests: Promise<unknown> | undefined;
   /** Fulfilled, with the error if there is one, when the membership has ended for good. */
   readonly ended = new Deferred<LeaseholdError | undefined>();
@@ -56,7 +68,7 @@ export class Member<S, L> {
   metrics: () => string = () => "";
   #metricsAt = Number.NEGATIVE_INFINITY;
   readonly #hasUnit: boolean;
-  /** The names of the declared kinds, by which a unit knows the service. */
+  /** The names of the declared kinds, by which a unit recognises the service. */
   #kinds: readonly string[] | undefined;
   /** The id of the holder that greeted last. */
   #holder: string | undefined;
@@ -87,8 +99,8 @@ export class Member<S, L> {
   /**
    * Acts on the lease's deadline, if the clock has passed it.
    *
-   * Every slot of a quota is then lost. Every shard is lost too, unless this process was stalled: in that case the
-   * holder is first asked which shards it may keep.
+   * All reserved slots of concurrency quotas are then lost. Every shard is lost too, unless this process was stalled:
+   * in that case the holder is first asked which shards it may keep.
    */
   expire(): void {
     const { table, stall } = this;
@@ -224,7 +236,7 @@ export class Member<S, L> {
    * executor must wait for another answer.
    */
   #resume(answer: Answer, sentAt: number): boolean {
-    // An answer without `resumed` is from before the question.
+    // An answer without `resumed` was sent before the holder saw the request to resume.
     if (!answer.resumed && !answer.left) return false;
 
     const { table } = this;

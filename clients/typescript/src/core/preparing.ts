@@ -45,7 +45,10 @@ export class Preparing<S, L> {
     }
   }
 
-  /** Removes the preparation of `shard`, and returns its state. An unfinished one is aborted, and never waited for. */
+  /**
+   * Removes the preparation of `shard`, and returns its state. An unfinished preparation is aborted, and gives no
+   * state.
+   */
   take(shard: number): { state: S } | undefined {
     const job = this.#jobs.get(shard);
     this.#jobs.delete(shard);

@@ -1,8 +1,11 @@
 /**
  * Reserves parts of quotas, the limits that the manager defines for the whole cluster.
  *
- * The holder grants each reservation. It is either slots, which limit concurrency and are lost with the lease, or an
- * amount of a rate or a budget. Each claim lists the open reservations, and the holder ends the others as spent.
+ * The holder grants each reservation. A reservation is either slots or an amount. Slots limit concurrency, and are lost
+ * with the lease. An amount is taken from a rate or a budget.
+ *
+ * Each claim, the executor's regular report to its holder, lists the open reservations. The holder ends any reservation
+ * that is missing from that list, and counts it as spent.
  */
 
 import { setTimeout as sleep } from "node:timers/promises";
@@ -32,15 +35,17 @@ export interface Quotas {
   /**
    * Reserves a part of the quota `name`. It needs the executor's lease, but no shard.
    *
-   * In a task, it also waits through an outage, and is refused if a budget is spent. The task's timeout pauses
-   * meanwhile, unless the task holds another reservation.
+   * In a task, it also retries while the cluster is unavailable, but fails at once if a budget is used up. The wait
+   * does not count towards the task's timeout, unless the task holds another reservation.
    * @param amount The most units or slots that the work can use. Default: 1.
    * @throws QuotaError
    */
   reserve(name: string, amount?: number, options?: ReserveOptions): Promise<Reservation>;
 }
 
-/** A granted part of a quota. End it with `used`, `cancel`, `release` or `using`. The first of them counts. */
+/**
+ * A granted part of a quota. End it with `used`, `cancel`, `release` or `using`. Only the first of these has an effect.
+ */
 export interface Reservation extends Disposable {
   /** Aborts when the slots may belong to another executor. Its reason is a `QuotaError`. */
   readonly lost: AbortSignal;
@@ -50,7 +55,7 @@ export interface Reservation extends Disposable {
   used(amount: number): void;
   /** Returns everything. */
   cancel(): void;
-  /** Frees slots. A rate or a capacity counts as spent. */
+  /** Ends the reservation. Slots become free again. An amount of a rate or a capacity counts as fully spent. */
   release(): void;
 }
 

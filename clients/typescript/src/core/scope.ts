@@ -14,8 +14,8 @@ import type { Awaitable } from "./service.js";
 import type { Stopwatch } from "./stopwatch.js";
 
 /**
- * How long the leftover work of a refused request is kept from entering shards. The bar must end, because a timer or a
- * pooled connection may keep that request's scope for ever.
+ * After a request was refused, its leftover work may not enter any shard for this long. The ban must expire, because a
+ * timer or a pooled connection may keep that request's scope for ever.
  */
 const BARRED_MS = 30_000;
 
@@ -25,14 +25,17 @@ interface Context {
   blockAssignment?: object;
   /** The stopwatch of the running task, or of a method that a task has called. */
   readonly stopwatch?: Stopwatch;
-  /** In a task, which of the shared contexts below it counts as. It needs a context of its own for its stopwatch. */
+  /**
+   * Set for a task, or a method that a task has called, to `BACKGROUND` or `HOLDING`. Such work cannot run in those
+   * shared contexts themselves, because its context must hold its own stopwatch.
+   */
   readonly base?: Context;
 }
 
 /** Requests and turns share one `AsyncLocalStorage`, because each further one slows every promise down. */
 const contexts = new AsyncLocalStorage<Context>();
 
-/** The context of callbacks, tasks and alarms, once a request has been served. */
+/** The context of callbacks, tasks and alarms. Until the first request arrives, they may run without any context. */
 const BACKGROUND: Context = { scope: undefined };
 /** The context of background work that a hand-over waits for. */
 const HOLDING: Context = { scope: undefined };
@@ -42,16 +45,19 @@ const STRAY_HOLDING: Context = { scope: undefined };
 /**
  * When this process last entered a shard, and when it last refused one. `tick` is a counter that orders these events.
  *
- * A request's scope can miss what is done for the request, because the callback of a shared connection runs without a
- * context, or in that of the request that opened the connection. An entry is "stray" if it was made in the scope of a
- * finished request, or in no scope and not by background work. `strayEntries` has the last one for each shard.
+ * Work for a request can run outside its scope. For example, the callback of a shared connection runs without a
+ * context, or in the context of the request that opened the connection.
+ *
+ * So an entry is "stray" if it may belong to an unknown request. That is the case if it was made in the scope of a
+ * finished request, or without a scope by anything but background work. `strayEntries` has the tick of each shard's
+ * last stray entry.
  */
 const latest = { tick: 0, entry: 0, refusal: 0, strayEntries: new Map<number, number>() };
 
 let callers = 0;
 
 export class Scope {
-  /** Whether the request has entered a shard or made a call. From then on it cannot be refused as "not run". */
+  /** Whether the request has entered a shard or made a call. From then on, no refusal may promise that nothing ran. */
   entered = false;
   /** The last `NotMine` that was thrown at the request. */
   refusal: ErrorWithResponse | undefined;
@@ -83,7 +89,8 @@ export class Scope {
    * promise that nothing ran.
    */
   mayHaveEnteredElsewhere(shard: number): boolean {
-    // If even the refusal was thrown outside this scope, any entry since the request began may have been its own.
+    // If the refusal itself was thrown outside this scope, the request has lost its context. Any entry since it began
+    // may then have been its own.
     const isRefusedElsewhere = !this.refusal && latest.refusal > this.#began;
     if (isRefusedElsewhere) return latest.entry > this.#began;
 
@@ -141,8 +148,8 @@ export function currentScope(): Scope | undefined {
 }
 
 /**
- * Notes that a caller is waiting for this process. Outside a request, code in a turn, an entry or an alarm is no
- * caller.
+ * Notes that a caller is waiting for this process. Code in a turn, an entry or an alarm does not count as a caller,
+ * unless it belongs to a request.
  */
 export function noteCaller(): void {
   if (currentScope() || !(holdsShard() || blockAssignment())) callers++;
@@ -206,7 +213,10 @@ export function blockAssignment(): object | undefined {
   return contexts.getStore()?.blockAssignment;
 }
 
-/** Runs `work`, and marks it as work that a hand-over waits for. A request or a turn is known as such already. */
+/**
+ * Runs `work`, and marks it as work that a hand-over waits for. A request or a turn needs no mark, because its own
+ * context shows what it holds.
+ */
 export function holding<T>(work: () => T): T {
   const context = contexts.getStore();
   if (context?.scope || context?.blockAssignment) return work();
@@ -222,7 +232,7 @@ export function holdsShard(): boolean {
 
 /** Runs `work` as background work, which belongs to no request or turn, even if one caused it. */
 export function unscoped<T>(work: () => T): T {
-  // A process without requests does not pay for the storage.
+  // Using the `AsyncLocalStorage` slows promises down, so skip it while the process has had no request.
   return latest.tick > 0 || contexts.getStore() ? contexts.run(BACKGROUND, work) : work();
 }
 

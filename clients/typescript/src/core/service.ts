@@ -1,6 +1,4 @@
-/**
- * What the core needs of the service: its callbacks and a logger. The public `Handler` is an instance of `Callbacks`.
- */
+/** What the core needs of the service: its callbacks and a logger. The public `Handler` type fits `Callbacks`. */
 
 import type { Lost } from "./errors.js";
 

@@ -1,8 +1,8 @@
 /**
  * A map from shards to numbers that is cheap to encode as JSON again and again.
  *
- * Every claim lists all shards. So they are kept in blocks, each with its JSON text, and only the blocks that have
- * changed are encoded again.
+ * Every claim, the executor's regular report to its holder, lists all shards. So the shards are kept in blocks, each
+ * with its JSON text, and only the blocks that have changed are encoded again.
  */
 
 const BLOCK_SHARDS = 64;

@@ -1,10 +1,15 @@
 /** Notices a frozen holder, by measuring how long it has sent nothing while this process was running. */
 
 const CHECK_EVERY_MS = 250;
-/** A working holder answers each claim within a second, so one that is silent for this long is frozen. */
+/**
+ * A working holder answers each renewal of the lease within a second, so one that is silent for this long is frozen.
+ */
 export const MAX_SILENCE_MS = 5000;
 
-/** Counts timer runs and reads no clock, so that a pause of this process or of the machine counts as one check. */
+/**
+ * Measures silence by counting timer runs, not by reading a clock. So a long pause of this process or of the machine
+ * counts as only one check, and is not blamed on the holder.
+ */
 export class Silence {
   readonly #timer: NodeJS.Timeout;
   #checks = 0;

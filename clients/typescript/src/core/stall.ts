@@ -20,7 +20,7 @@ const WAIT_TICKS = 10;
 const TICK_MS = 100;
 
 export class Stall implements StallWait {
-  /** Whether the holder supports the question. Holders before 0.1.3 do not. */
+  /** Whether the holder can be asked which shards this process may keep. Holders before 0.1.3 cannot. */
   holderAnswers = false;
   /** Whether the holder's answer is awaited. Meanwhile the lease counts as not valid. */
   asking = false;
@@ -59,7 +59,8 @@ export class Stall implements StallWait {
   }
 
   /**
-   * Whether the holder may be asked, which needs a stall since the lease was last renewed.
+   * Whether the holder may be asked to keep the shards. That is allowed only if there was a stall since the lease was
+   * last renewed.
    *
    * If the deadline passed while this process was running, the holder has failed or lost its own lease. The shards may
    * then have another owner, so their work must stop at once.

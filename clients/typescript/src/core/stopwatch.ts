@@ -1,8 +1,9 @@
 /**
  * Measures the time that a task uses itself. Only that time counts towards its timeout.
  *
- * A stopwatch runs while its work computes, or waits for something of its own. It stands still while the work waits for
- * Leasehold, and while other work keeps it from running. A method that a task has called has a stopwatch too.
+ * A stopwatch runs while its work computes, or waits for something other than Leasehold, such as its own I/O. It stands
+ * still while the work waits for Leasehold, and while other work keeps it from running. A method that a task has called
+ * has a stopwatch too.
  */
 
 /** What a stopwatch knows of the attempt that it measures. */
@@ -28,7 +29,7 @@ export class Stopwatch {
   #pauses = 0;
   #isComputing = false;
 
-  /** `lag` gives the milliseconds for which the event loop has been late up to a time. */
+  /** `lag(time)` gives the total milliseconds by which the event loop has been late until `time`. */
   constructor(lag: (time: number) => number, attempt?: TimedAttempt) {
     this.attempt = attempt;
     this.#lag = lag;
@@ -62,8 +63,8 @@ export class Stopwatch {
   }
 
   /**
-   * Counts the time since the last count. While the work waits for something of its own, the event loop's lag is left
-   * out.
+   * Counts the time since the last count. While the work waits for something other than Leasehold, the event loop's lag
+   * is left out.
    */
   #count(): void {
     const time = performance.now();

@@ -3,7 +3,7 @@
  *
  * Each answer of the holder lists the shards that the executor should own, and those that are leaving. The table
  * compares these lists with its assignments, and begins the loads, hand-overs and losses that follow. It also builds
- * the part of each claim that is about shards.
+ * the list of shards for each claim, which is the executor's regular report to its holder.
  */
 
 import { inspect } from "node:util";
@@ -177,7 +177,8 @@ export class ShardTable<S, L> implements Table<S, L> {
       holdings.have.set(shard, assignment?.epoch);
       holdings.calls.set(shard, assignment?.cost || undefined);
       if (!assignment?.admits) holdings.load.set(shard, undefined);
-      // A shard stays in `unclaimed` while it loads or has an objection, because each claim must repeat those.
+      // A shard stays in `unclaimed` while it is loading, or is reported as refused or fenced. Each claim must repeat
+      // those facts.
       const hasObjection = this.#reportObjection(shard, holdings);
       if (assignment && !assignment.loaded) holdings.loading.push(shard);
       else if (!hasObjection) this.unclaimed.delete(shard);
@@ -229,8 +230,10 @@ export class ShardTable<S, L> implements Table<S, L> {
   }
 
   /**
-   * Adds an objection to the claim, if the holder still lists a shard that this executor has refused, has lost, or must
-   * not load under the offered epoch. Returns whether it added one.
+   * Reports the shard as refused or fenced in the claim, and returns whether it did.
+   *
+   * That is needed while the holder still lists a shard that this executor cannot serve: the executor has refused it,
+   * has lost it, or must not load it under the offered epoch.
    */
   #reportObjection(shard: number, holdings: Holdings): boolean {
     const { own = {}, leaving = {} } = this.#sets;

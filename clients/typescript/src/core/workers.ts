@@ -13,7 +13,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { LeaseholdError } from "./errors.js";
 import type { Member } from "./member.js";
 
-/** How long a predecessor has to begin leaving. A primary starts the new worker before it stops the old one. */
+/**
+ * How long a new worker waits for the old one to begin leaving. They overlap because a primary starts the new worker
+ * before it stops the old one.
+ */
 const OVERLAP_MS = 7000;
 const PM2_LISTEN_TIMEOUT_MS = 3000;
 const ANSWER_WITHIN_MS = 1000;
@@ -28,7 +31,8 @@ export async function reserveAmongWorkers<S, L>(
   member: Member<S, L>,
   joinTimeoutMs = 60_000,
 ): Promise<() => void> {
-  // Only Linux has sockets without a file. Elsewhere the manager refuses the second worker, but later.
+  // The lock is an abstract socket, which only Linux has. On other systems the manager refuses the second worker, which
+  // takes longer.
   if (!cluster.isWorker || process.platform !== "linux") return () => {};
 
   const path = `\0leasehold-${process.ppid}-${createHash("sha256").update(identity).digest("hex")}`;

@@ -7,7 +7,8 @@ export class Attachment<T> {
 
   /** Stores the value inside a closure, so that it stays out of logs that print `owner`. */
   set(owner: object, value: T): void {
-    // Do not inline this: V8 allocates a function literal in the old generation if it is assigned to a property.
+    // Do not inline this variable. V8 allocates a function literal in its old heap generation if the literal is
+    // assigned directly to a property. Garbage there is expensive to collect.
     const get = (): T => value;
     (owner as Record<symbol, () => T>)[this.#property] = get;
   }

@@ -1,8 +1,8 @@
 /**
  * Serves the reserved path at which other processes call and read this executor's objects.
  *
- * Each such request carries a proof that its sender knows the secret of calls. This module only reads the request. The
- * holder checks the proof.
+ * Each such request carries a proof that its sender knows the cluster's shared secret for calls. This module only reads
+ * the request. The holder checks the proof.
  */
 
 import { isUtf8 } from "node:buffer";

@@ -3,10 +3,12 @@
  *
  * A request with a key holds an "entry" in that key's shard, and a hand-over waits for the entry. The exchange releases
  * it once the answer has ended and the listeners' promises have settled. If the shard goes first, the request is "cut":
- * its caller gets an unknown outcome or a broken connection. The exchange also checks that a refusal from the
- * application is true, because a caller repeats a refused request elsewhere.
+ * its caller gets an unknown outcome or a broken connection.
  *
- * A "subscription" is a request that waits for news: a WebSocket, an event stream or a long poll.
+ * A refusal promises that nothing ran, so its caller repeats the request elsewhere. The exchange checks that promise
+ * before it lets a refusal from the application through.
+ *
+ * A "subscription" is a request that only waits for updates: a WebSocket, an event stream or a long poll.
  */
 
 import type { IncomingMessage } from "node:http";
@@ -24,12 +26,15 @@ import { HeldOutput } from "./held.js";
 import { InvalidKey } from "./keys.js";
 
 const SHARD_HEADER = "leasehold-shard";
-/** How long a hand-over waits for a silent caller, unless a quarter of the grace is less. */
+/**
+ * How long a hand-over waits for a caller that sends nothing. If a quarter of the grace is shorter, that is used
+ * instead.
+ */
 const MAX_SILENCE_MS = 1000;
 const LEASE_ENDED = "the lease of its shard ended";
 const FAILED: Problem = { status: 500, headers: { "content-type": "text/plain" }, body: "Internal Server Error\n" };
 
-/** What the application gets of a request's call. */
+/** The part of a request's entry that the application sees. */
 export interface KeyedEntry<S, L> {
   readonly key: string;
   readonly state: S;
@@ -48,7 +53,7 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
   readonly request: IncomingMessage;
   readonly receiver: Receiver;
   readonly scope = new Scope();
-  /** Whether the request is a GET that only waits for news. */
+  /** Whether the request is a GET that only waits for updates. */
   isLongPoll = false;
   /** Whether the shard is going or the server is closing. */
   protected isEnding = false;
@@ -80,12 +85,15 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
   protected abstract endSubscription(): void;
 
   /**
-   * The bytes that would end the connection properly at this point if the shard were lost, or nothing if there are
-   * none. `unknown` is the response that reports an unknown outcome.
+   * The last bytes to send if the shard turns out to be lost, such as a response or a close frame. Returns nothing if
+   * the connection can only be broken at this point. `unknown` is the response that reports an unknown outcome.
    */
   protected abstract outputOnLoss(unknown: Problem): string | Buffer | undefined;
 
-  /** The means to wait after a stall. It is set only while the request holds its entry. */
+  /**
+   * Lets the request wait for the holder's decision after the event loop was blocked. It is set only while the request
+   * holds its entry.
+   */
   protected get stall(): StallWait | undefined {
     return this.#released ? undefined : this.#stall;
   }

@@ -1,9 +1,9 @@
 /**
- * Keeps a route of Express or Fastify from beginning after its request was cut.
+ * Keeps a route of Express or Fastify from beginning after the middleware has ended its request.
  *
  * The shard may go while a slow middleware runs, and the route behind it must then not run. Neither framework has a
- * hook that can be added from outside. So this wraps the method by which Express calls each handler, and overrides the
- * property that Fastify reads before each.
+ * hook that can be added from outside. So this module wraps the method by which Express calls each handler. It also
+ * overrides the property that Fastify reads before each handler.
  */
 
 import { type IncomingMessage, ServerResponse } from "node:http";
@@ -62,7 +62,8 @@ function guardedStep(handle: Method): Method {
     const guarded = guards.get(args[0]);
     if (!guarded) return handle.apply(this, args);
 
-    // Restore the request's scope, because `next` may have been called in another, by a shared connection's callback.
+    // Restore the request's scope, because the callback of a shared connection may have called `next` in another
+    // request's scope.
     let result: unknown;
     guarded.whenDecided(() => {
       if (guarded.mayGoOn()) result = guarded.scope.resume(() => handle.apply(this, args));

@@ -1,5 +1,6 @@
 /**
- * Holds back a request's input and output after a stall, until the holder has said whether its shard is still ours.
+ * Holds back a request's input and output after a stall (a blocked event loop), until the holder has said whether its
+ * shard is still ours.
  *
  * If the shard is kept, the request goes on as if nothing had happened. If it is lost, the held output is dropped.
  */
@@ -8,10 +9,15 @@ import type { Duplex } from "node:stream";
 import type { StallWait } from "../core/interface.js";
 import { intercept, type Method } from "./intercept.js";
 
-/** The most input events of one request that are held. A further one is delivered at once, which loses the shard. */
+/**
+ * The most input events of one request that are held. A further event is delivered at once. Delivery checks the expired
+ * lease without waiting for the holder, so the shard is then lost.
+ */
 const MAX_HELD_EVENTS = 4096;
 
-/** Keeps what is written in the socket's own buffer, so the application sees only a slow caller. */
+/**
+ * Holds output back in the socket's own write buffer. To the application, this looks like a caller that reads slowly.
+ */
 export class HeldOutput {
   readonly #socket: Duplex;
   readonly #outputOnLoss: string | Buffer | undefined;

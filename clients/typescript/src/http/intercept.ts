@@ -20,8 +20,8 @@ export function callBack(args: unknown[], error?: Error): void {
 const observed = new WeakSet<object>();
 
 /**
- * Wraps the present listeners of `event`, so that `observe` gets what they return, which `emit` drops. Calling the
- * listeners directly instead would bypass tracing libraries, which replace `emit`.
+ * Wraps the present listeners of `event`, so that `observe` gets their return values. `emit` itself discards those.
+ * Calling the listeners directly instead would bypass tracing libraries, which replace `emit`.
  */
 export function observeListeners(emitter: EventEmitter, event: string, observe: Method): void {
   const listeners = emitter.rawListeners(event) as Method[];

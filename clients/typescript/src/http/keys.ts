@@ -33,7 +33,8 @@ export class InvalidKey extends URIError {
 
 /**
  * Takes the key from a header.
- * @param name The header. The default, `Leasehold-Key`, comes with every key from a gateway, and is percent-decoded.
+ * @param name The header. The default is `Leasehold-Key`, which a gateway adds to every request that has a key. Only
+ * that header is percent-decoded.
  */
 export function keyFromHeader(name = "Leasehold-Key"): KeyFunction {
   checkName(name, TOKEN, "a header");
@@ -113,7 +114,7 @@ function checkName(name: unknown, form: RegExp, what: string): void {
 }
 
 /**
- * All values of a header. A value that is repeated counts once, because a proxy may add what its caller has sent too.
+ * All values of a header. Equal values count once, because a proxy may add a header that its caller has already sent.
  */
 function headerValues({ rawHeaders }: IncomingMessage, name: string): string[] {
   return [...new Set(rawHeaders.filter((_, at) => at % 2 === 1 && rawHeaders[at - 1]?.toLowerCase() === name))];

@@ -28,8 +28,8 @@ import { deferContinue } from "./uploads.js";
 
 const PROBE_PATH = "/.well-known/leasehold-member";
 /**
- * The longest wait of a request from a gateway. A gateway retries by itself, so it must get a refusal before its own
- * deadline, and while it still holds back a long body.
+ * The longest wait of a request from a gateway. It is short because the gateway retries by itself. For that, the
+ * refusal must arrive before the gateway's deadline, and before the gateway begins to send a long body.
  */
 const MAX_GATEWAY_PATIENCE_MS = 500;
 const BEFORE_JOINING: Receiver = { memberId: NOT_JOINED, graceMs: 10_000, logger: console };
@@ -42,12 +42,15 @@ let lastExchangeId = 0;
 export interface MiddlewareOptions {
   /**
    * If it returns a key, that key's shard is entered before your code sees the request. A request that a gateway has
-   * routed by another key gets 400. Default: none is entered.
+   * routed by another key gets 400. Default: no shard is entered.
    */
   key?: KeyFunction;
   /** How long a request waits while its shard is loading, moving or without an owner. Default: 2,000. */
   patienceMs?: number;
-  /** Whether a GET only waits for news. It is then ended as soon as its shard moves or the server closes. */
+  /**
+   * Whether a GET is a long poll, which only waits for updates. Such a request is ended as soon as its shard moves or
+   * the server closes.
+   */
   isLongPoll?: (request: IncomingMessage) => boolean;
 }
 
@@ -57,7 +60,7 @@ export interface Served<S, L> {
   readonly calls: CallServer | undefined;
 }
 
-/** @internal The work of `ShardMiddleware`, which describes its methods. */
+/** @internal The implementation of `ShardMiddleware`. That class documents the methods. */
 export class Middleware<S, L> {
   readonly #options: MiddlewareOptions;
   readonly #exchanges = new Attachment<Exchange<S, L>>();
@@ -167,8 +170,8 @@ export class Middleware<S, L> {
   }
 
   /**
-   * Whether this is a call to objects that the middleware answers. Before joining, it must assume that there is a
-   * store.
+   * Whether this is a call to objects that the middleware answers. Before the executor has joined, it is not known
+   * whether it has a store, so this assumes that it does.
    */
   #isForObjects(request: IncomingMessage): boolean {
     return isCall(request) && (this.#calls !== undefined || !this.#membership);

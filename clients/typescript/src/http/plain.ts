@@ -1,8 +1,8 @@
 /**
  * The exchange of an ordinary HTTP request, which is answered through a `ServerResponse`.
  *
- * It intercepts the response's output and the request's input. So it can check the lease before each, replace an answer
- * whose head has not been sent, and break one whose head has.
+ * It intercepts the response's output and the request's input. So it can check the lease before each read or write. It
+ * can also replace an answer whose head is still unsent. If the head has been sent, it breaks the connection instead.
  */
 
 import type { IncomingMessage, ServerResponse } from "node:http";
@@ -13,9 +13,15 @@ import { MEMBER_HEADER } from "./gateway-headers.js";
 import { HeldInput } from "./held.js";
 import { callBack, intercept, type Method } from "./intercept.js";
 
-/** An upload has stalled after so many checks in a row without progress. A blocked event loop costs only one. */
+/**
+ * An upload counts as stalled after this many checks in a row without progress. Checks are counted instead of time, so
+ * that a blocked event loop counts as only one check.
+ */
 const STALL_CHECKS = 4;
-/** These methods throw once the head is sent. After the middleware has answered, the application still calls them. */
+/**
+ * These methods throw once the head is sent. The application may still call them after the middleware has answered, so
+ * they are then replaced with functions that do nothing.
+ */
 const HEADER_SETTERS = ["setHeader", "setHeaders", "appendHeader", "removeHeader"];
 /** The application's headers that a browser needs to read an answer of the middleware. */
 const CORS_HEADER = /^(access-control-|vary$)/;
@@ -155,8 +161,8 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
     setHeaders(response, headers);
     if (body) response.setHeader("content-length", Buffer.byteLength(body));
 
-    // The handler of a cut request runs on. If it fails, Express destroys the socket, which must not carry another
-    // request by then.
+    // Close the connection. The handler of a cut request keeps running, and if it fails, Express destroys the socket.
+    // That would break any other request that had reused the socket.
     if (this.isCut) {
       response.setHeader("connection", "close");
       response.once("close", () => this.request.destroy(aborted()));

@@ -13,8 +13,9 @@ export interface HttpServer {
 /**
  * Makes `server` answer `Expect: 100-continue` only when your handler begins to read the body, and returns it.
  *
- * By default Node.js asks for the body at once, and a gateway cannot repeat a long body at the owner. Enter the shard
- * before you read the body, and begin to read it before you call `writeHead`. `ShardMiddleware` includes this.
+ * By default Node.js asks for the body at once. After a gateway has sent a long body, it cannot repeat the request at
+ * the shard's owner. Enter the shard before you read the body, and begin to read it before you call `writeHead`.
+ * `ShardMiddleware` includes this.
  */
 export function continueOnRead<S extends HttpServer>(server: S): S {
   server.on("checkContinue", (request, response) => {

@@ -12,7 +12,7 @@ import type { Feature, Greeting, Incoming, Outgoing } from "./wire.js";
 
 const MAX_LINE_BYTES = 32 * 1024 * 1024;
 const MAX_UNSENT_LENGTH = 256 * 1024 * 1024;
-/** The lines that are sent even when too much is unsent, because they are not repeated if they are refused. */
+/** The lines that are sent even when too much is unsent, because nothing would send them again if they were dropped. */
 const NOTICES = new Set<Outgoing["type"]>([
   "alarms",
   "alarm_done",

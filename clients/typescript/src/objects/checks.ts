@@ -42,8 +42,8 @@ function keyFault(key: unknown, maxBytes: number): string | undefined {
 }
 
 /**
- * Returns the checked idempotency key. Unknown options are refused: with a misspelt one, a retry would be applied
- * twice.
+ * Returns the checked idempotency key. Unknown options are refused: if a misspelt `idempotencyKey` were ignored, a
+ * retried call would be applied twice.
  */
 export function idempotencyKeyIn(options: OpenOptions | undefined): string | undefined {
   if (options === undefined) return undefined;

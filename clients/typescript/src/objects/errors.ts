@@ -83,8 +83,8 @@ export class ObjectError extends LeaseholdError {
 
   /** The headers of the HTTP response. */
   get headers(): Record<string, string> {
-    // A framework reads the headers when it answers with this error. Note the error now, because the route may have
-    // made it itself, and then nothing has noted it yet.
+    // A framework reads the headers when it answers with this error. Record the error in the request's scope now. If
+    // the route has created the error itself, nothing has recorded it yet.
     noted(this);
     return { ...this.problem.headers, [ERROR_HEADER]: this.reason };
   }
@@ -147,7 +147,8 @@ export class OutcomeUnknown extends ObjectError {
 }
 
 /**
- * Throw it in a method to refuse on purpose. The turn stores nothing, the caller gets it, and a message is consumed.
+ * Throw it in a method to refuse on purpose. The turn stores nothing, and the caller gets this error. If a message ran
+ * the method, that message is not delivered again.
  */
 export class Rejected extends ObjectError {
   /** The name of the class. */
@@ -198,7 +199,10 @@ export class NotRun extends ObjectError {
   override name = "NotRun";
 }
 
-/** The object of a method with `mustExist` is not stored, or a task's output is not. Its status is 404. */
+/**
+ * A method with `mustExist` was called on an object that is not stored, or a task's output does not exist. The HTTP
+ * status is 404.
+ */
 export class NotFound extends NotRun {
   /** The name of the class. */
   override name = "NotFound";

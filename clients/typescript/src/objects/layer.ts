@@ -118,7 +118,7 @@ export class ObjectsLayer implements Endpoint {
   }
 
   /**
-   * Drops the cache now if the holder has ordered that, as the lease's renewal shows.
+   * Drops the cache if a renewal of the lease names an order to drop it that has not been carried out yet.
    *
    * After a stall, the renewal may be read before the `drop_cache` line on the other connection. No stale row must be
    * served between the two.

@@ -15,7 +15,8 @@ export class Pacer {
   #running = false;
 
   /**
-   * Lets waiters go on in their order of arrival. What they then do, until they wait for I/O, counts towards the slice.
+   * Lets waiters go on in their order of arrival. The time that a woken waiter uses before it next waits for I/O counts
+   * towards `SLICE_MS`.
    */
   wait(): Promise<void> {
     return new Promise((resolve) => {

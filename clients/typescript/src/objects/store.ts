@@ -27,7 +27,10 @@ const ANSWER_MARGIN_MS = 2000;
 const LONG_POLL_MS = 20_000;
 const TICK_MS = 100;
 const MAX_UNDER_WAY = 16_384;
-/** The lower limit for calls and reads, which leaves room for the loads and commits that they wait for. */
+/**
+ * Calls and reads are refused once this many requests are under way. It is below `MAX_UNDER_WAY`, to leave room for the
+ * loads and commits that those calls need in order to finish.
+ */
 const MAX_UNDER_WAY_FOR_CALLS = 12_288;
 
 /** Sends a line, or returns `false` if too much earlier output is unsent. A notice is never refused. */
@@ -63,7 +66,10 @@ export class Store {
   #write: Write | undefined;
   #features: readonly Feature[] = [];
   #line = 0;
-  /** Deadlines count timer runs, so that answers which arrived while the event loop was blocked are still read. */
+  /**
+   * Deadlines are counted in timer runs, not in time. So a blocked event loop does not make a request overdue before
+   * its answer can be read.
+   */
   #ticks = 0;
   #timer: NodeJS.Timeout | undefined;
 
@@ -148,7 +154,10 @@ export class Store {
     return answer.finally(() => abandon.removeEventListener("abort", giveUp));
   }
 
-  /** Sends a line that gets no answer. Without a connection it is dropped: the next one begins alarms and runs anew. */
+  /**
+   * Sends a line that gets no answer. Without a connection the line is dropped. That is safe, because alarms and runs
+   * start afresh on the next connection.
+   */
   tell(notice: Notice | Emit): void {
     this.#write?.(notice.type === "emit" ? notice : { line: ++this.#line, ...notice });
   }

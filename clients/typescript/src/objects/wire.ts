@@ -36,7 +36,7 @@ export interface Target {
   timeout_ms: number;
   /**
    * The number of the attempt that asks, if a task does. The holder then counts the called method's time towards that
-   * attempt, and notes an outage.
+   * attempt, and does not count the attempt's error as a try if this request finds the database unavailable.
    */
   attempt?: number;
 }
@@ -139,8 +139,8 @@ export type Serve = { type: "serve"; proof: string; body: string };
 export type Keys = Omit<Target, "key"> & { type: "keys"; after?: string; limit: number };
 export type AttemptCall = { type: "attempt_call"; attempt: number; method: string; args: string; trace?: string };
 /**
- * Items of a task's output. This is answered only if it has a `line` number, and then once the holder's buffer has
- * room.
+ * Items of a task's output. The holder answers only if the line has a `line` number. It then answers once its buffer
+ * has room.
  */
 export type Emit = { type: "emit"; attempt: number; items: string[] };
 export type Question = LocalQuestion | Call | Reading | Serve | Keys | AttemptCall | Emit;

@@ -12,7 +12,10 @@ export const ERROR_HEADER = "leasehold-object-error";
 /** Marks a `Failure`. An error of the service may have the same fields, and must not be sent to callers. */
 export const FAILURE = Symbol.for("leasehold.failure");
 
-/** An error that is no refusal: the call failed after it was admitted, or for another reason than its shard. */
+/**
+ * An error other than `NotMine`. Either the call failed after it was admitted, or the reason is unrelated to who owns
+ * its shard.
+ */
 export interface Failure extends ErrorWithResponse {
   readonly [FAILURE]: true;
   readonly code: string;

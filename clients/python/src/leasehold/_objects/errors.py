@@ -25,7 +25,7 @@ RESPONSES = {
     "LOG_TRIMMED": (410, "the entries after the cursor were removed"),
     "LOG_REWOUND": (410, "the cursor's entry was lost"),
 }
-# The code of the rejection that stands for `NotFound` in an outcome.
+# A method's outcome reports `NotFound` as a rejection with this code.
 NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND"
 LOST_CURSOR = ("OBJECT_DELETED", "LOG_TRIMMED", "LOG_REWOUND")
 OTHER_RESPONSE = (500, "the object cannot be served; see the service's log")
@@ -94,7 +94,7 @@ class MethodError(ObjectError):
     def __init__(self, name: str, message: str) -> None:
         super().__init__("METHOD_ERROR", message)
         self.args = (name, message)
-        """What it was made with, so that it can be pickled."""
+        """The constructor's arguments, which `pickle` needs to rebuild the error."""
         self.name = name
         """The name of the exception's class."""
 
@@ -105,7 +105,8 @@ class MethodError(ObjectError):
 class Rejected(ObjectError):
     """Raise it in a method to refuse on purpose. Nothing is stored, and the caller gets the same error.
 
-    A message that is rejected is consumed, and logged. The HTTP response is a 422 with `code` and the message.
+    If a message ran the method, the rejection is logged, and that message is not delivered again. The HTTP response is
+    a 422 with the error's `code` and text.
     """
 
     def __init__(self, message: str, code: str = "REJECTED") -> None:

@@ -1,11 +1,11 @@
 """Keeps background work from losing a result to a cancellation that comes while the scheduler delays the work.
 
 Suppose that a task awaits something under a timeout. The result arrives in time, but the scheduler makes the task wait
-for its next slice, and the timeout fires meanwhile. Without the scheduler, the task would have got its result.
+for its next time slice, and the timeout fires meanwhile. Without the scheduler, the task would have got its result.
 
 So such a cancellation is postponed. The work gets its result, and is cancelled at its next `await`, unless it has left
-the timeout or the task group by then. Whether postponing is safe depends on who has cancelled, which the call stack
-shows.
+the timeout or the task group by then. Whether postponing is safe depends on which code asked for the cancellation. The
+call stack shows that.
 """
 
 import asyncio
@@ -15,7 +15,11 @@ from typing import Any
 
 
 class Wakeup(asyncio.Future[bool]):
-    """The future on which a job waits for a slice. With `holds_result`, a cancellation wakes the job instead."""
+    """The future on which a job waits for a time slice.
+
+    `holds_result` is set if the job's result has already arrived. A cancellation is then postponed if that is safe, and
+    only wakes the job.
+    """
 
     holds_result = False
     was_cancelled = False
@@ -39,7 +43,8 @@ class Wakeup(asyncio.Future[bool]):
     def owed_cancellation(self) -> asyncio.CancelledError | None:
         """The postponed cancellation, if it is still due after the work's step.
 
-        It is not if the work has left its timeout meanwhile, because a timeout then takes its cancellation back.
+        It is not due if the work has left its timeout block meanwhile, because leaving the block withdraws the
+        timeout's cancellation.
         """
         task = asyncio.current_task()
         if self._owed is None or task is None or not task.cancelling():
@@ -56,16 +61,21 @@ def cancel_again(owed: asyncio.CancelledError) -> None:
 
 
 def _canceller(frame: FrameType) -> FrameType:
-    """The frame that has asked for the cancellation. This skips `Task.cancel`, where that is written in Python."""
+    """The frame that has asked for the cancellation.
+
+    If `Task.cancel` is implemented in Python, its frame is skipped.
+    """
     return frame.f_back if frame.f_code.co_qualname == "Task.cancel" and frame.f_back else frame
 
 
 def _can_wait(package: str, canceller: FrameType) -> bool:
     """Whether a cancellation from `package` may be postponed.
 
-    One from Leasehold may not, because no further step may run after the end of a lease or an attempt. Nor may one from
-    another library's context manager, such as a timeout of aiohttp. That would not take the cancellation back, which
-    would then hit the code after the `with`.
+    A cancellation from Leasehold must not be postponed, because no further step may run after the end of a lease or an
+    attempt.
+
+    The same holds for another library's context manager, such as a timeout of aiohttp. It would not withdraw the
+    cancellation on exit, so the cancellation would hit the code after the `with`.
     """
     if package in ("asyncio", "anyio"):
         return True

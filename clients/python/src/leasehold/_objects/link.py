@@ -20,7 +20,8 @@ from .values.json import from_json
 log = logging.getLogger("leasehold")
 
 MAX_LINE_BYTES = 32 * 1024 * 1024
-# JSON's escapes can double the size of a state. If even more than this is unsent, the holder has stopped reading.
+# If more than this is unsent, assume that the holder has stopped reading. The limit is a multiple of `MAX_OPEN_BYTES`,
+# because JSON's escapes can double the size of a state.
 MAX_UNSENT_BYTES = 3 * MAX_OPEN_BYTES
 READ_BYTES = 256 * 1024
 HELLO_TIMEOUT_S = 10.0
@@ -63,7 +64,7 @@ class StoreLink:
                 else:
                     pause = min(2 * pause, MAX_PAUSE_S)
 
-                # Pause before logging. If the holder has ended, the first connection reports that.
+                # Pause before logging. If the holder has ended, the lease's connection reports that in the meantime.
                 await asyncio.sleep(pause)
                 if repr(error) != logged and not membership.ended:
                     logged = repr(error)

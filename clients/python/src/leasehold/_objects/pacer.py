@@ -15,7 +15,10 @@ MIN_WOKEN = 8
 
 
 class Pacer:
-    """Lets watchers run in order of arrival. A slice also counts the time that they use until their next `await`."""
+    """Lets watchers run in order of arrival.
+
+    The time from a watcher's wake-up to its next `await` counts towards the slice.
+    """
 
     def __init__(self) -> None:
         self._waiting: deque[asyncio.Future[None]] = deque()

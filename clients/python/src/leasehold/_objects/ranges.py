@@ -60,7 +60,10 @@ class Named:
         return fields
 
     def encode(self, position: Position, value: object, rules: Rules, key: str, unknown: Node | None) -> str:
-        """The JSON text of an entry. It keeps `unknown`, which `unknown_fields` gave for the entry that was read."""
+        """The JSON text of an entry.
+
+        `unknown` is the result of `unknown_fields` for the entry that was read. Those fields are added to the text.
+        """
         try:
             text = self.values.encode(value, rules, key, f"{self.name}[]", self._parse)
             if unknown is None:

@@ -2,7 +2,8 @@
 
 Background work is messages, timers, tasks and alarms. Each piece of it is a `Job`, which runs in steps, from one
 `await` to the next. Steps may run only for a short time in each iteration of the event loop, which is called a slice.
-Each step also earns a pause, which is as long as the step itself while callers are active.
+Each step also adds to a pause in which no background work runs. While callers are active, a step adds as much time as
+it took.
 
 The jobs of one method, one task or one kind's alarms wait in one `Lane`. Each slice goes to the lane that has used the
 least time.
@@ -29,7 +30,8 @@ T = TypeVar("T")
 
 # How long background work may run in one iteration of the event loop.
 SLICE_S = 0.005
-# Callers count as active for this long after the last one came. The time must outlast a call on a busy machine.
+# Callers count as active for this long after the last one came. This must be longer than a call takes on a busy
+# machine.
 ACTIVE_S = 2.0
 # The seconds of pause that follow each second of work. There is a pause even without callers, because renewing the
 # lease takes several iterations of the event loop.
@@ -37,8 +39,8 @@ PAUSE_WITH_CALLERS = 1.0
 PAUSE_ALONE = 0.02
 MAX_PAUSE_S = 1.0
 MIN_WOKEN = 4
-# A job that has begun goes before new jobs for this many steps. Without a limit, a job that keeps yielding would shut
-# new ones out.
+# For its first steps, up to this many, a job that has begun is woken before new jobs. Without a limit, a job that keeps
+# yielding would starve the new ones.
 PREFERRED_STEPS = 32
 # A lane that has not been empty for this long has a backlog.
 BACKLOG_MS = 1000
@@ -82,13 +84,14 @@ class Lane:
     def in_order(self, now_ms: int) -> Iterator[Waiter]:
         """Yields the waiters in the order to wake them.
 
-        During a backlog, every other new job is the one that fell due last, so that fresh work need not wait for the
-        whole backlog.
+        During a backlog, new jobs alternate between the one that has waited longest and the one that fell due most
+        recently. So fresh work need not wait for the whole backlog.
         """
         has_backlog = now_ms - self.was_empty_at_ms >= BACKLOG_MS
         new = sorted((it.due, it) for it in self.waiting if it.due is not None) if has_backlog else []
 
-        # A woken job may find the slice used up, so the alternation goes by the jobs that have really begun.
+        # Alternate by the count of jobs that have begun, not of those that were woken. A woken job may find the slice
+        # used up, and then does not begin.
         turn = self.jobs_begun
         while self.waiting:
             takes_latest = new and turn % 2 and self.waiting[0].is_ordinary
@@ -106,7 +109,7 @@ class Scheduler:
         # The clock of timers. In the testkit it stands still, so a slow machine causes no backlog there.
         self.unix_ms = unix_ms
         self.lanes: defaultdict[object, Lane] = defaultdict(Lane)
-        # The lane of the jobs that have the turn of a key for which a caller waits.
+        # The lane for urgent jobs. A job is urgent while it has the turn of a key for which a caller waits.
         self.express = Lane()
         self.tickets = itertools.count(1)
         self._waiting: dict[Lane, None] = {}
@@ -126,7 +129,8 @@ class Scheduler:
             lane.was_empty_at_ms = self.unix_ms()
         heapq.heappush(lane.waiting, Waiter(not is_preferred, ticket, next(self.tickets), due, chosen))
 
-        # A lane saves up no credit while it is idle.
+        # A lane that was idle starts at the used time of the lane that ran last. Otherwise it would win every slice
+        # until it had caught up.
         lane.used_s = max(lane.used_s, self._least_used_s)
         self._waiting[lane] = None
         self._schedule()
@@ -140,7 +144,7 @@ class Scheduler:
 
         self._slice_used_s += spent
         lane.steps += 1
-        # Time that no other job was waiting for does not count against the lane.
+        # Charge the lane only if other jobs were waiting during the step.
         if self._waiting:
             lane.used_s += min(spent, MAX_PAUSE_S)
         self._schedule()
@@ -227,7 +231,10 @@ class Job:
 
     @types.coroutine
     def run(self, work: Awaitable[T]) -> Generator[Any, None, T]:
-        """Awaits `work`, whose first step may run now. Each later step waits for a slice, since any may be slow."""
+        """Awaits `work`, whose first step may run now.
+
+        Each later step waits for a slice, because any step may be slow.
+        """
         steps = work.__await__()
         thrown: BaseException | None = None
         cancelled: Wakeup | None = None

@@ -17,7 +17,7 @@ from .._core.channel import Message
 def _api() -> Any:
     """The module `opentelemetry.trace`, or `None` unless the application has set a tracer provider.
 
-    That the module is imported proves nothing, because frameworks import it anyway.
+    It is not enough that the module is imported, because frameworks import it even if tracing is off.
     """
     api: Any = sys.modules.get("opentelemetry.trace")
     if api is None or isinstance(api.get_tracer_provider(), (api.ProxyTracerProvider, api.NoOpTracerProvider)):

@@ -22,7 +22,7 @@ class Alarms:
         self._pauses: dict[Name, int] = {}
         # The unanswered alarms, each with the pause that came before it.
         self._running: dict[Name, int] = {}
-        # How many more may run, by kind.
+        # For each kind, the number of free slots: how many more of its alarms may run at once.
         self._slots = Counter[str]()
 
     def connect(self, runner: Runner) -> None:
@@ -70,7 +70,11 @@ class Alarms:
             self._runner.tell({"type": "alarm", "kind": kind, "key": key, "epoch": epoch, "alarm": self._times[name]})
 
     def _obstacle_of(self, name: Name) -> Hashable:
-        """What keeps the alarm from running: its missing shard, or its kind if that has no free slot."""
+        """What keeps the alarm from running, or `None`.
+
+        That is its shard if the shard is not served here. It is its kind if the kind already runs as many alarms as it
+        may.
+        """
         kind, key = name
         if shard := self._runner.missing_shard(key):
             return shard

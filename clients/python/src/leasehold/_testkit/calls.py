@@ -18,8 +18,8 @@ from .tables import Name, Tables, name_in
 
 log = logging.getLogger("leasehold")
 
-# A call that is withdrawn at its deadline waits a little, to hear that it has not run. It waits in steps, so that one
-# pause of a busy machine cannot use the time up.
+# A call that is withdrawn at its deadline waits a little for the executor to confirm that it has not run. The wait is
+# counted in steps, so that one long pause of a busy machine cannot use it all up.
 MARGIN_STEPS = 10
 MARGIN_STEP_S = 0.01
 # After an error with one of these codes, the call of a task's attempt is repeated, with a pause in real time.
@@ -29,12 +29,12 @@ ATTEMPT_ENDED = ("ATTEMPT_ENDED", "the attempt has ended, or its task was cancel
 
 
 def _json_value(text: str) -> object:
-    """Parses `text` for comparing. Each number is wrapped in a tuple, because Python takes `True` for 1."""
+    """Parses `text` for comparing. Each number is wrapped in a tuple, because `True == 1` in Python."""
     return json.loads(text, parse_int=lambda it: (Decimal(it),), parse_float=lambda it: (Decimal(it),))
 
 
 class Calls:
-    """The calls of one membership. Their deadlines go by real time."""
+    """The calls of one membership. Their deadlines use real time, not the testkit's clock."""
 
     def __init__(self, tables: Tables, runner: Runner) -> None:
         self.tables = tables
@@ -47,7 +47,11 @@ class Calls:
         self.warned: set[str] = set()
 
     def receive(self, line: Message, of_attempt: set[PretendCall] | None = None) -> None:
-        """Begins a call. That of a task's attempt has no deadline, and is in the set `of_attempt` until its answer."""
+        """Begins a call.
+
+        If a task's attempt makes the call, `of_attempt` is that attempt's set of open calls. Such a call has no
+        deadline, and stays in the set until it is answered.
+        """
         call = PretendCall(self, line, of_attempt)
         self.open[call] = None
         call.try_to_start()

@@ -28,7 +28,8 @@ class PretendStore(Tables):
         self.outbox = Outbox(self)
         self._outputs = Outputs(self)
         self.tasks = Tasks(self, self.outbox, self._outputs)
-        # For each of the next commits whose outcome is to be unknown: whether it is stored all the same.
+        # One item for each upcoming commit that must report an unknown outcome. `True` means that the commit is stored
+        # anyway.
         self.unknown_commits: deque[bool] = deque()
         self._runner: Runner | None = None
 

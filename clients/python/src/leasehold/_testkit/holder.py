@@ -1,4 +1,8 @@
-"""The testkit's side of the holder's first connection: it assigns shards and grants quotas as the test says."""
+"""The testkit's side of the holder's first connection: it assigns shards and grants quotas as the test says.
+
+The member sends claims, which list the shards and reservations that it has. The holder answers each change with the
+shards that the member should have.
+"""
 
 import asyncio
 import uuid
@@ -16,7 +20,7 @@ from .database import PretendStore
 
 # The lease is long, so that a test can stop at a breakpoint.
 VALID_MS = 24 * 3600 * 1000
-# How long a process that leaves may still deliver what is due, so that a failing message is not missed.
+# When the process leaves, due messages get this long to be delivered. So the test still notices a message that fails.
 LAST_DELIVERIES_S = 1.0
 OTHER_ID = "00000000-0000-4000-8000-000000000001"
 
@@ -269,7 +273,7 @@ class PretendHolder:
             self._reply(line, {"type": "reserved", "slots": quota.slots})
 
     def _is_spent(self, request: Message) -> bool:
-        """Whether a budget has too little, even if all open reservations come back."""
+        """Whether a budget is too small for `request`, even if all open reservations are returned unused."""
         quota = self._quotas[request["quota"]]
         if quota.slots or quota.taken + request["amount"] <= quota.limit:
             return False

@@ -1,6 +1,6 @@
 """The testkit's messages and timers. Each runs when it is due, and its sender and receiver are served here.
 
-The messages from one sender to one receiver, which are called a pair, are delivered in order and one at a time.
+A sender and a receiver together are called a pair. The messages of one pair are delivered in order, one at a time.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from .timetable import Timetable
 
 log = logging.getLogger("leasehold")
 
+# The most undelivered messages of one pair. The higher limit applies if a message or a timer began the sending turn.
 MAX_BACKLOG = 1000
 MAX_SPARE_BACKLOG = 10_000
 MAX_FOR_ONE_RECEIVER = 128

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from .._core.channel import Message, failure
 from .tables import FOLLOW_PAGE, Name, Tables, name_in
 
-# A cursor has the number of events that the reader has had, the object's `life`, and the task's id.
+# A cursor has three parts: how many events the reader has received, `ObjectOutputs.life`, and the task's id.
 CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,18})-task([0-9]{1,19})")
 
 

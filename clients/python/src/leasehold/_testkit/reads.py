@@ -1,4 +1,4 @@
-"""Answers the lines `read`, `page` and `follow`. Each waits for its shard, and a long poll also waits for news."""
+"""Answers the lines `read`, `page` and `follow`. Each waits for its shard, and a long poll also for a change."""
 
 import asyncio
 import re

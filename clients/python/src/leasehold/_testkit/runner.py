@@ -1,4 +1,4 @@
-"""Sends `run` lines to the executor under test, and knows which call or message each stands for."""
+"""Sends `run` lines to the executor under test, and remembers the call or message that each belongs to."""
 
 import itertools
 from typing import Protocol

@@ -1,7 +1,7 @@
 """The testkit's tasks. It begins their attempts, counts their tries, and sends `then` or `on_failure` as timers.
 
-Each running attempt takes a slot of its definition's `limit`. An attempt that is told to stop is called signalled, and
-keeps its slot until its function has ended.
+A definition's `limit` is its number of slots, and each running attempt takes one. An attempt that has been told to stop
+is called signalled. It keeps its slot until its function ends, or for `SIGNALLED_SLOT_S` at most.
 """
 
 from __future__ import annotations
@@ -133,7 +133,10 @@ class Tasks:
         return min((it for it in (self._timetable.next_time(), *deadlines) if it is not None), default=None)
 
     def clock_moved(self, by: int) -> None:
-        """Times out the attempts that are past their deadline. One that waits for Leasehold gets more time instead."""
+        """Times out the attempts that are past their deadline.
+
+        If an attempt is waiting for its shard or for a quota, its deadline moves with the clock instead.
+        """
         for attempt in list(self._current.values()):
             if self._is_held_back(attempt):
                 attempt.deadline += by

@@ -49,7 +49,10 @@ class Timetable(Generic[T]):
         return next(self._due(now), None) is not None
 
     def take_due(self, now: int) -> Iterator[T]:
-        """Removes and yields the work that may begin. Begin each before taking the next, since it may block that."""
+        """Removes and yields the work that may begin.
+
+        Begin each piece of work before taking the next, because a piece that has begun may block later ones.
+        """
         for work in self._due(now):
             self.remove(work)
             yield work

@@ -104,8 +104,8 @@ export class Caller {
 /**
  * Checks that the running code may make a call, and notes that it has.
  *
- * A turn must not call, because two turns could wait for each other. A request that has made a call cannot be refused
- * as "not run" afterwards.
+ * A turn must not call, because two turns could wait for each other. Once a request has made a call, no refusal may
+ * tell its caller that nothing ran.
  */
 export function enterCall(): void {
   if (blockAssignment()) {

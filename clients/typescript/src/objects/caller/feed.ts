@@ -17,8 +17,8 @@ const MAX_KEPT_LENGTH = 4 * 1024 * 1024;
 /** A follower lets other work run after this many entries of one page. */
 const ENTRIES_PER_SLICE = 64;
 /**
- * A cursor has three parts: an entry's number, the object's life (from its creation to its deletion), and a commit.
- * With this ending, the last two match anything.
+ * A cursor has three parts: an entry's number, the object's life (from its creation to its deletion), and a commit. A
+ * cursor that ends with this suffix matches any life and any commit.
  */
 const ANY_LIFE = "-0-0";
 
@@ -116,8 +116,8 @@ class Feed {
   readonly #caller: Caller;
   readonly #source: Source;
   /**
-   * The first requests that have not been sent yet. A follower shares only those, because one that was sent earlier
-   * might start at an earlier entry than this follower asked for.
+   * Followers' first requests from the current iteration of the event loop, which are not sent yet. A new follower may
+   * share only these. A request that was sent earlier might start at an older entry than the new follower asked for.
    */
   readonly #starting = new Map<string, SharedRequest>();
   /** The requests that wait for entries, by their cursors. */
@@ -229,9 +229,11 @@ export function cursorAfter(number: number): string {
 
 /** Whether a later request for `cursor` may get `page` too. */
 function staysValid(cursor: string, page: Page): boolean {
-  // Such a cursor does not tell an object from a new one that was made after its deletion.
+  // Such a cursor does not name the object's life. If the object is deleted and created again, the same cursor must get
+  // different entries.
   if (cursor.startsWith("0-") || cursor.endsWith(ANY_LIFE)) return false;
-  // An empty page is soon out of date. So may an output's end be, because an operator can retry a failed task.
+  // An empty page is soon out of date. A page with an output's end may also become outdated, because an operator can
+  // retry a failed task.
   return page.cursor !== cursor && !page.isLast;
 }
 

@@ -18,8 +18,8 @@ import { follow, startFollowing } from "./subscription.js";
 /** A log, read through its object's owner. */
 export interface RemoteLog<V> extends EntryReader<number, V> {
   /**
-   * Yields each committed append once and in order, through moves and crashes, until this process leaves. It yields no
-   * edits. Followers share what it yields, and must not change it.
+   * Yields each committed append once and in order, through moves and crashes, until this process leaves. Later changes
+   * to an entry are not yielded. Followers share what it yields, and must not change it.
    * @throws CursorLost if it cannot go on without a gap.
    */
   follow(options?: FollowOptions | FollowNumberOptions): AsyncGenerator<Appended<V>, void, undefined>;

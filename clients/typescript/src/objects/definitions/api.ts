@@ -4,22 +4,28 @@ import type { Awaitable } from "../../core/service.js";
 import type { ArgumentsOf, Method } from "./method.js";
 import type { Entries, Log, TimerOptions } from "./turn.js";
 
-/** Converts a state that is no JSON value. It alone decides what a row keeps; to check JSON, use `parse`. */
+/**
+ * Converts a state that is not a JSON value. The row holds only what `encode` returns, so unknown fields are not kept.
+ * To validate a JSON state, use `parse` instead.
+ */
 export interface Codec<T, Stored = unknown> {
   /** Returns a JSON value or a `Uint8Array`. An unchanged state must encode the same each time. */
   encode(state: T): Stored;
-  /** Gets a copy of what `encode` returned. If it throws, the key fails and its row stays as it is. */
+  /** Gets a copy of what `encode` returned. If it throws, the turn or the read fails, and the row stays as it is. */
   decode(stored: Stored): T;
 }
 
 /** How the entries of one log or map are read. */
 export interface EntryOptions {
   /**
-   * Checks a stored JSON value and returns the entry, which is JSON too. A write that it would refuse is refused. Keys
-   * that it strips stay in an entry that a turn reads and puts back.
+   * Checks a stored JSON value and returns the entry, which is JSON too. It also checks each write, so an entry that it
+   * rejects is never stored. If it strips keys, they are kept when a turn reads the entry and puts it back.
    */
   parse?: (stored: unknown) => unknown;
-  /** Gets each entry before it is parsed, old or new, and returns it with fields renamed or removed. */
+  /**
+   * Gets each stored entry before it is parsed, and returns it with fields renamed or removed. It also gets entries
+   * that are in the new form already.
+   */
   // biome-ignore lint/suspicious/noExplicitAny: An entry may have any earlier shape, which the function's own type names.
   migrate?: (stored: any) => unknown;
 }
@@ -35,14 +41,21 @@ export interface KindOptions<T, Stored = unknown> {
    * strips stay in the row, so that a rollback loses nothing. It cannot be combined with `codec`.
    */
   parse?: (stored: unknown) => T;
-  /** Gets each JSON state before it is parsed or decoded, old or new, and returns it with fields renamed or removed. */
+  /**
+   * Gets each stored JSON state before it is parsed or decoded, and returns it with fields renamed or removed. It also
+   * gets states that are in the new form already.
+   */
   // biome-ignore lint/suspicious/noExplicitAny: A row may have any earlier shape, which the function's own type names.
   migrate?: (stored: any) => unknown;
-  /** Refuses a turn that would lose a key that `parse` strips. Default: the loss is logged once. */
+  /**
+   * Stored JSON may have keys that `parse` strips, and those normally stay in the row. If this is set, a turn that
+   * would drop such a key fails. Default: the loss is logged once.
+   */
   strict?: boolean;
   /**
-   * Refuses to write a state, entry, argument or result from which its schema would strip a field, and a state that its
-   * codec cannot decode. Default: a stripped field is logged once, and the codec is not tried.
+   * Refuses to write a state, entry, argument or result if its schema would strip one of its fields. Also decodes each
+   * new state with the codec, and refuses it if that fails. Default: a stripped field is logged once, and the codec is
+   * not tested.
    */
   strictValues?: boolean;
   /**
@@ -50,13 +63,14 @@ export interface KindOptions<T, Stored = unknown> {
    */
   entries?: Readonly<Record<string, EntryOptions>>;
   /**
-   * The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id or reads the clock.
-   * Default: `false`.
+   * Stores a new object at its first turn, even if the turn changes nothing. Set it if `initial` generates an id or
+   * reads the clock, because each load would otherwise give a different state. Default: `false`.
    */
   storeInitial?: boolean;
   /**
    * Called at least once when an object's alarm is due, outside a turn. Returning clears the alarm, unless a turn has
-   * set it meanwhile. Throwing repeats the call after a pause. `signal` aborts at half the grace, or at once at a loss.
+   * set it meanwhile. Throwing repeats the call after a pause. `signal` aborts when half the grace of a hand-over has
+   * passed, or at once if the shard is lost.
    */
   onAlarm?: (key: string, signal: AbortSignal) => unknown;
   /** How many calls of `onAlarm` run at a time in this executor, 1 to 4,096. Default: 256. */
@@ -64,8 +78,8 @@ export interface KindOptions<T, Stored = unknown> {
 }
 
 /**
- * One object during one turn. All that it does is committed together, or not at all. After the block, a change of the
- * state or the alarm has no effect, and entries and messages throw. `E` is as for {@link Kind}.
+ * One object during one turn. All that it does is committed together, or not at all. Once the block has ended, changing
+ * the state or the alarm has no effect, and using entries or sending messages throws. `E` is as for {@link Kind}.
  */
 // biome-ignore lint/suspicious/noExplicitAny: A plain `Turn<T>` must fit the turns of every kind with that state.
 export interface Turn<T, E = any> {
@@ -84,7 +98,7 @@ export interface Turn<T, E = any> {
   delete(): void;
   /** The time for which the timer was set, if one began this turn. */
   readonly due: Date | null;
-  /** The time by which timers and alarms are due. The testkit moves it. */
+  /** The current time on the clock of timers and alarms. The testkit moves it. */
   now(): Date;
   /** The object's log of that name. */
   log<Name extends keyof E & string>(name: Name): Log<E[Name]>;
@@ -114,7 +128,8 @@ export interface WatchOptions {
   /** Ends the iteration without an error, also while it waits for a commit. */
   signal?: AbortSignal;
   /**
-   * Decodes each state once, for all watchers that ask for this. They must not change it. Default: each gets a copy.
+   * Decodes each state only once, and gives the same value to all watchers that set this option. They must not change
+   * it. Default: each watcher gets its own copy.
    */
   shared?: boolean;
 }
@@ -126,11 +141,14 @@ export interface Objects<T> {
    * If `block` throws, nothing changes. It must not call `open`.
    */
   open<R>(key: string, block: (turn: Turn<T>) => Awaitable<R>, options?: OpenOptions): Promise<R>;
-  /** A copy of the committed state. It waits for a commit of the object that is under way, but for no running block. */
+  /**
+   * A copy of the committed state. If a commit of the object is under way, it waits for that commit. It does not wait
+   * for a running block.
+   */
   read(key: string): Promise<T>;
   /** A copy of the state now and after each change, until the shard begins to leave. A slow reader skips states. */
   watch(key: string, options?: WatchOptions): AsyncGenerator<T, void, undefined>;
-  /** The time by which alarms are due. The testkit moves it. */
+  /** The current time on the clock of alarms. The testkit moves it. */
   now(): Date;
 }
 
@@ -179,13 +197,16 @@ export interface FollowOptions {
 
 /** The options of a follower that may know an entry's number in place of a cursor. */
 export interface FollowNumberOptions extends Omit<FollowOptions, "after"> {
-  /** The number or the cursor of its last entry. A number does not notice that the object was deleted and made anew. */
+  /**
+   * The number or the cursor of its last entry. With a number, the follower cannot notice that the object was deleted
+   * and created again.
+   */
   after?: number | string | null;
 }
 
 /** One entry, as a follower gets it. */
 export interface Appended<V> {
-  /** Pass it as `after` to go on behind this entry, from any process. */
+  /** Pass it as `after` to continue after this entry, from any process. */
   readonly cursor: string;
   /** The entry's number in its log. */
   readonly number: number;

@@ -75,8 +75,8 @@ export class KindDefinition<T = unknown> {
   }
 
   /**
-   * The latest binding that is open. If all have closed, it is the last one, whose calls fail because the process has
-   * left.
+   * The latest binding that is open. If all have closed, it is the most recent binding. Calls through that one fail,
+   * because the process has left.
    */
   get binding(): Binding<T> {
     const binding = this.#bindings.findLast(isOpen) ?? this.#bindings.at(-1);
@@ -249,8 +249,8 @@ export class TaskFunction extends Signature {
   }
 
   /**
-   * Encodes the task's result as the argument of `then`, and checks it, because a refused one would fail for ever.
-   * Without `then`, nobody reads the result.
+   * Encodes the task's result as the argument of `then`, and checks it now. If `then` refused the argument later, its
+   * delivery would fail for ever. Without `then`, nobody reads the result.
    */
   encodeResult(value: unknown, warnings: Warnings): string {
     try {

@@ -35,8 +35,8 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
   }
 
   /**
-   * Defines a method. Its arguments and its result are JSON values, which may contain `Uint8Array`s.
-   * Calls of a `body` that is not `async` share commits. It cannot read entries, and must not return a promise.
+   * Defines a method. Its arguments and its result are JSON values, which may contain `Uint8Array`s. Calls of a `body`
+   * that is not `async` share commits. Such a body cannot read entries, and must not return a promise.
    */
   method<Args extends unknown[], R>(
     name: string,
@@ -81,7 +81,8 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
     body: TaskBody<OutputsOf<Args>, Result, OutputTask<Emitted>>,
   ): OutputTaskDefinition<InputsOf<Args>, T, Item>;
   /**
-   * Defines a task that has an output. With `output: true`, a parameter such as `OutputTask<string>` types its items.
+   * Defines a task that has an output. With `output: true`, set the type of the items by annotating the body's first
+   * parameter, for example as `OutputTask<string>`.
    */
   task<Args extends unknown[], Result = unknown, Emitted = unknown, Item = Emitted>(
     name: string,
@@ -129,7 +130,7 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
     return localOf(this).watch(key, options);
   }
 
-  /** The time by which timers and alarms are due. The testkit moves it. */
+  /** The current time on the clock of timers and alarms. The testkit moves it. */
   now(): Date {
     return this.definition.binding.local?.now() ?? new Date();
   }
@@ -145,7 +146,8 @@ export function watchEncoded<T>(
   options: Omit<WatchOptions, "shared"> = {},
 ): AsyncGenerator<string | Uint8Array, void, undefined> {
   const local = objects instanceof Kind ? localOf(objects) : objects;
-  // This is a function and no method of `Objects`, because services implement that interface in their tests.
+  // This is not a method of `Objects`, because services implement that interface in their tests, and a new method would
+  // break those.
   if (!(local instanceof LocalKind)) throw new TypeError("objects: expected what shards.objects returns, or a Kind");
   return local.watchEncoded(key, options);
 }

@@ -12,7 +12,7 @@ export type ResultOf<R> = R extends PromiseLike<infer Value> ? ResultOf<Value> :
 
 /** The options of {@link Kind.method} beside its schemas. */
 export interface MethodOptions {
-  /** If the object is not stored, a call throws `NotFound`, and a message is consumed and logged. Default: `false`. */
+  /** If the object is not stored, a call throws `NotFound`, and a message is logged and dropped. Default: `false`. */
   mustExist?: boolean;
 }
 

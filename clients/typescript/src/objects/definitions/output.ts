@@ -16,9 +16,10 @@ export interface OutputTaskOptions<Result = unknown, Emitted = unknown, Item = E
 /** One attempt of a task that has an output. */
 export interface OutputTask<Item = unknown> extends Task {
   /**
-   * Adds an item to the output, and waits only if too many are not stored yet. Items keep the order of the calls, also
-   * without `await`, and no rejection goes unhandled. An item that is refused fails the attempt, even if you catch
-   * that.
+   * Adds an item to the output. It waits only if too many items are not stored yet.
+   *
+   * You need not await it: items keep the order of the calls, and a failure never becomes an unhandled rejection. If an
+   * item is refused, the attempt fails, even if you catch the error.
    * @throws AttemptEnded, or an `ObjectError` if the item is refused.
    */
   emit(item: Item): Promise<void>;
@@ -35,8 +36,8 @@ export interface OutputTaskDefinition<Args extends unknown[] = any, T = any, Ite
   /**
    * Yields each event of one task of the object `key` once and in order, through moves and crashes. The last is `end`.
    * Readers share what it yields, and must not change it.
-   * @throws NotFound if there is no such output or its task is of another definition, CursorLost if that of the cursor
-   * is gone, and NotRun with the code `UNREACHABLE` when this process stops.
+   * @throws NotFound if there is no such output, or if a different task function has written it. CursorLost if the
+   * output that the cursor points into is gone. NotRun with the code `UNREACHABLE` when this process stops.
    */
   output(key: string, options: OutputOptions): AsyncGenerator<OutputEvent<Item>, void, undefined>;
   /**
@@ -50,7 +51,10 @@ export interface OutputTaskDefinition<Args extends unknown[] = any, T = any, Ite
 export interface OutputOptions {
   /** What `start` has returned. */
   id?: string;
-  /** Means the task that was last started under this name, unless `after` is a cursor of an earlier one. */
+  /**
+   * Selects the task that was last started under this name. With `after`, reading continues in the cursor's task, even
+   * if a newer task has taken the name.
+   */
   name?: string;
   /** The cursor of the reader's last event. `null` and `""` count as none. Default: from the latest attempt's start. */
   after?: string | null;
@@ -67,7 +71,7 @@ export type OutputEvent<Item = unknown> = OutputItem<Item> | OutputRestart | Out
 export interface OutputItem<Item = unknown> {
   /** Tells the events apart. */
   readonly type: "item";
-  /** Pass it as `after` to go on behind this event, from any process. */
+  /** Pass it as `after` to continue after this event, from any process. */
   readonly cursor: string;
   /** The item. */
   readonly value: Item;
@@ -77,7 +81,7 @@ export interface OutputItem<Item = unknown> {
 export interface OutputRestart {
   /** Tells the events apart. */
   readonly type: "restart";
-  /** Pass it as `after` to go on behind this event, from any process. */
+  /** Pass it as `after` to continue after this event, from any process. */
   readonly cursor: string;
   /** The number of the new attempt. */
   readonly attempt: number;

@@ -19,13 +19,16 @@ export interface Task {
   readonly key: string;
   /** The name under which it was started, if any. */
   readonly name: string | null;
-  /** The number of this attempt, from 1. It also counts those that used no try. */
+  /**
+   * The number of this attempt, from 1. It also counts attempts that did not count against `tries`, such as those that
+   * a stop or a crash has interrupted.
+   */
   readonly attempt: number;
   /** Whether an earlier attempt may have had effects. */
   readonly mayHaveBegun: boolean;
   /**
-   * Aborts when the attempt is cancelled, replaced, timed out or given back. Its reason is an `AttemptEnded`.
-   * What the function then returns or throws is dropped.
+   * Aborts when the attempt is cancelled, replaced, timed out, or interrupted in order to start again, as when this
+   * process stops. Its reason is an `AttemptEnded`. What the function then returns or throws is dropped.
    */
   readonly signal: AbortSignal;
   /**
@@ -55,7 +58,10 @@ export type Receiver<Value> = Pick<Method, "name" | "kind"> & Record<"call", (ke
 
 /** The options of {@link Kind.task}. */
 export interface TaskOptions<Result = unknown> {
-  /** How many errors and timeouts end it, 1 to 1,000,000. A stop or a crash uses no try. Default: 5. */
+  /**
+   * After this many errors or timeouts, the task has failed for good. 1 to 1,000,000. An attempt that a stop or a crash
+   * interrupts does not count. Default: 5.
+   */
   tries?: number;
   /** How long one attempt may run, up to 7 days. Default: 300,000. */
   timeoutMs?: number;
@@ -63,7 +69,10 @@ export interface TaskOptions<Result = unknown> {
   limit?: number;
   /** A method of the same kind, which gets the result once. Default: the result is dropped. */
   then?: Receiver<Result>;
-  /** A method of the same kind, which gets the last error once. Default: the task stays, and `status` names it. */
+  /**
+   * A method of the same kind, which gets the last error once. Default: the failed task stays stored, and
+   * `shard-manager status` reports it.
+   */
   onFailure?: Receiver<TaskFailure>;
 }
 
@@ -101,8 +110,8 @@ export class TaskDefinition<Args extends unknown[] = any, T = any> {
   }
 
   /**
-   * The same task, with a name or a time for `start`. Without a time, it begins at once.
-   * It replaces the object's task or timer of that name, and `turn.cancel` takes the name.
+   * The same task, with a name or a time for `start`. Without a time, it begins at once. A named task replaces the
+   * object's earlier task or timer of that name, and `turn.cancel(name)` cancels it.
    */
   with(when: TimerOptions): TaskDefinition<Args, T> {
     taskTime(when, Date.now());

@@ -23,13 +23,16 @@ export interface PageOptions<Position> extends RangeOptions<Position> {
 export interface EntryReader<Position, V> {
   /** The entry's value, or `undefined` if there is none. */
   get(position: Position): Promise<V | undefined>;
-  /** Entries in order. A page may be short, and is empty only at the end. */
+  /**
+   * Entries in order. A page may have fewer than `limit` entries even if more follow. Only an empty page means that the
+   * range has no more.
+   */
   page(options?: PageOptions<Position>): Promise<[Position, V][]>;
 }
 
 /** A map or a log during a turn. Reads see the turn's own changes, and need an `async` method. */
 export interface Entries<Position, V> extends EntryReader<Position, V> {
-  /** Stores a JSON value, which may contain `Uint8Array`s. A log takes only numbers that it has given out. */
+  /** Stores a JSON value, which may contain `Uint8Array`s. In a log, the number must come from an earlier `append`. */
   put(position: Position, value: V): void;
   /** Removes the entry, if there is one. */
   delete(position: Position): void;
@@ -51,6 +54,9 @@ export interface TimerOptions {
   at?: Date;
   /** The delay from now. */
   afterMs?: number;
-  /** It replaces the object's timer or task of this name, and `cancel` takes it. It has 1 to 256 bytes. */
+  /**
+   * A name of 1 to 256 bytes, by which `cancel` finds the timer or task. The new one replaces the object's earlier
+   * timer or task of this name.
+   */
   name?: string;
 }

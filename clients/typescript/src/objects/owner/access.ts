@@ -2,7 +2,8 @@
  * One use of an object: a turn, a read, an alarm or an operator's change.
  *
  * An access keeps its object in memory, and makes a hand-over wait. It also has a place in the object's queue while it
- * needs the turn. It is cancelled when the shard goes and its time is over, and then it never commits.
+ * needs the turn. When the shard leaves, the access is cancelled at the point that `until` names. A cancelled access
+ * never commits.
  */
 
 import { currentScope, unscoped } from "../../core/scope.js";
@@ -12,11 +13,11 @@ import type { MethodRun } from "./method-run.js";
 import type { CachedObject, Row } from "./object.js";
 import type { Job } from "./scheduler.js";
 
-/** A turn that has run this long is logged when another has to wait for it. */
+/** If a turn has run this long when another joins the queue behind it, a warning is logged. */
 const LONG_TURN_MS = 10_000;
 /**
- * When a load or commit fails because the database is away, the turns that have waited for this fraction of the store's
- * timeout fail too. It is below 1, to include the turns that arrived just after that request was sent.
+ * When a load or commit fails because the database is unavailable, the queued turns that have waited for this fraction
+ * of the store's timeout fail too. It is below 1, to include the turns that arrived just after that request was sent.
  */
 const WAITED_ENOUGH = 0.9;
 
@@ -26,7 +27,8 @@ export class Access {
   /** The run of a method, if this access is for one. */
   readonly run: MethodRun | undefined;
   /**
-   * When the access is cancelled. If its request is already inside the shard, `hand-over` counts as `half the grace`.
+   * The point at which the access is cancelled if its shard leaves. If its request has already entered the shard,
+   * `hand-over` is treated as `half the grace`.
    */
   until: "hand-over" | "half the grace" | "the lease's end" = "hand-over";
   /** When the access got the turn, or infinity while it does not have the turn. */
@@ -92,8 +94,8 @@ export class Access {
   /**
    * Waits until the scheduler lets a message, timer or alarm ask for the turn.
    *
-   * A message first waits for the key's earlier messages, whose batch may run it meanwhile. The row is loaded before
-   * the job is admitted, so that the work can begin at once then.
+   * A message first waits for the key's earlier messages. It may be run meanwhile as a part of their batch. The row is
+   * loaded before the scheduler admits the job, so that an admitted job can begin at once.
    */
   async waitInBackground(job: Job): Promise<void> {
     const { object, run } = this;
@@ -126,7 +128,10 @@ export class Access {
     this.began = this.object.shard.context.steadyClock();
   }
 
-  /** The row for the access that has the turn, after it has waited for other turns or for a commit that was refused. */
+  /**
+   * Returns the row once this access has the turn after a wait, either for other turns or for a refused commit. Throws
+   * if the database was unavailable for most of the store's timeout during that wait.
+   */
   rowAfterWaiting(): Row | Promise<Row> {
     this.#failIfDatabaseIsAway(this.#arrived);
     return this.#begin(this.object.shard.context.steadyClock());

@@ -18,7 +18,8 @@ import { evidenceOf } from "./evidence.js";
 import type { Job } from "./scheduler.js";
 
 /**
- * An alarm may arrive before its shard is loaded here. After this long it is given back, and the holder sends it again.
+ * An alarm may arrive before its shard is loaded here. It waits this long for the shard. After that it is reported as
+ * unfinished, and the holder sends it again.
  */
 const SHARD_WITHIN_MS = 1000;
 const MAX_ERROR_LENGTH = 1000;
@@ -115,8 +116,8 @@ async function run(
   const { object } = access;
   await access.waitInBackground(job);
 
-  // The alarm may have been cleared since the holder read it. Or the cached row is stale because it was repaired in the
-  // database, so load it again before giving up.
+  // If the cached alarm differs, there are two possible causes. A turn may have changed the alarm since the holder read
+  // it. Or someone has edited the row in the database, and the cache is stale. So load the row again before giving up.
   const cached = await access.takeTurn();
   if (cached.alarm !== alarm) {
     const loaded = await access.wait(object.load());

@@ -1,8 +1,8 @@
 /**
  * Runs one attempt of a task, from the holder's `attempt` line to the verdict for `attempt_done`.
  *
- * The holder counts the tries, keeps the timeout and stores the result. This side runs the task's function, passes on
- * its calls and items, and signals it when it must stop.
+ * The holder counts the tries, enforces the timeout and stores the result. This side runs the task's function, passes
+ * on its calls and items, and signals it when it must stop.
  */
 
 import { inspect } from "node:util";
@@ -21,7 +21,8 @@ import type { LocalKind } from "./local.js";
 import { refusalFor, returned, thrown } from "./verdicts.js";
 
 /**
- * An attempt counts as a job of the scheduler only this long. Later it mostly waits, and must not hold up the next one.
+ * The scheduler tracks an attempt only for this long after its start. After that the attempt mostly waits, and must not
+ * delay the start of the next attempt.
  */
 const BEGINNING_MS = 50;
 

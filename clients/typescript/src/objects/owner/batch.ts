@@ -21,7 +21,10 @@ import type { Writes } from "./writes.js";
 const MAX_RUNS = 256;
 /** A batch blocks the event loop, so it takes no further run after this long. */
 const MAX_RUNNING_MS = 10;
-/** Keeps a commit within a line, even if every character of its outcomes must be escaped. */
+/**
+ * The limit on the total length of a batch's outcomes. With it, a commit fits into one line of the protocol, even if
+ * every character must be escaped.
+ */
 const MAX_OUTCOMES_LENGTH = 2 * 1024 * 1024;
 
 /** One run in the batch. */
@@ -58,7 +61,8 @@ export class Batch {
   }
 
   /**
-   * Runs `first` and the runs that may share its commit. If a shared commit is refused, each run waits to run alone.
+   * Runs `first` and the runs that may share its commit. If a shared commit is refused, each of its runs waits again,
+   * and later gets a commit of its own.
    */
   async run(first: MethodRun): Promise<void> {
     const { stall } = this.#access.object.shard.context;
@@ -194,8 +198,8 @@ export class Batch {
   }
 
   /**
-   * The parts, with the first one last. Answering the first run passes the turn on, so the others must have left the
-   * queue.
+   * The parts, with the first one last. Answering the first run passes the turn to the next in the queue. So the other
+   * parts must be answered before it, which takes them out of the queue.
    */
   #inAnswerOrder(): Part[] {
     return [...this.#parts.slice(1), ...this.#parts.slice(0, 1)];

@@ -22,7 +22,8 @@ export class Cache {
   /** All objects in memory, by kind and then by key. */
   readonly #objects = new Map<string, Map<string, CachedObject>>();
   /**
-   * The ends of the list of objects that are not in use. A `Set` would get slow, as its first item is removed often.
+   * The ends of the list of objects that are not in use. It is a linked list because a `Set` gets slow if its first
+   * item is removed often.
    */
   #oldest: CachedObject | undefined;
   #newest: CachedObject | undefined;

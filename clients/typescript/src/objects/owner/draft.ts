@@ -28,8 +28,8 @@ const ASSIGNED = "a state or an alarm that is assigned";
 /** How a method's turn came about. */
 export interface Cause {
   /**
-   * Whether the turn may have begun on uncommitted changes. It cannot read entries then, as the holder would not show
-   * them.
+   * Whether the turn may have begun on uncommitted changes. It cannot read entries then, because the holder answers
+   * from the database, which lacks those changes.
    */
   readonly sharesCommit: boolean;
   readonly isMessage: boolean;
@@ -57,7 +57,10 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   readonly #encoding: Encoding<T>;
   readonly #row: Row;
   readonly #cause: Cause | undefined;
-  /** How the untouched state encodes here. Another language may have written the row differently. */
+  /**
+   * The state before the turn, as this process encodes it. Changes are detected against this and not against the row,
+   * because another language may have written the same state as different text.
+   */
   readonly #before: Encoded;
   /** The outline of the state, if the row has fields that `parse` leaves out. They are put back at the commit. */
   readonly #unknown: Node | undefined;

@@ -15,7 +15,8 @@ import type { OwnerContext } from "./context.js";
 /** After this many items or bytes, the emitter asks the holder for room. */
 const WINDOW = { items: 256, bytes: 256 * 1024 };
 /**
- * The most that may be sent after an unanswered request for room. Only a task that does not await `emit` gets there.
+ * The most that may be sent while a request for room is unanswered. Only a task that does not await `emit` can reach
+ * this limit.
  */
 const MAX_AHEAD = { items: 100_000, bytes: 64 * 1024 * 1024 };
 

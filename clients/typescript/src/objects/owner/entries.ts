@@ -24,7 +24,10 @@ export interface EntrySource {
   read(query: EntriesQuery): Promise<Answers["entries"]>;
 }
 
-/** The reading methods are not `async`, so that a mistake throws at once, even in a method that cannot await. */
+/**
+ * A log or a map during a turn. Its reading methods return promises, but are not declared `async`. So a misuse throws
+ * synchronously, and also fails a method that cannot await the promise.
+ */
 export class TurnEntries<P extends Position, V> implements Entries<P, V> {
   protected readonly source: EntrySource;
   protected readonly name: string;

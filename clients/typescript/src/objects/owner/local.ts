@@ -65,7 +65,7 @@ export class LocalKind<T> implements Objects<T> {
 
       const begun = new Draft(access, this, row);
       draft = begun;
-      // From here on the request has entered the shard, and cannot be refused as "not run".
+      // From here on the request has entered the shard, so no refusal may promise that nothing ran.
       call = object.shard.held.enter(scope);
       access.until = "half the grace";
       const running = inBlock(call.held, () => block(begun));
@@ -140,8 +140,8 @@ export class LocalKind<T> implements Objects<T> {
     const held = this.#membership.loaded(cached?.shard.held.shard ?? this.#membership.shardOf(key));
     if (held?.offered !== epoch || !held.check()) return undefined;
 
-    // A leaving shard still admits a caller that holds a shard itself, for as long as it waits for other calls anyway.
-    // Otherwise two requests could block each other's hand-overs.
+    // A shard that is being handed over still admits a caller that is itself inside a shard. It does so only while the
+    // hand-over is waiting for other calls anyway. Without this, two requests could block each other's hand-overs.
     const isAdmittedWhileLeaving = holds && held.awaitsCalls && !held.stopTasks.aborted;
     if (!held.admits && !isAdmittedWhileLeaving) return undefined;
 

@@ -229,7 +229,10 @@ function notFound({ kind, key }: RunLine): Rejected {
   return new Rejected(`${kind} ${JSON.stringify(key)} does not exist`, { code: NOT_FOUND_CODE });
 }
 
-/** The turn of `objects migrate`, which stores what the kind's `migrate` makes of the state. It creates no object. */
+/**
+ * The turn of `objects migrate`, which applies the kind's `migrate` to the state, and stores the result. It creates no
+ * object.
+ */
 function migrate({ object }: Access, { encoding }: LocalKind<unknown>, row: Row): Execution {
   // Decode first. That throws if the state is unreadable even after `migrate`, which the operator must learn.
   if (row.state) object.decode(encoding, row.state);

@@ -17,7 +17,10 @@ import { type LogNumbers, withEachNameOnce } from "./writes.js";
 /** An object as it is stored. For an object that is not stored, `state` is `undefined`. */
 export interface Row {
   readonly version: WireInteger;
-  /** Tells this version from one with the same number after the database has gone back. Older holders give none. */
+  /**
+   * After a restore of the database, a version number may be used again. The stamp tells those two versions apart.
+   * Older holders send no stamp.
+   */
   readonly stamp: string | undefined;
   readonly state: Encoded | undefined;
   readonly alarm: number | null;
@@ -72,7 +75,10 @@ export class CachedObject {
     else this.remove();
   }
 
-  /** Counts as a use for the cache. An object without a row leaves memory unless it is pinned. */
+  /**
+   * Marks the object as recently used, which delays its eviction. An object without a row leaves memory unless it is
+   * pinned.
+   */
   touch(): void {
     this.pin();
     this.unpin();
@@ -93,7 +99,7 @@ export class CachedObject {
 
   /**
    * Whether a commit is under way. `row` must not be read meanwhile: the database may already show the commit to
-   * others, and a read from here would then go back in time.
+   * others, and a read from here would then return an older state than they have seen.
    */
   get isCommitting(): boolean {
     return this.#isCommitting;

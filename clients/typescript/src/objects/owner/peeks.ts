@@ -15,8 +15,8 @@ export function peek(context: OwnerContext, kind: string, key: string): Row | un
 }
 
 /**
- * Answers a peek, after the object's commit if one is under way. An object that is not in memory is loaded for the
- * next.
+ * Answers a peek, after the object's commit if one is under way. An object that is not in memory is loaded, so that the
+ * next peek finds it.
  */
 export function onPeek(context: OwnerContext, line: PeekLine): void {
   const object = context.cache.find(line.kind, line.key);

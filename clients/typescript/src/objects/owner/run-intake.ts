@@ -86,7 +86,7 @@ export class RunIntake {
     if (this.#open.get(id) !== run) return;
     this.#open.take(id);
 
-    // Such a holder has taken the outcome from the commit, and expects no `ran` line.
+    // A holder with the feature `ends_at_commit` has taken the outcome from the commit, and expects no `ran` line.
     if (run instanceof MethodRun && run.isCommitted && this.#context.store.has("ends_at_commit")) return;
     const elapsedUs = run instanceof MethodRun ? run.elapsedUs : undefined;
     this.#context.store.tell({ type: "ran", run: id, elapsed_us: elapsedUs, ...verdict });

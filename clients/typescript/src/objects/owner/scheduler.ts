@@ -4,28 +4,37 @@
  * Each piece of such work is a job, and the jobs of one method form a lane. The lanes get equal shares of the time, and
  * while callers are active, all jobs together get half.
  *
- * Nothing can pause a job once it has begun, and an async one may block the event loop much later. So each job books
- * the time that it is expected to take, and a lane's jobs begin no faster than the event loop could finish them.
+ * Nothing can pause a job once it has begun, and an async one may block the event loop much later. So each job "books"
+ * the time that it is expected to take: it moves its lane's `bookedUntil` ahead. A lane that is booked too far ahead
+ * begins no more jobs. So its jobs begin no faster than the event loop could finish them.
  */
 
 import { callerCount, unscoped } from "../../core/scope.js";
 import { Meter } from "./meter.js";
 
 /**
- * A slice is the time in which jobs may begin, in one iteration of the event loop. It lasts as long as the rest of that
- * iteration took, within these bounds.
+ * A slice is the time in which jobs may begin, in one iteration of the event loop. Its length equals the time that
+ * other work took in that iteration, but stays within these bounds.
  */
 const MIN_SLICE_MS = 5;
 const MAX_SLICE_MS = 50;
-/** Callers count as active for this long after the last one. It must outlast a call on a busy machine. */
+/**
+ * Callers count as active for this long after the last one. This must be longer than a call takes on a busy machine.
+ */
 const CALLERS_ACTIVE_MS = 2000;
 /** The longest pause in favour of callers. */
 const MAX_PAUSE_MS = 1000;
-/** How far ahead one method may book the event loop. */
+/** A lane begins no further job while its `bookedUntil` is more than this far in the future. */
 const MAX_BOOKED_MS = 200;
-/** The least time that a job is expected to take, until enough jobs of its lane have finished to trust their cost. */
+/**
+ * Until enough jobs of a lane have finished, its measured cost is not trusted. Each of its jobs is then expected to
+ * take at least this long.
+ */
 const UNKNOWN_COST_MS = 30;
-/** For each job of a lane that has finished in about the last second, this many may run at the measured cost. */
+/**
+ * How far a lane's measured cost is trusted. For each job that has finished in about the last second, this many running
+ * jobs are booked at that cost. Further jobs are booked at `UNKNOWN_COST_MS` or more.
+ */
 const TRUSTED_PER_FINISHED = 8;
 /** Measuring async jobs is slow. If they cost less than this, only one is measured in each `SAMPLE_EVERY_MS`. */
 const CHEAP_MS = 1;
@@ -44,7 +53,9 @@ class Lane {
   readonly waiting = new Set<Job>();
   /** The time that the lane's jobs have used. The lane that has used the least goes next. */
   usedMs = 0;
-  /** When the lane's share of the event loop would have finished all its admitted jobs. */
+  /**
+   * The time at which all admitted jobs of the lane are expected to have finished, given its share of the event loop.
+   */
   bookedUntil = 0;
   /** How many jobs are admitted and not finished. */
   running = 0;
@@ -191,7 +202,8 @@ export class Scheduler {
   /** The lanes in which jobs may be waiting. */
   readonly #active = new Set<Lane>();
   /**
-   * The highest `usedMs` of a lane when it was chosen. A lane that was idle starts from here, so it saves up no time.
+   * The highest `usedMs` that any lane had when it was chosen. A lane that was idle is raised to this value. Otherwise
+   * it would be chosen every time until it had caught up.
    */
   #usedMs = 0;
   #pausedUntil = 0;

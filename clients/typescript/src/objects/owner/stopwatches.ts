@@ -33,7 +33,8 @@ export class Stopwatches {
   }
 
   /**
-   * Measures `work`. `of` is its attempt, or the number of its run. The last report is sent before the result is.
+   * Measures `work`. `of` is its attempt, or the number of its run. The last report of its time is sent before its
+   * result.
    * @param mayAwait Whether it can return a promise.
    */
   time<T>(of: TimedAttempt | number, mayAwait: boolean, work: (stopwatch: Stopwatch) => T): T {

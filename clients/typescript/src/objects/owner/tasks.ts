@@ -13,6 +13,7 @@ const MAX_TASKS = 1024;
 const STOPS: Record<StopAttempt["why"], string> = {
   replaced: "it was cancelled or replaced",
   timeout: "it has timed out",
+  /** The attempt was interrupted, as when this process stops. Its task starts again. */
   given_back: "it was given back, and will begin again",
 };
 

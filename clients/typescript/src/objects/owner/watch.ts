@@ -30,7 +30,8 @@ export async function* watchStates<V>(
 
       const { row } = object;
       if (!row) {
-        // Only the first load fails the watcher if the database is away.
+        // If the database is unavailable, the watcher fails only if it has not yielded a state yet. Later loads are
+        // retried.
         await (shown ? watcher.loadAgain() : watcher.load());
         continue;
       }

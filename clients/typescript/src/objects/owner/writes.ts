@@ -221,8 +221,8 @@ export class Writes {
 const COLLECTIONS = ["log", "map"] as const;
 
 /**
- * Drops the cancellation of each name that the change also sets. A holder without the feature `tasks` refuses both at
- * once.
+ * Drops the cancellation of each name that the change also sets. A holder without the feature `tasks` refuses a commit
+ * that both cancels and sets a name.
  */
 export function withEachNameOnce(change: Change): Change {
   if (!change.cancels || !change.sends) return change;

@@ -33,8 +33,8 @@ export function fromBase64(text: string): Uint8Array {
 }
 
 /**
- * Copies `value`, with tags for its bytes and marks on objects that only look like tags. A replacer of `JSON.stringify`
- * would come too late, because a `Buffer` first turns itself into numbers.
+ * Copies `value`, with tags for its bytes and marks on objects that only look like tags. A replacer function for
+ * `JSON.stringify` cannot do this, because a `Buffer`'s `toJSON` runs first and turns it into numbers.
  */
 export function tagBytes(value: unknown): unknown {
   if (typeof value !== "object" || value === null) return value;

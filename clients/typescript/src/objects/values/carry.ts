@@ -5,15 +5,21 @@
  * objects) that they came from, and into no others. But the turn may have moved, copied, replaced or removed any
  * record.
  *
- * So each record after the turn is paired with its origin before the turn: first by identity or by the mark that a
- * spread copies, then by its place, its `id` or its content. A field is "lost" if its record seems to live on, but
- * cannot be paired safely. Some questions are settled by a "trial": running the parser on a changed row.
+ * So each record after the turn is paired with its origin before the turn. The first choice is the same object, or a
+ * copy by `{ ...record }`, which is recognised by a mark that the spread copies. The other records are paired by their
+ * place, their `id` or their content.
+ *
+ * A field is "lost" if its record seems to live on, but cannot be paired safely. A "trial" runs the parser on a changed
+ * row, to learn how the parser treats a field.
  */
 
 import { ORIGIN } from "./json.js";
 import { append, canonical, type Fields, isList, type Node, walk } from "./outline.js";
 
-/** The most trials of one commit to find tags of variants, and also the most to find fields that the parser reads. */
+/**
+ * A commit runs two sorts of trial, and at most this many of each. One sort finds out whether a string is the tag of a
+ * union's variant. The other finds out whether the parser reads a field that seems unknown.
+ */
 const MAX_TRIALS = 32;
 /**
  * A string that no literal or enum has. If the parser accepts it in a field, that field is not the tag of a variant.
@@ -222,7 +228,10 @@ export class Carry {
     }
   }
 
-  /** Notes an old item as replaced if a new item stands next to the same staying neighbour, unless their ids differ. */
+  /**
+   * Finds the old items that a new item has replaced. An item's place is given by its nearest neighbours among the
+   * items that stay. An old item counts as replaced if a new item has its place, unless their ids differ.
+   */
   #findReplacedItems(old: Node, node: Node): void {
     const olds = new Set(old.parts.values());
     const items = [...node.parts.values()].map((item) => this.#origins.get(item) ?? item);
@@ -242,8 +251,8 @@ export class Carry {
   }
 
   /**
-   * Whether two records are the same variant of a union. JSON has no types, so another variant shows only by other
-   * keys, or by a changed string that the parser takes for the variant's tag.
+   * Whether two records are the same variant of a union. JSON has no types, so there are only two signs of a different
+   * variant: different keys, or a changed string that the parser uses as the variant's tag.
    */
   #isSameVariant(old: Node, node: Node): boolean {
     if (isList(old) || isList(node)) return isList(old) === isList(node);
@@ -277,8 +286,9 @@ export class Carry {
   }
 
   /**
-   * Collects the lost fields of `record` and its parts. A record that is gone counts as removed on purpose, and loses
-   * nothing, unless a new record has its place or looks like its copy.
+   * Collects the lost fields of `record` and its parts. A record without a partner normally counts as removed on
+   * purpose, and its fields are not reported. They are reported if a new record has its place, or looks like a copy of
+   * it.
    */
   #findLost(record: Node, copies: Copies, { isInReplaced, isInRemoved }: Parent): void {
     const isGone = !this.#kept.has(record);
@@ -310,7 +320,10 @@ interface Parent {
   readonly isInRemoved: boolean;
 }
 
-/** Tells whether a new record looks like a copy of an old one. That is enough for a warning, not to carry fields. */
+/**
+ * Tells whether a new record looks like a copy of an old one. A resemblance is enough to report the old record's fields
+ * as lost, but too uncertain to carry them over.
+ */
 class Copies {
   /** For each trait, the patterns of the new records that have it. */
   readonly #patterns = new Map<string, Set<string>>();
@@ -349,7 +362,10 @@ class Copies {
   }
 }
 
-/** The traits by which a copy of a record can be recognised: its content, and its id or else its strings. */
+/**
+ * The traits by which a copy of a record can be recognised. One is its whole content. The others are its id if it has
+ * one, and its string fields if it does not.
+ */
 function traitsOf(record: Node): string[] {
   const fields = isList(record) ? [] : Object.entries(record.value);
   if (fields.length === 0) return [];
@@ -362,8 +378,8 @@ function traitsOf(record: Node): string[] {
 }
 
 /**
- * Yields each item that does not stay with two places: after its nearest staying neighbour on the left, and on the
- * right.
+ * Yields two places for each item that is not in `staying`. A place is a side, left or right, and the nearest item on
+ * that side that is in `staying`.
  */
 function* placesOf(items: Node[], staying: Set<Node>): Generator<[Node, string]> {
   for (const [side, ordered] of Object.entries({ left: items, right: [...items].reverse() })) {
@@ -407,7 +423,10 @@ function isUnique({ olds, news }: Group): boolean {
   return olds.length === 1 && news.length === 1;
 }
 
-/** Whether `items` begins with all of `old`, and does not also end with it, which would leave the order in doubt. */
+/**
+ * Whether `items` begins with all of `old`, and does not also end with it, in which case the new items might have been
+ * added in front.
+ */
 function isAppended(old: unknown[], items: unknown[]): boolean {
   const text = canonical(old);
   return canonical(items.slice(0, old.length)) === text && canonical(items.slice(-old.length)) !== text;

@@ -106,8 +106,8 @@ export class ValueEncoding<T = unknown> {
   }
 
   /**
-   * Finds the fields that `row` has beyond its parsed state, which encodes as `known`. If there are any, it returns the
-   * outline of a new copy of that state, with those fields noted.
+   * Finds the fields of `row` that `parse` has stripped. `known` is the parsed state, encoded again. If there are such
+   * fields, it makes a new copy of the state, and returns that copy's outline with the fields noted.
    */
   unknownFields(row: Encoded, known: Encoded): Node | undefined {
     if (!this.#parse || isSame(row, known)) return undefined;
@@ -139,7 +139,7 @@ export class ValueEncoding<T = unknown> {
   }
 
   /**
-   * What `migrate` makes of a row, or `row` itself if that changes nothing. `parse` does not run, so no field is
+   * Applies `migrate` to a row. Returns `row` itself if that changes nothing. `parse` does not run, so no field is
    * stripped.
    */
   afterMigration(row: Encoded): Encoded {

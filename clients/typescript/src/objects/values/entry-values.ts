@@ -61,7 +61,8 @@ export class EntryValues {
   }
 
   /**
-   * The entry that `value` came from: the one that it is, or is a spread of, or else the one whose position it takes.
+   * Finds the entry that `value` came from. If the turn has read `value`, or `value` is a spread copy of what it read,
+   * it is that entry. Otherwise it is the entry that was read at `position`.
    */
   #originOf(value: unknown, position: Position | undefined): Node | undefined {
     const source = (value as { [ORIGIN]?: () => Node } | null)?.[ORIGIN]?.().source ?? (value as object);

@@ -19,7 +19,8 @@ export interface Node {
   /** The containers inside this one, by key or index. */
   readonly parts: Map<string, Node>;
   /**
-   * The row's fields that `parse` has left out here. In an array, they belong to items that could not be recognised.
+   * The row's fields that `parse` has left out here. In an array's node, they are the fields of stored items that could
+   * not be matched with a parsed item.
    */
   readonly unknown: Map<string, unknown>;
 }
@@ -86,8 +87,8 @@ export function findUnknown(node: Node, row: unknown): void {
 }
 
 /**
- * Like `findUnknown`, for the items of an array. The parser may have changed their order, so a stored item is matched
- * with a parsed one by its "signature": its values in the columns that the parser has left unchanged.
+ * Like `findUnknown`, for the items of an array. The parser may have changed their order, so items are not matched by
+ * index. They are matched by "signature": the values of those fields that the parser has left unchanged in all items.
  */
 function findInItems(node: Node, row: unknown[]): void {
   const stored = row.map((item) => columnsOf(item));

@@ -45,7 +45,8 @@ function findInItems(written: unknown[], read: unknown[]): string | undefined {
   if (written.length !== read.length) return undefined;
   for (const [at, item] of written.entries()) {
     const path = findStripped(item, read[at]);
-    // If the schema has only sorted the items, they differ by index, but have as many fields in all as before.
+    // A schema that only sorts the items also makes them differ at an index. The total number of fields is then
+    // unchanged, and nothing is reported.
     if (path !== undefined) return countFields(read) === countFields(written) ? undefined : `[${at}]${path}`;
   }
   return undefined;

@@ -37,7 +37,7 @@ class TaskFailure:
     name: str | None
     """The name that `start` gave it, if any."""
     error: str
-    """The name of the last exception's class, such as `Rejected`, or else `Timeout`."""
+    """The name of the last exception's class, such as `Rejected`, or `Timeout` if the attempt timed out."""
     message: str
     """What went wrong, with its causes, for people."""
     code: str | None
@@ -107,7 +107,7 @@ class TaskDefinition(Generic[*Arguments]):
         self.name = name
         """Its name in stored tasks."""
         self.function = function
-        """The plain function, which another task can run within its own attempt."""
+        """The undecorated function. Another task can call it directly, as a part of that task's own attempt."""
         self._announcement: Message = {"type": "task", "kind": kind.name, "task": name}
         self._announcement |= options.for_holder(kind, str(self))
 
@@ -120,14 +120,15 @@ class TaskDefinition(Generic[*Arguments]):
         at: datetime | None = None,
         name: str | None = None,
     ) -> None:
-        """Has the task run for the turn's object, if and only if the turn commits. Deleting the object cancels it.
+        """Starts the task for the turn's object, if and only if the turn commits. Deleting the object cancels it.
 
         Args:
             turn: A turn on an object of the task's kind.
-            *arguments: The function's arguments after its `Task`. As JSON, they have 1 MiB at most.
-            after: Delays it for so long.
+            *arguments: The function's arguments after its `Task`. Their JSON may be at most 1 MiB.
+            after: Delays the task by this duration.
             at: Delays it until this time.
-            name: For `Turn.cancel`. It replaces this object's earlier task or timer of that name. 1 to 256 bytes.
+            name: A name of 1 to 256 bytes, by which `Turn.cancel` finds the task. The new task replaces this object's
+                earlier task or timer of that name.
         """
         send = self._send(turn, arguments)
         turn._add_send(send, after, at, name)
@@ -162,7 +163,10 @@ class TaskDefinition(Generic[*Arguments]):
 
     @cached_property
     def _results(self) -> Values:
-        """The type of the task's result: its own annotation, or else that of the parameter of `then`."""
+        """The type of the task's result.
+
+        This is the function's return annotation. If it has none, it is the type of the parameter of `then`.
+        """
         assert self._options.then is not None
         own = self._signature
         return own.result if own.declares_result() else self._options.then._signature.parameters[0]
@@ -184,7 +188,7 @@ class TaskDefinition(Generic[*Arguments]):
     if not TYPE_CHECKING:  # These are hidden from type checkers, so that they report such calls too.
 
         def output(self, key: str, /, **options: object) -> None:
-            """Raises `NotRun`: only a `TaskWithOutput` has one.
+            """Raises `NotRun`: only a `TaskWithOutput` has an output.
 
             Args:
                 key: The key of the task's object.

@@ -51,10 +51,11 @@ class TaskWithOutput(TaskDefinition[*Arguments], Generic[V, *Arguments]):
 
         Args:
             turn: A turn on an object of the task's kind.
-            *arguments: The function's arguments after its `Task`. As JSON, they have 1 MiB at most.
-            after: Delays it for so long.
+            *arguments: The function's arguments after its `Task`. Their JSON may be at most 1 MiB.
+            after: Delays the task by this duration.
             at: Delays it until this time.
-            name: For `output` and `Turn.cancel`. It replaces this object's earlier task or timer of that name.
+            name: A name by which `output` and `Turn.cancel` find the task. The new task replaces this object's earlier
+                task or timer of that name.
         """
         task_id = str(1 + secrets.randbelow(MAX_NUMBER))
         send = self._send(turn, arguments) | {"id": task_id}
@@ -64,15 +65,18 @@ class TaskWithOutput(TaskDefinition[*Arguments], Generic[V, *Arguments]):
     def output(
         self, key: str, /, *, name: str | None = None, id: str | None = None, after: str | None = None
     ) -> OutputReader[V]:
-        """Yields each item once and in order, a restart when another attempt begins, and at last the end.
+        """Reads the output of one task, and yields each item once and in order.
 
-        It waits through moves and outages. Raises `NotFound` if there is no such output or its task is of another
-        definition, and `CursorLost` if that of the cursor is gone. When this process stops, it raises `NotRun` with the
-        code `UNREACHABLE`.
+        It also yields a restart event when another attempt begins, and an end event when the task has ended.
+
+        It waits through moves and outages. Raises `NotFound` if there is no such output, or if a different task
+        function has written it. Raises `CursorLost` if the output that the cursor points into is gone. When this
+        process stops, it raises `NotRun` with the code `UNREACHABLE`.
 
         Args:
             key: The key of the task's object.
-            name: Means the task that was last started under this name. A cursor stays with its own task.
+            name: Selects the task that was last started under this name. With `after`, reading continues in the
+                cursor's task, even if a newer task has taken the name.
             id: What `start` has returned. Give either this or `name`.
             after: The cursor of an earlier event. Without one, it begins with the first item of the latest attempt.
         """

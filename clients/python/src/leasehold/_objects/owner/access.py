@@ -1,8 +1,8 @@
 """What turns, reads, watchers and alarms share: they wait for an object, load it and commit it.
 
 Each of them has an `Access`, which keeps the object in the cache. An access that changes the object first joins the
-object's queue, and has the turn once it is the first there. Every wait ends with a check of the lease, so nothing goes
-on after its shard has left.
+object's queue, and has the turn (the sole right to change the object) once it is first in that queue. Every wait ends
+with a check of the lease, so nothing goes on after its shard has left.
 """
 
 from __future__ import annotations
@@ -29,21 +29,21 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("leasehold")
 
-# A turn that has run this long is logged when another has to wait for it.
+# If a turn has run this long when another joins the queue behind it, a warning is logged.
 LONG_TURN_S = 10
 # A commit that failed with one of these codes has changed nothing. After any other failure, the row may differ from the
 # cached state.
 ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID_STATE", "BACKLOG_FULL", "UNSUPPORTED")
 DATABASE_IS_AWAY = ("STORE_UNAVAILABLE", "OUTCOME_UNKNOWN")
-# When a request fails because the database is away, the turns that have waited for this part of `store_timeout` fail
-# too. It is below 1 so that it includes the turns that arrived just after the request was sent.
+# When a request fails because the database is unavailable, queued turns that have waited for this fraction of
+# `store_timeout` fail too. The fraction is below 1, to include the turns that arrived just after the request was sent.
 WAITED_ENOUGH = 0.9
-# A caller that has waited this long for a key goes before the key's background work.
+# A caller that has waited this long for a key overtakes the background work in that key's queue.
 OVERTAKE_S = 0.1
 
 
 class ShardLeft(Exception):
-    """An access may not go on, because its shard is leaving or has left. It never reaches the service."""
+    """An access may not go on, because its shard is leaving or has left. The service never sees this error."""
 
 
 class Access:
@@ -84,7 +84,7 @@ class Access:
         if self._commit is None:
             self.leave_queue()
         else:
-            # The turn is kept until the commit's answer comes, and ends then.
+            # A commit is under way. Keep the turn until its answer comes, and end the turn then.
             change, outcome, _ = self._commit
             self._commit = (change, outcome, False)
         self.store.cache.unpin(self.cached)
@@ -170,7 +170,7 @@ class Access:
             why = f"the database is away, and the turn has waited for {waited:.1f} s; it has not run, so try again"
             raise object_error("STORE_UNAVAILABLE", f"{cached}: {why}")
 
-        # The holder answers in order, so a load's answer is never older than the cached state.
+        # Loading is safe here: the holder answers in order, so a loaded row is never older than the cached state.
         if cached.loading or not cached.loaded:
             await self.load()
 
@@ -194,7 +194,7 @@ class Access:
                 return
 
     def _has_waited_enough(self) -> bool:
-        """Whether the database was still away when this turn had waited for nearly all of `store_timeout`."""
+        """Whether a request found the database unavailable after this turn had waited nearly all of `store_timeout`."""
         return self.cached.failed_at - self._arrived >= WAITED_ENOUGH * self.store.channel.timeout
 
     def _log_if_long(self) -> None:
@@ -223,7 +223,8 @@ class Access:
     def pass_turn(self) -> None:
         """Wakes the next in the queue, after a turn has ended.
 
-        Callers that have waited long go first, but only after a turn of background work, so that neither side starves.
+        After a turn of background work, callers that have waited for `OVERTAKE_S` move to the front. After a caller's
+        turn the order is kept, so that background work does not starve either.
         """
         turns = self.cached.turns
         if self.job is not None:
@@ -280,7 +281,7 @@ class Access:
         cached.encoded_here = False
 
     def replace_row(self, answer: Message) -> None:
-        """Takes the row that the holder has changed in this turn. After an error, the object is loaded again."""
+        """Caches the row that the holder has changed for an operator. After an error, the object is loaded again."""
         self._note_outage(answer)
         if answer["type"] == "error":
             self.cached.loaded = False
@@ -305,7 +306,7 @@ class Access:
         return answers[0].get("result")
 
     async def entries(self, fields: Message) -> list[list[Any]]:
-        """Reads entries for a block that runs. Several reads may be under way."""
+        """Reads entries for the running block. Several reads may be under way."""
         outcome: asyncio.Future[Message] = self.store.membership.loop.create_future()
 
         def answered(answer: Message) -> None:

@@ -40,7 +40,8 @@ MAX_ERROR_CHARS = 1000
 
 @dataclass(slots=True)
 class _Outcome:
-    # Whether the callback ran to its end. One that fails during a hand-over may have been cut short by it.
+    # Whether the callback ran to its end. A callback that raises during a hand-over does not count, because the
+    # hand-over may have interrupted it.
     finished: bool = False
     # Whether the callback is ending the process. The holder then gets no answer, and counts a crash against the alarm.
     ends_process: bool = False
@@ -90,7 +91,10 @@ class Alarms:
         return assignment if assignment and await assignment.confirm() and not assignment.ending else None
 
     async def _try_alarm(self, assignment: HeldShard, kind: Definition, key: str, due: int, outcome: _Outcome) -> bool:
-        """Runs the alarm, and makes a hand-over wait. Returns whether it failed, so that the next try must pause."""
+        """Runs the alarm. A hand-over waits for it.
+
+        Returns `True` if the alarm failed, so that the holder must pause before the next try.
+        """
         assignment.begin_work()
         try:
             with closing(Access(self._store, assignment, kind, key, stays=False)) as access:
@@ -109,7 +113,7 @@ class Alarms:
 
 
 def _is_interruption(error: BaseException) -> bool:
-    """Whether `error` may be merely the way in which a hand-over has stopped the callback."""
+    """Whether `error` may only mean that a hand-over has interrupted the callback."""
     if isinstance(error, BaseExceptionGroup):
         return all(map(_is_interruption, error.exceptions))
     return isinstance(error, asyncio.CancelledError | LeaseholdError)

@@ -36,6 +36,7 @@ log = logging.getLogger("leasehold")
 WHY_STOPPED = {
     "replaced": "it was cancelled or replaced, or its object was deleted",
     "timeout": "it has outlasted its timeout",
+    # The attempt was interrupted, as when this process stops. Its task starts again.
     "given_back": "it was given back, and begins again",
 }
 
@@ -53,8 +54,8 @@ class Attempts:
         self._threads: defaultdict[object, Threads] = defaultdict(Threads)
 
     def connected(self) -> None:
-        # Attempts run in the context in which the process joined. The context in which their line is read will not do,
-        # because that may belong to the turn that started the task.
+        # Attempts run in the context in which the process joined. They must not use the context in which their line is
+        # read, because that context may belong to the turn that started the task.
         self._context = without_caller()
         for kind in list(self._store.kinds.values()):
             for definition in list(kind.tasks.values()):
@@ -84,7 +85,7 @@ class Attempts:
         work.add_done_callback(partial(self._answer, line["attempt"], task))
 
     def stop(self, number: int, why: str) -> None:
-        """Cancels an attempt. It does so only once, so that the function can clean up."""
+        """Cancels an attempt, but only once, so that a second cancellation cannot interrupt the function's cleanup."""
         if number in self._open:
             task, work = self._open[number]
             if not task.has_ended:

@@ -1,8 +1,9 @@
 """Runs the methods that wait for one key, with as few commits as possible.
 
-A run is one call or message for a method. Runs of plain methods that wait together form a batch, which has one place in
-the key's queue. They run one after another, each on the state that the one before has left, and share a commit. No run
-is answered before that commit is durable. If a shared commit is refused, its runs are repeated one by one.
+A run is one call or message for a method. A plain method is one that is not `async`. Waiting runs of plain methods form
+a batch, which has one place in the key's queue. They run one after another, each on the state that the one before has
+left, and share a commit. No run is answered before that commit is durable. If a shared commit is refused, its runs are
+repeated one by one.
 
 An `async def` method always has a batch and a commit of its own.
 """
@@ -84,7 +85,10 @@ class Uncommitted:
 
 
 class Batch(TurnAccess):
-    """Runs that share a place in the queue. More can join until its turn begins. `RunIntake` answers each."""
+    """Runs that share one place in the key's queue.
+
+    More runs can join until the batch's turn begins. The answer to each run is sent through `RunIntake`.
+    """
 
     def __init__(self, store: Store, assignment: HeldShard, kind: Definition, first: Run) -> None:
         super().__init__(store, assignment, kind, first.line["key"], stays=True)
@@ -93,7 +97,7 @@ class Batch(TurnAccess):
         self.job = Job(store.scheduler, first.method, first.line.get("due")) if "message" in first.line else None
         self._is_async = first.method._is_async
         self._takes_more = not self._is_async
-        # How many of the next runs get a commit of their own.
+        # How many of the next runs must each get a commit of their own, because their shared commit was refused.
         self._alone = 0
         # How many waiting runs this batch has added to `Cached.sharing`.
         self._shared = 0
@@ -132,8 +136,8 @@ class Batch(TurnAccess):
     def check(self) -> None:
         """Refuses the waiting runs if the shard is leaving. Raises `ShardLeft` if no run remains.
 
-        For half the grace, runs with `holds` remain. Their callers are inside a shard, so a hand-over may be waiting
-        for them.
+        A run with `holds` may keep waiting for the first half of the grace. Its caller has entered a shard, so a
+        hand-over may be waiting for that caller to finish.
         """
         assignment = self.assignment
         if not assignment.alive() or assignment.ending:
@@ -280,7 +284,8 @@ class Batch(TurnAccess):
         else:
             run.attempt(self, base, self._load)
 
-        # A successor that fails is left out. It runs again in a delivery of its own.
+        # A successor is a later message that the holder has attached to another message's line. If it fails, leave it
+        # out of this commit. The holder delivers it again separately.
         if not (run.is_successor and run.has_failed):
             with suppress(OverflowError):
                 base.add(run)

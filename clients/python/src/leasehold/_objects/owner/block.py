@@ -33,7 +33,7 @@ def refuse_inside_turn(what: str, advice: str) -> None:
 
 
 class Base(Protocol):
-    """What a turn starts from: the committed object, or what the turn before it has left."""
+    """What a turn starts from: the committed object, or the uncommitted result of the turn before it."""
 
     data: Encoded | None
     alarm: int | None
@@ -50,7 +50,11 @@ class TurnAccess(Access):
     _cancellations = 0
 
     def check(self) -> None:
-        """Refuses a waiting turn as soon as a hand-over begins, or at half the grace if its caller is in the shard."""
+        """Raises if a waiting turn may not go on.
+
+        Normally that happens as soon as a hand-over begins. If the turn's caller has already entered the shard, it
+        happens when half the grace has passed.
+        """
         if self.stays and self.cached.shard.turns_are_over():
             raise self.too_late()
         super().check()
@@ -67,7 +71,9 @@ class TurnAccess(Access):
         last_turn.set(self)
 
     async def end_block(self, error: BaseException | None) -> None:
-        """Ends the block, which has raised `error`, if any. Raises `TURN_CANCELLED` if the turn has run out of time.
+        """Ends the block. `error` is what the block has raised, if anything.
+
+        Raises `TURN_CANCELLED` if the turn has run out of time.
 
         A cancellation that other code has asked for is left as it is.
         """
@@ -114,7 +120,7 @@ class Block:
         self.due: int | None = None
         # Whether a message or a timer began the turn.
         self.is_from_message = False
-        # A migration sets this, and it is stored in place of what the turn has done.
+        # A migration sets this change. It is then stored in place of anything that the turn has done.
         self.only_change: Change | None = None
         self._unknown: Node | None = None
 

@@ -72,8 +72,8 @@ class Cached:
         self.version = 0
         self.size = 0
         self.pins = 0
-        # An opaque value from the holder. It tells equal versions apart after the database was restored. An older
-        # holder gives none.
+        # An opaque value from the holder. After a restore of the database, a version number may be used again, and the
+        # stamp tells those two versions apart. An older holder gives none.
         self.stamp: str | None = None
 
         # How many turns have assigned to the alarm, or may have.
@@ -94,7 +94,11 @@ class Cached:
         self.commit_waiters: list[Callable[[], None]] | None = None
 
     def begin_commit(self) -> None:
-        """Makes reads wait until `end_commit`. Others may see a commit in the database before its answer is here."""
+        """Makes reads wait until `end_commit`.
+
+        Other processes may see the commit in the database before its answer arrives here. A read from the cache would
+        then return an older state than they have seen.
+        """
         self.commit_waiters = []
 
     def end_commit(self) -> None:
@@ -113,7 +117,7 @@ class Cached:
             raise
 
     def decode_shared(self) -> Any:
-        """The same value for each caller, until the state changes."""
+        """The decoded state. All callers share one value until the state changes."""
         if self.shared is None:
             self.shared = (self.decode(),)
         return self.shared[0]
@@ -138,7 +142,7 @@ class CachedShard:
         self._check_hand_over()
 
     def turns_are_over(self) -> bool:
-        """Whether the lease has ended, or half the grace of a hand-over."""
+        """Whether the lease has ended, or half the grace of a hand-over has passed."""
         return not self.assignment.alive() or (self.assignment.ending and now() >= self._half_grace())
 
     def _half_grace(self) -> float:
@@ -212,7 +216,7 @@ class Cache:
             self._sweep()
 
     def get_if_readable(self, kind: Definition, key: str) -> Cached | None:
-        """The object, if this thread may read it now without waiting. That counts as a use."""
+        """The object, if this thread may read it now without waiting. The read delays its eviction."""
         cached = self.objects.get((kind, key))
         time = now()
         if cached is None or not cached.loaded or cached.undecodable or cached.shard.assignment.ending:

@@ -32,7 +32,10 @@ class Change:
         )
 
     def add(self, later: "Change") -> None:
-        """Merges in the next turn's change. Raises `OverflowError`, and merges nothing, if the sum is too much."""
+        """Merges in the next turn's change.
+
+        If both together exceed the limits of one commit, it merges nothing and raises `OverflowError`.
+        """
         if self.draft is None:
             self.draft = later.draft
         elif later.draft is not None:

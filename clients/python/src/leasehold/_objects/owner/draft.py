@@ -1,6 +1,7 @@
 """Collects what turns do besides changing their state, until it is committed.
 
-That is their entries, messages, timers and tasks. The holder's protocol calls each of the last three a send.
+A draft holds entries, messages, timers and tasks. In the holder's protocol, a message, a timer or a task is called a
+send.
 """
 
 from ..._core.channel import Message
@@ -9,6 +10,7 @@ from ..values.json import size_of
 MAX_CHANGES = 10_000
 MAX_SENDS = 1000
 MAX_BYTES = 4 * 1024 * 1024
+# A task's output counts as this many changes towards `MAX_CHANGES`.
 CHANGES_PER_OUTPUT = 2
 
 # "log" or "map", and the name.
@@ -98,7 +100,7 @@ class Draft:
         self.cancelled |= later.cancelled
 
     def keep_messages(self) -> None:
-        """Drops all but the messages, which alone outlive a deleted object."""
+        """Drops everything except the messages, because only messages outlive a deleted object."""
         self.entries = {}
         self.logs = {}
         self.timers = {}
@@ -106,7 +108,11 @@ class Draft:
         self.sends = [send for send in self.sends if not is_timer(send)]
 
     def add_fields(self, commit: Message, *, knows_tasks: bool) -> None:
-        """Adds the draft to the line `commit`. Only a holder that `knows_tasks` lets a name be cancelled and set."""
+        """Adds the draft to the line `commit`.
+
+        A name may have been cancelled and then set again. The line lists it as both only if `knows_tasks` is set,
+        because a holder without tasks refuses that.
+        """
         if self.entries:
             commit["entries"] = [
                 {form: name, "last": self.logs[name] if form == "log" else 0, "changes": list(changes.items())}
@@ -122,7 +128,10 @@ class Draft:
             commit["cancels"] = cancels
 
     def _make_room(self, changes: int, sends: int, size: int) -> None:
-        """Counts further changes and bytes, or raises `OverflowError` if they or the further sends exceed a limit."""
+        """Counts further changes and bytes.
+
+        Raises `OverflowError` if `changes`, `sends` or `size` would exceed a limit.
+        """
         if self.changes + changes > MAX_CHANGES:
             raise OverflowError(f"a turn may put or delete {MAX_CHANGES} entries at most")
         if len(self.sends) + len(self.timers) + sends > MAX_SENDS:

@@ -21,7 +21,10 @@ MAX_LOGS = 100
 
 
 class Entries(Generic[P, V]):
-    """Changes are committed with the turn, and its own reads see them. A read waits for the database."""
+    """A log or a map within a turn.
+
+    Changes are committed with the turn, and the turn's own reads see them before that. A read waits for the database.
+    """
 
     __slots__ = ("_block", "_named", "_of")
 
@@ -48,7 +51,10 @@ class Entries(Generic[P, V]):
     async def page(
         self, *, after: P | None = None, before: P | None = None, limit: int = 100, reverse: bool = False
     ) -> list[tuple[P, V]]:
-        """Entries in order, each with its number or key. It ends at about 4 MiB, and is empty only at the end.
+        """Entries in order, each with its number or key.
+
+        A page is cut off at about 4 MiB, so it may have fewer than `limit` entries. Only an empty page means that the
+        range has no more entries.
 
         Args:
             after: Only entries above this number or key.
@@ -66,7 +72,9 @@ class Entries(Generic[P, V]):
             self._change(position, None)
 
     async def delete_range(self, *, after: P | None = None, before: P | None = None, limit: int = 1000) -> int:
-        """Removes the first entries of a range, and returns how many. Repeat it, in further turns, until that is 0.
+        """Removes the first entries of a range, and returns how many.
+
+        To clear the range, repeat the call in further turns until it returns 0.
 
         Args:
             after: Only entries above this number or key.
@@ -102,7 +110,10 @@ class Entries(Generic[P, V]):
         return self._block.open_draft().entries.get(self._of, {})
 
     def _may_have(self, position: P) -> bool:
-        """Whether an entry at `position` can exist. An object without a row has only those that this turn has put."""
+        """Whether an entry at `position` can exist.
+
+        If the object has no row, only the entries that this turn has put can exist.
+        """
         return self._block.base.data is not None or position in self._own_changes()
 
     async def _read(self, fields: Message) -> list[list[Any]]:
@@ -165,7 +176,7 @@ class Log(Entries[int, V]):
         return number
 
     def put(self, number: int, value: V, /) -> None:
-        """Replaces the entry with this number, which `append` has given. Followers do not hear of it."""
+        """Replaces the entry with this number, which must come from `append`. Followers are not notified."""
         check_number("number", number, 1, self.last)
         self._put(number, value)
 

@@ -20,8 +20,8 @@ def task_evidence_fields(error: BaseException) -> Message:
     """Like `evidence_fields`, for a task.
 
     A task's `causes` are added to the message that `on_failure` and the readers of its output get. So they include only
-    explicit causes. An error that was merely being handled may hold a secret, so it and the rest of the chain go into
-    `context`, which only operators see.
+    explicit causes. The other causes are errors that were being handled when this one was raised, and they may contain
+    secrets. The first of them, and the rest of the chain, go into `context`, which only operators see.
     """
     named = _chain_of(error, _named_cause)
     context = _chain_of(error, _printed_cause)[len(named) :]

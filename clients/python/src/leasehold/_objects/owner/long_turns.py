@@ -39,7 +39,7 @@ class LongTurns:
         for access, began in self.running.items():
             if time - began < LONG_S or len(listed) == MAX_REPORTED:
                 break
-            # A block that outlives its lease holds up nobody.
+            # Skip a block whose lease has ended, because no other turn waits for it.
             if not access.assignment.ended:
                 listed.append(_described(access, time - began))
 

@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("leasehold")
 
-# An `ObjectError` with one of these codes means that the turn has failed, and not the method's own code.
+# An `ObjectError` with one of these codes comes from Leasehold's checks of the turn, not from the method's own logic.
+# It becomes a refusal.
 REFUSALS = ("INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED", "UNSUPPORTED")
 # An error with one of these codes is temporary, so it becomes a refusal. The holder knows these codes.
 RETRY_CODES = ("BACKLOG_FULL", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE")
@@ -63,8 +64,8 @@ class Run:
         self.method = method
         self._arguments: list[Any] | None = self._decode_arguments()
         self.trace = RunTrace.of(line)
-        # The last attempt has set either `failure`, which is a refusal, or else `outcome`. It has also set `change` if
-        # the method has returned.
+        # These fields describe the last attempt. A refused attempt sets `failure`, and any other sets `outcome`.
+        # `change` is set only if the method has returned.
         self.failure: ObjectError | None = None
         self.outcome = ""
         self.is_error = False
@@ -88,7 +89,8 @@ class Run:
     def successors(self, kind: Definition) -> Iterator[Run]:
         """Yields the runs of this message's successors, up to the first that cannot share a commit.
 
-        A successor that is invalid gets its error later, in a delivery of its own.
+        An invalid successor also ends the sequence. The holder later delivers it separately, and it gets its error
+        then.
         """
         first = {name: self.line[name] for name in ("run", "kind", "key", "message")} | {"follows": True}
         for successor in self.line["successors"]:
@@ -203,7 +205,7 @@ class Run:
 
 
 def _refusal_for(error: Exception) -> ObjectError | None:
-    """The refusal that `error` stands for, or `None` if it is the method's own error.
+    """The refusal to report for `error`, or `None` if it is the method's own error.
 
     A refusal is not stored under an idempotency key, so a retry runs the method again.
     """

@@ -8,7 +8,7 @@ from .turn import Turn
 
 
 def store_migration(turn: Turn[Any]) -> bool:
-    """Stores what the kind's `migrate` makes of the object's row. Returns whether that changes the row."""
+    """Applies the kind's `migrate` to the object's row, and stores the result. Returns whether that changes the row."""
     block = turn._block
     row = block.access.cached.kind.migrated(turn.key, block.base.data)
     block.only_change = Change(data=row)

@@ -1,7 +1,8 @@
 """Remembers the entries that a turn has read, so that one that is put back keeps its unknown fields.
 
-Unknown fields are those of a stored entry that its class does not declare, as after a rollback. An entry that is put
-gets them from the entry that was read as the same Python object, or else from the entry that was read at its position.
+Unknown fields are those of a stored entry that its class does not declare, as after a rollback. When a value is put,
+they are copied from an entry that the turn has read. If the value is the very Python object that a read returned, they
+come from that entry. Otherwise they come from the entry that was read at the same position.
 """
 
 from ..values.carry import ids_differ
@@ -9,8 +10,8 @@ from ..values.json import from_json
 from ..values.outline import Node, outline
 from .draft import Collection, Position
 
-# A turn may page through any number of entries. Of those without unknown fields, only this many characters are
-# remembered.
+# A turn may page through any number of entries, so not all can be remembered. Entries without unknown fields are
+# remembered only up to this total length of their JSON. Entries with unknown fields always are.
 MAX_PLAIN_CHARS = 4 * 1024 * 1024
 
 Place = tuple[Collection, Position]
@@ -20,7 +21,7 @@ class Origins:
     """The entries that one turn has read, with their unknown fields."""
 
     def __init__(self) -> None:
-        # The keys come from `id`. Each value is kept too, so that Python gives its id to no other object.
+        # The keys are Python's `id(value)`. Each value is kept too, so that Python gives its id to no other object.
         self._by_identity: dict[int, tuple[object, Node | None]] = {}
         self._by_place: dict[Place, Node] = {}
         self._plain_chars = 0
@@ -32,7 +33,11 @@ class Origins:
         self.note_change(place, unknown)
 
     def note_put(self, place: Place, value: object, text: str, unknown: Node | None) -> None:
-        """Notes a put. If the new record has another `id` field, the old one is forgotten, as after a delete."""
+        """Notes a put.
+
+        If the new record's `id` field differs from the old record's, it is a different record. The old record's unknown
+        fields are then forgotten, as after a delete.
+        """
         if unknown and value is not unknown.source and ids_differ(unknown, outline(value, from_json(text))):
             unknown = None
         self.note_change(place, unknown)

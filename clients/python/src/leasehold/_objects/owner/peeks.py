@@ -1,4 +1,4 @@
-"""Answers peeks, by which the holder serves another process's `read_cached` from this process's memory.
+"""Answers peeks. A peek is the holder's request for a cached state, to serve another process's `read_cached`.
 
 If the object is not in memory, the peek is refused, and the holder reads the database.
 """
@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 
 
 def answer_peek(store: Store, line: Message) -> None:
-    """Answers once the object's commit that is under way has ended. A missing object is loaded for the next read."""
+    """Answers a peek. If the object has a commit under way, the answer waits for that commit.
+
+    If the object is not in memory, this also begins to load it, so that the next peek finds it.
+    """
     kind = store.kinds.get(line["kind"])
     if kind is None:
         _refuse(store, line)

@@ -1,4 +1,7 @@
-"""Receives the holder's runs of methods and its operations, queues each for its key, and answers each once."""
+"""Receives runs and operations from the holder, queues each for its key, and answers each once.
+
+A run is one call or message for a method. An operation is an operator's change of an object.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,8 @@ if TYPE_CHECKING:
 class RunIntake:
     def __init__(self, store: Store) -> None:
         self._store = store
-        # The runs of this connection that have no answer yet, by number. Each comes with what can refuse it.
+        # The runs of this connection that have no answer yet, by number. Each is paired with the batch or the operation
+        # whose `refuse` ends it.
         self._open: dict[int, tuple[Run | Operation, Batch | Operation]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._migrations: dict[tuple[Definition, str], Method[*tuple[Any, ...], Any]] = {}
@@ -59,7 +63,8 @@ class RunIntake:
         if is_call:
             Latest.caller = now()
 
-        # Calls and messages share no batch, so that calls can overtake messages. Find the last of the same sort.
+        # Calls and messages share no batch, so that calls can overtake messages. For a call, find the last caller in
+        # the queue. For a message, find the last background work.
         queue = cached.turns if cached else []
         batch = next((it for it in reversed(queue) if (it.job is None) == is_call), None)
         if not isinstance(batch, Batch) or not batch.take(run):
@@ -112,7 +117,10 @@ class RunIntake:
             batch.refuse(number, ObjectError("WITHDRAWN", why))
 
     def forget_all(self) -> None:
-        """Drops the waiting runs, because the connection has ended. The holder refuses the commits of the others."""
+        """Drops the waiting runs, because the connection has ended.
+
+        Runs that have begun go on, but the holder refuses their commits.
+        """
         earlier = self._open
         self._open = {}
         for number, (_, batch) in earlier.items():

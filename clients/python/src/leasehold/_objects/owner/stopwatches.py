@@ -1,4 +1,4 @@
-"""Reports the time that the attempts of tasks have used, and the methods that they have called.
+"""Reports how much time each attempt of a task has used, and each method that an attempt has called.
 
 The holder enforces the timeouts of tasks by these reports. A stopwatch leaves out the time in which other work blocks
 the event loop. That lag is measured here, by how late a regular timer fires.
@@ -18,7 +18,8 @@ from ..channel import StoreChannel
 TICK_S = 0.02
 # How late a timer may be without counting as lag.
 TOLERANCE_S = 0.003
-# The time between reports. It grows with each stopwatch, so that reports are rarer while thousands run.
+# The time between reports. Each running stopwatch adds `REPORT_PER_STOPWATCH_S` to it, so that reports are rarer while
+# thousands run.
 REPORT_S = 0.1
 REPORT_PER_STOPWATCH_S = 0.0005
 

@@ -111,7 +111,8 @@ class Store:
     def catch_up_with_drop(self, number: int) -> None:
         """Drops the cache if a renewal names a `drop_cache` that has not been read yet.
 
-        The two come on different connections, so after a stall the renewal may be read first.
+        The renewal and the `drop_cache` line come on different connections, so after a stall the renewal may be read
+        first.
         """
         if number > self._drop:
             self.cache.drop_rows()
@@ -122,7 +123,11 @@ class Store:
             await self.membership.wait_after_stall()
 
     def admit(self, key: str) -> tuple[HeldShard, bool]:
-        """The assignment of `key`, and whether the caller or its turn is in that shard already. Raises `ShardLeft`."""
+        """Returns the assignment of `key`, and whether the running code has already entered that shard.
+
+        It may have entered as a caller, or by a turn that is still running. Raises `ShardLeft` if the shard does not
+        admit it.
+        """
         check_key("key", key, MAX_KEY_BYTES)
         membership = self.membership
         if why := membership.why_unusable():

@@ -20,23 +20,27 @@ from ..._core.scope import Changes
 from ..._core.stopwatch import Stopwatch
 from ..caller.task import Task
 
-# This many threads of one task always start at once, so that a long attempt does not hold up all others.
+# Up to this many threads of one task always start without delay, so that a long attempt does not hold up all others.
 MIN_THREADS = 2
 # Threads count as computing if together they use BUSY_SHARE of a core during LOOK_S.
 BUSY_SHARE = 0.05
 LOOK_S = 0.25
 # The CPU time that an attempt is expected to need, until one has ended and was measured.
 UNKNOWN_COST_S = 0.05
-# The most CPU time that an attempt is expected to need.
+# The upper limit on an attempt's expected CPU time, even if the last attempt has used more.
 MAX_COST_S = 1.0
 # The longest time for which computing threads delay the next start.
 MAX_DELAY_S = 30.0
-# A wait for the GIL that causes the longest delay. It takes about 15 threads that compute all the time.
+# If the event loop waits this long for the GIL, the next start is delayed by the full `MAX_DELAY_S`. About 15 threads
+# that compute all the time cause such a wait.
 LONG_GIL_WAIT_S = 0.075
 
 
 class ThreadClock:
-    """The CPU time of one thread, which other threads can read. Where the platform cannot tell, that of the process."""
+    """The CPU time of one thread, which other threads can read.
+
+    On a platform without a clock for each thread, it is the CPU time of the whole process.
+    """
 
     def __init__(self) -> None:
         self._id: int | None = None
@@ -64,7 +68,10 @@ class ThreadClock:
         return self._used
 
     def lag(self) -> float:
-        """Estimates how long the thread has waited for the GIL: the CPU time of other threads while it was awake."""
+        """Estimates how long the thread has waited for the GIL.
+
+        For each interval in which this thread has run at all, the CPU time of the other threads counts as waiting.
+        """
         used = self.used()
         time_now = now()
         process_s = time.process_time()
@@ -144,7 +151,8 @@ def _delay_for(gil_wait_s: float) -> float:
 def _time_gil_wait() -> float:
     """Gives up the GIL, and measures how long it takes to get it back.
 
-    This ignores code that computes without the GIL, which delays nobody.
+    Code that computes without the GIL does not show in this measure. That is intended, because it blocks no other
+    thread.
     """
     began = now()
     time.sleep(0.0001)

@@ -1,4 +1,4 @@
-"""The `Turn` that the service's code gets: one object, which that code has to itself."""
+"""The `Turn` that the service's code gets: exclusive access to one object."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ ASSIGNED = "a state or an alarm that is assigned"
 
 
 class Turn(Generic[T]):
-    """An object within a method, or within `async with objects.open(key)`. Later changes to it are not stored."""
+    """An object within a method, or within `async with objects.open(key)`.
+
+    Changes that are made after the method or the block has ended are not stored.
+    """
 
     __slots__ = ("_alarm", "_block", "_deletes", "_sets_alarm", "_state", "repeated", "result")
 
@@ -34,9 +37,15 @@ class Turn(Generic[T]):
     def __init__(self, state: T, alarm: datetime | None) -> None:
         self._state = state
         self.result: Any = None
-        """In `open`: a JSON value of up to 1 MiB, stored under the idempotency key. A method returns its own."""
+        """The result of a turn of `open`: a JSON value of up to 1 MiB, which is stored under the idempotency key.
+
+        A method returns its result instead of setting this.
+        """
         self.repeated = False
-        """Whether the idempotency key was used before. `result` is then the first one, and nothing is stored."""
+        """Whether the idempotency key was used before.
+
+        If so, `result` is the result of the first turn under that key, and this turn stores nothing.
+        """
         self._alarm = alarm
         self._sets_alarm = False
         self._deletes = False
@@ -75,14 +84,15 @@ class Turn(Generic[T]):
         return None if self._block.due is None else time_at(self._block.due)
 
     def now(self) -> datetime:
-        """The time that alarms and timers go by, in UTC. In the testkit, only `advance` moves it."""
+        """The current time on the clock of alarms and timers, in UTC. In the testkit, only `advance` moves it."""
         return time_at(self._block.access.store.unix_ms())
 
     def delete(self) -> None:
         """Removes the row, the alarm, the entries, the timers and the tasks when the turn commits.
 
-        Of the turn's other changes, only its result and its messages are stored. A state, an alarm or a timer that
-        is set afterwards gets one warning for the kind. To add an entry or a task afterwards raises `ObjectError`.
+        Of the turn's other changes, only its result and its messages are stored. A state, an alarm or a timer that is
+        set after this call is dropped, and a warning is logged once for the kind. Adding an entry or a task after this
+        call raises `ObjectError`.
         """
         if hasattr(self, "_block"):  # A unit test may make a turn of its own.
             self._deletes = True
@@ -96,9 +106,10 @@ class Turn(Generic[T]):
         """One of the object's logs: entries that are numbered from 1.
 
         Args:
-            name: 1 to 128 letters, digits, `.`, `_` or `-`. An object has 100 logs at most.
+            name: 1 to 128 letters, digits, `.`, `_` or `-`. An object may have at most 100 logs.
             of: The type of its entries, such as a dataclass. Default: any JSON value.
-            migrate: Gets each entry as JSON before it is decoded, old or new, to rename or remove fields.
+            migrate: Gets each entry as JSON before it is decoded, to rename or remove fields. It also gets entries that
+                are in the new form already.
         """
         return Log(self._block, name, of, migrate)
 
@@ -112,7 +123,8 @@ class Turn(Generic[T]):
         Args:
             name: 1 to 128 letters, digits, `.`, `_` or `-`.
             of: The type of its entries, such as a dataclass. Default: any JSON value.
-            migrate: Gets each entry as JSON before it is decoded, old or new, to rename or remove fields.
+            migrate: Gets each entry as JSON before it is decoded, to rename or remove fields. It also gets entries that
+                are in the new form already.
         """
         return Map(self._block, name, of, migrate)
 
@@ -126,15 +138,16 @@ class Turn(Generic[T]):
         at: datetime | None = None,
         name: str | None = None,
     ) -> None:
-        """Has `method` run exactly once on the object `key`, if and only if this turn commits.
+        """Sends a message that runs `method` exactly once on the object `key`, if and only if this turn commits.
 
-        Messages to one object keep their order. With a time, it is a timer, which deleting this object cancels.
+        Messages to one object keep their order. With `after` or `at`, the message is a timer. Deleting this object
+        cancels its timers.
 
         Args:
             method: A method of any kind.
             key: The receiver's key.
             *arguments: The method's arguments after its turn.
-            after: Makes it a timer that is due so long from now.
+            after: Makes it a timer that is due after this delay.
             at: Makes it a timer that is due at this time.
             name: Names a timer, which replaces this object's earlier one of that name. 1 to 256 bytes.
         """
@@ -168,8 +181,9 @@ class Turn(Generic[T]):
 
         if trace := current_trace():
             send["trace"] = trace
-        # A turn that a message began may use the spare room of a full backlog. Otherwise two objects that reply to each
-        # other could block each other for good.
+        # A backlog is the queue of undelivered messages from one object to another. If a message began this turn, the
+        # holder allows a longer backlog. Otherwise two objects that reply to each other could block each other for
+        # good.
         if block.is_from_message:
             send["spare"] = True
 

@@ -29,7 +29,10 @@ def marks_to_escapes(text: str) -> str:
 
 
 def tagged(value: object, mark: str = MARK) -> Any:
-    """A copy of `value` in which all bytes have their JSON form, and each dict that looks like that has `mark`."""
+    """Copies `value`, and replaces all bytes with their JSON form.
+
+    If a user's dict only looks like that form, `mark` is put in front of its value.
+    """
     if isinstance(value, BYTES):
         return {TAG: b64encode(bytes(value)).decode()}
     if isinstance(value, dict):

@@ -1,9 +1,9 @@
 """Puts a row's unknown fields back into the records that they came from, and into no others.
 
 A row can have fields that the running code does not declare, as after a rollback. Decoding leaves them out, so storing
-the state again would lose them. To carry them over, each record from before the turn is paired with the record that it
-has become: the same Python object, else the value at the same key, else the list item with the same `id` or the same
-content. A record is a dataclass, a model or a dict.
+the state again would lose them. To carry them over, each record (a dataclass, a model or a dict) from before the turn
+is paired with the record that it has become. The first choice is the same Python object. The second is the value at the
+same key, or in a list, the item with the same `id` or the same content.
 
 A record without a partner was either removed or replaced. Only the fields of a replaced record count as lost. "Keeping
 unknown fields" in docs/internals/objects.md has the rules.
@@ -20,12 +20,16 @@ from .json import to_json
 from .outline import Node
 from .records import record_of
 
-# If the unknown fields together change how the row is read, up to this many are tried one by one.
+# Putting all unknown fields back may change what the row decodes to. They are then tried separately, grouped by class
+# and name. This is the most groups that are tried. The fields of further groups are lost.
 MAX_TRIALS = 32
 
 
 class Carry:
-    """Pairs the records before a turn with those after it. Both outlines must still have their sources."""
+    """Pairs the records before a turn with those after it.
+
+    The nodes of both outlines must still have their `source`, the Python values that they encode.
+    """
 
     def __init__(self, before: Node, after: Node) -> None:
         self._before = before
@@ -50,7 +54,8 @@ class Carry:
     def encode(self, reads_the_same: Callable[[str], bool]) -> str:
         """The new row, with the unknown fields. `reads_the_same` says whether a row still decodes to the new state.
 
-        A field that changes how the row is read must be known to a validator after all, so it is left out.
+        If adding a field changes the decoded state, a validator reads that field. So it is not really unknown, and it
+        is left out.
         """
         # The fields to carry, grouped by the class of their record and by their name.
         groups: defaultdict[object, list[tuple[Node, Node, str]]] = defaultdict(list)
@@ -75,7 +80,8 @@ class Carry:
         if text := attempt([it for group in groups.values() for it in group]):
             return text
 
-        # Try the groups one by one. That proves nothing if the class reads even the same row differently each time.
+        # Try the groups one by one. First check that the row without any of them decodes to the same state. If it does
+        # not, the class decodes differently each time, and the trials would prove nothing.
         trials = MAX_TRIALS if attempt([]) else 0
         for trial, group in enumerate(groups.values()):
             if trial < trials:
@@ -85,7 +91,10 @@ class Carry:
         return to_json(self._after.value)
 
     def _pair(self, old: Node, new: Node) -> None:
-        """Pairs `old` with `new`, which is in its place, unless one is taken already or they are different records."""
+        """Pairs `old` with `new`, which is now in its place.
+
+        It does nothing if either has a partner already, or if they are different records.
+        """
         if old in self._kept or old in self._replaced or new in self._origins or ids_differ(old, new):
             return
         if not _is_same_type(old, new):
@@ -106,8 +115,8 @@ class Carry:
     def _exclude_moves(self, old: Node, new: Node) -> None:
         """Keeps a dict's values from being paired by key if they seem to have moved between keys.
 
-        A new value that equals what another key had may be a copy of that. Then the keys do not show which record is
-        which, and the old records at both keys count as replaced.
+        If a new value equals the old value of another key, it may have been copied from there. The keys then do not
+        show which record is which, so the old records at both keys count as replaced.
         """
         copies = {key: it for key, it in new.parts.items() if it not in self._origins and isinstance(it.value, dict)}
         if not copies:
@@ -165,8 +174,9 @@ class Carry:
     def _lost(self, old: Node, is_replaced: bool, is_in_removed: bool) -> Iterator[tuple[Node, str]]:
         """Yields the lost fields in and below `old`, each as its record and its name.
 
-        A record that is gone counts as removed, and loses nothing, unless a new one is in its place or looks like its
-        copy. The two flags say whether the parent of `old` was replaced, and whether it is gone.
+        A record without a partner normally counts as removed on purpose, and its fields are not reported. They are
+        reported if a new record is in its place, or looks like a copy of it. The two flags say whether the parent of
+        `old` was replaced, and whether it is gone.
         """
         is_gone = old not in self._kept
         if is_gone and old not in self._replaced and self._copies.have_other_ids(old):
@@ -191,7 +201,10 @@ class Carry:
 
 
 class _Copies:
-    """Tells whether a new record looks like a copy of an old one. That is enough for a warning, not to carry fields."""
+    """Tells whether a new record looks like a copy of an old one.
+
+    A resemblance is enough to report the old record's fields as lost, but too uncertain to carry them over.
+    """
 
     def __init__(self, before: Node, added: list[Node]) -> None:
         self._patterns: defaultdict[object, set[str]] = defaultdict(set)
@@ -215,7 +228,8 @@ class _Copies:
             # An id or a string that several old records had does not identify this one.
             if sort != "content" and self._counts[trait] > 1:
                 continue
-            # Items of one list often share a string, or have equal parts. Such a match counts only in another place.
+            # Items of one list often share a string, or have equal parts. So ignore such a match if the new record has
+            # the same path as `old`, apart from indexes and map keys.
             ignored = {old.pattern} if is_in_removed or sort == "string" else set()
             if self._patterns.get(trait, set()) - ignored:
                 return True
@@ -238,7 +252,10 @@ def _traits(record: Node) -> list[tuple[str, type, object]]:
 
 
 def _places(items: list[Node], staying: set[Node]) -> Iterator[tuple[Node, object]]:
-    """Yields each item that does not stay twice: with its nearest staying neighbour on the left, and on the right."""
+    """Yields two places for each item that is not in `staying`.
+
+    A place is a side, left or right, and the nearest item on that side that is in `staying`.
+    """
     for side, ordered in (("left", items), ("right", items[::-1])):
         neighbour = None
         for item in ordered:
@@ -253,7 +270,8 @@ def _is_same_type(old: Node, new: Node) -> bool:
         return False
     if not (old.unknown and isinstance(old.source, dict)):
         return True
-    # A TypedDict has no class of its own, and any string in it may be the tag of a union.
+    # At run time a TypedDict is a plain dict, so its class cannot tell the members of a union apart. Any string in it
+    # may be the union's tag, so compare the keys and all strings.
     return old.value.keys() == new.value.keys() and _strings(old.value) == _strings(new.value)
 
 
@@ -285,7 +303,8 @@ def _id_of(item: Node) -> object:
     alias = getattr(record.fields.get("id"), "serialization_alias", None) if record else None
     key = alias or "id"
     if key in item.parts:
-        # The id is itself a container. In a plain dict, that is just one of the values.
+        # The id is itself a container. In a dataclass or a model, its content is the id. In a plain dict, it counts as
+        # an ordinary value that happens to have the key `id`.
         return _content_of(item.parts[key]) if record else None
     return item.value.get(key) if isinstance(item.value, dict) else None
 

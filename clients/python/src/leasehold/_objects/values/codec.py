@@ -48,7 +48,7 @@ class Codec(Generic[T]):
     """How the states of a kind are stored. Both functions run on the event loop, and raise to refuse a value."""
 
     encode: Callable[[T], object]
-    """Returns a JSON value or bytes. A state that has not changed must give the same again."""
+    """Returns a JSON value or bytes. An unchanged state must encode to the same value each time."""
     decode: Callable[[Any], T]
     """Makes a new state from what `encode` returned."""
 
@@ -58,7 +58,10 @@ class RecordCodec(Codec[Any]):
     """The codec of a dataclass or a model. Its `decode` leaves out the fields that the class does not know."""
 
     models: tuple[Any, ...]
-    """The Pydantic models in the type. Those do not check assignments, so a changed state may encode as before."""
+    """The Pydantic models in the type.
+
+    A model does not validate assignments to its fields, so a state may have changed and still encode as before.
+    """
     has_records: bool
     check: Convert | None
     """Raises `BadValue` for a decoded value that breaks a constraint which `decode` does not check."""
@@ -73,8 +76,8 @@ class Deriving:
     """The settings for deriving one codec, and what has been found on the way."""
 
     skips_unknown: bool
-    # Whether the value is an object's state. Other values may contain bytes, and a subclass where a dataclass is
-    # declared.
+    # Whether the value is an object's state. Only the other values (arguments, results and entries) may contain bytes,
+    # or an instance of a subclass in place of a declared dataclass.
     is_state: bool = True
     # Whether `encode` also checks constraints, and the fields of a TypedDict.
     checks: bool = False
@@ -95,7 +98,10 @@ def codec_of(state: object) -> Codec[Any] | None:
 
 
 def codec_for(hint: Any, *, is_state: bool = True) -> RecordCodec:
-    """The codec for values of a type, whose records may have more fields. Raises `TypeError` if there is none."""
+    """The codec for values of the type `hint`. Raises `TypeError` if there is none.
+
+    Its `decode` accepts stored records that have more fields than their classes declare.
+    """
     deriving = Deriving(skips_unknown=False, is_state=is_state)
     exact = _derive(hint, deriving)
     lenient = _derive(hint, Deriving(skips_unknown=True, is_state=is_state))
@@ -307,13 +313,14 @@ def _union(hint: Any, choices: list[Codec[Any]], deriving: Deriving) -> Codec[An
 
 
 def _closest(hint: Any, choices: list[Codec[Any]], row: object) -> Any:
-    """Decodes `row` as the first member of a union that leaves out least of it."""
+    """Decodes `row` as the union's member that drops the fewest of its fields. In a tie, the first member wins."""
     found: list[tuple[int, Any]] = []
     for choice in choices:
         with suppress(ValueError, ArithmeticError):
             value = choice.decode(row)
             kept: Any = choice.encode(value)
-            # If the record shares no field with the row, the row is probably of a member that this code lacks.
+            # If the record shares no field with the row, the row probably belongs to a member of the union that this
+            # release lacks.
             is_unrelated = isinstance(row, dict) and row and kept and row.keys().isdisjoint(kept)
             if not is_unrelated:
                 found.append((_count_left_out(row, kept), value))
@@ -404,7 +411,7 @@ def _inner_classes(cls: type) -> dict[str, type]:
 
 def _model(cls: Any) -> Codec[Any]:
     def decode(row: object) -> Any:
-        # Validate from JSON text, because only there does a strict model accept a string for a date.
+        # Validate from JSON text, because a strict model accepts a string for a date only in JSON mode.
         return cls.model_validate_json(json.dumps(row))
 
     def encode(state: Any) -> Any:
@@ -416,7 +423,7 @@ def _model(cls: Any) -> Codec[Any]:
 def _model_with_bytes(cls: Any) -> Codec[Any]:
     """The codec of a model outside a state, which may contain bytes.
 
-    Pydantic writes bytes as text, and fails unless they are UTF-8. Only if it fails are they kept as bytes.
+    Pydantic writes bytes as text, and fails unless they are UTF-8. If it fails, this codec keeps them as bytes instead.
     """
     as_json = _model(cls)
 

@@ -1,4 +1,4 @@
-"""Tells a harmless conversion by a declared type from a value that would arrive as something else.
+"""Checks that encoding and decoding by a declared type changes a value only in harmless ways.
 
 A declared type may change an argument, a result or an entry by design, as when it rounds a number. Three changes are
 never accepted: a secret that would arrive as its mask of asterisks, a value that would arrive as another member of a

@@ -33,7 +33,7 @@ def resolved(hint: Any, scope: dict[str, Any] | None = None, *, extras: bool = F
 
 
 def is_alias(hint: Any) -> bool:
-    # By name, since `typing_extensions` has a class of its own.
+    # Compare the class by name, because `typing_extensions` has its own `TypeAliasType`.
     return type(get_origin(hint) or hint).__name__ == "TypeAliasType"
 
 
@@ -50,7 +50,10 @@ def alias_value(hint: Any) -> Any:
 
 
 def has_extras(hint: Any, seen: tuple[Any, ...] = ()) -> bool:
-    """Whether `hint` uses `Annotated`, not counting the fields of classes. `seen` has the aliases above it."""
+    """Whether `hint` uses `Annotated`, not counting the fields of classes.
+
+    `seen` has the aliases that are being expanded, because an alias may contain itself.
+    """
     if is_alias(hint):
         return hint not in seen and has_extras(alias_value(hint), (*seen, hint))
     return hasattr(hint, "__metadata__") or any(has_extras(it, seen) for it in get_args(hint))

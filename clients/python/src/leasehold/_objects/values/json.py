@@ -59,7 +59,7 @@ def _fault_in(value: Any) -> BadValue | None:
 def is_same_json(one: str, other: str) -> bool:
     """Whether two texts are the same JSON, apart from spaces and the order of keys.
 
-    Comparing the parsed values would not do, because Python takes `True` for 1.
+    Comparing the parsed values would be wrong, because `True == 1` in Python.
     """
     return json.dumps(from_json(one), sort_keys=True) == json.dumps(from_json(other), sort_keys=True)
 

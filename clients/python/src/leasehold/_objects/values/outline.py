@@ -32,7 +32,10 @@ class Node:
     parts: dict[Any, Node] = field(default_factory=dict)
     """The containers in it, by key or index."""
     unknown: dict[str, Any] = field(default_factory=dict)
-    """The row's fields that decoding has left out here. Those of a list belong to items that were not recognised."""
+    """The row's fields that decoding has left out here.
+
+    In a list's node, they are the fields of stored items that could not be matched with a decoded item.
+    """
 
     def walk(self) -> Iterator[Node]:
         yield self
@@ -69,7 +72,10 @@ def _sources(source: Any, value: Any) -> dict[Any, Any]:
 
 
 def unknown_fields(source: Any, value: Any, row: Any, name: str = "state") -> Node | None:
-    """The outline of `source`, which was just decoded from `row` and encodes as `value`, if `row` has more fields."""
+    """Returns the outline of `source` with its unknown fields filled in, or `None` if it has none.
+
+    `source` was just decoded from `row`, and `value` is `source` encoded again.
+    """
     if value == row:
         return None
     before = outline(source, value, name, name)

@@ -19,7 +19,7 @@ CONTAINERS = (dict, list, tuple, deque, set | frozenset)
 
 
 class ReadBack:
-    """One comparison. `==` will not do: it names no field, and a class may define it freely."""
+    """One comparison. It does not rely on `==`, which names no differing field, and which any class can redefine."""
 
     def __init__(self) -> None:
         self.excluded: list[str] = []
@@ -91,17 +91,19 @@ class ReadBack:
     def _check_normalised(self, record: Record, meant: Any, read: Any, changed: dict[str, BadValue]) -> None:
         """Raises the error of a `changed` field, unless the class itself normalises the field in that way.
 
-        A change is no loss if the class also makes it without JSON, and does not make it again at each load.
+        Such a change is accepted on two conditions. The class must make the same change when it is built directly,
+        without JSON. And the changed value must stay as it is when the class is built from it again.
         """
         settled = {name: getattr(read, name, None) for name in record.fields}
-        # Build the record once from the written values, and once from those that were read. Both must give the latter.
+        # Build the record once from the written values, and once from the values that were read back. Both records must
+        # have the values that were read back.
         for values in (settled | {name: getattr(meant, name, None) for name in changed}, settled):
             built = record.build(type(meant), values)
             for name, error in changed.items():
                 if built is None:
                     raise error
-                # If the class has left the written value alone, JSON has changed it. Comparing such a part again at
-                # each level would take exponential time.
+                # If the class has left the written value alone, the change comes from JSON. Fail at once, because
+                # comparing the part again at each level of nesting would take exponential time.
                 if values is not settled and _is_unchanged(getattr(built, name, None), values[name]):
                     raise error
                 try:
@@ -124,7 +126,8 @@ def _is_equal(meant: Any, read: Any) -> bool:
     if (meant == read) is not False:
         return True
     if isinstance(meant, datetime):
-        # A zone is stored as its offset. In the hour that a zone repeats, Python calls the two unequal.
+        # A zone is stored as its offset. In the hour that repeats when clocks go back, Python treats the original time
+        # and the decoded one as unequal. So compare their texts.
         return bool(meant.isoformat() == read.isoformat())
     if isinstance(meant, Decimal):
         return meant.is_nan() and read.is_nan()

@@ -33,7 +33,10 @@ class Record:
         return bool(getattr(info, "exclude", False) or (condition and condition(value)))
 
     def build(self, cls: Any, values: dict[str, Any]) -> object:
-        """What the class itself makes of these attributes, without JSON in between. `None` if it refuses them."""
+        """Builds an instance of `cls` directly from `values`, without JSON.
+
+        Returns `None` if the class refuses them.
+        """
         try:
             values = copy.deepcopy(values)
             if hasattr(cls, "__pydantic_root_model__"):
@@ -44,7 +47,10 @@ class Record:
             return None
 
     def after_hooks(self, row: object) -> object:
-        """What the model's `hooks` make of `row`. If one of them cannot run outside Pydantic, it is `row` itself."""
+        """Runs the model's `hooks` on a copy of `row`.
+
+        If a hook fails outside Pydantic, `row` is returned unchanged.
+        """
         try:
             left = copy.deepcopy(row) if self.hooks else row
             for mode, hook in self.hooks:

@@ -52,7 +52,11 @@ class Rules:
                 log.warning("%s %r: %s is excluded, so its value is not stored", self._kind, key, name)
 
     def check_arrival(self, key: str, what: str, value: object, read: object) -> None:
-        """Like `check_read_back`, for any value but a state. Its declared type may change such a value by design."""
+        """Like `check_read_back`, for an argument, a result or an entry.
+
+        The declared type may change such a value by design. A harmless change is only logged, unless `strict_values` is
+        set.
+        """
         try:
             self.check_read_back(key, value, read)
         except BadValue as error:
@@ -60,7 +64,10 @@ class Rules:
             self._warn_or_refuse(key, what, "is changed by its declared type", error)
 
     def check_constraints(self, key: str, what: str, codec: RecordCodec, read: object) -> None:
-        """Checks the constraints that decoding does not. Stored rows may break them, so refusing is optional."""
+        """Checks the constraints that decoding does not.
+
+        Rows that are already stored may break them, so a violation is refused only with `strict_values`.
+        """
         try:
             if codec.check is not None:
                 codec.check(read)
@@ -111,7 +118,10 @@ class Rules:
             log.warning(message, self._kind, key, named, why)
 
     def is_first_warning(self, topic: str, name: str = "") -> bool:
-        """Whether a warning about `name` under `topic` is still to be given. If so, it now counts as given."""
+        """Whether to warn about `name` under `topic`.
+
+        It is `True` only the first time for each name, and for at most `MAX_WARNINGS` names per topic.
+        """
         warned = self._warned.setdefault(topic, set())
         if name in warned or len(warned) >= MAX_WARNINGS:
             return False

@@ -27,7 +27,8 @@ class Values:
 
     def __init__(self, hint: Any, default: object = None) -> None:
         """`default` is the parameter's default. Raises `TypeError` or `NameError` if the type has no JSON form."""
-        # Whoever writes constraints such as `Annotated[int, Field(gt=0)]` has imported Pydantic.
+        # Pydantic need not be imported here. Code that uses constraints such as `Annotated[int, Field(gt=0)]` has
+        # imported it already.
         pydantic: Any = sys.modules.get("pydantic") if has_extras(hint) else None
         self._constraints = pydantic and pydantic.TypeAdapter(hint)
 
@@ -83,7 +84,10 @@ class Values:
 
     @cached_property
     def _has_iterators(self) -> bool:
-        """Pydantic reads an `Iterable` as an iterator, which encoding uses up."""
+        """Whether a model has an `Iterable` field.
+
+        Pydantic decodes that as an iterator, which encoding would use up.
+        """
         return any("'type': 'generator'" in repr(it.__pydantic_core_schema__) for it in self._codec.models)
 
     def _constrained(self, value: object) -> Any:
