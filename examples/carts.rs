@@ -100,7 +100,7 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
     }
 
     let routes = Router::new().route("/carts/{cart}", get(show)).route("/carts/{cart}/{item}", put(add));
-    // The layer enters the cart's shard, so a hand-over waits for the call. Or it answers 421 with the owner, or 503.
+    // The layer makes a hand-over wait for the call. If the shard is not served here, it answers 421 or 503.
     let routes = routes.layer(shards.layer().key_from("path:/carts/{key}")?);
     Ok(shards.serve_until(listener, routes.with_state(pool), stop).await?)
 }

@@ -33,7 +33,7 @@ const ACQUIRE: &str =
 const ADD: &str = "WITH next AS (UPDATE like_shard SET position = $4
         WHERE shard = $1 AND epoch = $2 AND writer = $3 AND position < $4 RETURNING position)
     INSERT INTO like_log SELECT $1, position, $2, $3, $5, $6 FROM next";
-/// Closes the position $4. It waits for a write that is committing there, and `ADD` refuses one that arrives later.
+/// Marks the position $4 as used, so that `ADD` refuses a late write there. It waits for a write that is committing.
 const CLOSE: &str =
     "UPDATE like_shard SET position = greatest(position, $4) WHERE shard = $1 AND epoch = $2 AND writer = $3";
 const READ: &str = "SELECT position, post, fan FROM like_log WHERE shard = $1 AND position > $2 ORDER BY position";
@@ -164,7 +164,7 @@ async fn add(
     Ok(format!("stored in {}\n", entry.lease()))
 }
 
-/// A rollout waits for this before it stops the next process.
+/// A rollout waits until this answers 200 before it stops the next process.
 async fn settled(State(shards): State<Shards<Likes>>) -> StatusCode {
     if shards.settled() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
@@ -193,7 +193,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 
     let routes = Router::new().route("/likes/{post}", get(show)).route("/likes/{post}/{fan}", put(add));
-    // The layer enters the post's shard, so a hand-over waits for the call. Or it answers 421 with the owner, or 503.
+    // The layer makes a hand-over wait for the call. If the shard is not served here, it answers 421 or 503.
     let routes = routes.route("/settled", get(settled)).layer(shards.layer().key_from("path:/likes/{key}")?);
     Ok(shards.serve_until_signal(listener, routes.with_state(shards.clone())).await?)
 }

@@ -117,7 +117,7 @@ impl Handler for Rooms {
         Ok(chat)
     }
 
-    /// Every connection and the loop have ended, so the buffer cannot grow. The grace limits the retries.
+    /// All connections and `archive` have ended, so the buffer cannot grow. The retries end with the grace period.
     async fn on_revoked(&self, lease: &Lease, chat: Arc<Chat>) {
         while let Err(WriteError::Failed(error)) = chat.save(lease, &self.pool).await {
             eprintln!("cannot save {lease}: {error}");
@@ -157,7 +157,7 @@ async fn accept(State(shards): State<Shards<Rooms>>, Path(room): Path<String>, r
     Ok(accepted)
 }
 
-/// One connection. If the client does not answer the close frame, this is aborted at half the grace.
+/// Serves one connection. If the client ignores the close frame, this is aborted after half the grace period.
 async fn talk(chat: Entry<Arc<Chat>>, room: &str, connection: Upgraded) -> tungstenite::Result<()> {
     let mut socket = WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, None).await;
     let mut posts = chat.live.subscribe();
@@ -193,7 +193,7 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
     let rooms = Rooms { pool, has_lost: Arc::clone(&has_lost) };
     let shards = leasehold_shards::join(managers).address(address).start(rooms).await?;
 
-    // The layer gets no key. With one, it would close the sockets itself, and wait only a second for the last messages.
+    // No `key_from`: with it, the layer would close the sockets itself, and wait only a second for the last messages.
     let routes = Router::new().route("/{*room}", get(accept)).layer(shards.layer()).with_state(shards.clone());
     shards.serve_until(listener, routes, stop).await?;
     if has_lost.load(Ordering::Relaxed) { Err("a shard was lost with its unsaved messages".into()) } else { Ok(()) }

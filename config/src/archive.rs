@@ -1,4 +1,6 @@
-//! `[oplog.archive]`: where an executor moves older entries, and when.
+//! `[oplog.archive]`: where an executor moves the older entries of an oplog, and when.
+//!
+//! Entries are archived in batches, called *chunks*. The oplog store keeps a list of each oplog's chunks.
 
 use crate::keys;
 use crate::kind::{self, StorageUrl};
@@ -12,11 +14,12 @@ use std::time::Duration;
 pub struct Archive {
     /// Where new chunks go.
     pub to: ArchiveTo,
-    /// The blob storage, if any. [`ArchiveTo::Blobs`] requires it. With other values, it is only read for older chunks.
+    /// The blob storage, if any. [`ArchiveTo::Blobs`] requires it. With any other value of `to`, nothing is written
+    /// there, but the chunks that were archived there earlier are still read.
     pub blobs: Option<BlobStorage>,
     /// How many of an agent's entries stay in the oplog store before they are archived.
     pub after_entries: u32,
-    /// After this time, entries are archived even if there are fewer.
+    /// The age at which an entry is archived even if the agent has fewer than `after_entries` entries.
     pub after_age: Duration,
     /// The agent types whose entries are written straight to the archive. Empty with [`ArchiveTo::None`].
     pub ephemeral: Vec<String>,
@@ -25,7 +28,7 @@ pub struct Archive {
 /// `oplog.archive.to`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArchiveTo {
-    /// Nothing moves.
+    /// Nothing is archived.
     None,
     /// Into the list of chunks, in the oplogs' own store.
     List,

@@ -18,7 +18,7 @@ static READ: &[&Key] = &[&EXECUTOR_MANAGERS, &ROUTE_MANAGERS, &LEADERSHIP_ADDRES
 /// The 1 to 16 managers that `sources` name, for a command of `binary`. The default is 127.0.0.1:7470.
 ///
 /// `sources` may be the configuration of any process of the cluster, and its other keys are ignored. If it is a
-/// manager's and names no address, that manager's `listen.grpc` is used.
+/// manager's configuration and none of the keys in `NAMED_BY` is set, its `listen.grpc` is used.
 ///
 /// # Errors
 /// A source is unreadable, a key is unknown, or one of the values that are used here is invalid.
@@ -26,7 +26,8 @@ pub fn find_managers(binary: &'static str, sources: &Sources) -> Result<Vec<Addr
     let mut layers = Layers::of_any_command(binary, READ, sources);
     let others = layers.passed_over.take().unwrap_or_default();
 
-    // `listen.grpc` is a manager's address only in a manager's configuration. Tell whose this is from its other keys.
+    // `listen.grpc` is a manager's address only in a manager's configuration. The other keys that are set show which
+    // kind of process this configuration is for.
     let can_be = |keys: &[&Key]| others.iter().all(|other| keys.iter().any(|key| key.path == *other));
     let is_managers = match (can_be(keys::MANAGER), can_be(keys::EXECUTOR) || can_be(keys::GATEWAY)) {
         (true, false) => true,

@@ -74,7 +74,7 @@ pub enum Problem {
     Contradiction {
         /// The key to change first.
         key: &'static str,
-        /// What was compared, with every number, and how to mend it.
+        /// The explanation for the user: which values conflict, the calculation that shows it, and how to fix it.
         arithmetic: String,
     },
 }

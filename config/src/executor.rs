@@ -20,11 +20,11 @@ use std::time::Duration;
 pub struct ExecutorConfig {
     /// `cluster.name`.
     pub cluster: ClusterName,
-    /// `cluster.shard_count`: what this executor expects, if it expects anything.
+    /// `cluster.shard_count`: the count that this executor expects the cluster to have. `None` accepts any.
     pub shard_count: Option<ShardCount>,
     /// `[executor]`.
     pub executor: Identity,
-    /// `[lease]`. These times apply only until a manager grants a lease, whose length then counts.
+    /// `[lease]`. These times apply only until the first grant. From then on, the manager decides the lease's length.
     pub lease: Lease,
     /// `[listen]`.
     pub listen: Listen,
@@ -40,7 +40,7 @@ pub struct ExecutorConfig {
     pub log: Log,
 }
 
-/// `[executor]`: who this executor is and how it comes and goes.
+/// `[executor]`: this executor's name and address, and how it registers and gives up shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// Its name, if one was given; see [`Identity::resolve`].
@@ -51,7 +51,7 @@ pub struct Identity {
     pub managers: Vec<Address>,
     /// Its failure domain, if any.
     pub zone: Option<String>,
-    /// Its share relative to the others'.
+    /// Its share of the shards, relative to the weights of the other executors.
     pub weight: Weight,
     /// How long running invocations may take to finish when a shard is given up. Zero stops them at once.
     pub handoff_grace: Duration,
@@ -64,8 +64,8 @@ impl Identity {
     /// `bound`.
     ///
     /// # Errors
-    /// Names `executor.address` when it was not given and `bound` is a wildcard, which nobody can dial; names
-    /// `executor.name` when it was not given and none can be made of the address.
+    /// `executor.address` is unset and `bound` is a wildcard, which nobody can dial. Or `executor.name` is unset and no
+    /// valid name can be derived from the address. The error names the key to set.
     pub fn resolve(&self, bound: SocketAddr) -> Result<(ExecutorName, Address), InvalidValue> {
         let address = match &self.address {
             Some(address) => address.clone(),
@@ -143,10 +143,10 @@ pub struct Oplog {
     pub url: StorageUrl,
     /// The authorities that sign the certificate of a `rediss:` server. `None` trusts the system's.
     pub ca_file: Option<PathBuf>,
-    /// After how many entries the whole state is written.
+    /// The number of entries between two snapshots of an agent's state.
     pub snapshot_every: u32,
-    /// How long a writer may hold the SQLite lock without a commit. After that it counts as frozen, and others bypass
-    /// it.
+    /// How long a writer may hold the SQLite lock without a commit. After that, the writer counts as frozen, and the
+    /// other executors continue in a copy of the database.
     pub step_around_after: Duration,
     /// `[oplog.archive]`.
     pub archive: Archive,
@@ -160,7 +160,8 @@ impl Oplog {
     }
 }
 
-/// The default grace. It is no longer than a lease, because a planned move should not take longer than a crash.
+/// The default of `executor.handoff_grace`. It is no longer than a lease, because a planned move should not take longer
+/// than a crash.
 const fn handoff_grace(profile: Profile) -> Duration {
     match profile {
         Profile::Wan | Profile::Lan => Duration::from_secs(10),
@@ -168,7 +169,8 @@ const fn handoff_grace(profile: Profile) -> Duration {
     }
 }
 
-/// The default is well below a lease, so that a frozen writer does not delay the next owner of its shards that long.
+/// The default of `oplog.step_around_after`. It is much shorter than a lease, so that a frozen writer's lock delays the
+/// next owner of its shards only briefly.
 const fn step_around_after(profile: Profile) -> Duration {
     match profile {
         Profile::Wan | Profile::Lan => Duration::from_secs(1),
@@ -282,7 +284,8 @@ fn read_identity(reader: &mut Reader, lease: &Lease, listen: &Listen) -> Identit
     identity
 }
 
-/// Shows the name and address that are derived. With port 0 they are not known yet, and are shown as such.
+/// Records for `config show` the name and address that are derived from `listen.grpc`. With port 0 they are unknown
+/// until the port is bound, so a note is shown in their place.
 fn show_identity(reader: &mut Reader, identity: &Identity, bound: SocketAddr) {
     let later = bound.port() == 0 && identity.address.is_none();
     match identity.resolve(bound) {

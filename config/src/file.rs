@@ -1,4 +1,4 @@
-//! A TOML text as flat keys, each with the line it stands on.
+//! Flattens a TOML text into a list of dotted keys, each with its value and its line number.
 
 use crate::kind::LONGEST_LIST;
 use toml::Spanned;
@@ -7,7 +7,7 @@ use toml::de::{DeArray, DeTable, DeValue};
 /// The largest file that is read, in bytes.
 pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// A key of a file, as it stands there.
+/// One key of a file. Neither its name nor its value has been checked yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileKey {
     /// The key's full name, with dots.
@@ -68,7 +68,8 @@ fn scalar(value: &DeValue<'_>) -> String {
     }
 }
 
-/// Joins the items with commas. It stops one item after the longest accepted list, which is enough to refuse it.
+/// Joins the items with commas. At most `LONGEST_LIST + 1` items are kept. That is enough for the parser to see that a
+/// list is too long.
 fn list(items: &DeArray<'_>) -> String {
     let items: Vec<_> = items.iter().take(LONGEST_LIST + 1).map(Spanned::get_ref).map(scalar).collect();
     items.join(",")

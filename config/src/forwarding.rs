@@ -38,7 +38,8 @@ key!(
     "off",
     "How requests with a key reach a service that has no tunnel. With off, their callers are redirected."
 );
-// The public `Kind` cannot gain a variant. `AgentTypes` only makes the value a list, and `Key::accepted` describes it.
+// This key does not hold agent types. It borrows `Kind::AgentTypes` to be treated as a list, because `Kind` is public
+// and cannot gain a variant. `Key::accepted` has the real description of its values.
 key!(
     KEY,
     "route.key",
@@ -188,7 +189,8 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
     settings
 }
 
-/// Warns if callers can override `route.key` and the operator has not chosen that, or if no request can have a key.
+/// Reads `route.trust_key_header`. Warns if it is unset while `route.key` is set, because callers can then override
+/// `route.key`. Also warns if the settings leave a request no way to have a key.
 fn trusts_key_header(reader: &mut Reader) -> bool {
     let trusts = reader.optional(&TRUST_KEY_HEADER, kind::yes);
     reader.show_unset(&TRUST_KEY_HEADER, "true", "unset");
@@ -207,7 +209,7 @@ fn trusts_key_header(reader: &mut Reader) -> bool {
     trusts.unwrap_or(true)
 }
 
-/// Reads `route.keyless`, and `listen.api`, to which the gateway's own routes then move.
+/// Reads `route.keyless` and `listen.api`. If `route.keyless` is on, the gateway's own routes move to `listen.api`.
 fn keyless(reader: &mut Reader) -> Keyless {
     let is_on = reader.value(&KEYLESS, |text| matches!(text, "off" | "any").then_some(text == "any"));
     let grpc = reader.peek(&GATEWAY_GRPC, kind::listen);

@@ -12,7 +12,8 @@ use std::time::Duration;
 /// The configuration of `shard-executor route`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayConfig {
-    /// `cluster.name`: the only cluster whose executors are called. Unset: that of the first manager that answers.
+    /// `cluster.name`: the only cluster whose executors are called. If it is unset, the gateway uses the cluster of the
+    /// first manager that answers.
     pub cluster: Option<ClusterName>,
     /// `[route]`.
     pub route: Route,

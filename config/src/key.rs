@@ -20,9 +20,9 @@ pub struct Key {
 pub enum Default {
     /// This value, in text form.
     Text(&'static str),
-    /// No value of its own.
+    /// The key has no default value.
     Unset {
-        /// What happens then, in words.
+        /// What happens while the key is unset, in words.
         then: &'static str,
         /// A value to show in the sample file, commented out.
         example: &'static str,
@@ -30,7 +30,7 @@ pub enum Default {
 }
 
 impl Key {
-    /// The section: what stands before the dot.
+    /// The section: the part of the path before the first dot.
     #[must_use]
     pub fn section(&self) -> &'static str {
         self.path.split_once('.').map_or("", |(section, _)| section)

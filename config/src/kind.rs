@@ -33,7 +33,7 @@ pub enum Kind {
     OneOf(&'static [&'static str]),
     /// A name of a cluster, an executor or a zone.
     Name,
-    /// `host:port` that somebody else dials.
+    /// A `host:port` that is dialled, as opposed to one that is listened on.
     Address,
     /// One or more of `host:port`.
     Addresses,
@@ -41,9 +41,11 @@ pub enum Kind {
     Listen,
     /// Allowance for clock-rate error: `0.1%` or `1000ppm`.
     Allowance,
-    /// Where oplogs are: `sqlite:` with a path of the named sort, a server that executors share, or `memory:`.
+    /// The URL of the oplog store: `sqlite:` with a path, a server that executors share, or `memory:`. The value is the
+    /// placeholder for the path in help texts, such as `DIR`.
     Storage(&'static str),
-    /// Where a manager's state is: `sqlite:` with a path, a server that managers share, or `memory:`.
+    /// The URL of a manager's store: `sqlite:` with a path, a server that managers share, or `memory:`. The value is
+    /// the placeholder for the path in help texts.
     SharedStorage(&'static str),
     /// A file's path.
     File,
@@ -152,7 +154,7 @@ pub struct BridgedApp {
 }
 
 impl BridgedApp {
-    /// Whether it is asked over TLS.
+    /// Whether the application is called over TLS.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.url.starts_with("https://")
@@ -214,7 +216,8 @@ pub(crate) fn whole(text: &str, min: u64, max: u64) -> Option<u64> {
     text.parse().ok().filter(|number| (min..=max).contains(number))
 }
 
-/// Plain digits for a whole number as other programs write it: `5.0`, `1e+06`, `-0`. Any other text stays as it is.
+/// Rewrites a whole number as plain digits. Other programs may write one as `5.0`, `1e+06` or `-0`. Any other text is
+/// returned unchanged.
 pub(crate) fn plain_digits(text: String) -> String {
     // Below this, a float represents every whole number exactly.
     const EXACT: f64 = 9_007_199_254_740_992.0;
@@ -266,7 +269,7 @@ pub(crate) fn yes(text: &str) -> Option<bool> {
     }
 }
 
-/// Where oplogs may be.
+/// Parses the URL of an oplog store.
 pub(crate) fn storage(text: &str) -> Option<StorageUrl> {
     // Refuse `#`, because a fragment can tell the Redis client not to verify the server.
     let sound = |rest: &str| !rest.is_empty() && !rest.contains('#') && !rest.contains(char::is_control);
@@ -277,7 +280,7 @@ pub(crate) fn storage(text: &str) -> Option<StorageUrl> {
     }
 }
 
-/// Where a manager's state may be.
+/// Parses the URL of a manager's store.
 pub(crate) fn shared_storage(text: &str) -> Option<StorageUrl> {
     match text.strip_prefix("etcd:") {
         Some(list) => endpoints(list).map(StorageUrl::Etcd),
@@ -301,7 +304,7 @@ fn file_or_postgres(text: &str) -> Option<StorageUrl> {
     }
 }
 
-/// etcd's endpoints between commas: a scheme, and `host:port`.
+/// Parses a comma-separated list of etcd endpoints. Each is `http://HOST:PORT` or `https://HOST:PORT`.
 fn endpoints(text: &str) -> Option<Vec<String>> {
     let list: Vec<&str> = text.split(',').take(MAX_ADDRESSES + 1).map(str::trim).collect();
     let sound = |endpoint: &&str| behind_scheme(endpoint).is_some_and(|place| Address::new(place).is_ok());
@@ -344,7 +347,7 @@ pub fn show_duration(span: Duration) -> String {
     format!("{whole}.{}{unit}", fraction.trim_end_matches('0'))
 }
 
-/// `text` between quotes, escaped and shortened to what the model shows of a refused value.
+/// Quotes and escapes `text` for an error message. A long text is shortened, as `InvalidValue` does it.
 pub(crate) fn quoted(text: &str) -> String {
     format!("{:?}", InvalidValue::new("", text, "").value)
 }

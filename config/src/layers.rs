@@ -24,7 +24,8 @@ pub(crate) struct Layers {
     /// The keys of other commands that were ignored. `None` if such keys are refused instead.
     pub passed_over: Option<Vec<String>>,
     keys: &'static [&'static Key],
-    /// The keys of the process's other parts.
+    /// If the process has several parts, as `shard-manager up` does, the keys of all of them. A key that only another
+    /// part knows is ignored, not refused.
     of_other_parts: Vec<&'static Key>,
     /// The source of each value, by the layer's name and the key.
     places: BTreeMap<(String, String), Source>,
@@ -73,7 +74,8 @@ impl Layers {
         };
         layers.add("command", values(part.defaults));
 
-        // An empty variable counts as not set, as it does for the command's flags. But it still unsets an optional key.
+        // Ignore an empty variable for a key that has a default, as the command does with the variables of its flags.
+        // For an optional key it is kept, because it unsets a value from the file.
         let required = Vec::from_iter(keys.iter().filter(|key| matches!(key.default, Default::Text(_))));
         let mut sources = sources.clone();
         sources.env.retain(|(name, value)| {
@@ -123,7 +125,7 @@ impl Layers {
         }
     }
 
-    /// The strongest value of `key`, in text form, and where it came from.
+    /// The value of `key` from the last layer that sets it, in text form, and its source.
     pub fn value(&self, key: &Key) -> Option<(String, Source)> {
         let value = self.figment.find_value(&flat(key.path)).ok()?;
         let layer = self.figment.get_metadata(value.tag()).map(|metadata| metadata.name.to_string())?;
@@ -190,7 +192,7 @@ impl Layers {
         self.add("environment", values);
     }
 
-    /// A warning if `variable`, which sets nothing, looks like a misspelling of one that does.
+    /// Returns a warning if the unknown `variable` looks like a misspelling of a known variable.
     fn near_miss_warning(&self, variable: &str) -> Option<String> {
         if OF_COMMAND_LINE.contains(&variable) {
             return None;
@@ -200,7 +202,8 @@ impl Layers {
 
         let alike = |key: &Key| strsim::normalized_damerau_levenshtein(&written, &key.path.replace('.', "_"));
         let of_flag = || {
-            // Only a unit reads most of these variables, and only a unit has other parts.
+            // Most variables of flags are read only by a unit (`shard-manager up`), so other commands suggest none. A
+            // unit is recognized by having other parts.
             if self.of_other_parts.is_empty() {
                 return None;
             }
@@ -242,7 +245,7 @@ impl Layers {
         self.figment = figment.merge(Layer { name: layer.to_owned(), values });
     }
 
-    /// Only a manager reads quotas. Other commands treat them like its other keys.
+    /// Adds a key under `quota`. Only a manager reads these. Other commands treat them like any other manager's key.
     fn add_quota(&mut self, key: &str, text: Option<String>, place: Source) {
         let owner = ManagerConfig::BINARY;
         let binary = self.binary;
@@ -301,11 +304,12 @@ fn owner_of(matches: impl Fn(&Key) -> bool) -> Option<&'static str> {
 const ALIKE: f64 = 0.6;
 /// The least similarity if only one part of the key is compared: its section, or the name within it.
 const ALIKE_IN_PART: f64 = 0.75;
-/// The least similarity for a variable that may be meant for another program. Kubernetes sets some with our prefix.
+/// The least similarity for a warning about a misspelt variable. It is high, because the variable may be meant for
+/// another program: Kubernetes, for example, sets variables that begin with `LEASEHOLD_`.
 const ALIKE_IN_ALL: f64 = 0.85;
 
-/// What somebody who wrote `key` may have meant: a key that is nearly the same, the keys of a section that is, or where
-/// to read all of them.
+/// The hint for the unknown `key`. It suggests a similar key if there is one. Failing that, it lists the keys of a
+/// similar section. Failing that too, it names the command that shows all keys.
 fn hint(key: &str, binary: &str, keys: &[&'static Key]) -> String {
     // Long keys are compared by their beginning.
     let key: String = key.chars().take(64).collect();

@@ -28,7 +28,7 @@ pub struct Leadership {
     pub standby_grpc: StandbyGrpc,
     /// Where the leader is reached; `None`: the address that `listen.grpc` was bound to.
     pub address: Option<Address>,
-    /// How etcd is reached. On PostgreSQL it has no endpoints, and only its `request_timeout` counts.
+    /// How etcd is reached. If the store is PostgreSQL, this has no endpoints, and only its `request_timeout` is used.
     pub etcd: EtcdAccess,
 }
 
@@ -39,11 +39,11 @@ pub struct EtcdAccess {
     pub endpoints: Vec<String>,
     /// How long one call may take.
     pub request_timeout: Duration,
-    /// How much history is kept behind a compaction; 0: nothing is compacted.
+    /// How many of the latest revisions a compaction keeps. 0 turns compaction off.
     pub compaction_retention_revisions: u64,
     /// The user, if etcd wants one, with the file that its password is in.
     pub user: Option<(String, PathBuf)>,
-    /// Who signs etcd's certificates, in PEM; needed by `https` endpoints.
+    /// The CA certificates that verify etcd, in PEM. `https` endpoints need them.
     pub ca_file: Option<PathBuf>,
     /// Certificate and key of this process, in PEM.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -69,7 +69,8 @@ pub(crate) fn read_check_join_tokens(reader: &mut Reader, known: &[&Key]) -> boo
 }
 
 impl Leadership {
-    /// Reads every key; `None` for a manager that runs alone. Warns of each key that does nothing.
+    /// Reads the keys for standbys and for etcd. Returns `None` for a manager that runs alone. Warns of each key that
+    /// is set but has no effect.
     pub(crate) fn read(reader: &mut Reader, store: &StorageUrl, listen: Listen, lease: &Lease) -> Option<Self> {
         let standbys = reader.value(&keys::STANDBYS, kind::yes);
         let read = Self::of_keys(reader, store);
@@ -170,7 +171,7 @@ impl Leadership {
     /// The address at which others reach a manager that listens on `bound`.
     ///
     /// # Errors
-    /// Names `leadership.address` when it was not given and `bound` is a wildcard, which nobody can dial.
+    /// `leadership.address` is unset and `bound` is a wildcard, which nobody can dial.
     pub fn reached_at(&self, bound: SocketAddr) -> Result<Address, InvalidValue> {
         match &self.address {
             Some(address) => Ok(address.clone()),
@@ -183,7 +184,7 @@ impl Leadership {
     }
 }
 
-/// Warns that those of `keys` that are set do nothing while `condition` holds.
+/// If any of `keys` is set, warns that it has no effect. `condition` is the reason, as text for the warning.
 pub(crate) fn warn_if_set(reader: &mut Reader, keys: &[&Key], condition: &str) {
     let idle: Vec<&str> = keys.iter().filter(|key| reader.is_set(key)).map(|key| key.path).collect();
     if !idle.is_empty() {

@@ -1,7 +1,7 @@
 //! Typed configuration of the binaries.
 //!
-//! Values come from four sources, each stronger than the one before: built-in defaults, a TOML file, the environment
-//! (`LEASEHOLD__LEASE__DURATION=60s`) and flags (`lease.duration=60s`). Every value remembers its source.
+//! Values come from four sources, each of which overrides the ones before it: built-in defaults, a TOML file, the
+//! environment (`LEASEHOLD__LEASE__DURATION=60s`) and flags (`lease.duration=60s`). Every value remembers its source.
 //!
 //! Unknown keys, values out of range and values that contradict each other are refused. All such problems are reported
 //! together, each with what would be accepted.
@@ -108,7 +108,8 @@ pub struct Loaded<T> {
     pub stop_drain: std::time::Duration,
     /// `cluster.service` of a manager.
     pub service: Option<leasehold_model::ServiceName>,
-    /// The settings for TLS and tokens. Only [`load_with_security`] returns any.
+    /// The settings for TLS and tokens. Use [`load_with_security`] to get them: `load` refuses a configuration that
+    /// sets them.
     pub security: SecuritySettings,
     /// A gateway's `[tunnels]`, if `tunnels.address` is set.
     pub tunnels: Option<Tunnels>,
@@ -157,8 +158,8 @@ impl<T> Loaded<T> {
     }
 }
 
-/// Loads `T` from `sources`. The caller must apply all of [`Loaded`], not only [`Loaded::config`]. Pass the result to
-/// the `from_loaded` of its process.
+/// Loads `T` from `sources`. The caller must apply all of [`Loaded`], not only [`Loaded::config`]. To do so, pass the
+/// result to the `from_loaded` function of the manager, executor or gateway.
 ///
 /// # Errors
 /// Every problem with the sources, the keys, the values and their combination.
@@ -184,7 +185,8 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let uses = uses::read(&mut reader, T::keys());
 
     let Reader { mut problems, mut warnings, mut shown, .. } = reader;
-    // A default has replaced each invalid value. A contradiction may be due to that default, so none is reported.
+    // The reader has replaced each invalid value by its default, which may itself cause a contradiction. So
+    // contradictions are reported only if all values are valid.
     if problems.iter().any(|problem| matches!(problem, Problem::Invalid { .. })) {
         problems.retain(|problem| !matches!(problem, Problem::Contradiction { .. }));
     }

@@ -45,7 +45,8 @@ impl ManagerConfig {
 /// `[rebalance]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rebalance {
-    /// How long a cold cluster waits for more executors after its first registration. At most 10 s.
+    /// If no shard has an owner when an executor registers, the leader waits this long for more executors. Otherwise
+    /// the first executor would get every shard. At most 10 s.
     pub settle: Duration,
     /// How many shards may be moving at once to balance the executors.
     pub max_moves_per_pass: u32,

@@ -1,14 +1,16 @@
-//! Loads one of several parts of a process, such as the manager of `shard-manager up`, from the sources that they
-//! share.
+//! Loads the configuration of one part of a process.
+//!
+//! A command such as `shard-manager up` runs several parts, for example a manager and a gateway. They all read the same
+//! file, environment and flags.
 
 use crate::key::Key;
 use crate::layers::Layers;
 use crate::{ConfigError, Configuration, Loaded, Sources};
 
-/// What a command has decided for one of its parts.
+/// The defaults and fixed values that a command sets for one of its parts.
 #[derive(Clone, Copy)]
 pub struct Part<'a> {
-    /// The command. Its values are shown as coming from a profile of that name.
+    /// The command's name. The source of `defaults` and `fixed` is displayed as `profile` followed by this name.
     pub command: &'static str,
     /// Keys and their values in place of the built-in ones. The sources override them.
     pub defaults: &'a [(&'static str, String)],

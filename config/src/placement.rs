@@ -1,4 +1,6 @@
-//! The keys about moves. Their values are in [`crate::Loaded`], because the public structs cannot gain a field.
+//! The configuration keys for moving shards between executors.
+//!
+//! Their values are in [`crate::Loaded`], because the public structs cannot gain a field.
 
 use crate::key::{Default, Key};
 use crate::keys::key;

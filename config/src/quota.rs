@@ -1,4 +1,4 @@
-//! `[quota.NAME]` of a manager. The user chooses the names, so these keys are not in the list of keys.
+//! `[quota.NAME]` of a manager. The user chooses the names, so these keys cannot be in the fixed list in `keys.rs`.
 
 use crate::error::{ConfigError, Problem};
 use crate::kind::{ambiguous_point, plain_digits, quoted};
@@ -23,7 +23,7 @@ pub(crate) const SAMPLE: &str = r#"
 #budget = { capacity = 5000, renews = "monthly", when_exhausted = "reject" }
 "#;
 
-/// The part of docs/configuration.md.
+/// The section about quotas in docs/configuration.md.
 pub(crate) const REFERENCE: &str = "## Keys of `[quota.NAME]`
 
 A manager takes up to 100 such sections. `NAME` is 1 to 64 of letters, digits, `_` and `-`; in an environment variable it is read
@@ -46,7 +46,7 @@ differs from the one that was applied last. Deleting a section leaves its resour
 struct Section {
     /// The source that first mentioned it.
     first_seen: Source,
-    /// The strongest value of each field, with its source.
+    /// The value of each field from the last source that sets it, and that source.
     fields: BTreeMap<&'static str, (String, Source)>,
 }
 
@@ -65,7 +65,8 @@ pub(crate) fn not_applied() -> ConfigError {
 }
 
 impl Sections {
-    /// Takes a key under `quota`, or a table without keys. An empty text takes a weaker source's value away.
+    /// Adds a key under `quota`. `text` is `None` for an empty table. An empty text removes the value that an earlier
+    /// source has set.
     pub fn add(&mut self, key: &str, text: Option<String>, place: Source) -> Result<(), Problem> {
         let unknown = |hint| Problem::UnknownKey { key: key.to_owned(), found_in: place.clone(), hint };
         let misspelt = || unknown(format!("a section [quota.NAME] has {}", FIELDS.join(", ")));
@@ -99,7 +100,8 @@ impl Sections {
         Ok(())
     }
 
-    /// The definitions. What is wrong goes to `problems`, and every value to `shown`.
+    /// Parses the sections into quota definitions. Appends errors to `problems`, and the values for `config show` to
+    /// `shown`.
     pub fn read(
         self,
         problems: &mut Vec<Problem>,

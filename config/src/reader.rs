@@ -42,7 +42,7 @@ impl Reader {
         Self { layers, problems, warnings, shown: Vec::new() }
     }
 
-    /// A value that is always there: a key with a built-in default.
+    /// Reads a key that has a built-in default, and so always has a value.
     pub fn value<T>(&mut self, key: &'static Key, parse: impl Fn(&str) -> Option<T>) -> T {
         let Default::Text(built_in) = key.default else { panic!("{} has no built-in value", key.path) };
         self.optional(key, &parse)
@@ -50,7 +50,8 @@ impl Reader {
             .unwrap_or_else(|| panic!("the built-in {} {built_in:?} is not accepted", key.path))
     }
 
-    /// A value that may be unset. An empty text is unset, so that an environment can take a file's value away.
+    /// Reads a key that may be unset. For a key without a default, an empty text counts as unset. So an empty
+    /// environment variable can remove a value that the file sets.
     pub fn optional<T>(&mut self, key: &'static Key, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
         let unset_by_empty = matches!(key.default, Default::Unset { .. });
         let (text, source) = self.layers.value(key).filter(|(text, _)| !(unset_by_empty && text.is_empty()))?;
@@ -137,13 +138,13 @@ impl Reader {
         self.value(key, |text| Allowance::from_ppm(kind::parts_per_million(text)?).ok())
     }
 
-    /// A type of the model that checks its own text.
+    /// Reads a key into a type whose constructor, `new`, validates the text.
     pub fn checked<T>(&mut self, key: &'static Key, new: impl Fn(String) -> Result<T, InvalidValue>) -> T {
         self.value(key, |text| new(text.to_owned()).ok())
     }
 }
 
-/// What `key` accepts, and how to mend `refused` if that is a common mistake.
+/// Describes what `key` accepts. If the `refused` text shows a common mistake, advice on fixing it is added.
 fn accepted(key: &Key, refused: &str) -> String {
     let of_unit = if matches!(key.kind, Kind::Duration { .. }) { typed::duration_advice(refused) } else { None };
     match of_unit.as_deref().or_else(|| typed::quotes_advice(refused)) {

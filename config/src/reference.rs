@@ -11,11 +11,12 @@ use leasehold_model::lease::{Allowance, Profile};
 /// Each kind of process and its keys.
 static PROCESSES: [(&str, &[&Key]); 3] = [("manager", MANAGER), ("executor", EXECUTOR), ("gateway", GATEWAY)];
 
-/// The keys of one path, with the processes that have them.
+/// The definitions of one key, each with the process that it belongs to. Its default, for example, can differ between
+/// processes.
 type Variants = Vec<(&'static str, &'static Key)>;
 
-/// The tables of docs/configuration.md: each key once, under the processes that have it, and what follows from each
-/// lease profile.
+/// Renders the tables of docs/configuration.md. Each key appears once, grouped by the processes that have it. The last
+/// table has the times that are derived from each lease profile.
 #[must_use]
 pub fn render_reference() -> String {
     let mut tables: Vec<(Vec<&str>, Vec<String>)> = Vec::new();
@@ -61,7 +62,7 @@ fn row(variants: &Variants) -> String {
     format!("| `{}` | {default} | {accepted} | {meaning} |", variants[0].1.path)
 }
 
-/// The text of a table cell: one text if all processes agree, and otherwise that of each.
+/// The text of a table cell. If it differs between processes, the cell has one line for each process.
 fn cell(variants: &Variants, text: impl Fn(&Key) -> String) -> String {
     let first = text(variants[0].1);
     if variants.iter().all(|(_, key)| text(key) == first) {

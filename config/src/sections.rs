@@ -15,7 +15,7 @@ pub struct Lease {
     pub profile: Profile,
     /// The lease's length and the shortest timeout of a call, checked against each other.
     pub times: LeaseTimes,
-    /// How much shorter an executor counts its lease, to allow for clocks that run at different rates.
+    /// The fraction by which an executor shortens its lease, to allow for clocks that run at different rates.
     pub allowance: Allowance,
 }
 
@@ -38,7 +38,7 @@ impl Lease {
     }
 }
 
-/// The value of `key`, or the profile's.
+/// Reads the duration `key`. If it is unset, returns `of_profile`, the default of the lease profile.
 pub(crate) fn preset(reader: &mut Reader, key: &'static Key, profile: Profile, of_profile: Duration) -> Duration {
     let set = reader.optional_duration(key);
     reader.show_unset(key, show_duration(of_profile), format!("profile {profile}"));
@@ -126,7 +126,7 @@ pub enum LogLevel {
     Warn,
     /// Something changed.
     Info,
-    /// What led to it.
+    /// Details that explain a failure or a change.
     Debug,
     /// Everything.
     Trace,
@@ -137,7 +137,7 @@ pub enum LogLevel {
 pub struct Log {
     /// Text or JSON.
     pub format: LogFormat,
-    /// The least severe that is written.
+    /// The lowest level that is logged.
     pub level: LogLevel,
 }
 

@@ -118,7 +118,7 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> SecuritySetti
 /// The security settings for a client command of `binary`. `sources` may be the configuration of any process.
 ///
 /// # Errors
-/// What is wrong with the sources, if they set any security key.
+/// The sources have a problem, and set at least one security key. If they set none, their problems are ignored.
 pub fn find_security(binary: &'static str, sources: &Sources) -> Result<SecuritySettings, ConfigError> {
     let mut reader = Reader::new(Layers::of_any_command(binary, KEYS, sources));
     let settings = read(&mut reader, KEYS);

@@ -1,4 +1,7 @@
-//! What `config show` lists: every value with its origin, and every time that follows from them.
+//! What `config show` lists: every value with its source, and the durations that are derived from those values.
+//!
+//! In a *pass*, the leader checks the assignment of shards and corrects it. A *push* sends an executor its set of
+//! shards.
 
 use crate::kind::show_duration;
 use crate::sections::Lease;
@@ -12,11 +15,11 @@ pub struct ShownValue {
     pub key: String,
     /// In text form; empty when there is none.
     pub value: String,
-    /// Where it came from; for a derived value how it is computed.
+    /// The value's source. For a derived value, this is its formula.
     pub source: String,
     /// Whether it follows from others and cannot be set.
     pub derived: bool,
-    /// What a derived value means; empty for a key, whose meaning stands in the reference.
+    /// What a derived value means. It is empty for a key, because docs/configuration.md explains those.
     pub note: String,
 }
 
@@ -88,7 +91,7 @@ impl Lease {
         ]
     }
 
-    /// What follows on a manager.
+    /// The derived values that `config show` lists for a manager.
     pub(crate) fn shown_of_manager(&self) -> Vec<ShownValue> {
         let mut shown = self.shown_of_both();
         shown.extend([
@@ -114,7 +117,7 @@ impl Lease {
         shown
     }
 
-    /// What follows on an executor.
+    /// The derived values that `config show` lists for an executor.
     pub(crate) fn shown_of_executor(&self) -> Vec<ShownValue> {
         let mut shown = self.shown_of_both();
         let attempts = self.attempts_that_fit();
@@ -127,7 +130,7 @@ impl Lease {
         shown
     }
 
-    /// How many attempts to renew fit one after the other into what is left of a lease when the first begins.
+    /// How many attempts to renew an executor can make before its lease ends, if each attempt times out.
     #[must_use]
     pub fn attempts_that_fit(&self) -> u128 {
         let left = self.holder_lease().saturating_sub(self.times.renew_after(self.allowance));

@@ -1,4 +1,4 @@
-//! Where values come from: the inputs of loading, and what each value remembers of its origin.
+//! Where configuration values come from. `Sources` is the input of loading, and a `Source` is the origin of one value.
 
 use crate::kind::bare;
 use std::ffi::OsString;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// What every environment variable of the configuration begins with; `__` separates section and name.
 pub const ENV_PREFIX: &str = "LEASEHOLD__";
 
-/// What is read from the environment besides keys: options of the command line and of the client packages.
+/// The environment variables that set no configuration key, but an option of a command or of a client package.
 pub(crate) const OF_COMMAND_LINE: &[&str] = &[
     "LEASEHOLD_CONFIG",
     "LEASEHOLD_LOG",
@@ -44,19 +44,19 @@ pub(crate) const OF_COMMAND_LINE: &[&str] = &[
 /// The variables of `up` that have no prefix, because platforms set them.
 pub(crate) const OF_PLATFORMS: &[&str] = &["PORT", "DATABASE_URL"];
 
-/// The inputs, weakest first: the built-in defaults, then these.
+/// The sources to load. Each field overrides the fields before it, and all override the built-in defaults.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     /// A TOML file.
     pub file: Option<PathBuf>,
     /// The environment. Variables that do not begin with [`ENV_PREFIX`] set nothing.
     pub env: Vec<(OsString, OsString)>,
-    /// Flags, each `key=value`; of two for one key the last counts.
+    /// Flags, each `key=value`. If a key is given twice, the last value wins.
     pub overrides: Vec<String>,
 }
 
 impl Sources {
-    /// With this process's environment.
+    /// The sources `file` and `overrides`, together with this process's environment.
     #[must_use]
     pub fn of_process(file: Option<PathBuf>, overrides: Vec<String>) -> Self {
         Self { file, env: std::env::vars_os().collect(), overrides }

@@ -1,6 +1,6 @@
 //! Decodes text files as editors and shells save them: UTF-8 or UTF-16, with or without a byte order mark.
 
-/// A file that is not text in an encoding that is read.
+/// The error for a file that is not text in a supported encoding.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}; save the file as UTF-8")]
 pub struct Undecodable {

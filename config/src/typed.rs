@@ -7,15 +7,18 @@ use std::time::Duration;
 /// The words for false and for true. They are the ones that clap accepts in the variables of flags.
 const BOOLEANS: [[&str; 6]; 2] = [["false", "no", "off", "0", "f", "n"], ["true", "yes", "on", "1", "t", "y"]];
 
-/// `text` without white space and byte order marks around it. If a file exists under the untrimmed name, `text` is
-/// kept, because that file may hold data.
+/// `text` without white space and byte order marks around it.
+///
+/// As an exception, `text` is not trimmed if it names an existing file. That file may hold data, and the trimmed name
+/// would refer to another file.
 pub(crate) fn trimmed(text: &str) -> &str {
     let inner = text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
     let path = text.strip_prefix("sqlite://").or_else(|| text.strip_prefix("sqlite:")).unwrap_or(text);
     if inner != text && Path::new(path).exists() { text } else { inner }
 }
 
-/// A variable of this process, trimmed. An empty one is not set: Compose and Helm write that for an absent value.
+/// A variable of this process, trimmed. An empty variable counts as unset, because Compose and Helm turn an absent
+/// value into an empty one.
 pub fn variable_os(name: impl AsRef<OsStr>) -> Option<OsString> {
     let value = std::env::var_os(name)?;
     let value: &OsStr = match value.to_str() {
@@ -31,8 +34,8 @@ pub fn variable(name: &str) -> Option<String> {
     variable_os(name)?.into_string().ok()
 }
 
-/// Which of `words` the user means by `text`, ignoring case. Any of [`BOOLEANS`] matches its synonym among `true`,
-/// `yes`, `false` and `no`.
+/// Which of `words` the user means by `text`, ignoring case. If `words` has `true`, `yes`, `false` or `no`, each
+/// synonym in [`BOOLEANS`] matches that word too. So `on` matches `yes`.
 pub(crate) fn word(text: &str, words: &[&'static str]) -> Option<&'static str> {
     let text = text.to_ascii_lowercase();
     let is_synonym = |word| BOOLEANS.iter().any(|same| same[..2].contains(&word) && same.contains(&&*text));
@@ -59,7 +62,7 @@ pub fn short_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// What to write for a refused duration, if its unit is missing or may be mistyped.
+/// Returns advice for a duration whose unit is missing, or is `M` (months), which may be a mistyped `m`.
 pub(crate) fn duration_advice(text: &str) -> Option<String> {
     let text = text.trim();
     let is_read = |text: &str| humantime::parse_duration(text).is_ok();

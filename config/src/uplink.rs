@@ -29,7 +29,7 @@ key!(
     "Dial the gateways through the HTTP proxy in HTTPS_PROXY, except those in NO_PROXY."
 );
 
-/// How an executor that nobody can dial takes part.
+/// How an executor that nobody can dial connects to the cluster: it opens a tunnel to a gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Uplink {

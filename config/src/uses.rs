@@ -7,7 +7,8 @@ use crate::kind::Kind;
 use crate::reader::Reader;
 use leasehold_model::uses::QuotaUse;
 
-// The public `Kind` cannot gain a variant. `AgentTypes` only makes the value a list, and `Key::accepted` describes it.
+// This key does not hold agent types. It borrows `Kind::AgentTypes` to be treated as a list, because `Kind` is public
+// and cannot gain a variant. `Key::accepted` has the real description of its values.
 key!(
     AGENTS_USES,
     "agents.uses",
@@ -26,7 +27,7 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Vec<QuotaUse>
     uses.unwrap_or_default()
 }
 
-/// The error for a program that would run without the limits.
+/// The error for a program that is given `agents.uses` and would not apply it.
 pub(crate) fn not_applied() -> ConfigError {
     let arithmetic = "it is set, but this program would not apply it: \
                       it must call load_with_security and AgentTypes::with_uses";

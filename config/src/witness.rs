@@ -1,4 +1,6 @@
-//! `[witness]` of a manager, and `leadership.demotion_time`, which needs it.
+//! `[witness]` of a manager, and `leadership.demotion_time`, which works only with witnesses.
+//!
+//! A *witness* is a manager that extends the leases of executors while no leader grants any.
 
 use crate::key::{Default, Key};
 use crate::keys::{self, key};
@@ -38,7 +40,7 @@ key!(
     "PostgreSQL with asynchronous replicas: how long a former primary may go on committing. Needs witnesses."
 );
 
-/// `None` without witnesses, and for a binary whose `keys` have no such section.
+/// Reads the section. Returns `None` if `witness.managers` is unset, or if the binary's `keys` lack it.
 pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Option<Settings> {
     if !keys.contains(&&MANAGERS) {
         return None;

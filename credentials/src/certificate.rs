@@ -1,7 +1,7 @@
 //! Reads certificate authorities, and a process's own certificate and key.
 //!
-//! The own certificate is checked here as its peers will check it. So a mistake is reported at the start with its
-//! remedy, and not later as a failed handshake.
+//! The process checks its own certificate in the same way as its peers will. So a mistake is reported at the start with
+//! its remedy, and not later as a failed handshake.
 
 use crate::pem::sections;
 use crate::{Content, Error, Fault, File};
@@ -35,14 +35,15 @@ fn certificates(content: &Content) -> Result<(Vec<CertificateDer<'static>>, Stri
 fn not_after(der: &CertificateDer<'_>) -> Option<u64> {
     let certificate = EndEntityCert::try_from(der).ok()?;
 
-    // webpki has no accessor for the date, but names it when it refuses a later time.
+    // webpki has no accessor for the date. So verify the certificate at a time far in the future, and take the date
+    // from the resulting error.
     let never = UnixTime::since_unix_epoch(Duration::MAX);
     let refused = certificate.verify_for_usage(&[], &[], &[], never, KeyUsage::client_auth(), None, None).err()?;
     let webpki::Error::CertExpired { not_after, .. } = refused else { return None };
     Some(not_after.as_secs())
 }
 
-/// When the first of a file's certificates expires, in Unix seconds. `None` if it has no valid ones.
+/// The earliest expiry among a file's certificates, in Unix seconds. `None` if they cannot be parsed.
 #[must_use]
 pub fn expiry(content: &Content) -> Option<u64> {
     let (all, _) = certificates(content).ok()?;
@@ -74,8 +75,9 @@ impl Authorities {
         Ok(Self { roots: Arc::new(roots), pem, certificates })
     }
 
-    /// When the authority that signed `own` expires, in Unix seconds. If none did, when the last authority expires. The
-    /// earliest date would mislead, because a bundle may keep old authorities that nobody uses.
+    /// When the authority that signed `own` expires, in Unix seconds. If none of these authorities signed it, returns
+    /// the latest expiry among them. The earliest would mislead, because a bundle may keep old authorities that nobody
+    /// uses.
     #[must_use]
     pub fn expiry(&self, own: Option<&Identity>) -> Option<u64> {
         let chain = own.iter().flat_map(|own| &own.certified.cert);
@@ -133,7 +135,8 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Verifies it now, as a peer that trusts `authorities` would. Without them only its dates and usage count.
+    /// Verifies the certificate at the current time, as a peer that trusts `authorities` would. If `authorities` is
+    /// `None`, only its dates and its usage are checked.
     ///
     /// # Errors
     /// Why the peer would refuse it.

@@ -37,7 +37,8 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// The cause and the remedy, to follow "the certificate". `ca_key` is the setting that names the authorities.
+    /// Describes the cause and the remedy. The text continues a sentence that begins with "the certificate". `ca_key`
+    /// is the setting that names the authorities.
     #[must_use]
     pub fn explain(&self, ca_key: &str) -> String {
         let date = |time: &UnixTime| humantime::format_rfc3339(UNIX_EPOCH + Duration::from_secs(time.as_secs()));
@@ -54,7 +55,7 @@ impl Fault {
                 let names = has.iter().take(NAMES_SHOWN).filter_map(|name| name.split(['(', ')']).nth(1));
                 let names = names.map(|name| name.trim_matches('"')).collect::<Vec<_>>().join(", ");
                 let names = if names.is_empty() { names } else { format!(" (it names {names})") };
-                // Only connections within the cluster can verify another name than the dialled one.
+                // Suggest `tls.server_name` only for connections within the cluster, because it applies to no others.
                 let how = if ca_key.starts_with("tls.") { " (see tls.server_name)" } else { "" };
                 format!("does not name {wanted}{names}; add that name, or use a name or an address that it is made for{how}")
             }

@@ -26,7 +26,8 @@ impl From<Error> for String {
     }
 }
 
-/// A file and the setting that names it. It is displayed as its path, unless that may be a secret.
+/// A file and the setting that names it. It is displayed as its path. But a value that neither looks like a path nor
+/// exists is hidden, because it may be a secret that was put there by mistake.
 #[derive(Clone, PartialEq, Eq)]
 pub struct File {
     /// The setting.

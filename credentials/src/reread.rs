@@ -6,7 +6,8 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// How long a connection waits for the files. A slower read still counts for the next connection.
+/// How long a connection waits for the files. After that, it uses the last valid value. The read goes on in the
+/// background, and later connections get its result.
 const READ_WITHIN: Duration = Duration::from_millis(250);
 
 /// The last valid value of some files. Cheap to clone.

@@ -41,8 +41,8 @@ const handler: Handler<Hocuspocus<{ key: string }>> = {
     const hocuspocus = new Hocuspocus<{ key: string }>({
       maxDebounce: 2000, // how long an edit waits to be stored
       async onConnect({ documentName, context }) {
-        // A client names its document in its messages. That must be the document of the URL, or another process may own
-        // it.
+        // A client names its document in its messages, but was routed here by its URL. The two must match, because any
+        // other document may belong to another process.
         if (documentName !== context.key) throw new Error("name: expected the document of the URL");
       },
       async onLoadDocument({ documentName }) {

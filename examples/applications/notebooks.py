@@ -24,7 +24,7 @@ SCHEMA = """SELECT pg_advisory_xact_lock(7470);
     CREATE INDEX IF NOT EXISTS note_notebook ON note (notebook)"""
 ACQUIRE = """INSERT INTO note_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
     WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3) RETURNING shard"""
-# The lock on the shard's row keeps a new owner's acquisition out until the commit.
+# FOR SHARE locks the shard's row, so a new owner cannot acquire the shard until this write has committed.
 OWNER = "WITH owner AS (SELECT FROM note_shard WHERE shard = $1 AND epoch = $2 AND writer = $3 FOR SHARE)"
 # A note has no words until it is indexed, so the table also shows the calls that were interrupted.
 BEGIN = f"{OWNER} INSERT INTO note (epoch, notebook, title) SELECT $2, $4, $5 FROM owner RETURNING id"
@@ -61,7 +61,7 @@ class Notebooks(leasehold.Handler[dict[str, Notebook]]):
             words.update(page.lower().split())
             await context.report_progress(done, len(pages))
 
-        # The SDK cancels a tool whose caller has left. That must not leave memory behind the database.
+        # The SDK cancels a tool whose caller has left. Shield this, so that a saved note also reaches memory.
         with anyio.CancelScope(shield=True):
             await lease.write(self.fenced(SAVE, lease, note, list(words)))
             notebook.notes[note] = title, words

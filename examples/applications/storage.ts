@@ -8,7 +8,7 @@ const SCHEMA = `SELECT pg_advisory_xact_lock(7470);
 /** Records the shard's epoch ($2) and writer ($3), unless a later owner has recorded its own. */
 const ACQUIRE = `INSERT INTO shard_owner AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
   WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)`;
-/** Has a row only for the current owner. Its lock keeps a new owner from acquiring the shard until the commit. */
+/** Returns a row only to the current owner, and locks it so that a new owner must wait until the write commits. */
 const OWNER = "SELECT FROM shard_owner WHERE shard = $1 AND epoch = $2 AND writer = $3 FOR SHARE";
 
 /** Connects, and creates your `tables`. */

@@ -38,8 +38,9 @@ impl Cores {
         Self::shared_of(Handle::current().metrics().num_workers())
     }
 
-    /// Like [`Self::shared`], but starts half as many threads. The application needs more time for a request than the
-    /// gateway does, and a thread that finds several requests when it wakes spends less time on each.
+    /// Like [`Self::shared`], but starts half as many threads, for a gateway that shares its machine with the
+    /// application. The application needs more CPU time for a request than the gateway does. Fewer threads are also
+    /// more efficient, because each handles several requests per wake-up.
     ///
     /// # Errors
     /// The system gives no thread.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
-/// Answers `request` with `handler`, so that a reset always frees the stream.
+/// Answers `request` with `handler`. Both bodies are wrapped, so that a reset always frees the stream.
 pub fn guard<B, A, E, F, H>(request: Request<B>, handler: H) -> impl Future<Output = Result<Response<Answer<A>>, E>>
 where
     B: HttpBody,
@@ -26,7 +26,7 @@ where
     futures::TryFutureExt::map_ok(answer, |response| response.map(|body| Answer { body, open, last_byte: None }))
 }
 
-/// A request's body that tells the [`Answer`] when it has ended.
+/// Wraps a request's body. When the body ends, it clears the flag `open`, which it shares with the [`Answer`].
 pub struct Upload<B> {
     body: B,
     open: Arc<AtomicBool>,

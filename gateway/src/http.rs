@@ -121,7 +121,8 @@ async fn remove(
     Ok((StatusCode::NO_CONTENT, headers).into_response())
 }
 
-/// Logs a failed call, and makes its problem with what the table now says about the agent's shard.
+/// Logs a failed call, and builds its error response. That includes the agent's shard and owner according to the
+/// current routing table.
 pub(crate) fn failed(gateway: &Gateway, agent: &AgentId, error: &RouterError) -> Problem {
     tracing::debug!(%agent, %error, "a call failed");
     let located = gateway.router.route(agent);

@@ -1,6 +1,7 @@
 //! `GET /v1/where/KEY`: a key's shard and its owner. Gateways and managers both serve it.
 //!
-//! The key is the rest of the path, percent-decoded. The answer is advice: the owner decides what it admits.
+//! The key is the rest of the path, percent-decoded. The answer may be out of date. That is safe, because an executor
+//! itself checks whether it owns a shard.
 
 use crate::http::unreadable;
 use crate::problem::Problem;

@@ -14,7 +14,8 @@ use leasehold_rpc::manager::Manager;
 use serde_json::json;
 use std::time::Duration;
 
-/// A gateway asks for the table again when its copy is older than this. In a quiet cluster no update comes unasked.
+/// A gateway asks for the table again when its copy is older than this. The leader pushes only changes, so in a quiet
+/// cluster even a correct copy grows old.
 const FRESH: Duration = Duration::from_secs(1);
 /// How long a gateway waits for a fresh table before it answers from the old one.
 const PATIENCE: Duration = Duration::from_millis(250);

@@ -24,7 +24,7 @@ pub(super) const OWNER: HeaderName = HeaderName::from_static("leasehold-owner");
 /// Whether the answer was read from the oplog instead of running the call again.
 pub(super) const REPLAYED: HeaderName = HeaderName::from_static("leasehold-replayed");
 
-/// What the table says of the shard that a failed call was for.
+/// The shard of a failed call, and its owner according to the routing table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Whereabouts {
     pub(super) shard: ShardId,
@@ -123,7 +123,7 @@ impl Problem {
         &self.detail
     }
 
-    /// Says whether any attempt may have been carried out.
+    /// Sets the field `may_have_run`: whether any attempt may have been carried out.
     pub(super) fn may_have_run(mut self, may_have_run: bool) -> Self {
         self.details.insert("may_have_run".into(), may_have_run.into());
         self
@@ -171,7 +171,8 @@ impl Problem {
         if let Some(key) = key { self.with_key(key) } else { self }
     }
 
-    /// Says how to repeat a request that was not routed and may have been carried out.
+    /// Adds the advice to repeat the request with the idempotency key `key`. This is for a request that may have been
+    /// carried out, and that did not go through the router.
     pub(super) fn repeatable_with(mut self, key: &str) -> Self {
         self.detail = format!("{}. Repeat it with `Idempotency-Key: {key}`: then it counts once", self.detail);
         self.with_key(key)
@@ -184,8 +185,9 @@ impl Problem {
         self
     }
 
-    /// The problem for a call that ran out of time. Its status is 504, unless the call has surely not run and the cause
-    /// is overload or a quota (429), or the agent's application (503).
+    /// The problem for a call that ran out of time. Its status is normally 504. If the call has surely not run, its
+    /// last refusal can change that: overload or an exhausted quota gives 429, and an unavailable application gives
+    /// 503.
     fn late(error: &RouterError, attempts: &Attempts) -> Self {
         let cause = match &attempts.last_refusal {
             Some(

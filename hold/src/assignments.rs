@@ -1,8 +1,9 @@
 //! Connects the shards that the library has assigned to the [`Ledger`], which decides what the application is told and
 //! when a shard is released.
 //!
-//! The library reports by [`Callback`]s, and the application by [`Claim`]s. Each shard has an entry in the ledger,
-//! which keeps the shard's [`Delegation`]. So the library releases the shard only once the ledger drops that entry.
+//! The library (`leasehold-shards`) reports changes through [`Callback`]s. The application reports the shards that it
+//! has in [`Claim`]s. Each shard has an entry in the ledger, which keeps the shard's [`Delegation`]. The library does
+//! not release a shard while its delegation exists, so the shard is released only once the ledger drops that entry.
 
 use crate::protocol::{Answer, Claim, millis};
 use crate::relay::{Callback, Gauge, Loaded};
@@ -17,7 +18,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The library reports this many failed writes in a row, so more need not be counted.
+/// The library reports a problem once this many writes have failed in a row. So passing on more failures at once would
+/// change nothing.
 const FAILURES_COUNTED: u64 = 3;
 
 struct Entry {
@@ -52,13 +54,14 @@ impl Entry {
         claim.have.get(&self.lease().shard()) == Some(&self.lease().epoch())
     }
 
-    /// The *floor* that the application reports for this shard, if it rules this assignment out. The application will
-    /// not load an epoch at or below its floor.
+    /// Returns the application's *floor* for this shard, if the assignment's epoch is not above it. The floor is the
+    /// highest epoch that the application refuses to load.
     fn floor_in(&self, claim: &Claim) -> Option<u64> {
         claim.fenced.get(&self.lease().shard()).copied().filter(|floor| *floor >= self.lease().epoch())
     }
 
-    /// Ends the assignment. A floor above its epoch goes to the manager, so that the next epoch is higher still.
+    /// Ends the assignment. If `floor` is above the assignment's epoch, it is reported to the manager, which then
+    /// grants an epoch above the floor.
     fn lose(&self, floor: u64, why: Lost) {
         if floor > self.lease().epoch() { self.lease().fenced(floor) } else { self.delegation.lose(why) }
     }
@@ -78,7 +81,7 @@ impl Entry {
         let is_claimed = self.is_in(claim);
         if is_claimed && !claim.loading.contains(&shard) {
             if let Some(loaded) = self.loaded.take() {
-                // This fails if the library has broken the load off. It then tells the session itself.
+                // This fails if the library has cancelled the load. The session learns of that through a callback.
                 loaded.send(Ok(())).ok();
             }
             let calls = claim.calls.get(&shard).map_or(self.calls, |calls| self.calls.max(*calls));
@@ -112,8 +115,8 @@ impl Delegated for Entry {
             return Stage::Held;
         }
         match self.lease().over().now_or_never() {
-            // The application may have finished a load that the library has broken off, so it gets an orderly
-            // hand-over.
+            // If the shard was moved while loading, the library has cancelled the load. The application may have
+            // finished it anyway, so it gets an orderly hand-over.
             None | Some(Over::Lost(Lost::MovedWhileLoading)) => Stage::Leaving,
             Some(Over::Lost(Lost::GraceOver)) => Stage::Lost("GRACE_OVER"),
             Some(Over::Lost(Lost::EpochChanged)) => Stage::Lost("EPOCH_CHANGED"),
@@ -217,7 +220,8 @@ impl Assignments {
     }
 
     /// Passes the application's count of `failed` writes in a row to the library, so that `status` can name a process
-    /// whose writes fail. The library only counts writes that go through a lease, so each is replayed as an empty one.
+    /// whose writes fail. The library only counts writes that go through a lease, so each failure is simulated here by
+    /// a write that does nothing and fails.
     fn count_writes(&mut self, failed: u64) {
         let Some(lease) = self.ledger.own().map(Entry::lease).next() else { return };
         let count = |outcome: Result<(), ()>| drop(lease.write(std::future::ready(outcome)).now_or_never());
@@ -235,7 +239,8 @@ impl Assignments {
     /// Releases the shards that are leaving or lost, once the time that the application was promised for them is over.
     pub(crate) fn expire(&mut self, now: Instant) {
         for Expired { assignment, was_told, is_grace_over } in self.ledger.expire(self.tick(now)) {
-            // An application that never heard of the hand-over was silent, which is logged once for all its shards.
+            // Report the loss only if the application was told of the hand-over. Otherwise it has been silent, and the
+            // session logs that once for all its shards.
             if was_told {
                 assignment.delegation.lose(if is_grace_over { Lost::GraceOver } else { Lost::LeaseEnded });
             }

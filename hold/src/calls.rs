@@ -29,7 +29,7 @@ impl Asks {
 
     /// Begins the request in the line with the number `to`. Its answer goes to `replies`.
     ///
-    /// If the attempt of a task asks, `stopwatch` is that attempt's.
+    /// If the request comes from an attempt of a task, `stopwatch` measures the time that this attempt uses.
     pub fn begin(
         &mut self,
         to: u64,

@@ -14,11 +14,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// Replies that may wait for the socket. Every open reservation can be answered at once.
+/// The most replies that may be queued for the socket. It leaves room to answer all open reservations at once.
 const MAX_UNSENT: usize = 2 * reservations::MAX_OPEN;
 /// A connection that takes no reply for this long is closed.
 const WRITE_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a refused connection is read from. Closing it with unread bytes could lose the error.
+/// After refusing a connection, the holder reads and discards its input for up to this long. Closing a socket with
+/// unread input can reset it, and the application might then miss the error.
 const DRAIN: Duration = Duration::from_secs(1);
 
 pub(crate) struct Connection {
@@ -62,10 +63,11 @@ impl Connection {
         Some(line.and_then(|line| protocol::parse(&line)))
     }
 
-    /// Like [`receive`](Self::receive), but returns the line unparsed and without its newline. It may have `max_bytes`.
+    /// Like [`receive`](Self::receive), but returns the line unparsed and without its newline. A line that is longer
+    /// than `max_bytes` is an error.
     pub(crate) async fn receive_line(&mut self, max_bytes: usize) -> Option<Result<Vec<u8>, String>> {
         let room = (max_bytes + 1).saturating_sub(self.line.len()) as u64;
-        // A reset ends the connection like an orderly close. Neither says anything about the application.
+        // A reset ends the connection like an orderly close. Neither proves that the application has ended.
         (&mut self.reader).take(room).read_until(b'\n', &mut self.line).await.ok()?;
 
         let mut line = std::mem::take(&mut self.line);

@@ -18,11 +18,12 @@ use tokio::net::UnixStream;
 /// The most folders for one member. A process that starts while its predecessor still runs needs a second one.
 const MAX_FOLDERS: usize = 4;
 const TOUCH_EVERY: Duration = Duration::from_secs(600);
-/// What no holder has used for this long is removed.
+/// A folder or an address lock that no holder has used for this long is removed.
 const STALE_AFTER: Duration = Duration::from_secs(3600);
 /// The most entries of the temporary folder that one start looks at.
 const MAX_SCANNED: usize = 50_000;
-/// A link to the holder's socket, which a killed holder leaves behind.
+/// The name of a symlink in the folder that points to the holder's socket. It lets a later holder find and remove the
+/// socket that a killed holder has left behind.
 const SOCKET_LINK: &str = "socket";
 
 pub(crate) struct IdentityFolder {
@@ -39,8 +40,8 @@ impl IdentityFolder {
         for path in paths {
             ignoring(ErrorKind::AlreadyExists, DirBuilder::new().mode(0o700).create(&path))?;
             let Some(folder) = Self::lock(&path) else { continue };
-            // Without the application's record, nothing says who may still be serving under the old identity. Freeing
-            // its shards early would then be unsafe.
+            // The record from `predecessor` names the application that may still be serving under the old identity. If
+            // it is missing, freeing the old shards early would be unsafe, so the identity is discarded.
             if !predecessor::path(&folder.identity_file()).exists() {
                 folder.forget_identity()?;
             }
@@ -67,7 +68,8 @@ impl IdentityFolder {
         ignoring(ErrorKind::NotFound, fs::remove_file(self.identity_file()))
     }
 
-    /// Keeps the folder's time recent, so that it does not look stale just after a kill.
+    /// Updates the folder's modification time regularly. Otherwise, if the holder is killed, its folder could be
+    /// removed as stale before a successor has used it.
     pub(crate) async fn keep_fresh(&self) -> Infallible {
         loop {
             if let Err(error) = self.lock.set_modified(SystemTime::now()) {

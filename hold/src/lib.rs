@@ -48,16 +48,17 @@ const CHILD_PATIENCE: Duration = Duration::from_secs(60);
 /// Who started the holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Its application did. It serves only that one, and ends with it.
+    /// The application started the holder. The holder serves only that application, and ends with it.
     Child,
-    /// A supervisor did. It serves one application after the other.
+    /// A supervisor started the holder. The holder serves one application after the other.
     Sidecar,
 }
 
 /// Serves applications on `socket` until `stop`. Then it hands over what they hold.
 ///
 /// # Errors
-/// The socket cannot be used, or a child's application could not join or stay.
+/// The socket cannot be used. In `Mode::Child` it is also an error if the application does not connect, or if it cannot
+/// join the cluster or stay in it.
 pub async fn run(socket: &Path, mode: Mode, stop: impl Future<Output = ()>) -> Result<(), Error> {
     // A child also stops when the process that started it has ended.
     let parent = if mode == Mode::Child { rustix::process::getppid() } else { None };

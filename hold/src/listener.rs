@@ -23,12 +23,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Greeted {
     pub(crate) connection: Connection,
     pub(crate) hello: Hello,
-    /// The application's process, if the kernel confirms that it is at the other end of the socket. Behind a proxy it
-    /// is `None`, because the proxy's end would not prove the application's.
+    /// The application's PID, if the kernel confirms that this process is at the other end of the socket. Behind a
+    /// proxy it is `None`: the kernel sees only the proxy, whose exit would not prove that the application has ended.
     pub(crate) process: Option<Pid>,
 }
 
-/// Removes the socket when it is dropped.
+/// The holder's listening socket. Dropping this removes the socket's file.
 pub(crate) struct Listener {
     socket: UnixListener,
     pub(crate) path: PathBuf,
@@ -43,7 +43,8 @@ impl Listener {
         Ok(Self { socket, path: path.to_owned(), mode, greeting: JoinSet::new() })
     }
 
-    /// The identity file of an application that names none, and has no identity folder.
+    /// The fallback path of the identity file, beside the socket. It is used if the application has configured no path
+    /// and has no identity folder.
     pub(crate) fn identity_file(&self) -> PathBuf {
         self.path.with_added_extension("identity")
     }
@@ -70,7 +71,8 @@ impl Listener {
         }
     }
 
-    /// Removes a child's files as soon as it has left the cluster, because a supervisor may kill it before it can exit.
+    /// In `Mode::Child`, removes the holder's files as soon as it has left the cluster. Waiting for the exit could be
+    /// too late, because a supervisor may kill the holder first.
     pub(crate) fn membership_ended(&self) {
         if self.mode == Mode::Child {
             self.remove_files();

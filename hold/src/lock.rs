@@ -38,7 +38,8 @@ pub(crate) fn try_lock(file: &File, path: &Path) -> io::Result<bool> {
 
 /// Opens or creates a file, and locks it. While another process has the lock, `wait` decides how long to try.
 ///
-/// If it gives up, the inner error is a phrase that describes that process.
+/// If the wait is given up, the inner error describes the state of that other process, as a phrase for an error
+/// message. `is_leaving` reads from the file whether that process is leaving.
 pub(crate) async fn locked(
     path: &Path,
     mut wait: Wait,
@@ -88,7 +89,7 @@ impl AddressLock {
         Ok(emptied.ok().map(|file| Self { path, file }))
     }
 
-    /// Tells a successor to wait.
+    /// Marks the file to show that this process is leaving, so that a successor waits for the lock.
     pub(crate) fn mark_leaving(&self) {
         if let Err(error) = self.file.write_all_at(b"leaving\n", 0) {
             tracing::warn!(path = %self.path.display(), %error, "cannot tell a successor to wait");

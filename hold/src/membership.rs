@@ -18,8 +18,9 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
 
-/// With an identity folder, the longest wait for an earlier application to stop. After that, the holder gives up the
-/// old identity and joins, and the old shards wait until their lease lapses.
+/// The longest wait for an earlier application to stop, if the identity file is in a default identity folder. After
+/// that, the holder discards the old identity and joins without it. The old shards then stay unserved until their lease
+/// lapses.
 const FOLDER_PATIENCE: Duration = Duration::from_secs(15);
 
 /// What the session and [`Membership::run`] tell each other.
@@ -107,8 +108,8 @@ impl Membership {
         result.and(file.write(None))
     }
 
-    /// Joins the cluster. It reaches the store first, so that an application without it, or with a wrong one, takes no
-    /// shard.
+    /// Joins the cluster. It connects to the store first, so that an application takes no shard if its store is
+    /// unreachable or is the wrong one.
     async fn join(&self, options: Options, relay: Relay) -> Result<Shards<Relay>, Error> {
         let store = match options.store {
             Some(store) => {
@@ -153,8 +154,8 @@ impl Membership {
                 );
             }
 
-            // An identity in a default folder is not worth a long wait. Without it, joining frees no shard, and is
-            // safe.
+            // If the identity is in a default folder, discard it after a while instead of waiting on. Joining without
+            // the old identity frees none of the old shards, so it is safe even if the earlier application still runs.
             let expendable = if is_same { None } else { folder };
             let give_up = expendable.map(async |folder| {
                 sleep(FOLDER_PATIENCE.min(options.join_timeout / 2)).await;

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The default of both the stall timeout and the grace.
 const DEFAULT_MS: u64 = 10_000;
 const DEFAULT_JOIN_TIMEOUT_MS: u64 = 60_000;
-/// How long an application under `shard-manager dev` may stand at a breakpoint.
+/// How long an application under `shard-manager dev` may be paused at a breakpoint.
 const DEBUGGING_STALL: Duration = Duration::from_secs(30 * 24 * 3600);
 const STALL_TIMEOUTS_MS: std::ops::RangeInclusive<u64> = 100..=3_600_000;
 
@@ -70,11 +70,12 @@ pub(crate) struct Options {
     pub(crate) store: Option<Settings>,
     pub(crate) strict_idempotency: bool,
     pub(crate) stall_timeout: Duration,
-    /// Whether the application may be promised more time than the lease has left. `shard-manager dev` keeps that alive.
+    /// Whether the application may be promised more time than the lease has left, so that it can pause at a breakpoint.
+    /// This is for `shard-manager dev`, which keeps the lease alive.
     pub(crate) is_debugging: bool,
     pub(crate) grace: Duration,
     pub(crate) join_timeout: Duration,
-    /// The identity file, unless an identity folder has it.
+    /// The path of the identity file. If the holder gets an identity folder, the file in that folder is used instead.
     pub(crate) identity_file: PathBuf,
     /// The key of its identity folder, which is the same after a restart. `None` if it needs no such folder.
     pub(crate) folder_key: Option<String>,
@@ -97,7 +98,8 @@ impl Options {
         let grace = Duration::from_millis(given.grace_ms.unwrap_or(DEFAULT_MS));
         let identity_file = given.identity_file.clone().unwrap_or_else(|| listener.identity_file());
         let join_timeout = Duration::from_millis(given.join_timeout_ms.unwrap_or(DEFAULT_JOIN_TIMEOUT_MS));
-        // A sidecar's socket is in a stable place already. Without a boot id, an identity file proves nothing.
+        // A sidecar needs no identity folder: its socket has a stable path, so the identity file can be kept beside it.
+        // On a platform without a boot id a folder is useless, because an identity file proves nothing there.
         let needs_folder =
             given.identity_file.is_none() && listener.mode == Mode::Child && Platform::current().boot_id().is_some();
         let is_debugging = given.unit.is_some() && given.debugging == Some(true);
@@ -143,7 +145,7 @@ impl Given {
     }
 
     /// Identifies this member across restarts. It includes the managers, so that the secret in an identity file is
-    /// never sent to those of another cluster.
+    /// never sent to the managers of another cluster.
     fn member_key(&self) -> Option<String> {
         let mut managers = Vec::from_iter(self.managers.as_ref().or(self.via.as_ref())?.split(',').map(str::trim));
         managers.sort_unstable();
@@ -215,8 +217,8 @@ fn set<T>(builder: Builder, value: Option<T>, option: impl FnOnce(Builder, T) ->
     }
 }
 
-/// The default of `stop_drain` under a supervisor that will kill the process. It leaves most of the time to the
-/// hand-overs.
+/// The default of `stop_drain` under a supervisor that will kill the process. The drain gets at most a quarter of the
+/// time until the kill, which leaves the rest for the hand-overs.
 fn supervised_drain() -> Option<Duration> {
     supervisor::kill_timeout().map(|timeout| (timeout / 4).min(Duration::from_millis(DEFAULT_MS)))
 }

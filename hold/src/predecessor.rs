@@ -29,7 +29,7 @@ pub(crate) struct Record {
     boot: Option<String>,
     /// Its PID namespace and its PID, if the kernel has confirmed them.
     process: Option<(String, i32)>,
-    /// Whether a successor should wait for the lock.
+    /// Whether the holder is leaving the cluster. If so, a successor should wait for the lock on this file.
     #[serde(default)]
     pub(crate) leaving: bool,
 }

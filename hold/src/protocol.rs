@@ -46,7 +46,7 @@ pub enum Request {
     Settle(Settle),
     /// Asks for the metrics.
     Metrics(Numbered),
-    /// A type of a later version.
+    /// A type of request that this holder does not know, from a newer client.
     Other(Numbered),
 }
 
@@ -54,7 +54,8 @@ pub enum Request {
 #[derive(Debug, Deserialize)]
 pub struct Hello {
     pub(crate) version: u32,
-    // The other fields have defaults. A client of another version may omit them, and must be told about its version.
+    // All other fields are optional. A client of another protocol version may omit them. Its `hello` must still parse,
+    // so that it gets an error about its version.
     #[serde(default)]
     pub(crate) application: String,
     pub(crate) pid: Option<i32>,
@@ -69,7 +70,8 @@ pub struct Hello {
     /// Whether it answers `peek`.
     #[serde(default)]
     pub(crate) peeks: bool,
-    /// Whether a run may end with its commit, before its `ran`.
+    /// Whether the holder may answer a method's caller as soon as the commit is stored, without waiting for the
+    /// application's `ran` line.
     #[serde(default)]
     pub(crate) ends_at_commit: bool,
     /// Whether it reports the time that attempts and their calls use.
@@ -119,12 +121,13 @@ pub struct Claim {
     pub(crate) unfit: Option<String>,
     #[serde(default)]
     pub(crate) leave: bool,
-    /// The application woke past its deadline, and asks which of its assignments go on.
+    /// Set if the application has woken from a stall after its promised time was over. It asks which of its assignments
+    /// are still valid.
     #[serde(default)]
     pub(crate) resume: bool,
     #[serde(default)]
     pub(crate) kinds: BTreeSet<String>,
-    /// The metrics that only the application knows, for its unit.
+    /// The metrics that only the application knows, as OpenMetrics text. Its unit (`shard-manager up`) serves them.
     pub(crate) metrics: Option<String>,
 }
 
@@ -148,7 +151,8 @@ pub struct Reserve {
     pub(crate) quota: String,
     pub(crate) amount: u64,
     pub(crate) wait_ms: Option<u64>,
-    /// Whether a task asks.
+    /// Whether the reservation is for a task. Without `wait_ms`, a task is refused once a budget is spent, instead of
+    /// waiting for ever.
     #[serde(default)]
     pub(crate) task: bool,
 }
@@ -160,13 +164,13 @@ pub struct Settle {
     pub(crate) used: Option<u64>,
 }
 
-/// A request without fields of its own.
+/// A request that has no fields besides its line number.
 #[derive(Debug, Deserialize)]
 pub struct Numbered {
     pub(crate) line: u64,
 }
 
-/// Reads one line without its end.
+/// Parses one line, which is given without its newline.
 ///
 /// # Errors
 /// What is wrong, and in which field.
@@ -336,7 +340,8 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
-    /// Whether others like it are usually made at the same moment, by one batch of the database.
+    /// Whether replies of this kind usually come several at a time, because one database batch produces them. The
+    /// writer then waits briefly for the others before it flushes.
     pub(crate) const fn comes_in_batches(&self) -> bool {
         matches!(
             self,

@@ -10,7 +10,8 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Takes the outcome of a load or a preparation. Dropping it refuses the shard.
 pub(crate) type Loaded = oneshot::Sender<Result<(), Refusal>>;
-/// How many things a shard has in memory. Each preparation has its own gauge, so the pointer also identifies it.
+/// How many things a shard has in memory. A *preparation* is the loading of a shard that another executor still serves.
+/// Each has its own gauge, so the gauge's pointer also identifies the preparation.
 pub(crate) type Gauge = Arc<AtomicU32>;
 
 pub(crate) enum Callback {
@@ -44,7 +45,8 @@ pub(crate) struct Relay(pub(crate) mpsc::UnboundedSender<Callback>);
 
 pub(crate) struct State {
     load: Gauge,
-    /// If this is the state of a preparation: its shard, and the session, which is told when the state is dropped.
+    /// Set only in the state of a preparation. It has the shard and a sender to the session, so that dropping the state
+    /// can send `CalledOff`.
     preparation: Option<(u32, mpsc::UnboundedSender<Callback>)>,
 }
 
@@ -85,7 +87,8 @@ impl Handler for Relay {
         self.load(state, |prepared, load| Callback::Prepare { shard, prepared, load }).await
     }
 
-    /// `_prepared` is dropped only afterwards, so that every answer lists the shard in `prepare` or in `own`.
+    /// Dropping `_prepared` calls the preparation off, so it is kept until the assignment is done. That way, every
+    /// answer to the application lists the shard in either `prepare` or `own`.
     async fn on_promoted(&self, lease: &Lease, _prepared: State) -> Result<State, Refusal> {
         self.on_assigned(lease).await
     }

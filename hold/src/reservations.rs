@@ -19,7 +19,8 @@ pub(crate) struct Reservations {
 }
 
 impl Reservations {
-    /// Begins to reserve, after which [`Self::next`] gives the reply. Returns a refusal if it cannot begin.
+    /// Starts a reservation in the background. [`Self::next`] later returns its reply. If the reservation cannot be
+    /// started, this returns the refusal at once.
     pub(crate) fn reserve(&mut self, quotas: &Quotas, request: Reserve) -> Option<Reply> {
         let Reserve { line, quota, amount, wait_ms, task } = request;
         if self.held.contains_key(&line) || self.waiting.contains_key(&line) {
@@ -95,7 +96,8 @@ impl Reservations {
         }
     }
 
-    /// Frees the slots of each quota whose `linger` is over, for an application that has been `silent` for so long.
+    /// Frees the concurrency slots of a silent application. `silent` is how long it has been silent. A reservation
+    /// keeps its slots only while that is less than its quota's `linger`.
     pub(crate) fn expire(&mut self, quotas: &Quotas, silent: Duration) {
         let linger = |reservation: &Reservation| quotas.limit(reservation.resource()).map(Limit::linger);
         self.held.retain(|_, reservation| !reservation.holds_slots() || linger(reservation) > Some(silent));

@@ -1,8 +1,9 @@
 //! The conversation with one application, over any number of connections.
 //!
-//! The application sends a claim after each answer, and the session answers the latest claim: at once if there is news,
-//! and else after a *beat*, a twelfth of the time that it last promised. So claims are also the application's
-//! heartbeat. If none comes before the promised time is over, the application is *silent*, and its shards go to others.
+//! The application sends a claim after each answer, and the session answers the latest claim: at once if something has
+//! changed, and otherwise after a *beat*. Each answer promises the shards for a time, and a beat is a twelfth of that
+//! time. So claims are also the application's heartbeat. If none comes before the promised time is over, the
+//! application is *silent*, and its shards go to others.
 
 use crate::assignments::Assignments;
 use crate::connection::Connection;
@@ -30,7 +31,8 @@ const SHORTEST_BEAT: Duration = Duration::from_millis(5);
 const LONGEST_BEAT: Duration = Duration::from_secs(1);
 /// How often the session looks at promises and at the membership while nothing happens.
 const TICK: Duration = Duration::from_millis(50);
-/// How long a holder that was told to stop and has left waits for the application to close the connection.
+/// After a stop signal, the holder leaves the cluster. It then waits this long for the application to close the
+/// connection.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// Serves the application of `first` until it has left the cluster and closed its connection, or has ended.
@@ -121,7 +123,8 @@ enum Health {
 
 struct Session<'a> {
     membership: &'a Membership,
-    /// The id of this holder, by which an application that connects again knows whether its shards still hold.
+    /// The id of this holder. An application that reconnects checks it: its assignments are still valid only if it has
+    /// reached the same holder.
     id: String,
     application: String,
     stall_timeout: Duration,
@@ -133,7 +136,7 @@ struct Session<'a> {
     health: Health,
     /// What is known of the application's last failure.
     failure: Option<Failure>,
-    /// Why the application is unfit to hold shards, if it says so or has ended.
+    /// Why the application must not hold shards. This is set if its last claim gave a reason, or if it has ended.
     unfit: Option<String>,
     has_left: bool,
     /// The line number of the latest claim.
@@ -360,8 +363,8 @@ impl<'a> Session<'a> {
     /// Says why the application cannot serve a shard now, and who owns it.
     fn locate(&self, shards: &Shards<Relay>, request: &Locate) -> Reply {
         let Locate { line, shard } = *request;
-        // Trying to enter gives the reason. A shard that is owned here is not entered, because that would count as a
-        // call.
+        // Get the reason from the error of `enter_shard`. Skip that for a shard that is owned here, because a
+        // successful entry would count as a call to the shard.
         let refusal = if self.assignments.owns(shard) { None } else { shards.enter_shard(shard).err() };
         let (reason, message) = match &refusal {
             Some(not_mine) => (not_mine.reason(), not_mine.to_string()),
@@ -414,8 +417,8 @@ impl<'a> Session<'a> {
 
     /// Notices that the application has fallen silent, and gives its shards up.
     ///
-    /// While no leader grants leases, the application only counts as stalled. A leader that cannot store a move now
-    /// would make it after the outage, when the application may be well again.
+    /// While no leader grants leases, the application only counts as stalled. Reporting it would do harm. The leader
+    /// could move the shards only after the outage, when the application may have recovered.
     fn watch_silence(&mut self, now: Instant) {
         let falls_silent = self.health == Health::Speaking && self.unanswered_since.is_none() && now >= self.silent_at;
         if !falls_silent && self.health != Health::Stalled {
@@ -450,8 +453,8 @@ impl<'a> Session<'a> {
 
     /// Answers the latest claim, which was read at the time `read`.
     ///
-    /// The application counts the promised time from before it sent the claim. So its deadline is before `read` plus
-    /// that.
+    /// The application counts the promised time from before it sent the claim. So its own deadline is earlier than
+    /// `read` plus the promised time.
     fn answer(&mut self, now: Instant, read: Instant, status: Status) {
         self.answers += 1;
         self.answered_at = now;
@@ -467,7 +470,8 @@ impl<'a> Session<'a> {
         let valid = Duration::from_millis(answer.valid_ms);
         let beat = if valid.is_zero() { TICK } else { (valid / 12).clamp(SHORTEST_BEAT, LONGEST_BEAT) };
         self.next_beat = now + beat;
-        // Near the end of a lease, `valid` is too short to expect the next claim within it. So there is a minimum.
+        // Near the end of a lease, `valid` may be too short for the next claim to arrive. So the application always
+        // gets a minimum time before it counts as silent.
         self.silent_at = self.silent_at.max(read + valid).max(now + self.stall_timeout.min(LONGEST_BEAT));
 
         self.unanswered_since = None;

@@ -5,7 +5,8 @@ use std::time::Duration;
 /// pm2's default time between its stop signal and SIGKILL.
 const PM2_KILL_TIMEOUT_MS: u64 = 1600;
 
-/// How long after its stop signal the supervisor kills this process. Only pm2 tells, by exporting each of its options.
+/// How long after its stop signal the supervisor kills this process. This is known only under pm2, which exports its
+/// options as environment variables.
 pub(crate) fn kill_timeout() -> Option<Duration> {
     // pm2 sets this variable in every process that it starts.
     std::env::var_os("pm_id")?;

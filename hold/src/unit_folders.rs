@@ -2,8 +2,8 @@
 //! once.
 //!
 //! Each copy of the application gets a new folder, so no start waits for a lock. The folder's name has a hash of the
-//! unit's key, by which the next unit finds it. If its identity file proves that the executor has ended, that unit
-//! deregisters it.
+//! unit's key, by which the next unit finds it. If the identity file in the folder proves that its executor has ended,
+//! the next unit deregisters that executor.
 
 use crate::identity_folder::{self, IdentityFolder};
 use crate::{lock, predecessor};
@@ -21,13 +21,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How often and how long a unit tries to deregister a predecessor, which may still be ending, or may have been the leader.
+/// The pause between attempts to deregister a predecessor. They go on for up to `PATIENCE`. An attempt can fail because
+/// the predecessor is still exiting, or because it was the leader and no new one has been elected yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Where the folders of one unit and of its predecessors are.
 pub struct UnitFolders {
-    /// The first that can be used gets the new folders.
+    /// The directories that may contain the folders. A new folder is created in the first one that is usable.
     parents: Vec<PathBuf>,
     key: String,
 }
@@ -59,7 +60,8 @@ impl UnitFolders {
         None
     }
 
-    /// Deregisters each earlier executor as crashed, once its end is proved. Only the folders that exist at the call count.
+    /// Deregisters each earlier executor as crashed, once it is proven to have ended. Folders that are created after
+    /// this call are left alone.
     pub fn deregister_predecessors<M: Manager>(&self, leader: M) -> impl Future<Output = ()> + use<M> {
         let prefix = lock::name(&self.key, "");
         let parents = self.parents.clone();
@@ -148,7 +150,7 @@ impl UnitFolder {
         Ok(identity_file)
     }
 
-    /// Keeps the folder from looking stale just after a kill.
+    /// Updates the folder's modification time regularly, so that it is not removed as stale just after a kill.
     pub async fn keep_fresh(&self) -> Infallible {
         self.0.keep_fresh().await
     }

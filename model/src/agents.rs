@@ -63,7 +63,7 @@ pub struct ShardsPage {
 }
 
 impl ShardsPage {
-    /// The answer of an executor that lists only the query's first shard.
+    /// Builds the answer from a `page` that covers only `shard`, the first shard of the query.
     #[must_use]
     pub fn of_first(shard: ShardId, page: AgentPage) -> Self {
         Self { agents: page.agents.into_iter().map(|agent| (shard, agent)).collect(), finished: u32::from(!page.more) }
@@ -95,7 +95,7 @@ pub enum AgentStanding {
     /// Marked as running in storage and not in memory: it is yet to be recovered, or this executor does not know its
     /// type.
     Unloaded,
-    /// In storage alone: its next call brings it back.
+    /// Only in storage. The next call to the agent loads it again.
     Suspended,
 }
 

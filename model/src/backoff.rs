@@ -8,7 +8,7 @@ pub fn doubled(first: Duration, times: u32, longest: Duration) -> Duration {
     first.saturating_mul(2_u32.saturating_pow(times)).min(longest)
 }
 
-/// A pause between half of `step` and all of it. `jitter` in `0.0..=1.0` says where.
+/// A pause between half of `step` and all of it. A `jitter` of 0.0 gives the half, and 1.0 the whole.
 #[must_use]
 pub fn jittered(step: Duration, jitter: f64) -> Duration {
     step / 2 + (step / 2).mul_f64(jitter.clamp(0.0, 1.0))

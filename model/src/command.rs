@@ -34,14 +34,15 @@ pub enum Command {
         id: ExecutorId,
         /// Its row.
         executor: Executor,
-        /// The earlier life from which it takes the name. If that life had the same address, its process must be gone,
-        /// so its shards are freed at once. Otherwise it is only marked as superseded, like any earlier life of the
-        /// name.
+        /// The earlier life of the same name that this one replaces. If that life had the same address, its process
+        /// must be gone, so its shards are freed at once. Otherwise it is only marked as superseded, like any earlier
+        /// life of the name.
         replaces: Option<ExecutorId>,
     },
-    /// Applies a registration unless the cluster remembers another oplog store, and remembers this one.
+    /// A registration, together with the oplog store that the executor uses. It is refused if the cluster has recorded
+    /// a different store. Otherwise it is applied, and this store is recorded.
     WithOplogStore(OplogStoreRef, Box<Self>),
-    /// Moves the cluster to the oplog store with this mark. Refused while an executor is registered.
+    /// Switches the cluster to the oplog store that this mark identifies. Refused while an executor is registered.
     SetOplogStore(StoreMark),
     /// Removes a life that has released all its shards.
     Deregister(ExecutorId),
@@ -49,7 +50,8 @@ pub enum Command {
     Reap(Vec<ExecutorId>),
     /// Carries out the steps of a plan that still fit the state.
     Plan(Plan),
-    /// Frees shards that `executor` was told to release, now that its claim proves that it has released them.
+    /// Frees shards that `executor` was told to release, once it has done so. The proof is its *claim*: the list of
+    /// shards that it reports holding.
     ConfirmRelease {
         /// The executor that released the shards.
         executor: ExecutorId,
@@ -66,23 +68,26 @@ pub enum Command {
     SetLeaseLength(ExecutorId, Ttl),
     /// Records which witnesses may extend a lease, or that none may.
     SetWitnessedLease(ExecutorId, Option<WitnessedLease>),
-    /// Records that the state is complete on this timeline of PostgreSQL, and raises the base of new epochs.
+    /// Records that the state is complete on this timeline of PostgreSQL, where each failover begins a new timeline. It
+    /// also raises the base of new epochs, above any that a lost commit may have granted.
     SetTimeline(Timeline),
     /// Records that an operator has gone back to an earlier timeline.
     SetEra(Era),
-    /// Starts or ends a drain of whoever has this name.
+    /// Starts or ends a drain of the executor with this name. Later lives of the name inherit the drain.
     SetDraining(ExecutorName, bool),
-    /// Starts a drain that ends with this life. A drain of its name stays as it is.
+    /// Starts a drain that ends with this life. If the executor's name is being drained already, nothing changes.
     DrainLife(ExecutorId),
     /// Records that this name left on purpose. Refused while it is registered.
     Forget(ExecutorName),
     /// Records whether gateways probe the hosts.
     SetProbing(bool),
-    /// Changes a pin, a parking or the pause, and records an operator's request in the history.
+    /// Applies an operator's request about placement, such as pinning a shard, parking it, or pausing moves. The
+    /// request is recorded in the history.
     Steer(Request),
     /// Records in the history that shards were not served, although they did not move.
     RecordLapse(Lapse),
-    /// Raises a shard's epoch above one that the executors' storage has recorded, which would refuse lower ones.
+    /// Raises a shard's epoch above the epoch that the executors' storage has recorded. Until then, storage refuses the
+    /// writes of the shard's owner.
     RaiseEpoch {
         /// Which shard.
         shard: ShardId,
@@ -112,7 +117,7 @@ impl Outcome {
 pub enum Cause {
     /// It had no owner.
     Assign,
-    /// Balance or a drain asks for it.
+    /// It is being moved, for balance or because its owner is draining.
     Rebalance,
     /// Its owner proved that it has released the shard.
     Released,
@@ -216,7 +221,8 @@ impl Draft {
         }
     }
 
-    /// Checks that the store keeps records. Commands whose records must outlive this leadership call it first.
+    /// Checks that the cluster store persists records, which a custom store may not do. A command calls this first if
+    /// its records must survive a change of leader.
     ///
     /// # Errors
     /// When the cluster store would drop them.
@@ -479,8 +485,9 @@ impl Draft {
 
     /// Frees those of `shards` that `executor` has provably released (R26).
     ///
-    /// A claim proves a release only if it comes from the releasing executor, and if the revision that it has `applied`
-    /// includes that release.
+    /// An executor's claim is the list of shards that it reports holding. A shard that is missing from it counts as
+    /// released on two conditions. The claim must come from the releasing executor. And that executor must have known
+    /// of the release: `applied` must not be older than the revision that began it.
     fn confirm(&mut self, executor: ExecutorId, applied: Revision, shards: &[ShardId]) -> Outcome {
         let mut outcome = Outcome::Unchanged;
         // No executor has been told of this write's revision or a later one, so a claim that names one proves nothing.

@@ -130,7 +130,7 @@ struct Flight<W> {
     changes: Arc<Changes>,
 }
 
-/// The writes of one leadership; `W` says who waits for a batch.
+/// The writes of one leadership. A `W` identifies the sender that waits for a batch's answer.
 #[derive(Debug, Clone, Hash)]
 pub struct Commits<W> {
     committed: Arc<ClusterState>,
@@ -141,13 +141,13 @@ pub struct Commits<W> {
 }
 
 impl<W> Commits<W> {
-    /// Writes on top of `committed`, which is what is stored.
+    /// Creates an empty queue. `committed` is the state that is stored now, on which the first write builds.
     #[must_use]
     pub const fn new(committed: Arc<ClusterState>) -> Self {
         Self { committed, waiting: Vec::new(), flight: None, lost: None, store_keeps_records: true }
     }
 
-    /// Says whether the store keeps records. If not, commands that depend on that are refused.
+    /// Sets whether the store persists records. If it does not, the commands that need records are refused.
     #[must_use]
     pub fn store_keeps_records(self, store_keeps_records: bool) -> Self {
         Self { store_keeps_records, ..self }

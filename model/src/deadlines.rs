@@ -3,7 +3,7 @@
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Setting, removing and finding the earliest take logarithmic time.
+/// A deadline for each key. Setting one, removing one and finding the earliest all take logarithmic time.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Deadlines<K> {
     by_key: BTreeMap<K, Tick>,

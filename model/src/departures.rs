@@ -1,7 +1,8 @@
 //! Planned departures of executors: drains that end with a process, and names that left on purpose.
 //!
 //! A *life* is one registration of an executor. An operator's drain applies to a name, and passes on to its next life.
-//! A [`LifeDrain`] marks a drain that does not. A name is [`Forgotten`] so that it is not reported as missing.
+//! A [`LifeDrain`] marks a drain that ends with the current life instead. A name that has left on purpose is marked as
+//! [`Forgotten`], so that it is not reported as missing.
 //!
 //! Both are stored as records, so they survive a change of leader. An older manager ignores them.
 
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// The most forgotten names that are kept. Beyond that, the oldest is dropped.
 const MAX_FORGOTTEN: usize = 1024;
 
-/// Marks a life whose drain the next life of its name does not inherit.
+/// Marks a drain that ends with this life. The next life of the same name does not inherit it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct LifeDrain {}
 

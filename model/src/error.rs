@@ -25,7 +25,7 @@ pub enum Refusal {
     WrongOwner {
         /// The shard asked for.
         shard: ShardId,
-        /// The owner, where known.
+        /// The owner, if it is known.
         owner: Option<Owner>,
         /// The revision of the last state that the refusing process knows.
         revision: Revision,
@@ -62,7 +62,7 @@ pub enum Refusal {
     /// `NOT_LEADER`: this manager does not lead.
     #[error("this manager does not lead")]
     NotLeader {
-        /// Who does, where known.
+        /// The leader's address, if it is known.
         leader: Option<Address>,
     },
     /// `LEADERSHIP_UNCONFIRMED`: whether this manager still leads could not be confirmed in time.
@@ -85,7 +85,8 @@ pub enum Refusal {
         /// The epoch that storage has recorded.
         recorded: ShardEpoch,
     },
-    /// `UNKNOWN_EXECUTOR`: lapsed, deregistered or never seen.
+    /// `UNKNOWN_EXECUTOR`: the executor is not registered. Its lease has lapsed, it has deregistered, or it never
+    /// registered.
     #[error("this executor is not registered (its lease lapsed, it deregistered, or it was never seen)")]
     UnknownExecutor,
     /// `SUPERSEDED`: a newer process has this executor's name.
@@ -105,7 +106,7 @@ pub enum Refusal {
     /// `UNHEARD`: this executor's renewals arrive, but it has received none of the answers for a whole lease.
     #[error("grants to this executor went unheard for a whole lease")]
     Unheard,
-    /// `PLAN_STALE`: the state moved since the plan was made.
+    /// `PLAN_STALE`: the state has changed since the plan was made.
     #[error("the plan was made at revision {expected}, the state is at {actual}")]
     PlanStale {
         /// The plan's revision.
@@ -113,7 +114,8 @@ pub enum Refusal {
         /// The state's revision.
         actual: Revision,
     },
-    /// `SHARD_COUNT_MISMATCH`, `CLUSTER_ID_MISMATCH`, `HASH_SCHEME_MISMATCH`: two clusters or builds were about to mix.
+    /// `SHARD_COUNT_MISMATCH`, `CLUSTER_ID_MISMATCH`, `HASH_SCHEME_MISMATCH`: the caller belongs to another cluster, or
+    /// maps keys to shards differently.
     #[error("{what} differs: this cluster has {expected}, the caller {actual}")]
     Mismatch {
         /// Which setting differs.
@@ -145,7 +147,7 @@ pub enum Refusal {
         /// What was asked for.
         what: String,
     },
-    /// `INVOCATION_REJECTED`: the agent itself said no; its state is unchanged.
+    /// `INVOCATION_REJECTED`: the agent's own code rejected the call. Its state is unchanged.
     #[error("the agent refused: {why}")]
     InvocationRejected {
         /// The agent's explanation.
@@ -166,11 +168,12 @@ pub enum Refusal {
     AppUnavailable {
         /// The agent type.
         kind: String,
-        /// How asking it ended.
+        /// How the call to the application failed.
         why: String,
     },
-    /// `APP_FAULT`: the application behind a bridged agent type gave an invalid answer, or failed in all the attempts
-    /// that one call may charge to a budget. Nothing was stored.
+    /// `APP_FAULT`: the application behind a bridged agent type gave an invalid answer. Or it failed in every attempt
+    /// of a call that uses a budget quota: each attempt is charged to the budget, so their number is limited. Nothing
+    /// was stored.
     ///
     /// An agent of any type that fails repeatedly, as by panicking, is paused for a while. Calls to it get this during
     /// the pause, and do not run.
@@ -219,7 +222,7 @@ impl Refusal {
         }
     }
 
-    /// The machine-readable reason, as it stands in `google.rpc.ErrorInfo`.
+    /// The machine-readable reason, as it appears in `google.rpc.ErrorInfo`.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
@@ -254,7 +257,7 @@ impl Refusal {
         }
     }
 
-    /// How long a caller should wait before it tries again, where waiting helps.
+    /// How long a caller should wait before it tries again. `None` if waiting does not help.
     #[must_use]
     pub const fn retry_after(&self) -> Option<Duration> {
         match self {
@@ -294,7 +297,7 @@ impl From<QuotaExhausted> for Refusal {
     }
 }
 
-/// Why a call failed. The variants tell a call that certainly did nothing from one that may have taken effect.
+/// Why a call failed. The variants distinguish a call that certainly did nothing from one that may have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum CallError {
     /// The other side answered: nothing was done.

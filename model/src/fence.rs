@@ -8,8 +8,9 @@
 //! check.
 //! Either may have changed a moment later. Two more guards cover that:
 //!
-//! - A *sweep* stops the work on shards that are no longer held. Work that waits in the same mailbox as the sweep calls
-//!   [`Fence::still_admits`] when its turn comes, so that no work starts after the sweep has passed.
+//! - A *sweep* stops the work on shards that are no longer held. Work that was admitted earlier may still be queued
+//!   behind the sweep, in the same mailbox. It calls [`Fence::still_admits`] just before it starts, so no such work
+//!   starts after the sweep.
 //! - If a process is paused between the check and its write, storage refuses the write because of its old epoch.
 //!
 //! The instant must be read right before the call, from a clock that keeps counting while the machine sleeps.
@@ -107,8 +108,8 @@ impl Fence {
         Tick(self.0.deadline.load(Ordering::Acquire))
     }
 
-    /// The revision of the last shard set applied. After [`Closed::NotHeld`], it is at least that of the set that
-    /// closed the shard.
+    /// The revision of the last shard set applied. If it is read after a [`Closed::NotHeld`], it is at least as new as
+    /// the set that took the shard away.
     #[must_use]
     pub fn revision(&self) -> Revision {
         Revision(self.0.revision.load(Ordering::Acquire))
@@ -154,8 +155,8 @@ impl FenceKeeper {
 
     /// Sets the end of the lease, which may be earlier than before.
     ///
-    /// Close the shards that a grant takes away before this call, so that a thread that sees the new deadline also sees
-    /// them closed.
+    /// If a grant takes shards away, close them before this call. A thread that sees the new deadline then also sees
+    /// that they are closed.
     pub fn arm(&self, deadline: Tick) {
         self.fence.0.deadline.store(deadline.0, Ordering::Release);
     }

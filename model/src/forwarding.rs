@@ -17,7 +17,7 @@ pub const ACCEPTED_KEYS: &str = "header:NAME, query:NAME, cookie:NAME, or path:/
 pub struct Settings {
     /// How services without a tunnel are reached. `None`: their callers are redirected.
     pub scheme: Option<Scheme>,
-    /// Where a request has its key. The first that is present counts.
+    /// The places in which a request's key is looked for, in order. The first place that has a key is used.
     pub keys: Vec<KeySource>,
     /// Whether a caller's `Leasehold-Key` is ignored unless [`Self::keys`] lists it. By default, that header takes
     /// precedence.
@@ -43,7 +43,8 @@ pub struct Settings {
     pub stop_grace: Option<Duration>,
     /// How long a caller's HTTP/1 connection is kept without a request, if the operator has set that.
     pub idle_timeout: Option<Duration>,
-    /// Whether the operator has set `route.call_deadline`. If not, a unit waits longer for an answer.
+    /// Whether the operator has set `route.call_deadline`. If not, the gateway of `shard-manager up` or `dev` waits
+    /// longer for an answer.
     pub is_deadline_set: bool,
     /// Whether every header with an underscore in its name is dropped, unless it is one of [`Self::keys`].
     pub drops_underscores: bool,
@@ -82,7 +83,7 @@ pub enum KeySource {
     Query(String),
     /// The cookie of this name.
     Cookie(String),
-    /// The path's segment after these. `*` matches any one.
+    /// The one segment of the path that follows these leading segments. A `*` among them matches any segment.
     Path(Vec<String>),
     /// All of the path after these segments, with its slashes.
     RestOfPath(Vec<String>),

@@ -1,4 +1,7 @@
-/** Keeps a worker connected to a holder of its own. That holder does not join the cluster, and only passes calls on. */
+/**
+ * Connects a worker, a process that calls objects but holds no shards. It starts a holder (the helper process
+ * `shard-executor hold`) and keeps a connection to it. That holder does not join the cluster. It only forwards calls.
+ */
 
 import { randomUUID } from "node:crypto";
 import { ChildHolder } from "./core/child.js";
@@ -25,11 +28,14 @@ export class WorkerLink {
   readonly #helloWithinMs: number;
   readonly #holder = new ChildHolder({ packagedBinary, installAdvice });
   readonly #wakeUp = new Changes();
-  /** Fulfilled when the first holder has answered, or with the reason why none will. */
+  /** Resolves to `undefined` when the first holder has answered, or to the error if the start has failed. */
   readonly #started = new Deferred<Error | undefined>();
   #running: Promise<void> | undefined;
   #channel: Channel | undefined;
-  /** Measures the holder's silence, but only after it has missed a deadline, because an idle holder sends nothing. */
+  /**
+   * Measures how long the holder has sent nothing. It starts only once an answer is overdue, because an idle holder is
+   * silent too.
+   */
   #silence: Silence | undefined;
   #hasConnected = false;
   #lastProblem: string | undefined;

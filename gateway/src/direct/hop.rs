@@ -57,8 +57,8 @@ impl Destination {
     }
 }
 
-/// The size of a request's headers. A gateway before 0.1.3 may close a connection that brings large headers, so such
-/// requests use a separate channel.
+/// Whether a request's headers are unusually large. A gateway before 0.1.3 may close a connection that brings large
+/// headers, so such requests use a separate channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Head {
     Ordinary,
@@ -77,8 +77,9 @@ pub(crate) enum Way<'a> {
 pub(crate) struct Hops {
     router: Router,
     dialer: Dialer,
-    /// The credentials that callers show here, which are removed before a service gets the request. They can differ
-    /// from the dialer's, because a unit's public port asks for less than the rest of its cluster.
+    /// The security settings for callers. They say which credentials to remove before a service gets the request. They
+    /// can differ from the dialer's, because the public port of a unit (`shard-manager up`) requires fewer credentials
+    /// than the connections within its cluster.
     callers: Security,
     /// The channels to other gateways.
     peers: Mutex<BTreeMap<(Address, Head), Channel>>,
@@ -154,8 +155,8 @@ impl Hops {
         let headers = request.headers_mut();
         remove_expect(headers);
 
-        // The size of headers is limited. Either `KEY` or `MEMBER` makes the other gateway forward the request, and
-        // that gateway sets `MEMBER` again from `EXECUTOR`.
+        // Leave `MEMBER` out if possible, because the total size of headers is limited. The other gateway forwards any
+        // request that has `KEY` or `MEMBER`, and it restores `MEMBER` from `EXECUTOR`.
         if headers.contains_key(KEY) {
             headers.remove(MEMBER);
         }
@@ -182,14 +183,14 @@ impl Hops {
         }
     }
 
-    /// Whether the other gateway has refused the original caller's token. That is possible only if this gateway has
-    /// shown neither a member's credential nor a caller token of its own.
+    /// Whether the other gateway's refusal is about the original caller's token. If this gateway has sent a credential
+    /// of its own (as a member of the cluster, or a caller token), the refusal is about that instead.
     fn is_callers_fault(&self, reason: &str) -> bool {
         let has_own_credential = self.router.tunnels().is_some() || self.security().has(TokenKind::Caller);
         !has_own_credential && reason == Denied::Token(TokenKind::Caller).reason()
     }
 
-    /// Sends a request that another gateway has relayed down the executor's tunnel at this gateway.
+    /// Takes a request that another gateway has relayed here, and sends it down the executor's tunnel.
     pub(crate) async fn pass_on(
         &self,
         executor: ExecutorId,
@@ -203,8 +204,8 @@ impl Hops {
     }
 
     async fn send_down(&self, link: Arc<Link>, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
-        // An executor checks no token on its tunnel. If the tunnel serves gRPC, a caller could call any method there by
-        // choosing the path.
+        // Never send a caller's request down a tunnel that serves gRPC. An executor checks no token on its tunnel, so
+        // the caller could reach any gRPC method by choosing the path.
         if link.tunnel.serves() != Serves::Http {
             return Err(runs_agents());
         }

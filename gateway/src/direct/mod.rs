@@ -59,8 +59,8 @@ impl Chosen {
 }
 
 impl Direct {
-    /// The dialer `gateways` reaches the gateways that hold tunnels. The dialer `services` reaches the executors that
-    /// have no tunnel.
+    /// Creates a client that gets its routing table from `managers`. The dialer `gateways` reaches the gateways that
+    /// hold tunnels. The dialer `services` reaches the executors that have no tunnel.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -77,7 +77,8 @@ impl Direct {
 
     /// Sends one attempt, and returns the executor's answer whatever its status. It has no deadline.
     ///
-    /// `request` is called only once there is a way to the executor. With `may_reuse`, an idle connection will do.
+    /// `request` builds the request. It is not called if connecting to the executor fails. With `may_reuse`, an idle
+    /// connection may be used instead of a new one.
     ///
     /// # Errors
     /// The outcome of an attempt that the chosen executor did not answer.
@@ -106,7 +107,8 @@ impl Direct {
         Ok(response)
     }
 
-    /// Begins a request for `key`. With `takes_leaving`, it also goes to an executor that is handing the shard over.
+    /// Begins a request for `key`. During a hand-over of the key's shard, `takes_leaving` sends the request to the old
+    /// owner. Without it, the request must wait for the new owner.
     #[must_use]
     pub const fn course<'a>(&'a self, key: &'a str, takes_leaving: bool) -> Course<'a> {
         Course { direct: self, key, takes_leaving, owner: None, failed: None }
@@ -140,8 +142,8 @@ impl Course<'_> {
         (target, to.map(Chosen).map_err(Into::into))
     }
 
-    /// Awaits `exchange` until the deadline passes, the executor fails, or the shard gets another owner before the
-    /// request was sent.
+    /// Awaits `exchange`, which sends the request and reads the answer. Gives up if the deadline passes or the executor
+    /// fails. While the request is still unsent, it also gives up if the shard gets another owner.
     ///
     /// `is_sent` decides the race between sending and giving up. `exchange` must set it to `true` before it sends, and
     /// must not send if this function has set it to `false` first.

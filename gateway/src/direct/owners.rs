@@ -45,7 +45,8 @@ impl Owners {
 
     /// The owner of `shard`, or the refusal that explains why the request cannot be sent.
     ///
-    /// If only tunnels are reached and the owner has none, the refusal names the owner, so the caller can go there.
+    /// If this gateway forwards only down tunnels and the owner has no tunnel, the refusal is `WrongOwner`. It names
+    /// the owner, so that the caller can connect to it directly.
     pub(crate) fn of(&self, shard: ShardId) -> Result<&Owner, CallError> {
         let table = &self.routing.table;
         let why = || format!("`shard-manager explain {shard}` says why");
@@ -88,7 +89,8 @@ impl Owners {
     /// An executor for a request without a key. Only owners of shards are chosen, because they
     /// have joined and can serve.
     ///
-    /// The executor that was `tried` last is the last choice. Among the others, the smallest backlog wins.
+    /// The executor that was `tried` last is the last choice. Among the others, the one with the smallest backlog of
+    /// unanswered calls wins.
     pub(crate) fn any(&self, places: &Places, tried: Option<ExecutorId>) -> Result<&Owner, CallError> {
         let serving = |shard| {
             let (owner, _) = self.routing.table.owner(shard)?;

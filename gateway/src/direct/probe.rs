@@ -61,7 +61,7 @@ pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Co
 }
 
 /// Waits for the vetting of a host that gave no id. Fails if the host has given its id to any gateway, because then a
-/// stranger has answered here. If the leader does not answer in time, the host passes.
+/// stranger has answered here. If the leader does not answer in time, the host is accepted.
 async fn vet(Destination { owner, host, .. }: &Destination) -> Result<(), CallError> {
     host.is_awaited.store(true, Ordering::Relaxed);
     if timeout(VETTING, host.vetted.wait()).await.is_err() {
@@ -70,8 +70,9 @@ async fn vet(Destination { owner, host, .. }: &Destination) -> Result<(), CallEr
     if host.identifies.load(Ordering::Relaxed) { Err(stranger(owner)) } else { Ok(()) }
 }
 
-/// Notes that the host's middleware has put its id on an ordinary answer. If probes never got that id, something in
-/// front of the middleware answers them, with a login page for example. This warns of that once.
+/// Call this when an ordinary answer carries the host's id, which shows that the host has the middleware. If no probe
+/// has ever returned that id, something in front of the middleware must be answering the probes, for example with a
+/// login page. In that case this logs a warning, once for each host.
 pub(super) fn note_mark(Destination { owner, host, .. }: &Destination) {
     if !host.identifies.load(Ordering::Relaxed) && !host.hides_probes.swap(true, Ordering::Relaxed) {
         tracing::warn!(

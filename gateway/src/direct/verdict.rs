@@ -1,7 +1,8 @@
-//! Tells the answers of a service from those of its Leasehold middleware.
+//! Distinguishes a service's own answers from the answers of its Leasehold middleware.
 //!
-//! The middleware refuses or withholds with the status 421, 503 or 504. A service may use these too, so the middleware
-//! adds headers of its own. Such an answer is meant for the gateway, which may repeat the request.
+//! The middleware refuses a request with the status 421 or 503. It answers 504 in place of the service if the lease
+//! ended while the request ran. A service may use these statuses too, so the middleware adds headers of its own. Such
+//! an answer is meant for the gateway, which may repeat the request.
 
 use super::hop::Destination;
 use crate::router::policy::Outcome;
@@ -15,7 +16,7 @@ use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the body of a refusal is awaited. The body only explains the refusal, so it may be missed.
+/// How long the body of a refusal is awaited. The body only explains the refusal, so the gateway can do without it.
 const BODY_PATIENCE: Duration = Duration::from_millis(100);
 /// The most bytes of a refusal's body that are read.
 const MAX_BODY: usize = 4096;
@@ -27,9 +28,11 @@ pub(crate) enum Verdict {
     Stranger,
     /// The request's own shard was refused before anything ran.
     Refused(ShardId),
-    /// The host has no shard for a new key, and ran nothing.
+    /// The request has no key, and its handler may need to create one. The host serves no shard for a new key to belong
+    /// to, so it ran nothing.
     NoShard,
-    /// The handler entered a shard other than the request's, and was refused. It may have changed its own key already.
+    /// The handler entered a shard other than the request's, and was refused. It may already have changed the data of
+    /// the request's own key.
     RefusedAnotherShard,
     /// The lease ended while the request ran, so the middleware held the service's answer back.
     Withheld,

@@ -40,13 +40,13 @@ impl Description {
     }
 }
 
-/// What became of one request. With `route.access_log`, it is logged when this is dropped.
+/// The record of one forwarded request, for the logs. With `route.access_log`, dropping it writes the log line.
 #[derive(Default)]
 pub(super) struct Visit {
     pub(super) shard: Option<ShardId>,
     /// The executor that the last attempt was for.
     pub(super) owner: Option<Owner>,
-    /// Why the last attempt failed, in full, if the caller gets a text without names and addresses.
+    /// The full error of the last attempt. It is set if the caller gets a shorter text, without names and addresses.
     pub(super) cause: Option<String>,
     /// `None` unless `route.access_log` is on.
     line: Option<Box<Line>>,

@@ -24,9 +24,11 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a request without a key may be refused by executors that have no shard, before one must take it anyway.
+/// How often executors without a shard may refuse a request that has no key. After that, the request is sent without
+/// `Expect`, so that they accept it. See `note_refusal_for_no_shard`.
 const REFUSALS_FOR_NO_SHARD: u32 = 2;
-/// Part of every text about a refused certificate, whichever side has refused. The cause arrives here only as text.
+/// A substring of every error about a refused certificate, whichever side has refused. Such an error must be recognized
+/// by its text, because it arrives here only as a string.
 const ABOUT_A_CERTIFICATE: &str = "'s certificate";
 
 pub(super) struct Forwarded<'a> {
@@ -89,8 +91,9 @@ impl<'a> Forwarded<'a> {
         owners.destination(&self.forwarder.router, &owner, self.failed).map_err(|error| self.conceal(error))
     }
 
-    /// Chooses the executor for a request without a key. In a unit, the first attempt goes to the unit's own executor.
-    /// Later attempts go there only if no other is found, since the unit may not know yet that its executor has failed.
+    /// Chooses the executor for a request without a key. In a unit (`shard-manager up` or `dev`), the first attempt
+    /// goes to the unit's own executor. Later attempts go there only if no other is found, since the unit may not know
+    /// yet that its executor has failed.
     fn executor_without_key<'o>(
         &self,
         owners: &'o Owners,
@@ -113,7 +116,8 @@ impl<'a> Forwarded<'a> {
     fn conceal(&mut self, error: CallError) -> CallError {
         let (cause, concealed) = match error {
             CallError::Refused(_) => return error,
-            // This text and the next tell an operator what to change, as docs/errors.md promises.
+            // In this case and the next, the caller still learns that credentials or a certificate were refused.
+            // docs/errors.md promises that, so that an operator knows what to change.
             CallError::Unreachable(_) if error == gateway_refused() => return error,
             CallError::Unreachable(cause) if cause.contains(ABOUT_A_CERTIFICATE) => {
                 (cause, CallError::certificate_refused("the gateway's log says which certificate, and why"))
@@ -141,8 +145,7 @@ impl<'a> Forwarded<'a> {
         }
     }
 
-    /// Connects and sends the request. Returns `None` if the time is up. Sets `sent` before any of
-    /// the request can leave.
+    /// Connects and sends the request. Returns `None` if the time is up. Sets `sent` before the first byte can be sent.
     async fn send(
         &mut self,
         to: &Destination,
@@ -174,8 +177,9 @@ impl<'a> Forwarded<'a> {
 
     /// Counts a refusal by an executor that has no shard, and stops provoking such refusals after a few.
     ///
-    /// Middleware without a shard refuses a request that has `Expect` and no key, so that it reaches an executor that
-    /// can make a new key. But in an outage no executor has a shard, and most such requests need none.
+    /// The handler of a request without a key may create a key, and needs a shard for that. So an executor that has no
+    /// shard refuses such a request if it has `Expect`, and the gateway tries another executor. But in an outage no
+    /// executor has a shard, and most of these requests need none. Leaving out `Expect` lets them through.
     fn note_refusal_for_no_shard(&mut self) {
         self.refusals_for_no_shard += 1;
         if self.key.is_none() && self.refusals_for_no_shard >= REFUSALS_FOR_NO_SHARD {

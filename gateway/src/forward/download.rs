@@ -1,7 +1,7 @@
 //! The body of a service's answer on its way to the caller.
 //!
 //! The gateway cuts a body whose owner fails, or whose caller stops reading. A cut body ends with an error, so that the
-//! caller never takes it for complete.
+//! caller cannot mistake it for a complete one.
 
 use super::access_log::Visit;
 use crate::direct::hop::Destination;
@@ -29,7 +29,7 @@ const QUEUED: usize = 4;
 /// An answer's body that fails when its owner lapses or crashes. The request is logged when this is dropped.
 pub(super) struct Download {
     body: Body,
-    /// `None` if another gateway watches the owner.
+    /// The owner that sends the body. `None` for a relayed request, because the first gateway watches its owner.
     from: Option<Destination>,
     /// Resolves when the owner fails. It is made only when the body first has to wait, which most bodies never do.
     failed: Option<BoxFuture<'static, ()>>,
@@ -60,8 +60,8 @@ impl Download {
         Poll::Ready(Some(Err(format!("{} has lapsed or crashed", from.owner.name).into())))
     }
 
-    /// The same body, which also fails once its reader has taken nothing for `patience`. That frees its place in the
-    /// tunnel, or its connection to the service.
+    /// Wraps the body so that it fails if the caller reads nothing for `patience`. That frees the request's stream in
+    /// the tunnel, or its connection to the service.
     pub(super) fn cut_when_unread(self, patience: Duration) -> Body {
         // The HTTP server takes a short body at once, whether or not the caller reads.
         if self.is_end_stream() || self.size_hint().upper().is_some_and(|bytes| bytes <= SHORT_ANSWER) {
@@ -77,8 +77,8 @@ impl Download {
         Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
     }
 
-    /// Passes the body to `sender` in pieces. After a complete body it sends `None`, so the
-    /// receiver can tell a cut one.
+    /// Passes the body to `sender` in pieces. After a complete body it sends `None`, so that the receiver can
+    /// distinguish it from a body that was cut.
     async fn feed(mut self, sender: mpsc::Sender<Option<Result<Frame<Bytes>, BoxError>>>, patience: Duration) {
         // What is left of a frame that was larger than one piece.
         let mut rest = Bytes::new();

@@ -26,7 +26,7 @@ pub(super) enum Sender {
     Caller,
     /// One of `route.trusted_proxies`.
     Proxy,
-    /// Another gateway of the cluster, which has described the caller already.
+    /// Another gateway of the cluster, which has set the `X-Forwarded-*` headers already.
     Gateway,
 }
 

@@ -30,7 +30,7 @@ impl<'a> Sources<'a> {
         Self { trusts_header: !settings.distrusts_key_header, listed: &settings.keys }
     }
 
-    /// The key at the first source that a request has.
+    /// Tries the sources in order, and returns the first key that it finds.
     fn find(self, uri: &'a Uri, headers: &'a HeaderMap) -> Option<EncodedKey<'a>> {
         if self.trusts_header
             && let Some(key) = EncodedKey::in_header(headers)
@@ -50,7 +50,7 @@ impl<'a> Sources<'a> {
         (self.trusts_header || self.listed.iter().any(is_header)) && EncodedKey::in_header(headers).is_some()
     }
 
-    /// The request's key, decoded as a web framework would decode that place.
+    /// The request's key. It is decoded as a web framework would decode the part of the request that holds it.
     pub(super) fn read(self, uri: &Uri, headers: &HeaderMap) -> Result<Option<String>, InvalidValue> {
         self.find(uri, headers).map(EncodedKey::decode).transpose()
     }
@@ -64,11 +64,12 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// The path for a log, with `{key}` in place of the key. A random key may grant access to whoever knows it.
+    /// The path for a log, with `{key}` in place of the key. The key is hidden because it may be a secret: knowing a
+    /// random key can be enough to get access.
     pub(super) fn path_without_key(self, uri: &Uri, headers: &HeaderMap) -> String {
         let path = uri.path();
         let by_patterns = Vec::from_iter(self.listed.iter().filter_map(|source| in_path(source, path)));
-        // A key from a header, a query or a cookie may stand in the path too.
+        // A key from a header, a query or a cookie may appear in the path too.
         let key = self.read(uri, headers).ok().flatten();
         let is_key = |segment: &str| key.as_ref().is_some_and(|key| percent_decode(segment.as_bytes()).eq(key.bytes()));
 

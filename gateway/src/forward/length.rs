@@ -1,8 +1,10 @@
 //! Adds `Content-Length` to a request whose body came without it. Django, for one, reads such a body as empty.
 //!
-//! The body is collected before the request is sent: in memory, or in a file with `route.buffer_uploads`. If the body
-//! comes too slowly, its caller may be waiting for an answer before it sends more. If it does not fit into memory,
-//! there may be no file for it. In both cases the collected part is sent without a length, and the rest is streamed.
+//! The body is collected before the request is sent: in memory, or in a file with `route.buffer_uploads`.
+//!
+//! Collecting stops if the body comes too slowly, because the caller may be waiting for an answer before it sends more.
+//! It also stops if the body is too large for memory and `route.buffer_uploads` is off. In both cases the request is
+//! sent without a length: first the collected part, and then the rest as a stream.
 
 use super::replay::KEPT;
 use super::spool::{Spool, SpoolFile};
@@ -24,7 +26,7 @@ use tokio::time::{Instant, timeout_at};
 const PATIENCE: Duration = Duration::from_millis(500);
 /// With `route.buffer_uploads`, how long each [`PROGRESS`] bytes may take.
 const SPOOLING_PATIENCE: Duration = Duration::from_secs(5);
-/// An upload counts as moving each time that this many more bytes have come.
+/// With `route.buffer_uploads`, the wait for the body restarts each time that this many more bytes have arrived.
 const PROGRESS: usize = 16 * 1024;
 
 /// Whether a request has a body without a length. The stream of a WebSocket does not count as a body.

@@ -9,8 +9,8 @@
 //! To repeat a request, the gateway keeps the first 64 KiB of its body. Once more was sent, the request is not
 //! repeated. So a body that may be longer is held back until the service answers `100 Continue`.
 //!
-//! A request is *relayed* if another gateway has chosen its owner, and has sent it here because the
-//! owner's tunnel is here.
+//! A request is *relayed* if another gateway has chosen its owner, and has sent it here because the owner's tunnel is
+//! here. A *unit* is one `shard-manager up` or `dev`, which runs a gateway beside its application.
 
 mod access_log;
 mod call;
@@ -71,8 +71,8 @@ use websocket::Handshake;
 const FORWARDING_IS_OFF: &str = "call the owner, or set route.forward at this gateway";
 const NO_LEADER: &str = "this gateway finds no leader among the managers";
 
-/// How long a unit waits for the answer to a request that it has sent, unless `route.call_deadline` is
-/// set. nginx waits as long.
+/// How long a unit's gateway waits for the answer to a request that it has sent, unless `route.call_deadline` is set.
+/// This is also nginx's default.
 const UNIT_ANSWER_TIME: Duration = Duration::from_secs(60);
 
 type Stop = Shared<BoxFuture<'static, ()>>;
@@ -93,7 +93,7 @@ pub struct Parts {
     pub deadline: Duration,
     /// How many requests may wait for their answers.
     pub limit: u32,
-    /// When WebSockets are closed, so that their clients go to another gateway.
+    /// Resolves when the gateway stops. WebSockets are then closed, so that their clients go to another gateway.
     pub stop: BoxFuture<'static, ()>,
     /// Set if the gateway runs beside its application.
     pub unit: Option<Unit>,
@@ -102,11 +102,12 @@ pub struct Parts {
 /// What `shard-manager up` and `dev` add to their gateway.
 #[derive(Clone)]
 pub struct Unit {
-    /// The one path of the forwarding port that is not the application's.
+    /// The path of the unit's health check. The gateway answers it itself, and does not forward it.
     pub health_path: String,
-    /// Its own executor, while that is ready. It gets the requests without a key.
+    /// Returns the unit's own executor, or `None` while it is not ready. Requests without a key go there first.
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
-    /// Whether the unit has stepped aside. It has no callers then, so its gateway reports no unreachable executors.
+    /// Whether the unit has stepped aside: stopped serving, because it is cut off from other units. It has no callers
+    /// then, so its gateway reports no unreachable executors.
     pub is_aside: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -118,9 +119,10 @@ pub struct Forwarder {
     hops: Hops,
     /// `None` without `route.buffer_uploads`.
     spool: Option<Spool>,
-    /// How long a request may take by default until it has been sent.
+    /// The default time limit for reaching an owner and sending it the request, including retries.
     deadline: Duration,
-    /// How long a request may take by default until its answer begins. It counts from the same moment as `deadline`.
+    /// The default time limit for the answer to begin, which applies once the request has been sent. It counts from the
+    /// same moment as `deadline`.
     answer_time: Duration,
     errors: ErrorLog,
     retrier: Retrier,
@@ -155,7 +157,7 @@ struct Origin<'a> {
 /// An answer whose body is still to come.
 struct Answer {
     response: Response<Body>,
-    /// `None` unless this gateway has chosen the owner.
+    /// The owner that has answered. `None` unless this gateway has chosen that owner.
     from: Option<Destination>,
     /// How long the caller may pause its reading. `None` if the request was relayed, since the
     /// first gateway limits that.
@@ -262,7 +264,7 @@ impl Forwarder {
         self.patience(request).max(download::MIN_PATIENCE)
     }
 
-    /// The answer to a request whose connection is beyond `limit`.
+    /// The `OVERLOADED` answer to a request that came on a connection beyond the `limit` of open connections.
     #[must_use]
     pub fn too_many_connections<B>(&self, peer: &Peer, request: Request<B>, limit: usize) -> Response<Body> {
         let limit = limit as u64;
@@ -303,8 +305,9 @@ impl Forwarder {
             return refuse_credentials(denied);
         }
 
-        // A stream is cut when the token that admitted it is removed. For a relayed request, the first gateway does
-        // that with the caller's token, and a change of the join token must not cut the stream here.
+        // Remember the token that admitted the request, so that its streams are cut if that token is removed. A relayed
+        // request is exempt. Its first gateway watches the caller's token, and a change of the join token must not cut
+        // it here.
         let held = if from_gateway { HeldTokens::default() } else { self.access.held_tokens(rule, &head.headers) };
         let mut handshake = None;
         if let Some((websocket, upload)) = Handshake::of(&mut head) {
@@ -358,7 +361,8 @@ impl Forwarder {
     ) -> Result<Answer, Problem> {
         let Origin { port, peer, is_websocket } = origin;
 
-        // Only executors and workers call methods. They do so at the tunnel port, and name the owner.
+        // Refuse calls of objects' methods from the public. Only executors and workers may make them, and their calls
+        // arrive at the tunnel port with the owner's id in `EXECUTOR`.
         if is_method_call(head) && (port == Port::Http || !head.headers.contains_key(EXECUTOR)) {
             let what = "methods are not public; call a route of the service".to_owned();
             return Err(Problem::refused(&Refusal::UnknownMethod { what }).may_have_run(false));
@@ -450,8 +454,9 @@ impl Forwarder {
         (deadline, Body::new(upload.map_frame(note_progress)))
     }
 
-    /// Where the key of a request is looked for. Callers reach the tunnel port too, so if the settings distrust
-    /// `Leasehold-Key`, even that port accepts the header only from another gateway.
+    /// Where the key of a request is looked for. The tunnel port normally reads only `Leasehold-Key`. But callers can
+    /// reach that port too. So if the settings distrust the header, it is trusted only from another gateway, at either
+    /// port.
     fn key_sources(&self, port: Port, sender: Sender) -> Sources<'_> {
         let is_header_enough = sender == Sender::Gateway || (port != Port::Http && !self.settings.distrusts_key_header);
         if is_header_enough { Sources::HEADER } else { Sources::of(&self.settings) }

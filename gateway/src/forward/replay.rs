@@ -52,15 +52,15 @@ struct Shared(Arc<Mutex<Recording>>);
 
 struct Recording {
     unread: Body,
-    /// Everything that was sent. `None` once something was not kept.
+    /// Everything that was sent. `None` once a part could not be recorded, after which the request cannot be repeated.
     kept: Option<Vec<u8>>,
     /// The number of the current attempt. Readers of earlier attempts fail.
     attempt: u32,
 }
 
 impl<'a> Replay<'a> {
-    /// `caller_expects` says that the caller waits for `100 Continue`. It gets that when the service has sent it, or
-    /// after [`CONTINUE_PATIENCE`].
+    /// `caller_expects` says that the caller waits for `100 Continue`. The gateway sends it to the caller once the
+    /// service has sent it, or at the latest after [`CONTINUE_PATIENCE`].
     pub(super) fn new(head: &'a Parts, body: Body, caller_expects: bool) -> Self {
         if body.is_end_stream() {
             return Self { head, recording: None, expects: None, proceed: None, repeatable: true };
@@ -132,14 +132,14 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Sends later attempts without `Expect`, and their body at once. Returns whether earlier ones had it.
+    /// Sends later attempts without `Expect`, and their body at once. Returns whether the body was held back until now.
     pub(super) fn stop_expecting(&mut self) -> bool {
         self.expects.take().is_some()
     }
 }
 
-/// No attempt follows, so the recording is freed. The body is released, because a service that has
-/// answered may still read it.
+/// Frees the recording, because no further attempt follows. Also stops holding the body back, because a service that
+/// has already answered may still want to read it.
 impl Drop for Replay<'_> {
     fn drop(&mut self) {
         if let Some(shared) = &self.recording {
@@ -163,8 +163,8 @@ struct Reader {
     attempt: u32,
     /// What earlier attempts have sent.
     start: Option<Bytes>,
-    /// Resolves when the body may be sent. Nothing is read before, because the first read sends the
-    /// caller `100 Continue`.
+    /// Resolves when the body may be sent. The caller's body must not be read until then, because the first read makes
+    /// the HTTP server send `100 Continue` to the caller.
     proceed: Option<BoxFuture<'static, ()>>,
 }
 

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 
-/// Space is taken in steps of this many bytes, which also bounds the number of open files.
+/// Space is reserved in steps of this many bytes. Each file takes at least one step, so the limit on space also limits
+/// the number of open files.
 const MIB: u64 = 1024 * 1024;
 /// Bytes that are read at once.
 const PIECE: u64 = 64 * 1024;

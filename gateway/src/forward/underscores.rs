@@ -1,7 +1,10 @@
 //! Keeps a caller from posing as a proxy by a header name with underscores.
 //!
-//! WSGI, CGI and their relatives read `X_Auth_User` and `X-Auth-User` as one header, while a proxy that sets or removes
-//! one spelling lets the other pass. The *dashed form* of a name has a dash for each underscore.
+//! WSGI, CGI and their relatives read `X_Auth_User` and `X-Auth-User` as the same header. But a proxy that sets or
+//! removes one spelling lets the other pass. So a caller could forge the proxy's header by spelling it with
+//! underscores.
+//!
+//! The *dashed form* of a name has a dash for each underscore.
 
 use super::head::is_forwarding_header;
 use axum::http::{HeaderMap, HeaderName};

@@ -27,7 +27,7 @@ const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
 /// A caller that has asked for a WebSocket, and waits for `101 Switching Protocols`.
 pub(super) struct Handshake {
     upgrade: OnUpgrade,
-    /// Gives the upload its source, once the connection is upgraded.
+    /// Once the connection is upgraded, its reading half is sent through this channel, and the upload reads from it.
     reader: oneshot::Sender<ReadHalf<TokioIo<Upgraded>>>,
 }
 
@@ -43,7 +43,8 @@ impl Handshake {
         Some((Self { upgrade, reader }, read_body(async { upgraded.await.ok() })))
     }
 
-    /// Turns the service's acceptance into 101, and carries its bytes from then on. Any other answer stays as it is.
+    /// If the service has accepted the WebSocket, answers 101 and starts a task that carries the bytes. Any other
+    /// answer is returned unchanged.
     pub(super) fn answer(self, mut response: Response<Body>, stop: Stop) -> Response<Body> {
         if response.headers_mut().remove(UPGRADE).is_none() {
             return response;

@@ -11,14 +11,14 @@ use tokio::time::Instant;
 
 /// How long calls must have failed before that is reported.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a failure counts if no call follows it.
+/// A streak is reported only until this long after its latest failure.
 const REMEMBERED: Duration = Duration::from_secs(30);
-/// A time-out after less than this says nothing about the host, and is ignored.
+/// A call that times out in less than this is ignored, because so short a wait proves nothing about the host.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct FailedCalls {
-    /// Whether there is a streak. It spares an answered call the lock of `streak`.
+    /// Whether there is a streak. With this flag, a successful call usually need not lock `streak`.
     any: AtomicBool,
     streak: Mutex<Option<Streak>>,
     /// Whether a call was answered since [`Self::take_answered`].
@@ -31,8 +31,8 @@ struct Streak {
     /// When the latest of its calls failed.
     last: Instant,
     why: String,
-    /// The shard, if all these calls were for one shard and were sent. Then that shard may be at
-    /// fault, and not the host.
+    /// Set if all calls of the streak got a connection and were for this one shard. The fault may then be the shard's
+    /// and not the host's.
     slow_shard: Option<ShardId>,
 }
 

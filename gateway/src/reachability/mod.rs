@@ -36,7 +36,8 @@ const MAX_PROBES: usize = 128;
 
 /// Starts the task that probes and reports. It runs until the returned handle is dropped.
 ///
-/// `prober` is `None` without `route.check_hosts`. Nothing is reported while `is_aside` returns `true`.
+/// `prober` is `None` without `route.check_hosts`. `is_aside` says whether the gateway's unit has stopped serving
+/// because it is cut off. Nothing is reported during that time.
 pub(crate) fn start(
     router: Router,
     prober: Option<Prober>,
@@ -88,8 +89,8 @@ async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() ->
             }
         }
 
-        // At most one report is under way. If no answer of the leader is to be expected, requests
-        // must not wait for one.
+        // At most one report is under way. Requests for a new host may be waiting for the leader's answer to it. They
+        // are released if no answer can be expected: the unit is aside, or the last report failed.
         if reporting.is_terminated() {
             let report = schedule.report(routing.table.cluster.clone(), reporter.id);
             let is_aside = is_aside();
@@ -115,7 +116,8 @@ struct Reporter {
     /// Whether this gateway probes hosts. Then it reports regularly, even if it reaches them all.
     probes: bool,
     due: Instant,
-    /// Whether the last report named an unreachable host, which the next may have to take back.
+    /// Whether the last report named an unreachable host. If so, another report follows even if all hosts are reachable
+    /// again, so that the leader learns of the recovery.
     has_complained: bool,
     /// Whether the last report got no answer from a leader.
     has_failed: bool,
@@ -133,7 +135,7 @@ impl Reporter {
     }
 
     /// Returns whether `report` is to be sent now, and if so, schedules the next one. New findings go at once, because
-    /// an executor that has just joined gets no shards from others until a probe has reached it.
+    /// an executor that has just joined takes over no shards from other executors until a probe has reached it.
     fn decide_to_send(&mut self, report: &Report) -> bool {
         let complains = !report.unreachable.is_empty();
         let is_due = self.due <= Instant::now() && (self.probes || complains || self.has_complained);

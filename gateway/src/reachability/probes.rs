@@ -1,6 +1,6 @@
 //! Probes one host, by the same way that its calls take: HTTP, gRPC or its tunnel.
 //!
-//! A probe enters no shard, so a slow shard cannot make it fail. A *stranger* is another process that answers at the
+//! A probe involves no shard, so a slow shard cannot make it fail. A *stranger* is another process that answers at the
 //! host's address.
 
 use crate::router::{Host, Router};
@@ -59,7 +59,7 @@ impl Prober {
             return record.holder().map(|_| if is_here { Way::Tunnel } else { Way::Indirect });
         }
 
-        // The library makes up such an address for a service that has no port for callers.
+        // If a service has no port for callers, the library registers a placeholder address with this ending.
         let has_callers = !owner.address.as_str().ends_with(".invalid:1");
         Some(match kind_of(owner.executor) {
             ExecutorKind::Dialled => Way::Grpc,
@@ -115,7 +115,8 @@ pub async fn probe_service(dialer: &Dialer, owner: &Owner) -> Result<(), CallErr
     timeout(PROBE_TIMEOUT, ask).await.map_err(silent)?.map(drop)
 }
 
-/// Asks who is at the other end of `connection`. A host that has once answered with its id must always do so.
+/// Asks who is at the other end of `connection`. Once a host has answered with its id, any later answer without that id
+/// counts as a stranger's.
 ///
 /// # Errors
 /// `Unreachable` if a stranger answers, and `Unknown` if nobody does.

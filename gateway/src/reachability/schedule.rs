@@ -1,4 +1,4 @@
-//! Which host is probed when, and what the results add up to. Nothing here does I/O.
+//! Decides when each host is probed, and concludes from the results which hosts are unreachable. Nothing here does I/O.
 //!
 //! A probe may fail because the gateway itself is cut off. So a failed probe counts against its host, as a *strike*,
 //! only if a probe of another host has succeeded since this host's previous failure. A gateway that is cut off thus
@@ -18,7 +18,8 @@ use tokio::time::Instant;
 
 /// The time between two probes of a healthy host.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// In a large cluster, the interval is this much for each host instead, which makes 50 probes a second.
+/// In a large cluster, the interval grows to this time multiplied by the number of hosts. That limits the probes of
+/// healthy hosts to 50 a second.
 const INTERVAL_PER_HOST: Duration = Duration::from_millis(20);
 /// The time between two probes of a host whose probes or calls fail, or that the leader asks about.
 const RETRY: Duration = Duration::from_secs(1);
@@ -55,7 +56,8 @@ struct Failures {
     since: Instant,
     why: String,
     strikes: u32,
-    /// The value of [`Schedule::passes`] at the latest of these probes. The next failure is a strike if it has risen.
+    /// The value of [`Schedule::passes`] at the latest of these probes. If that counter has risen by the next probe,
+    /// some other host was reached in between. A failure of that probe is then a strike.
     passes: u64,
 }
 
@@ -203,7 +205,7 @@ impl Schedule {
             entry.host.calls.clear();
         }
 
-        // The leader gets a finding again if it has changed, or if the probe was asked for.
+        // Report the finding to the leader again if it has changed, or if this probe was requested.
         let has_changed = entry.finding().as_ref() != outcome.as_ref().ok();
         if has_changed || entry.is_wanted {
             entry.is_told = false;
@@ -252,7 +254,8 @@ impl Schedule {
         }
     }
 
-    /// Ends the vetting of the hosts that `report` has findings for, which releases the requests that wait for it.
+    /// Marks each host that has a finding in `report` as vetted (see `Host::vetted`). That releases the requests that
+    /// were waiting for the leader's answer about the host.
     pub(super) fn end_waiting(&self, report: &Report) {
         for entry in report.findings.keys().filter_map(|id| self.entries.get(id)) {
             entry.host.vetted.set(()).ok();

@@ -1,4 +1,5 @@
-//! Asks the leader about a reservation, and repeats the request through a failover until the caller's deadline.
+//! Sends requests about reservations to the leader. A request is retried until the caller's deadline, so it can outlast
+//! a failover.
 
 use crate::retry::{Call, Deadline, Repeat, Retrier, Target};
 use crate::router::policy::Outcome;
@@ -28,8 +29,8 @@ struct Lane {
 pub struct ReservationClient {
     /// Carries the requests that open a reservation. They may wait long for their quota.
     opening: Lane,
-    /// Carries the requests that extend or close one. Requests that wait for a slot must not hold
-    /// up those that free one.
+    /// Carries the requests that extend or close one. They have their own lane, so that requests that wait for a quota
+    /// cannot block the requests that would free it.
     closing: Lane,
     stop: Shared<BoxFuture<'static, ()>>,
 }
@@ -43,8 +44,8 @@ pub(super) struct Failure {
 }
 
 impl ReservationClient {
-    /// Each call of `dial` must give new connections. At most `limit` requests wait for a reservation at once. No
-    /// request is repeated once `stop` has resolved.
+    /// Creates the client. `dial` is called once for each of the two lanes, and must return new connections each time.
+    /// At most `limit` requests wait for a reservation at once. No request is repeated once `stop` has resolved.
     #[must_use]
     pub fn new(dial: impl Fn() -> Managers, limit: u32, stop: impl Future<Output = ()> + Send + 'static) -> Self {
         let bounds = RouterSettings { waiting_most: limit as usize, ..RouterSettings::with_calls(limit as usize) };
@@ -80,7 +81,8 @@ struct LeaderCall<'a> {
     request: ReservationRequest,
     stop: &'a Shared<BoxFuture<'static, ()>>,
     is_repeat: bool,
-    /// Whether the caller has more time than the last attempt could wait.
+    /// One attempt waits at most `MAX_PATIENCE` for its quota. This says whether the caller had more time than that at
+    /// the last attempt, so that another attempt should continue the wait.
     can_wait_longer: bool,
 }
 

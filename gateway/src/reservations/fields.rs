@@ -24,7 +24,8 @@ fn is_field(parameter: &str) -> bool {
 pub(super) struct Fields(Map<String, Value>);
 
 impl Fields {
-    /// Refuses fields that are not `known`, and fields in the query: ignoring `?amount=500` would reserve 1.
+    /// Parses the body, and refuses fields that are not `known`. It also refuses a field in the query string. If
+    /// `?amount=500` were ignored, the request would silently reserve the default amount of 1.
     pub fn read(
         uri: &Uri,
         headers: &HeaderMap,
@@ -51,7 +52,8 @@ impl Fields {
         }
     }
 
-    /// A whole number of at least `least`. Many languages write 1200 as `1200.0`.
+    /// Reads `field` as a whole number of at least `least`. `1200.0` is accepted too, because many languages write 1200
+    /// that way.
     pub fn number(&self, field: &str, least: u64) -> Result<Option<u64>, InvalidValue> {
         let Some(value) = self.0.get(field) else { return Ok(None) };
         let whole = value.as_f64().filter(|it| it.fract() == 0.0 && (least as f64..=MAX_AMOUNT as f64).contains(it));

@@ -67,7 +67,8 @@ impl Call {
         let request = ReservationRequest { resource: self.name.clone(), action };
         let answer = self.gateway.reservations.send(request, self.deadline).await;
 
-        // While the managers cannot store reservations, an executor opens them.
+        // `UnknownMethod` means that the managers cannot store reservations yet, as during an upgrade. Open the
+        // reservation at an executor instead.
         if let ReservationAction::Open { wanted: NewReservation { amount, ttl, .. }, .. } = action
             && let Err(failure) = &answer
             && matches!(failure.error, CallError::Refused(Refusal::UnknownMethod { .. }))

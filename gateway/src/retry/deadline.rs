@@ -1,7 +1,7 @@
 //! The time limit of a call.
 //!
-//! A deadline normally counts from the start of the call. So that a slow upload does not time out while it moves, a
-//! deadline can instead count from the call's last progress.
+//! A deadline normally counts from the start of the call. It can instead count from the call's last progress, so that a
+//! slow upload does not time out while data still flows.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;

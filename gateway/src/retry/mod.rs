@@ -25,9 +25,10 @@ use leasehold_model::error::{CallError, Refusal};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The most slack: the time that is reserved for a last attempt, beyond what the slowest attempt so far has taken.
+/// The upper limit of the *slack*. A call reserves time before its deadline for a last attempt: as long as its slowest
+/// attempt so far has taken, plus the slack.
 const MAX_SLACK: Duration = Duration::from_millis(500);
-/// The least slack. A call whose whole time is under a second gets a tenth of that time instead.
+/// The lower limit of the slack. For a call whose whole time is under a second, the limit is a tenth of that time.
 const MIN_SLACK: Duration = Duration::from_millis(100);
 
 /// One request of any kind.
@@ -84,7 +85,7 @@ pub enum Repeat {
 pub struct Unanswered {
     /// How its last attempt ended.
     pub last: Outcome,
-    /// Whether it would have gone on with more time.
+    /// Whether the call ended for lack of time, and would otherwise have been tried again.
     pub out_of_time: bool,
     /// What was tried.
     pub attempts: Attempts,
@@ -128,7 +129,8 @@ struct History {
     took: Duration,
     /// Whether the last attempt was refused.
     was_refused: bool,
-    /// The longest that an attempt took before a pause, since the call was last rerouted.
+    /// The duration of the slowest attempt since the call was last rerouted. Only attempts that were followed by a
+    /// pause count.
     slowest: Duration,
 }
 

@@ -22,12 +22,14 @@ pub struct Target {
     pub shard: Option<ShardId>,
     /// That shard's owner.
     pub owner: Option<Owner>,
-    /// If set, a backlog keeps this call out only after an attempt has failed. That suits calls whose attempts are
-    /// short, and a cluster with a single owner.
+    /// If set, a large backlog alone does not cause this call to be refused. An attempt for the same owner or shard
+    /// must also have failed since its last answer. Set it for calls whose attempts are short, and in a cluster with a
+    /// single owner.
     pub may_burst: bool,
 }
 
-/// Calls that are counted together. Each call is in two groups: its owner's, and its shard's or the keyless one.
+/// Calls that are counted together. Each call is in two groups: that of its owner, and that of its shard. For a call
+/// without a shard, the second group is `Keyless`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Group {
     /// `None` for all shards without an owner.

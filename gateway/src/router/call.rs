@@ -50,11 +50,12 @@ pub(super) struct AgentCall<'r> {
     /// How many hints were followed since the last pause.
     hints: u32,
     pauses: u32,
-    /// Who timed out last, and how often in a row.
+    /// If the last attempt timed out: its executor, and how many attempts in a row have timed out there.
     slow: Option<(ExecutorId, u32)>,
     /// Whether the last attempt went through a tunnel.
     tunnelled: bool,
-    /// Whether the last attempt ended while it waited for a quota. The quota keeps its place in line for a moment.
+    /// Whether the last attempt ended while it waited for a quota. The call keeps its place in the quota's queue for a
+    /// moment, so the next attempt follows at once.
     waits_for_quota: bool,
 }
 

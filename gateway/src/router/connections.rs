@@ -16,8 +16,8 @@ use std::time::Duration;
 
 /// Makes connections to executors.
 pub trait ExecutorDialer: Send + Sync + 'static {
-    /// A connection to the executor at `address`. Does not block and does not fail because nobody is there: the first call
-    /// does. It reconnects by itself.
+    /// A connection to the executor at `address`. It connects lazily, so `dial` does not block. If nobody listens
+    /// there, the first call on the connection fails, and not `dial`. The connection reconnects by itself.
     ///
     /// # Errors
     /// When no connection to such an address can ever be made.
@@ -60,8 +60,8 @@ impl Connections {
         Self { dialer, most: most.max(1), cache: Mutex::default(), tunnels: OnceLock::new() }
     }
 
-    /// Calls `owner` at its address. The call names the owner, so that no other executor that has the address by now
-    /// runs it.
+    /// Calls `owner` at its address. The call carries the owner's id, so another executor that has taken over the
+    /// address will not run it.
     pub(super) async fn send(
         &self,
         owner: &Owner,
@@ -73,8 +73,8 @@ impl Connections {
         request.send(&*only_to_owner.unwrap_or(connection), within).await
     }
 
-    /// Calls an `owner` that is behind a tunnel. A tunnel at this process is preferred, whatever the table says.
-    /// Otherwise the gateway at the owner's address relays the call.
+    /// Calls an `owner` that is behind a tunnel. If this process holds the owner's tunnel, that tunnel is used,
+    /// whatever the routing table says. Otherwise the gateway at the owner's address relays the call.
     pub(super) async fn send_through_tunnel(
         &self,
         owner: &Owner,

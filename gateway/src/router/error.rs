@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The most owners told apart in one [`Attempts`]; further ones are counted together.
+/// The most owners that one [`Attempts`] lists separately. Further owners share one entry.
 pub const MAX_OWNERS_LISTED: usize = 16;
 
 /// The most characters that are kept of the last attempt's error text.
@@ -22,7 +22,8 @@ const HEARD_MOST: usize = 400;
 /// What one owner answered to one call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Tried {
-    /// The executor's name; `None` where no owner was known, or for owners beyond the first [`MAX_OWNERS_LISTED`].
+    /// The executor's name. It is `None` in the shared entry for attempts without a known owner, and for the owners
+    /// beyond the first [`MAX_OWNERS_LISTED`].
     pub executor: Option<String>,
     /// Where it was dialled.
     pub address: Option<Address>,
@@ -32,7 +33,8 @@ pub struct Tried {
     pub answers: BTreeMap<&'static str, u32>,
 }
 
-/// The reason in [`Attempts::last_heard`] of a call that ended early because its outcome behind a tunnel is unknown.
+/// A reason in [`Attempts::last_heard`]. It marks a call that ended before its deadline, because an attempt through a
+/// tunnel had an unknown outcome. Such an attempt is not repeated.
 pub(crate) const TUNNEL_FAILED: &str = "TUNNEL_FAILED";
 
 /// Every attempt of one call, in the order in which the owners were first asked.
@@ -42,7 +44,7 @@ pub struct Attempts {
     pub tried: Vec<Tried>,
     /// Whether one of them may have run the call.
     pub may_have_run: bool,
-    /// The last refusal, whose advice is the freshest.
+    /// The most recent refusal, if any attempt was refused.
     #[serde(skip)]
     pub last_refusal: Option<Refusal>,
     /// The reason and the error text of the last attempt that had such a text. A time-out, for example, has none.
@@ -135,7 +137,7 @@ pub enum RouterError {
     /// The call was refused for good: repeating it would change nothing.
     #[error("{refusal}{}", attempts.earlier_attempt_clause())]
     Refused {
-        /// By whom and why.
+        /// The refusal that ended the call.
         refusal: Refusal,
         /// What was tried before, this refusal included.
         attempts: Attempts,
@@ -225,9 +227,9 @@ pub(super) fn for_caller(error: RouterError) -> CallError {
     if matches!(error, CallError::Refused(Refusal::BadCredential(_))) { gateway_refused() } else { error }
 }
 
-/// A call that may have run becomes `Unknown`, however its last attempt ended. A call that ran out of time and has
-/// surely not run becomes its last refusal. Without a refusal, the error says that the owner is unreachable, or that
-/// the shard has none.
+/// A call that may have run becomes `Unknown`, no matter how its last attempt ended. A call that ran out of time and
+/// has surely not run becomes its last refusal. Without a refusal, the error says that the owner is unreachable, or
+/// that the shard has none.
 impl From<RouterError> for CallError {
     fn from(error: RouterError) -> Self {
         let text = error.to_string();

@@ -19,7 +19,9 @@ pub(crate) struct Host {
     pub(crate) member: HeaderValue,
     /// Whether the host has answered a probe with its id, here or at another gateway.
     pub(crate) identifies: AtomicBool,
-    /// Set once the leader was asked whether the host has given its id to any gateway, or the wait for that ran out.
+    /// Set once the host has been *vetted*. If a host answers a probe without its id, the gateway asks the leader
+    /// whether any gateway has ever got that id. Vetting ends when the leader answers, or when the gateway stops
+    /// waiting.
     pub(crate) vetted: SetOnce<()>,
     /// Whether a request has waited for `vetted`.
     pub(crate) is_awaited: AtomicBool,
@@ -83,8 +85,8 @@ impl Hosts {
         host.failing.notify_waiters();
     }
 
-    /// Updates the records when `table` replaces `before`. Once the records are more than twice as many as the owners,
-    /// it forgets the hosts that have left and that nothing uses.
+    /// Updates the records when `table` replaces `before`. If there are more than twice as many records as owners, it
+    /// prunes them. A record is dropped if its host has left the table and nothing else refers to it.
     pub(super) fn follow(&self, before: &RoutingTable, table: &RoutingTable) {
         let mut hosts = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if hosts.len() > 2 * table.owners.len() {

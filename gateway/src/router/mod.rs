@@ -60,8 +60,8 @@ use tokio::time::Instant;
 pub struct RouterSettings {
     /// The only cluster whose executors are called. With `None`, it is the cluster of the first table that arrives.
     pub cluster: Option<ClusterName>,
-    /// The longest that one attempt may take (2 s), and at first no more than a third of the time left. The limit
-    /// doubles with each time-out in a row at the same owner, so that slow methods can finish.
+    /// The time limit of one attempt (2 s). A first attempt also gets no more than a third of the call's remaining
+    /// time. The limit doubles with each time-out in a row at the same owner, so that slow methods can finish.
     pub attempt_timeout: Duration,
     /// The first back-off between attempts (10 ms). It doubles each time.
     pub back_off_first: Duration,
@@ -76,8 +76,8 @@ pub struct RouterSettings {
     pub watch_first: Duration,
     /// The longest back-off before a watch is begun again (5 s).
     pub watch_most: Duration,
-    /// How long the router keeps its table when another manager process sends an older one (5 s). That is longer than a
-    /// replaced leader may believe that it still leads.
+    /// If another manager process sends an older table, the router keeps its own table for this long (5 s). The sender
+    /// may be a replaced leader, which stops believing that it leads within this time.
     pub doubt: Duration,
     /// The most calls under way (4,096); further ones are refused as `OVERLOADED`.
     pub calls_most: usize,
@@ -139,8 +139,8 @@ impl std::fmt::Debug for Router {
 }
 
 impl Router {
-    /// A router that learns from `managers` (whichever of them leads) and calls executors over `dialer`.
-    /// It begins to fetch the table at once, on the tokio runtime it is made on.
+    /// Creates a router that gets its table from the leader among `managers`, and calls executors through `dialer`. It
+    /// begins to fetch the table at once, on the tokio runtime it is made on.
     ///
     /// # Panics
     /// Outside a tokio runtime.

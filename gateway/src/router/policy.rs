@@ -13,8 +13,8 @@ use std::time::Duration;
 /// the owner must not keep a call spinning.
 pub const MAX_HINTS: u32 = 3;
 
-/// An unavailable application is asked again only if at least this much time is left. That attempt then gets a sixth of
-/// this time or more.
+/// An unavailable application is asked again only if at least this much time is left. A pause takes at most half of it,
+/// and an attempt may take a third of the rest. That leaves about 100 ms for the attempt.
 const APP_RETRY_LEAST: Duration = Duration::from_millis(600);
 
 /// A call goes on waiting for a quota only if more than this time is left. An executor ends such a wait 100 ms before
@@ -34,7 +34,7 @@ pub enum Outcome {
     TimedOut,
     /// The table named another owner while the attempt waited: it may have run.
     Moved,
-    /// The table knows no owner that may admit work.
+    /// According to the table, the shard is unassigned or is being handed over.
     NoOwner,
     /// No routing table has arrived yet.
     NoTable,
@@ -104,7 +104,7 @@ pub struct Facts {
     pub keyed: bool,
     /// The executor that was asked, if any.
     pub asked: Option<ExecutorId>,
-    /// Hints followed in a row up to now.
+    /// How many hints the call has followed in a row so far.
     pub hints: u32,
 }
 
@@ -166,8 +166,9 @@ fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
 
 /// Whether `remaining` is too short for another attempt after `outcome`.
 ///
-/// An attempt with too little time to ask an application would time out, and turn a sure refusal into an unknown
-/// outcome. So would an attempt that gets its place in a full tunnel just before the deadline.
+/// A refusal proves that the call has not run, but after a time-out the outcome is unknown. So an attempt that would
+/// probably time out is not made. That applies after two refusals: the application was unavailable, or the tunnel was
+/// full and might admit the attempt only just before the deadline.
 pub(super) fn is_too_late(outcome: &Outcome, remaining: Duration, tunnelled: bool) -> bool {
     let is_tunnel_full = tunnelled && matches!(outcome, Outcome::Refused(Refusal::Overloaded { .. }));
     let is_app_unavailable = matches!(outcome, Outcome::Refused(Refusal::AppUnavailable { .. }));

@@ -7,7 +7,7 @@ use leasehold_model::{AgentId, ExecutorId};
 use leasehold_rpc::invoker::Invoker;
 use std::time::Duration;
 
-/// Something asked of an agent that may safely be asked twice.
+/// A request to an agent. Each kind is safe to send twice.
 #[derive(Debug, Clone)]
 pub enum Request {
     /// Runs a method. The invocation carries an idempotency key.
@@ -45,7 +45,7 @@ impl Request {
     }
 }
 
-/// A random idempotency key. `Uuid::new_v4` would make a system call for each.
+/// A random idempotency key. This avoids `Uuid::new_v4`, which would make a system call for each key.
 pub(crate) fn fresh_key() -> String {
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }

@@ -35,16 +35,17 @@ use tracing::{debug, info, warn};
 /// The least time between two warnings that a manager of another cluster has answered.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// A router that has a table gives up only after the managers have refused its credentials for this long. That outlasts
-/// a failover during which another cluster's manager answers at one of our addresses.
+/// A router that has a table gives up only after the managers have refused its credentials for this long. During a
+/// failover, a manager of another cluster may briefly answer at one of our addresses, and its refusals must not stop
+/// the router.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Where an agent's calls go, by one table.
+/// An agent's shard and its owner, according to one routing table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Located {
     /// The agent's shard.
     pub shard: ShardId,
-    /// The owner that may admit work, and its epoch; `None` while there is none.
+    /// The shard's owner and its epoch. `None` while the shard is unassigned or is being handed over.
     pub owner: Option<(Owner, ShardEpoch)>,
 }
 
@@ -91,7 +92,8 @@ pub(super) struct Tables {
     only_older_since: Mutex<Option<Instant>>,
     /// Set when a refresh fails, and cleared when a leader's table arrives.
     lacks_leader: AtomicBool,
-    /// Whether the table in use came from a manager that need not lead. It changes under the lock of `table`.
+    /// Whether the table in use is stale: a manager supplied it before any leader had answered. This flag changes under
+    /// the lock of `table`.
     stale: AtomicBool,
     /// Notified each time that a watch could not be opened.
     watch_failed: Notify,
@@ -124,7 +126,8 @@ impl Tables {
         routing.as_ref().is_some_and(|(routing, _)| routing.members.tunnels.contains_key(&executor))
     }
 
-    /// The gateway at which retry number `turn` looks for a tunnel that the table has at `named`.
+    /// Chooses the gateway for retry number `turn` of a call through a tunnel. `named` is the gateway that holds the
+    /// tunnel according to the table.
     ///
     /// Without a manager, the table cannot show that a tunnel has moved, so the retries cycle through `named` and all
     /// other gateways. Returns `None` while the table is kept up to date.
@@ -178,7 +181,7 @@ impl Tables {
         }
     }
 
-    /// Judges a table that a leader has sent, and uses it if it is news.
+    /// Compares a table that a leader has sent with the table in use, and switches to it if it is newer.
     ///
     /// An older table from another manager process is used only once nothing else has arrived for the time `doubt`.
     /// So two managers that both answer cannot make the table flap, and the router still follows a restored store soon.
@@ -379,7 +382,7 @@ impl Refresher {
     }
 }
 
-/// How the managers have refused the router's credentials since the last watch that opened.
+/// Since when and how often the managers have refused the router's credentials. A watch that opens resets this.
 struct Refusals {
     since: Instant,
     count: usize,
@@ -441,8 +444,9 @@ impl Watcher {
         }))
     }
 
-    /// Counts a refusal of the router's credentials, and turns to the next manager. The refusal is final once each
-    /// manager has had its turn. A router that has a table also waits for [`REFUSAL_PATIENCE`].
+    /// Counts a refusal of the router's credentials, and turns to the next manager. The refusal becomes final once
+    /// there have been as many refusals as there are managers. If the router has a table, the refusals must also have
+    /// lasted for [`REFUSAL_PATIENCE`].
     fn note_refusal(&self, refusal: Refusal, refusals: &mut Refusals) {
         refusals.count += 1;
         self.tables.managers.pass_over();

@@ -14,7 +14,8 @@ use tokio::sync::{Notify, oneshot};
 
 type Links = BTreeMap<ExecutorId, Arc<Link>>;
 
-/// A registered tunnel. A replaced tunnel stays open while anybody keeps its `Link`, so keep one for a single call.
+/// A registered tunnel. Keep a `Link` only for the duration of one call, because a replaced tunnel stays open as long
+/// as its `Link` exists.
 pub(crate) struct Link {
     pub(crate) tunnel: Tunnel,
     agents: TunnelledAgents,

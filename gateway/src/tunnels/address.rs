@@ -1,7 +1,7 @@
 //! Finds out whether this gateway's `tunnels.address` belongs to another gateway.
 //!
-//! Two members with one address are normal after a crash, until the dead one is reaped. So the gateway dials the
-//! address and sees who answers.
+//! The list of members alone cannot show that. After a crash, it has both the dead gateway and its successor at the
+//! same address, until the leader removes the dead one. So the gateway dials its own address and sees who answers.
 
 use super::Shared;
 use axum::http::Request;
@@ -14,11 +14,12 @@ use tokio::time::{sleep, timeout};
 /// The header in which the tunnel port gives its gateway's id, when it answers a request for an unknown path.
 pub(super) const GATEWAY: &str = "leasehold-gateway";
 const DEADLINE: Duration = Duration::from_secs(3);
-/// The pause between checks. A load balancer leads to another gateway only some of the time.
+/// The pause between checks. The check is repeated because the address may be a load balancer's, which leads to another
+/// gateway only some of the time.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Resolves, with the other gateway's id, when this gateway's address leads to another one that has joined with the
-/// same address and is not leaving.
+/// Resolves when another gateway answers at this gateway's address, and returns its id. The other gateway counts only
+/// if it has joined with the same address and is not leaving.
 pub(super) async fn taken(shared: &Shared, dialer: &Dialer) -> GatewayId {
     let others = || -> Vec<GatewayId> {
         let members = shared.members();

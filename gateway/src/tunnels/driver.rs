@@ -46,11 +46,12 @@ impl Driver {
             let event = tokio::select! {
                 biased;
                 event = &mut call => event,
-                // Wait for a join that is under way: it may begin a membership, which must then be ended too.
+                // Do not stop while a join is under way. If it succeeds, the gateway must leave the cluster again.
                 () = self.shared.reached(Stage::Deregistering), if membership.current.is_some() || call.is_terminated() => break,
                 () = &mut leaving => Event::Leaving,
                 () = sleep_until(due.unwrap_or(origin)), if due.is_some() => Event::Due,
-                // Tables come before notices, so that a notice is judged by the table that admitted its tunnel.
+                // Handle tables before notices. A notice must be checked against a table that is at least as new as the
+                // one that admitted its tunnel.
                 Ok(()) = tables.changed() => self.table_changed(),
                 Some(notice) = notices.recv() => Event::Tunnel(notice),
             };

@@ -1,7 +1,8 @@
 //! Serves the tunnel port, the one behind `tunnels.address`.
 //!
-//! Executors upgrade HTTP/1.1 connections there, to a tunnel or to a connection to a manager. Other gateways send the
-//! gRPC calls and HTTP requests that are meant for a tunnel here.
+//! Executors open HTTP/1.1 connections to this port and upgrade them. An upgraded connection becomes a tunnel, or is
+//! passed through to a manager. Other gateways use the port to relay gRPC calls and HTTP requests to the tunnels that
+//! this gateway holds.
 
 use super::{Shared, Stage, address, session};
 use crate::early_answer;
@@ -37,7 +38,7 @@ const SILENCE: Duration = Duration::from_secs(10);
 /// The most calls under way on one connection.
 const STREAMS: u32 = 4096;
 
-/// Accepts connections. Beyond the limit they wait in the backlog.
+/// Accepts connections. At the limit of open connections, further ones wait in the socket's listen backlog.
 ///
 /// The port closes at [`Stage::Leaving`], so that a load balancer's TCP check fails while the executors move.
 pub(super) async fn accept<T>(shared: Arc<Shared>, incoming: impl Stream<Item = (T, Option<SocketAddr>)>)
@@ -61,7 +62,8 @@ where
     }
 }
 
-/// Serves a connection until it ends or is upgraded. Its errors are the client's to report.
+/// Serves a connection until it ends or is upgraded. Errors are ignored here, because the client sees them too and can
+/// report them.
 async fn serve(shared: Arc<Shared>, io: Accepted, _slot: OwnedSemaphorePermit) {
     let mut server = auto::Builder::new(TokioExecutor::new());
     server

@@ -1,7 +1,8 @@
 //! Decides what a gateway tells the manager, and when. Nothing here does I/O, reads a clock or logs.
 //!
-//! A gateway *joins* the cluster, and then stays a member by regular *beats*. A beat carries *notices*, each of which
-//! says that a tunnel has opened or ended. An executor numbers its tunnels, so a higher number means a newer tunnel.
+//! A gateway *joins* the cluster, and then stays a member by sending regular heartbeats, or *beats*. A beat carries
+//! *notices*, each of which says that a tunnel has opened or ended. An executor numbers its tunnels, so a higher number
+//! means a newer tunnel.
 //!
 //! At most one call is under way. A notice is sent at once, and again with each beat until one is answered.
 
@@ -20,7 +21,8 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) enum Status {
     /// The gateway has never been a member. The value is the error of its last attempt to join.
     Joining(Option<CallError>),
-    /// The gateway has never been a member, and serves by a stale table until a leader lets it join.
+    /// The gateway has never been a member, and has found no leader. Until it can join, it uses the last routing table
+    /// that a manager remembers (a stale table).
     AwaitingLeader,
     /// The gateway's last call was answered.
     Member,
@@ -68,15 +70,16 @@ pub(super) struct Membership {
     leaving: bool,
     /// The notices of the call under way. `None` if no call is under way.
     sent: Option<Vec<Notice>>,
-    /// For each executor, the notice that its newest open tunnel has opened.
+    /// For each executor, the "opened" notice of its newest open tunnel.
     open: BTreeMap<ExecutorId, Notice>,
     /// For each executor, the newest notice that the manager has not acknowledged yet.
     pending: BTreeMap<ExecutorId, Notice>,
     members: Arc<Members>,
 }
 
-/// Whether the table knows a newer tunnel than `number`, or has purged the executor. The table of a manager that is too
-/// old for tunnels has no members at all, and outdates nothing.
+/// Whether the tunnel `number` is outdated: the table has a newer tunnel of the executor, or has no record of the
+/// executor any more. A manager that is too old for tunnels sends no members at all. In that case no tunnel counts as
+/// outdated.
 pub(super) fn is_outdated(members: &Members, executor: ExecutorId, number: TunnelNumber) -> bool {
     members.tunnels.get(&executor).map_or(!members.is_empty(), |record| record.number > number)
 }
@@ -187,8 +190,8 @@ impl Membership {
 
     /// Handles the answer to a beat, which acknowledges the notices that the beat carried.
     fn heeded(&mut self, now: Tick, answer: &BeatAnswer) {
-        // This includes notices about executors that the manager does not know. Those were purged,
-        // so a repeat is useless.
+        // Drop all notices that the beat carried, even those about executors that the manager does not know. Such an
+        // executor has been removed, so sending its notice again would be useless.
         for notice in self.sent.take().unwrap_or_default() {
             if self.pending.get(&notice.executor) == Some(&notice) {
                 self.pending.remove(&notice.executor);

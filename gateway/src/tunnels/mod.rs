@@ -53,7 +53,8 @@ pub struct Settings {
     pub connections: u32,
     /// How long the first join may take: 30 s by default.
     pub join_deadline: Duration,
-    /// How long a stop waits for executors, routers and the manager together: 5 s by default.
+    /// How long a stop may take, not counting the waits for running calls: 5 s by default. Four fifths of it are for
+    /// the executors to move to other gateways. The rest is for deregistering, and for sending the last answers.
     pub stop_deadline: Duration,
     /// How long a stop also waits for running calls: 15 s by default.
     pub grace: Duration,
@@ -88,7 +89,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// A new process at `address`.
+    /// Creates the identity of a new gateway process at `address`, with a random id and random secrets.
     #[must_use]
     pub fn random(address: Address) -> Self {
         let key = LeaseKey(rand::random());
@@ -235,8 +236,9 @@ impl Tunnels {
 
     /// Waits until the gateway has first joined the cluster.
     ///
-    /// It also succeeds if the manager is too old for tunnels; the gateway then only routes. And it succeeds if there
-    /// is no leader but a stale table; the gateway then joins when there is a leader.
+    /// It also succeeds without a join in two cases. If the manager is too old for tunnels, the gateway only routes. If
+    /// no leader answers but a manager has supplied its last routing table, the gateway uses that table and joins
+    /// later.
     ///
     /// # Errors
     /// The last attempt's error, once [`Settings::join_deadline`] has passed.
@@ -249,7 +251,8 @@ impl Tunnels {
         Err(error.unwrap_or_else(|| CallError::Unreachable("no manager has answered".to_owned())))
     }
 
-    /// Resolves, with the reason, if the gateway's address leads `dialer` to another gateway. This one must then stop.
+    /// Resolves with an error message if another gateway answers at this gateway's address. This gateway must then
+    /// stop.
     pub async fn address_taken(&self, dialer: &Dialer) -> String {
         let other = address::taken(&self.shared, dialer).await;
         let address = &self.shared.registry.address;

@@ -18,7 +18,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
-/// How long a request waits for the routing table to show its executor's registration.
+/// How long a request for a tunnel waits until the routing table shows that its executor has registered.
 const TABLE_LAG: Duration = Duration::from_secs(2);
 /// How long a tunnel whose join token was removed still takes calls, while its executor opens another.
 const REPLACE_WITHIN: Duration = Duration::from_secs(5);
@@ -37,8 +37,8 @@ pub(super) async fn open(shared: &Arc<Shared>, request: Request<Body>) -> Result
     }
 
     shared.check_serving()?;
-    // Out of touch with the manager, this gateway cannot announce the tunnel. So it accepts one only if the routing
-    // table points here already.
+    // While this gateway cannot reach the manager, it cannot announce a new tunnel. So it accepts the tunnel only if
+    // the routing table already names this gateway for the executor.
     if *shared.status.borrow() != Status::Member && record.address.as_ref() != Some(&shared.registry.address) {
         return Err(Rejection::NoManager);
     }

@@ -12,10 +12,11 @@ use tokio::time::Instant;
 
 /// How long the application has to confirm, in [`SpeakingTime`]. A client of 0.1.2 never does.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// A longer gap between two claims is a stall.
+/// A gap between two claims adds at most this much to `SpeakingTime`. A longer gap means that the application stalled.
 const LONGEST_GAP: Duration = Duration::from_secs(1);
 
-/// A clock that runs only while the application sends claims, so that a stalled one does not lose its shards here.
+/// A clock that runs only while the application sends claims, which are its heartbeats. So a stalled application does
+/// not miss the deadline for `drop_cache`, and does not lose its shards for that reason.
 ///
 /// It has the total time, and the moment of the last claim.
 #[derive(Clone, Default)]
@@ -41,7 +42,8 @@ pub(super) struct CacheDrop {
 }
 
 impl CacheDrop {
-    /// A request with this `number`. If an `earlier` one is still unconfirmed, it replaces that and keeps its deadline.
+    /// Creates the request with this `number`. If an `earlier` request is still unconfirmed, the new one replaces it
+    /// and inherits its deadline.
     pub fn new(number: u64, shards: &AnyShards, speaking: &SpeakingTime, earlier: Option<Self>) -> Self {
         let deadline = earlier.map_or_else(|| speaking.0.borrow().0 + PATIENCE, |earlier| earlier.deadline);
         Self { number, deadline, leases: (0..shards.shard_count()).filter_map(|shard| shards.lease(shard)).collect() }
@@ -62,8 +64,8 @@ impl CacheDrop {
         async move { drop(speaking.wait_for(|(total, _)| *total >= deadline).await) }
     }
 
-    /// Ends the assignments, because no client keeps a row beyond its assignment. The manager then gives out new
-    /// epochs.
+    /// Forces the cache to be dropped, by ending the assignments. Every client discards a shard's rows when its
+    /// assignment ends. The manager then assigns the shards again, with new epochs.
     pub fn enforce(self) {
         tracing::warn!(
             shards = self.leases.len(),

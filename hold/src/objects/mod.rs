@@ -49,7 +49,7 @@ impl Drop for Thread {
     }
 }
 
-/// The store once it is reached, before the holder has joined.
+/// An open connection to the store, for the time before the holder has joined the cluster.
 pub(crate) struct Connected {
     database: Database,
     thread: Thread,
@@ -103,7 +103,8 @@ impl Objects {
         self.speaking.note_claim();
     }
 
-    /// The number of the latest `drop_cache`. An application that wakes from a stall must hear of it before it serves.
+    /// The number of the latest `drop_cache`. The answers to claims carry it, because an application that wakes from a
+    /// stall must drop its cache before it serves again.
     pub(crate) fn last_drop(&self) -> Option<u64> {
         let number = *self.restores.borrow();
         if number > 0 { Some(number) } else { None }

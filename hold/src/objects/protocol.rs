@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most bytes in one line, without its newline. A state and a result fit, however they are escaped.
+/// The most bytes in one line, without its newline. A state and a result of the largest size fit, even with the most
+/// costly JSON escaping.
 pub(crate) const MAX_LINE: usize = 32 << 20;
 
 /// A line of the application.
@@ -27,18 +28,19 @@ pub(crate) enum Request {
     AlarmDone {
         id: ObjectId,
         epoch: u64,
-        /// Why it has failed. Its text is empty if the client does not say.
+        /// Set if the alarm has failed. Its text is empty if the client gives no reason.
         error: Option<ErrorReport>,
-        /// Whether the callback ran to its end. A client of 0.1.2 does not say.
+        /// Whether the callback ran to its end. `None` from a client of version 0.1.2, which does not report this.
         finished: Option<bool>,
     },
     /// Confirms the `drop_cache` with this number.
     CacheDropped(u64),
-    /// A request for the owner of an object, wherever that is. If a task's attempt asks, this has its number.
+    /// A request for the owner of an object, wherever that is. If the request comes from an attempt of a task, the
+    /// second value is that attempt's number.
     Ask(Ask, Option<u64>),
-    /// Takes back the `Ask` of this line, if it only reads.
+    /// Cancels the `Ask` that had this line number. Only reads can be cancelled.
     Abandon(u64),
-    /// An HTTP request of another process.
+    /// An HTTP request that another process has sent to the application's port, and that the holder must answer.
     Serve {
         proof: String,
         body: String,
@@ -47,7 +49,7 @@ pub(crate) enum Request {
     Ran(u64, Option<Instant>, Result<Arc<str>, Error>),
     /// The state for the `peek` with this number.
     Peeked(u64, Option<Encoded>),
-    /// All turns that have run for long.
+    /// The complete list of the turns that have been running for a long time. It replaces the previous list.
     LongTurns(Vec<LongTurn>),
     /// A task that the application can run.
     Task(TaskDefinition),
@@ -74,7 +76,7 @@ pub(crate) enum Request {
         attempts: Vec<(u64, u64)>,
         runs: Vec<(u64, u64)>,
     },
-    /// From a later version of a client.
+    /// A type of line that this holder does not know, from a newer client. It is ignored.
     Unknown,
 }
 
@@ -225,12 +227,13 @@ struct Fields {
     run_ms: Vec<(u64, u64)>,
 }
 
-/// Tells `null` from a field that is left out.
+/// Distinguishes `null`, which becomes `Some(None)`, from a field that is left out.
 fn present<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Option<i64>>, D::Error> {
     Option::deserialize(value).map(Some)
 }
 
-/// The application has another clock, so it gives a moment by its age.
+/// Reads an instant that is given as "so many microseconds ago". The application cannot send an absolute time, because
+/// it has another clock.
 fn microseconds_ago<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Instant>, D::Error> {
     Ok(Option::deserialize(value)?.and_then(|age| Instant::now().checked_sub(Duration::from_micros(age))))
 }
@@ -346,8 +349,8 @@ impl Fields {
         ErrorReport::new(self.error.as_deref().unwrap_or_default(), &self.causes, self.traceback.as_deref())
     }
 
-    /// The outcome of a run or an attempt, or the error that has kept it from having one. The outer error is a bad
-    /// line.
+    /// The outcome of a run or an attempt, or the error that has kept it from having one. The outer error means that
+    /// the line itself is malformed.
     fn ended(self) -> Result<Result<Arc<str>, Error>, String> {
         Ok(match self.outcome {
             Some(outcome) => Ok(outcome),

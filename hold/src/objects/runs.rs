@@ -1,4 +1,5 @@
-//! Gives runs of methods, attempts of tasks and operations to the application, as lines.
+//! Sends work to the application, as lines of the protocol. The work is a *run* of a method, an *attempt* of a task, an
+//! *operation* (an operator's command) or a *peek* (a read from the application's memory).
 
 use crate::calls::send;
 use crate::protocol::{AttemptLine, Hello, Reply, RunLine};
@@ -7,7 +8,7 @@ use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
 use tokio::sync::mpsc;
 
-/// Which kinds of line the application has said in its `hello` that it takes. A client of 0.1.2 takes none.
+/// The optional features that the application supports, according to its `hello`. A client of 0.1.2 supports none.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Takes {
     runs: bool,
@@ -45,8 +46,8 @@ impl Lines {
 }
 
 impl Runner for Lines {
-    /// Always `true`, so that no call waits. If the application runs no methods, it never will, and `run` refuses at
-    /// once.
+    /// Always `true`, because `false` would make calls wait. Waiting cannot help here: an application that does not
+    /// support methods never will. `run` refuses such calls at once.
     fn takes_runs(&self) -> bool {
         true
     }

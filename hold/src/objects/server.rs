@@ -1,8 +1,8 @@
 //! Serves the application's connection for objects.
 //!
 //! The application sends loads, commits and calls. The holder sends it the alarms, runs and attempts that it must carry
-//! out. When the connection ends, its requests to the database still run to their end. Its alarms and tasks end with
-//! it.
+//! out. If the connection ends, the requests to the database that it has made still complete, but its alarms and tasks
+//! are stopped.
 
 use super::drops::{CacheDrop, SpeakingTime};
 use super::order::Order;
@@ -51,7 +51,8 @@ pub(super) struct Server {
 struct Alarms {
     kinds: HashSet<Arc<str>>,
     schedules: JoinSet<()>,
-    /// The schedules send due alarms through this channel. It needs no bound, because each kind has its `max`.
+    /// The schedules send due alarms through this channel. It needs no bound, because each kind of object limits how
+    /// many of its alarms run at once.
     due_sender: mpsc::UnboundedSender<Due>,
     due: mpsc::UnboundedReceiver<Due>,
     /// The alarms that the application runs, by object and epoch. If the connection ends, they count as having crashed.
@@ -257,8 +258,8 @@ impl Server {
             Request::Unknown => Ok(()),
             Request::AlarmDone { id, epoch, error, finished } => {
                 if let Some(due) = self.alarms.unanswered.remove(&(id, epoch)) {
-                    // If the client does not say, the callback counts as finished unless a hand-over may have cut it
-                    // off.
+                    // An older client does not report whether the callback finished. Assume that it did, unless the
+                    // lease is ending, because a hand-over may then have cut it off.
                     let is_finished = finished.unwrap_or_else(|| due.lease.ending().now_or_never().is_none());
                     tokio::spawn(due.end(if is_finished { Ending::Finished } else { Ending::Unfinished }, error));
                 }
@@ -326,8 +327,9 @@ impl Server {
             // If the reply is lost, the application treats the commit's outcome as unknown.
             let is_sent = send(replies.as_ref(), reply);
             if is_sent && is_committed {
-                // The runs can end without waiting for their `ran` lines. Their answers pass through this connection
-                // after the reply, so the application's cache has the commit before any caller hears of it.
+                // End the runs now, without waiting for their `ran` lines. That is safe, because the answers to their
+                // callers are queued on this connection behind the reply. So the application's cache has the commit
+                // before any caller learns of it.
                 for completed in ending_runs {
                     calls.ran_since(completed.began, completed.run, Ok(completed.outcome));
                 }

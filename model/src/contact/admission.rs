@@ -90,9 +90,14 @@ fn vouches(voucher: &LiveUnit, unit: &LiveUnit, required: Rank) -> bool {
         return true;
     }
 
-    // Newcomers and strangers vouch for each other only against a unit that has always been alone, since that may be
-    // a laptop that started first. Units that members have kept out may not: for them, the lone unit may be the first
-    // unit of production after a restart.
+    // Newcomers and strangers vouch for each other only if the required rank is `Alone`. The serving unit has then
+    // never had contact with another, so it may be a laptop that started first. The two become members and displace it.
+    //
+    // This has a price: a real production unit that has always run alone also yields to two such units, even if they
+    // are laptops.
+    //
+    // A unit that members have kept out before is excluded from this rule. The lone unit that it now sees may be the
+    // first unit of production after a restart.
     let may_displace = |it: &LiveUnit| !it.note.is_worker && !it.note.was_barred_by_members;
     required == Rank::Alone && may_displace(voucher) && may_displace(unit)
 }

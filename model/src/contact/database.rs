@@ -1,8 +1,9 @@
-//! Decides whether this unit alone has lost the database, or every unit has.
+//! Decides whether only this unit has lost the database, or every unit has.
 //!
-//! A unit that alone has lost it must step aside. In an outage no unit may, because none would be left to serve. A
-//! failed query looks the same in both cases. So each greeting says when a serving group last used the database, by the
-//! database's own clock. If that is well after this unit's last reading, the fault is in this unit's link.
+//! If only one unit has lost it, that unit must step aside. In an outage of the database no unit may step aside,
+//! because none would be left to serve. A failed query looks the same in both cases. So each greeting says when a
+//! serving group last used the database, by the database's own clock. If that is well after this unit's last reading,
+//! the fault is in this unit's link.
 
 use super::{BROKEN_AFTER, LIVE_FOR};
 use crate::time::Tick;
@@ -28,8 +29,8 @@ pub(super) struct Database {
     answered_at: Option<Tick>,
     /// When this unit last read the rows, on the database's clock.
     read_ms: i64,
-    /// The session that has read the rows without a failure, and since when. A quick failover may cause no failure, and
-    /// then a new session is the only sign of it.
+    /// The current database session, and since when it has read the rows without a failure. A quick failover may cause
+    /// no failure, and then a new session is the only sign of it.
     session: Option<(i32, Tick)>,
     /// Whether a reading has ever failed, or the session has ever been interrupted.
     was_away: bool,
@@ -83,8 +84,8 @@ impl Database {
 
     /// Records the time of last use from a greeting.
     ///
-    /// A unit that has the database ignores it, and passes on only its own readings. So after a failover, times from
-    /// the former server's clock die out.
+    /// A unit that reaches the database ignores this time, and passes on only its own readings. So after a failover,
+    /// times from the former server's clock stop circulating among the units.
     pub fn hear_of_use(&mut self, now: Tick, used_ms: Option<i64>) {
         if !self.is_current(now) {
             self.used_ms = self.used_ms.max(used_ms);

@@ -20,7 +20,7 @@ struct Score {
     has_open_copy: bool,
     /// How many of its units serve and have been ready.
     ready: usize,
-    /// How many of its units serve. Among groups of one size, this keeps the present one.
+    /// How many of its units serve. Among otherwise equal groups, this favours the group that serves now.
     serving: usize,
     has_leader: bool,
     /// The sorted indexes of its units. Lower ones are older, and win.
@@ -128,7 +128,7 @@ impl Graph<'_> {
 
     /// Grows one group from each candidate, and one from the units that serve now.
     ///
-    /// The last one keeps the present group in the running, so that only a better group replaces it.
+    /// The latter ensures that the present group is among the results, so that only a better group can replace it.
     fn greedy_groups(&self) -> Vec<Vec<usize>> {
         // Units with an application are tried first and workers last. Within each kind, the best linked come first.
         let mut order = self.candidates.to_vec();

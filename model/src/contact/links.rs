@@ -4,8 +4,8 @@
 //! those ports, and keeps a [`Link`] for each. One answer proves a link. Only [`BROKEN_AFTER`] of failures break it,
 //! and only while its unit says that the port is open. So a crashed application is not mistaken for a broken link.
 //!
-//! A unit whose row has expired is still probed for a while. It may only have lost the database, and greetings are
-//! then its one way to learn that the others have not.
+//! A unit whose row has expired is still probed for a while. It may only have lost the database, and the greetings that
+//! come with probes are then its only way to learn that the other units still have it.
 
 use super::note::{Link, LiveUnit, MANAGER, Note, UnitId};
 use super::{BROKEN_AFTER, ROUND};
@@ -38,7 +38,8 @@ pub struct Probe {
 pub enum Outcome {
     /// The manager has answered, or the copy has accepted the connection.
     Reached,
-    /// The connection was made, but no answer came. This keeps a working link working, but proves no other link.
+    /// The connection was made, but no answer came. For a link that works, this counts as a success. For any other link
+    /// it counts as a failure, so an unproven link breaks after `BROKEN_AFTER` of such probes.
     Slow,
     /// Another unit has answered, such as a successor at the same address.
     OtherUnit,
@@ -150,7 +151,8 @@ impl Links {
         }
     }
 
-    /// Forgets the units without a row that a live unit of the same name has replaced, or that are long silent.
+    /// Forgets a unit that has no row any more, if a live unit has taken its name or if it has been silent for
+    /// `FORGOTTEN_AFTER`.
     fn forget_departed(&mut self, now: Tick, units: &[LiveUnit]) {
         self.peers.retain(|_, peer| {
             if peer.is_live {
@@ -176,8 +178,9 @@ impl Links {
             for (number, port) in ports.iter_mut().enumerate() {
                 let Some(address) = note.address(number) else { continue };
                 let is_wanted = if number == MANAGER && note.is_older() {
-                    // An older unit does not say who answers. If it has this unit's address in another network, this
-                    // unit would answer the probe itself, and prove a link that does not exist.
+                    // An older unit's answer does not identify it. So skip an older unit that has the same address as
+                    // this one, as it may in another network. This unit would answer the probe itself, and so prove a
+                    // link that does not exist.
                     *is_live && note.manager != own.manager
                 } else if number == MANAGER {
                     !is_own
@@ -246,7 +249,8 @@ impl Links {
         self.peers.get(&self.own).and_then(|it| it.ports.get(port)).is_some_and(|it| it.last == Some(Outcome::Failed))
     }
 
-    /// If there are at least two other members, not counting workers, and all are lost: the address of one of them.
+    /// Checks whether this unit has lost all other members, and if so returns the address of one, for a message.
+    /// Workers do not count. Returns `None` if there are fewer than two other members.
     pub fn example_if_all_lost(&self, now: Tick) -> Option<&Address> {
         let is_member = |peer: &&Peer| peer.is_live && peer.note.had_contact && !peer.note.is_worker;
         let members = || self.others().map(|(_, peer)| peer).filter(is_member);
@@ -265,7 +269,8 @@ impl Links {
     /// Adds what probes and greetings have shown to this unit's `note`.
     pub fn describe(&self, now: Tick, note: &mut Note) {
         for (id, peer) in self.others() {
-            // A unit without a row cannot report its own problem, so those that it has greeted lately do that for it.
+            // A unit without a row cannot report its own problem, so the units that it has recently greeted report the
+            // problem in their rows.
             if !peer.is_live {
                 if now.since(peer.heard_at) < BROKEN_AFTER {
                     note.problems.extend(peer.problem.clone());

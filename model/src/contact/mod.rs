@@ -67,8 +67,9 @@ const BROKEN_AFTER: Duration = Duration::from_secs(15);
 /// How long a finding must last before a unit acts on it. This is longer than [`LIVE_FOR`], so the row of a unit that
 /// has vanished expires before it can make another unit step aside.
 const CONFIRMED_AFTER: Duration = Duration::from_secs(6);
-/// How long another manager must be easier to reach before the leader yields. This is short, because a leader that is
-/// cut off must yield before the leases of the other units lapse and it takes their shards.
+/// The leader yields once another manager has been easier to reach for this long. The time is short, because a leader
+/// that is cut off gets no renewals from the other units. It must yield before their leases lapse. Otherwise it would
+/// take their shards away.
 const YIELDS_AFTER: Duration = Duration::from_secs(3);
 /// How long a stranger that has begun to serve remains a stranger. Until then it yields to any new unit that has no
 /// contact with it, because that may be production coming back.
@@ -105,7 +106,7 @@ pub struct Parts {
     pub leads: bool,
     /// Whether its application is ready.
     pub is_ready: bool,
-    /// For each copy, whether it runs and has listened.
+    /// For each copy, whether it is running and has opened its port.
     pub listening: Vec<bool>,
 }
 
@@ -123,7 +124,8 @@ pub struct Contact {
     unit: Service,
     /// Whether each of its copies serves.
     copies: Vec<Service>,
-    /// False while this unit lacks the witnesses, and leaves the election to a unit that reaches them.
+    /// Whether this unit's manager may be a candidate in the election. It may not while it has lost most of the
+    /// witnesses and another serving manager still reaches them.
     may_stand: bool,
     /// Since when another manager would be a better leader, and why.
     outvoted: Option<(Tick, String)>,
@@ -292,8 +294,8 @@ impl Contact {
         }
     }
 
-    /// Records that the database has not answered. The unit keeps its state until it hears that others have the
-    /// database.
+    /// Records that the database has not answered. The unit keeps its state until a greeting shows that other units
+    /// still reach the database.
     pub fn failed(&mut self, now: Tick) {
         self.database.failed(now, false);
     }
@@ -384,7 +386,8 @@ impl Contact {
         )
     }
 
-    /// Why this unit is aside. That is no problem for a worker, which can do its work even if no unit reaches it.
+    /// Why this unit is aside, or `None` if it is not. A worker always gets `None`, because it can do its work even if
+    /// no unit reaches it.
     fn unit_problem(&self) -> Option<String> {
         if self.own.is_worker {
             return None;

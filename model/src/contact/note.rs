@@ -47,7 +47,8 @@ pub struct Note {
     pub leads: bool,
     /// Whether the unit has ever been ready.
     pub was_ready: bool,
-    /// The older units whose manager has answered this unit's last probe. An older unit lists units of any version.
+    /// The older units whose manager has answered this unit's last probe. In the note of an older unit, this lists the
+    /// answering units of every version.
     pub reaches: BTreeSet<UnitId>,
     /// The units whose manager has not answered this unit's last probe.
     pub misses: BTreeSet<UnitId>,
@@ -55,7 +56,8 @@ pub struct Note {
     pub has_contact: bool,
     /// Whether the unit is a member: it was admitted by contact with another unit.
     pub had_contact: bool,
-    /// Whether the unit was kept out, and has not become a member since. This also ends after ten minutes of serving.
+    /// Whether the unit was kept out, and has not become a member since. The flag is also cleared once the unit has
+    /// served for ten minutes.
     pub is_stranger: bool,
     /// Its address and first port, for messages. `None` for an older unit.
     pub name: Option<Address>,
@@ -67,7 +69,8 @@ pub struct Note {
     pub ignores_links: bool,
     /// Whether the unit serves at present: it is neither starting nor aside.
     pub serves: bool,
-    /// Whether the unit has lost more than half of the witnesses. As the leader, it could not remove a silent executor.
+    /// Whether more than half of the witnesses are unreachable from the unit. As the leader, it could not remove a
+    /// silent executor.
     pub lacks_witnesses: bool,
     /// The ports of its copies of the application.
     pub copies: Vec<CopyPort>,
@@ -148,7 +151,8 @@ pub struct Greeting {
     pub from: UnitId,
     /// Whom it is meant for. Another unit may be at that address.
     pub to: UnitId,
-    /// How many open copies the sender's row has. A receiver that has read another number reads the rows again.
+    /// How many open copies the sender's row has. If the receiver last read a different number there, its rows are out
+    /// of date, and it reads them again.
     pub open_copies: u32,
     /// When a serving group last used the database, on the database's clock, as far as the sender knows.
     pub database_used_ms: Option<i64>,

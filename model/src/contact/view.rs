@@ -91,7 +91,8 @@ impl<'a> View<'a> {
             Link::Works => false,
             Link::Broken => true,
             Link::Unproven => {
-                // No proof can come for a link that is not probed: a closed port is not, and workers probe no copies.
+                // Require proof only for a link that is probed. Closed ports are not probed, and workers do not probe
+                // the copies of other units.
                 let is_probed = to.note.is_open(*port) && (*port == MANAGER || !from.note.is_worker);
                 needs_proof && is_probed
             }
@@ -115,8 +116,8 @@ impl<'a> View<'a> {
         self.group.is_some()
     }
 
-    /// Whether the units of the group that serve already have both a manager and an open copy. If so, requests are
-    /// served while another unit waits to return.
+    /// Whether the group has a manager and an open copy among those of its units that are serving now. If so, requests
+    /// are served while another unit waits to return.
     pub fn is_served(&self) -> bool {
         let serving = || self.notes_of_group().filter(|it| it.serves);
         serving().any(|it| it.manager.is_some()) && serving().any(|it| it.open_copies() > 0)
@@ -154,7 +155,8 @@ impl<'a> View<'a> {
     }
 
     /// Whether the copy at `port` of the unit at `index` should serve. It should unless the group has a broken link to
-    /// it. A new copy also waits until its port is open, and every serving unit but the workers has probed it.
+    /// it. A new copy must also wait until its port is open and all other serving units, except workers, have proven
+    /// their links to it.
     pub fn copy_finding(&self, index: usize, port: usize, is_new: bool) -> Finding {
         let to = &self.units[index];
         let Some(group) = &self.group else { return Finding::In };
@@ -174,8 +176,8 @@ impl<'a> View<'a> {
         if is_proven || !is_new { Finding::In } else { Finding::Undecided }
     }
 
-    /// Whether the manager of the unit with `note` may be a candidate. One that has lost the witnesses may not, as long
-    /// as a serving manager of the group reaches them.
+    /// Whether the manager of the unit with `note` may be a candidate. It may not if it has lost most of the witnesses
+    /// while a serving manager of the group still reaches them.
     pub fn may_stand(&self, note: &Note) -> bool {
         let is_better = |it: &Note| it.serves && it.manager.is_some() && !it.lacks_witnesses;
         !note.lacks_witnesses || note.is_exempt() || !self.notes_of_group().any(is_better)

@@ -4,8 +4,8 @@ use crate::ids::Address;
 use crate::time::{Tick, Ttl};
 use std::fmt;
 
-/// Identifies one candidacy in the store. On etcd it is the id of the lease, and on PostgreSQL the start of the row
-/// token.
+/// Identifies one candidacy in the store. On etcd it is the id of the lease, and on PostgreSQL it is the first part of
+/// the token in the leader's row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CandidacyId(pub i64);
 
@@ -15,18 +15,19 @@ impl fmt::Display for CandidacyId {
     }
 }
 
-/// Who is first in the queue.
+/// The candidacy that is first in the queue, and therefore leads.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Leading {
-    /// Whose place it is.
+    /// The id of that candidacy.
     pub candidacy: CandidacyId,
-    /// When the place was taken, by the store's own counter. Every write of the leadership is conditional on it.
+    /// On etcd, the revision at which the place was taken. Every write of the leadership is conditional on it. On
+    /// PostgreSQL it is always 0, because `candidacy` alone identifies the leadership there.
     pub since: i64,
     /// Where it is reached over gRPC.
     pub address: Address,
 }
 
-/// The answer to a call under a lease.
+/// The answer to a call to the store that needs the candidacy's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kept<T> {
     /// The lease is there.
@@ -35,10 +36,10 @@ pub enum Kept<T> {
     Gone,
 }
 
-/// What happened. `Err` means that a call failed or was not answered: nothing is known.
+/// An input of the election. `Err` means that a call failed or was not answered, so its outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Event {
-    /// The time that was armed has come.
+    /// The timer that `Effect::Arm` has set has fired.
     Timer,
     /// [`Effect::Join`] was answered: the new lease, and the ttl that was granted.
     Joined(Result<(CandidacyId, Ttl), String>),
@@ -46,7 +47,7 @@ pub enum Event {
     Enlisted(CandidacyId, Result<Kept<()>, String>),
     /// [`Effect::KeepAlive`] was answered, with the ttl that was granted.
     KeptAlive(CandidacyId, Result<Kept<Ttl>, String>),
-    /// [`Effect::Observe`] was answered by a read that saw every write before it.
+    /// [`Effect::Observe`] was answered. The read must be linearizable: it has seen every earlier write.
     Observed(Result<Option<Leading>, String>),
     /// [`Effect::AskLeader`] was answered.
     LeaderAnswered(CandidacyId),
@@ -54,7 +55,8 @@ pub enum Event {
     Ended(CandidacyId, String),
     /// The leader asks that a standby take its place.
     Yield(CandidacyId),
-    /// Whether this process may stand from now on. If not, it gives up its place or its leadership, and only observes.
+    /// Whether this process may be a candidate from now on. If not, it gives up its place or its leadership, and only
+    /// observes.
     MayStand(bool),
     /// [`Effect::Leave`] was answered.
     Left(CandidacyId, Result<(), String>),
@@ -62,34 +64,35 @@ pub enum Event {
     Stop,
 }
 
-/// What should happen.
+/// An action that the election asks its caller to carry out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Open a lease.
     Join(Ttl),
-    /// Take a place in the queue under this lease, unless it has one.
+    /// Take a place in the queue under this candidacy's lease, unless the candidacy has a place already.
     Enlist(CandidacyId),
     /// Keep the lease alive, with one call that has a timeout.
     KeepAlive(CandidacyId),
     /// Report who is first in the queue, as soon as that differs from this value.
     Observe(Option<Leading>),
-    /// Lead, until this instant at the latest. Answered by [`Event::Ended`], once, whatever happens.
+    /// Start to lead, until this instant unless `Extend` moves it. The caller must send exactly one [`Event::Ended`]
+    /// when the leadership has ended, no matter how.
     Lead(Leading, Tick),
-    /// Ask the leader's actor whether it works.
+    /// Check that the leader's actor still responds. Its reply is `Event::LeaderAnswered`.
     AskLeader(CandidacyId),
     /// The leadership lasts until this instant.
     Extend(Tick),
-    /// From now on nothing of the leadership may answer or push.
+    /// Stop leading. From now on, the leadership's actors must not answer requests or push shard sets.
     TakeDown(End),
     /// End the lease and the place in the queue.
     Leave(CandidacyId),
     /// Send callers to this leader. `None` if no other process is known to lead.
     Follow(Option<Address>),
-    /// Wake up then. Replaces what was armed before.
+    /// Send `Event::Timer` at this instant. This replaces any earlier timer.
     Arm(Tick),
     /// Log this.
     Note(Note),
-    /// Everything is given up.
+    /// The election has stopped after `Event::Stop`, so the process may exit.
     Exit,
 }
 
@@ -115,7 +118,7 @@ pub enum Call {
     KeepAlive,
     /// See who is first.
     Observe,
-    /// Give everything up.
+    /// End the lease and the place in the queue.
     Leave,
 }
 

@@ -1,10 +1,12 @@
-//! Elects the leader: one manager process stands for leadership, leads, and stands again.
+//! Elects the leader: each manager process becomes a candidate, leads if it wins, and afterwards becomes a candidate
+//! again.
 //!
 //! The store keeps a queue of *candidacies*, each under a lease of its own, and the first in the queue leads. A process
 //! *joins* (opens a lease), *enlists* (takes a place in the queue), keeps the lease alive, and *observes* who is first.
 //!
-//! A leader measures its lease on its own clock. It counts the ttl that the store granted, less an allowance for clock
-//! drift, from before the keepalive was sent. So a leadership ends in this process before it ends in the store.
+//! A leader measures its lease on its own clock. It takes the ttl that the store granted, and subtracts an allowance
+//! for clock drift. It counts this time from the moment before it sent the keepalive. So a leadership ends in this
+//! process before it ends in the store.
 //!
 //! ```text
 //!            joined              observed: first in the queue              ended here
@@ -14,7 +16,7 @@
 //! ```
 //!
 //! A leadership is lost when its lease or its key is gone from the store, or when no keepalive has been acknowledged
-//! for a whole lease. A call that fails is only repeated.
+//! for a whole lease. A single failed call does not end it: the call is simply repeated.
 //!
 //! Keepalives must not keep a stuck leader in office. So with each keepalive, the leader's actor is asked whether it
 //! works. If it has not answered for [`Settings::patience`], the leadership is given up.
@@ -37,7 +39,7 @@ pub struct Settings {
     pub ttl: Ttl,
     /// How much the rates of two clocks may differ.
     pub allowance: Allowance,
-    /// For how long a leader may answer nothing before it is given up.
+    /// How long the leader's actor may fail to respond before this process gives up the leadership.
     pub patience: Duration,
 }
 
@@ -93,7 +95,7 @@ struct Membership {
     /// The length that the store granted last.
     ttl: Ttl,
     keepalive: Repeat,
-    /// The instant before the last keepalive was sent. Its answer is counted from then.
+    /// The instant before the last keepalive was sent. The ttl in the answer counts from this instant.
     noted: Tick,
     enlist: Repeat,
     role: Role,
@@ -119,7 +121,8 @@ pub struct Election {
     stage: Stage,
     stopping: bool,
     may_stand: bool,
-    /// Calls that failed, and candidacies that were lost, since something was last acknowledged.
+    /// How many calls have failed and candidacies have ended since the last acknowledged keepalive. The pause before a
+    /// retry grows with it.
     failures: u32,
     observe: Repeat,
     observe_failures: u32,
@@ -137,8 +140,8 @@ pub struct Election {
 }
 
 impl Election {
-    /// Stands for leadership from `now` on. The first effects come with the first step, for which an [`Event::Timer`]
-    /// will do.
+    /// Creates the state machine of a process that wants to be a candidate from `now` on. Nothing happens before the
+    /// first call of `step`, so start it with an [`Event::Timer`].
     #[must_use]
     pub const fn new(settings: Settings, now: Tick) -> Self {
         Self {
@@ -366,8 +369,9 @@ impl Election {
 
     /// The leader to pass to [`Effect::Observe`], which answers once somebody else is first.
     ///
-    /// After a failed observation, a standby passes `None`, because it must learn even that the same leader still
-    /// leads. A leader keeps waiting for the loss of its own place.
+    /// After a failed observation, a standby passes `None`. It then gets an answer even if the leader is unchanged,
+    /// which confirms that leader before it is forgotten. A leader still passes its own candidacy, because it only
+    /// needs to learn when it has lost its place.
     fn known_leader(&self) -> Option<&Leading> {
         if self.blind_since.is_some() && self.leads_until().is_none() {
             return None;
@@ -501,8 +505,8 @@ impl Election {
                 out.push(Effect::Join(self.settings.ttl));
             }
             Stage::In(member) => {
-                // Keepalives go on while a leader that was asked to end takes down, because its last write needs the
-                // lease.
+                // Keepalives continue during an orderly end of the leadership (`End::Asked`), because its last write
+                // needs the lease.
                 if member.keepalive.take(now) {
                     member.noted = now;
                     out.push(Effect::KeepAlive(member.id));
@@ -524,7 +528,8 @@ impl Election {
         }
     }
 
-    /// Tells the shell where to send callers, if that has changed. They are never sent to this process's own candidacy.
+    /// Emits `Effect::Follow` if the leader to which callers should be redirected has changed. Callers are never
+    /// redirected to this process itself.
     fn follow(&mut self, out: &mut Vec<Effect>) {
         let own = |leading: &Leading| self.own == Some(leading.candidacy);
         let elsewhere = self.leader.as_ref().filter(|leading| !own(leading)).map(|leading| &leading.address);

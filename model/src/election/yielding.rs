@@ -7,9 +7,9 @@ use crate::backoff;
 use crate::time::Tick;
 use std::time::Duration;
 
-/// The first pause, in leases of the leader.
+/// The first pause, as a multiple of the leader's lease.
 const FIRST_PAUSE_LEASES: u32 = 3;
-/// The longest pause. After as long without yielding, the pauses start again at the first.
+/// The longest pause. If the process does not yield for this long after a pause has ended, the doubling starts over.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30 * 60);
 
 /// How long this process stays out.

@@ -1,8 +1,11 @@
 //! Decides whether a shard is to blame for its refusals, or the hosts and their storage are.
 //!
 //! A shard is *bad* once two hosts that serve other shards have refused it, and one of the refusing hosts has loaded
-//! another shard since the first refusal. That load shows that storage works. The refusals may have filled every
-//! window, so that no such load happens. Then one move, the *trial*, is allowed despite the windows.
+//! another shard since the first refusal. That load shows that storage works.
+//!
+//! Such a load may never happen by itself. Each host has a *window*, which limits how many shards may be out of service
+//! on their way to it, and refused shards count against that limit. If they fill every window, no shard moves. So one
+//! move, the *trial*, is then allowed despite the windows.
 
 use crate::ids::{ExecutorName, ShardId};
 use crate::time::Tick;
@@ -35,7 +38,7 @@ pub(super) struct Blame {
     cases: OrdMap<ShardId, Case>,
     /// The cases with at least two refusers, oldest first.
     undecided: OrdSet<(Tick, ShardId)>,
-    /// What each name has refused since its last load.
+    /// For each host, by name, the shards that it has refused since it last loaded a shard.
     since_load: OrdMap<ExecutorName, BTreeSet<ShardId>>,
     pub bad: OrdSet<ShardId>,
     trial: Trial,

@@ -1,4 +1,7 @@
-/** Carries out calls of methods as a real holder would: each takes effect once, through moves and unknown commits. */
+/**
+ * Carries out calls of methods as a real holder would. Each call takes effect only once, even if its shard moves or the
+ * outcome of its commit is unknown.
+ */
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { HeldShard } from "../core/interface.js";
@@ -9,13 +12,16 @@ import { idOf } from "./database.js";
 import { isPassing, type Job, type Running } from "./runner.js";
 import type { Setup } from "./setup.js";
 
-/** How often a call checks whether its shard has come, or an earlier call with its idempotency key has ended. */
+/**
+ * How often a blocked call checks whether it can run. It may be waiting for its shard to be assigned, or for an earlier
+ * call with the same idempotency key to end.
+ */
 export const TRY_AGAIN_MS = 5;
-/** After these codes, the call of an attempt is repeated, with a pause in real time. */
+/** If a call that a task makes fails with one of these codes, it is repeated after a pause in real time. */
 const OUTAGES = ["OUTCOME_UNKNOWN", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE"];
 const OUTAGE_PAUSE_MS = 50;
 
-/** An attempt of a task, as its calls see it. */
+/** One attempt to run a task. This has only the fields that the attempt's method calls need. */
 export interface CallingAttempt {
   hasEnded: boolean;
   /** The attempt's calls that have no answer yet, each with its latest run. */
@@ -77,7 +83,7 @@ export class Calls {
   }
 
   /**
-   * Carries out a call of an attempt, which commits only while that attempt is the current one.
+   * Carries out a method call that a task's attempt has made. The call can commit only until that attempt ends.
    *
    * The call has no deadline. So it waits for its shard without a timer, which would keep the test's process alive.
    */
@@ -107,13 +113,16 @@ export class Calls {
     return answer ?? ATTEMPT_ENDED;
   }
 
-  /** Wakes the calls of attempts, because a shard may have come or an attempt may have ended. */
+  /** Wakes the waiting calls of tasks, because a shard may have been assigned or an attempt may have ended. */
   wake(): void {
     this.#nextChange.resolve();
     this.#nextChange = new Deferred();
   }
 
-  /** Returns the refusal, if the outcome under `id` is for other arguments and must not be given. */
+  /**
+   * Checks whether the idempotency key `id` was used before with other arguments. If so, this returns a refusal under
+   * `strictIdempotency`. Without that option it only warns, once for each method.
+   */
   #checkReuse({ kind, key, method, args }: Call, id: string): Verdict | undefined {
     const { database, logger, strictIdempotency } = this.#setup;
     if (canonical(JSON.parse(database.argumentsOf(id) ?? args)) === canonical(JSON.parse(args))) return undefined;

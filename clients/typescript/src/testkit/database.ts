@@ -13,14 +13,17 @@ export interface Name {
   readonly key: string;
 }
 
-/** When something that has failed is tried again. */
+/** The next retry of a failed alarm, message or task: its time, and the pause that precedes it. */
 export interface Retry {
   readonly at: number;
   readonly pauseMs: number;
 }
 
 export interface Row extends Name {
-  /** Tells an object from an earlier one under its key. */
+  /**
+   * A number that is new each time an object is created. It distinguishes this object from a deleted one with the same
+   * key.
+   */
   readonly life: number;
   readonly entries: TestEntries;
   readonly outputs: TestOutputs;

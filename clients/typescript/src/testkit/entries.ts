@@ -6,7 +6,7 @@ export const MAX_PAGE_ENTRIES = 1000;
 const MAX_PAGE_BYTES = 4 * 1024 * 1024;
 
 export class TestEntries {
-  /** The last number of each log. */
+  /** For each log, the number of the last entry that was appended. */
   readonly logs = new Map<string, number>();
   readonly #collections = new Map<string, Map<Position, string>>();
 

@@ -1,5 +1,6 @@
 /**
- * The testkit's fake holder for objects. It answers the executor's lines from a database in memory.
+ * The testkit's fake holder for objects. It answers the executor's requests (the "lines" of the holder's protocol) from
+ * a database in memory.
  *
  * Its clock stands still until the test moves it. Messages, tasks and alarms run when they are due on that clock.
  */
@@ -21,7 +22,7 @@ import { Runner } from "./runner.js";
 import type { HolderOptions } from "./setup.js";
 import { Tasks } from "./tasks.js";
 
-/** What a step of the test waits for, beside messages and timers. */
+/** Whether a step of the test waits for alarms and tasks, and for how long. It always waits for messages and timers. */
 interface Patience {
   readonly alarms: boolean;
   readonly tasks: boolean;
@@ -30,7 +31,10 @@ interface Patience {
 
 export class TestHolder {
   readonly database = new TestDatabase();
-  /** For each of the next commits that must end as unknown, whether it is stored all the same. */
+  /**
+   * The failures that the test has queued. Each entry makes one commit end with `OUTCOME_UNKNOWN`. If the entry is
+   * `true`, that commit is stored anyway.
+   */
   readonly failures: boolean[] = [];
   readonly tasks: Tasks;
   readonly #objects: ObjectsLayer;
@@ -40,7 +44,7 @@ export class TestHolder {
   readonly #outbox: Outbox;
   readonly #alarms: Alarms;
   readonly #exactTime: boolean;
-  /** The reads that wait for a change, by their line. */
+  /** The reads that wait for a change, by the number of their request. */
   readonly #longPolls = new Map<number, Reading>();
   readonly #changed = new Changes();
   #isWaking = false;
@@ -71,7 +75,8 @@ export class TestHolder {
   }
 
   /**
-   * Notes that a row or a shard has changed, or work has ended. Soon after, it starts due work and answers long polls.
+   * Call this when a row or a shard has changed, or when work has ended. In the next iteration of the event loop, the
+   * holder starts the work that is due and answers long polls.
    */
   wake(): void {
     this.#changed.notify();
@@ -198,7 +203,7 @@ export class TestHolder {
         void this.#answerCall(this.#calls.call(line), to);
         break;
       case "serve":
-        // The pretend cluster has no other process, and no secret that one could prove.
+        // Refuse calls from other processes. The fake cluster has none, and no secret to authenticate them with.
         this.#objects.receive({ type: "served", to, status: 403, body: "" });
         break;
       default:
@@ -217,7 +222,8 @@ export class TestHolder {
   async #read(line: Reading, to: number): Promise<void> {
     const deadline = performance.now() + line.timeout_ms;
     this.#longPolls.set(to, line);
-    // A long poll whose shard is missing is left to `wake`. A timer would keep the test's process alive.
+    // If the shard of a long poll is not assigned, `wake` answers the poll once it is. Waiting here with a timer would
+    // keep the test's process alive.
     if (!this.#heldFor(line.key) && ("seen" in line || "wait" in line)) return;
     while (this.#longPolls.has(to) && !this.#objects.store.closed) {
       if (this.#heldFor(line.key)) return this.#answerReading(line, to);

@@ -1,5 +1,6 @@
 /**
- * The testkit's messages and timers. Each runs when it is due, and the shards of its sender and receiver are served.
+ * The testkit's messages and timers. Each runs once it is due and the shards of both its sender and its receiver are
+ * served.
  *
  * The messages of one "pair", a sender and a receiver, run in order.
  */
@@ -15,7 +16,7 @@ import { Timetable } from "./timetable.js";
 const MAX_BACKLOG = 1000;
 const MAX_SPARE_BACKLOG = 10_000;
 const MAX_FOR_ONE_RECEIVER = 128;
-/** The pause before a message is tried again at a receiver that is overloaded. That does not count as a failure. */
+/** The pause before a message is sent again to an overloaded receiver. Overload does not count as a failure. */
 const BUSY_PAUSE_MS = 1000;
 
 interface Message {
@@ -43,7 +44,7 @@ export class Outbox {
     return this.#running.size > 0;
   }
 
-  /** The receiver to which `commit` would send too much, if there is one. */
+  /** Returns the first message of `commit` that would exceed the limit on the backlog of its pair, if there is one. */
   overflowOf(commit: Commit): Send | undefined {
     const counts = new Map<string, number>();
     return commit.sends?.find((send) => {

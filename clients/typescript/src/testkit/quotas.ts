@@ -1,9 +1,9 @@
-/** The quotas of the testkit's pretend cluster. One executor gets all of each. */
+/** The quotas of the testkit's pretend cluster. The cluster has a single executor, which may use each quota in full. */
 
 import type { Clock } from "../core/clock.js";
 import type { Failure, Outgoing, Reply } from "../core/wire.js";
 
-/** Slots, a budget or a rate. */
+/** A quota for a test: a limit on concurrency, a fixed budget, or a rate. */
 export type TestQuota = (
   | {
       /** How many slots may be reserved at a time. */
@@ -16,7 +16,7 @@ export type TestQuota = (
   | {
       /** How many units are added each second. */
       perSecond: number;
-      /** How many units can be saved up. The rate starts with all of them. */
+      /** How many units can be saved up. That many are available at the start. */
       burst: number;
     }
 ) & {
@@ -75,7 +75,10 @@ export class TestQuotas {
     this.#serve();
   }
 
-  /** Answers the waiting reservations in their order. One that must wait holds up the later ones for its quota. */
+  /**
+   * Answers the waiting reservations in their order. A reservation that must go on waiting blocks the later
+   * reservations of the same quota.
+   */
   #serve(): void {
     const blocked = new Set<string>();
     for (const [id, { request, until }] of this.#waiting) {
@@ -92,7 +95,7 @@ export class TestQuotas {
     if (this.#waiting.size > 0) this.#timer = setTimeout(() => this.#serve(), RETRY_MS);
   }
 
-  /** Whether a budget has too little, even if all open reservations come back. */
+  /** Whether the quota is a budget that could not grant `amount` even if all open reservations were returned unused. */
   #isSpent(account: Account, amount: number): boolean {
     const open = [...this.#granted.values()].filter((it) => it.account === account);
     const spent = open.reduce((taken, it) => taken - it.amount, account.taken);

@@ -1,4 +1,7 @@
-/** Answers reads and followers from the testkit's database, as an object's owner would. */
+/**
+ * Answers reads from the testkit's database, as an object's owner would. A "follower" is a reader that keeps asking for
+ * the new entries of a log.
+ */
 
 import type { Failure } from "../core/wire.js";
 import type { Answer, FollowLog, Reading } from "../objects/wire.js";
@@ -17,8 +20,11 @@ export function answerReading(line: Reading, database: TestDatabase, to: number)
 }
 
 /**
- * Answers a follower of a log. A cursor is `NUMBER-LIFE`, like the beginning of a real holder's cursor. The life 0 fits
- * any object: the follower has only a number, or the object was not stored yet.
+ * Answers a follower of a log.
+ *
+ * A cursor is `NUMBER-LIFE`, like the beginning of a real holder's cursor. `NUMBER` is that of the last entry read.
+ * `LIFE` distinguishes the object from a deleted one with the same key. A life of 0 matches any object. It is used if
+ * the follower knows only an entry's number, or if the object had not been stored yet.
  */
 function answerFollower(line: FollowLog, row: Row | undefined, to: number): Answer | Failure | undefined {
   const { log, cursor } = line;

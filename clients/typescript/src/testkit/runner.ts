@@ -1,11 +1,14 @@
-/** Sends `run` lines to the executor under test, and knows what a commit must do for each. */
+/**
+ * Asks the executor under test to run methods, by sending it `run` lines. It remembers the job behind each open run, so
+ * that the run's commit can complete that job.
+ */
 
 import type { HeldShard } from "../core/interface.js";
 import { Deferred } from "../core/waiting.js";
 import type { Endpoint } from "../objects/channel.js";
 import type { RunLine, Verdict, WireError } from "../objects/wire.js";
 
-/** After these codes nothing was stored, and a call or a message is simply tried again. */
+/** The codes of transient errors. Nothing was stored, so the call or the message is simply tried again. */
 const PASSING = ["NOT_MINE", "TURN_CANCELLED", "VERSION_CONFLICT"];
 
 /** A call or a message for the executor to run. */

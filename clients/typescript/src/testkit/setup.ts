@@ -25,7 +25,10 @@ export interface Setup extends HolderOptions {
   readonly fail: (why: string) => void;
 }
 
-/** Names the shard of `key` as an obstacle for a timetable, unless the shard admits calls. */
+/**
+ * Returns `undefined` if the shard of `key` admits calls. Otherwise returns a name for the shard, under which a
+ * `Timetable` queues the work that waits for it.
+ */
 export function missingShard({ heldFor, shardOf }: Setup, key: string): string | undefined {
   return heldFor(key)?.admits ? undefined : `shard ${shardOf(key)}`;
 }

@@ -15,7 +15,10 @@ import { missingShard, type Setup } from "./setup.js";
 import { Timetable } from "./timetable.js";
 
 const MAX_ATTEMPTS = 16_384;
-/** How long a function that ignores its signal keeps its slot, in real time. */
+/**
+ * Each attempt takes a "slot", which counts towards its task's concurrency limit. If the function ignores its abort
+ * signal, the slot is freed anyway after this long, in real time.
+ */
 const SIGNALLED_SLOT_MS = 10_000;
 
 interface StoredTask {
@@ -113,7 +116,10 @@ export class Tasks {
     return [...this.#signalled.keys()].some(({ task }) => this.#timetable.waitsFor(task.definitionKey));
   }
 
-  /** Describes a task whose function can end without a further step of the test. */
+  /**
+   * Describes one running task that the test can wait for, if there is any. A task whose call waits for an unassigned
+   * shard is skipped, because it cannot end until the test assigns that shard.
+   */
   running(): string | undefined {
     for (const [task, attempt] of this.#current) if (!this.#waitsForOwner(attempt)) return describe(task);
     return undefined;
