@@ -24,7 +24,8 @@ pub struct SecuritySettings {
     pub admin_token_file: Option<PathBuf>,
     /// `route.token_file`: the tokens of a gateway's callers.
     pub caller_token_file: Option<PathBuf>,
-    /// `security.transition`: peers without TLS or tokens are still accepted.
+    /// `security.transition`: whether peers without TLS or tokens are still accepted, while security is being switched
+    /// on.
     pub transition: bool,
 }
 

@@ -17,7 +17,7 @@ pub const NOBODY_TAKES: &str = "no executor takes shards, all are draining: each
 /// How much of the status is asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
-    /// Shards, executors and their troubles. It needs no store.
+    /// Shards, executors and their troubles. The leader can answer this without asking the store.
     Brief,
     /// Also the summary, gateways, managers and the store's members.
     Full,
@@ -34,7 +34,7 @@ pub struct ExecutorStatus {
     pub address: Address,
     /// Failure domain, if any.
     pub zone: Option<String>,
-    /// Its share relative to others.
+    /// How large a share of the shards it should get, relative to other executors.
     pub weight: Weight,
     /// Shards owned.
     pub owned: u32,
@@ -42,9 +42,10 @@ pub struct ExecutorStatus {
     pub releasing: u32,
     /// How many of its shards it does not serve yet.
     pub loading: u32,
-    /// How many shards of others it is preparing.
+    /// How many shards it is preparing to take over, while other executors still own them.
     pub preparing: u32,
-    /// The calls and costs of its shards in a minute. `None` if that is unknown.
+    /// The load of its shards per minute: the number of calls, plus any costs that the application has added. `None` if
+    /// the load is unknown.
     pub load_per_min: Option<u64>,
     /// Milliseconds left on its lease by the leader's clock.
     pub lease_remaining_ms: u64,
@@ -52,15 +53,16 @@ pub struct ExecutorStatus {
     pub draining: bool,
     /// Whether a newer registration has taken its name.
     pub superseded: bool,
-    /// How long the newest push has gone unanswered, in milliseconds; `None` when it has not.
+    /// How long the leader has been waiting for it to confirm a new set of shards, in milliseconds. `None` if it has
+    /// confirmed the latest set.
     pub lagging_ms: Option<u64>,
-    /// What it last said of itself.
+    /// Its last report about its own condition.
     pub condition: Condition,
     /// When it registered, Unix milliseconds; for showing only.
     pub registered_at_ms: i64,
     /// Why no shard moves to it now, worded to follow its name in a sentence.
     pub objection: Option<String>,
-    /// How it gets its sets.
+    /// How it receives its shard sets: the leader dials it, or it opens a stream to the leader.
     #[serde(skip)]
     pub kind: ExecutorKind,
 }
@@ -72,7 +74,7 @@ pub struct PlacementStatus {
     pub by: By,
     /// Whether an operator has paused balancing.
     pub paused: bool,
-    /// Moves that are decided while their shards are still served.
+    /// How many moves are planned or being prepared. The present owners still serve those shards.
     pub planned_moves: u32,
     /// Ascending by shard.
     pub pins: Vec<PinStatus>,
@@ -98,7 +100,7 @@ pub struct HotShard {
     pub shard: ShardId,
     /// Who has it.
     pub owner: Option<ExecutorName>,
-    /// Its calls and costs in a minute.
+    /// Its load per minute: the number of calls, plus any costs that the application has added.
     pub load_per_min: u64,
 }
 
@@ -118,26 +120,27 @@ pub struct ClusterStatus {
     pub shard_count: ShardCount,
     /// Shards by state.
     pub totals: ShardTotals,
-    /// How many of the unassigned and loading shards are parked, or known to fail wherever they load. Nothing waits for
-    /// those.
+    /// How many of the unassigned and loading shards are not expected to be served soon. An operator has parked such a
+    /// shard, or it is known to fail on every executor that loads it. Nothing waits for these shards.
     pub set_aside: u32,
-    /// Why shards have no owner, if any has none: never empty while `totals.unassigned > 0`.
+    /// Why some shards have no owner. It is always set while `totals.unassigned > 0`.
     pub unassigned_because: Option<String>,
     /// What is wrong at the moment, one sentence each, worst first.
     pub troubles: Vec<String>,
-    /// What hosts need an operator for. Each is among the troubles too, and blocks no restart.
+    /// The problems that executors have reported, and that need an operator. Each is also listed in `troubles`. Unlike
+    /// other troubles, a problem does not block restarts.
     pub problems: Vec<ProblemStatus>,
     /// Every executor, by name.
     pub executors: Vec<ExecutorStatus>,
     /// How long this process has led, in milliseconds.
     pub leading_ms: u64,
-    /// How the cluster is, in short. An older manager sends none.
+    /// A short summary of the cluster's health. An older manager sends none.
     pub summary: Option<Summary>,
     /// The oplog store that the cluster remembers.
     pub oplog_store: Option<OplogStoreRef>,
-    /// Executors whose lease lapsed lately and whose name has not come back.
+    /// Executors whose lease expired recently, and under whose name no executor has registered since.
     pub missing_executors: Vec<MissingExecutor>,
-    /// The gateways that take tunnels, by address.
+    /// The gateways that accept tunnels from executors, sorted by address.
     pub gateways: Vec<GatewayStatus>,
     /// The executors that use tunnels or did so lately, by name.
     pub presence: Vec<PresenceReport>,
@@ -149,12 +152,12 @@ pub struct ClusterStatus {
     pub version: Option<Version>,
     /// The executors, grouped by service and version.
     pub programs: Vec<ProgramStatus>,
-    /// What may be a mistake, one sentence each. A note is no trouble and blocks no restart.
+    /// Things that may be mistakes, one sentence each. A note is not listed in `troubles`, and does not block restarts.
     pub notes: Vec<String>,
-    /// Pins, the pause and the hottest shards. An older manager sends none.
+    /// The pinned shards, the shards with the most load, and whether balancing is paused. An older manager sends none.
     pub placement: Option<PlacementStatus>,
-    /// The only executor that takes shards, if that is the only reason against restarts. Set in the leader's process
-    /// only.
+    /// Set if restarts are blocked only because a single executor can take shards. This is that executor's name, and
+    /// any other executor may be restarted. The field is set only in the leader's process.
     #[serde(skip)]
     pub only_taker: Option<ExecutorName>,
 }
@@ -202,10 +205,12 @@ impl ClusterStatus {
         self.executors.iter().map(|executor| executor.loading).sum()
     }
 
-    /// Advises against restarting any process. An earlier reason that applies to all processes is kept.
+    /// Records `why` as the reason not to restart any process. If such a reason is recorded already, the earlier one is
+    /// kept.
     pub fn block_restarts(&mut self, why: &str) {
         if let Some(summary) = &mut self.summary {
-            // The reason that protects the only taker applies to that executor alone, so the new reason replaces it.
+            // If `only_taker` is set, the recorded reason applies to that executor alone. The new reason applies to all
+            // processes, so it replaces the recorded one.
             if self.only_taker.take().is_some() {
                 summary.restart_blocker = None;
             }

@@ -37,7 +37,8 @@ pub enum Steer {
     Park(ShardId),
     /// Let a parked shard be loaded again.
     Unpark(ShardId),
-    /// Grant on this timeline of PostgreSQL, and give up the later ones.
+    /// Allow leases to be granted on this PostgreSQL timeline, although later timelines were in use. The later
+    /// timelines are abandoned.
     AcceptTimeline(u32),
 }
 
@@ -266,7 +267,8 @@ fn invalid_shard(shard: ShardId, accepted: impl Into<String>) -> Refusal {
 }
 
 impl Request {
-    /// The request's entry in the history. It has the form of a [`Transfer`] without a former or a new owner.
+    /// The entry that records this request in the cluster's history. It is a [`Transfer`] that has neither a former
+    /// owner nor a new one.
     pub(crate) fn remark(&self, state: &ClusterState) -> Transfer {
         let run = |shard: ShardId| Some(Run(shard.0, shard.0, state.shard(shard)?.epoch.get()));
         let shards = Vec::from_iter(self.steer.shard().and_then(run));

@@ -1,8 +1,9 @@
 //! Detects a failover of the managers' PostgreSQL database, and keeps epochs unique across it.
 //!
 //! PostgreSQL begins a new *timeline* each time a replica is promoted. If the server's timeline is later than the
-//! stored one, the database has failed over and may have lost commits, with the epochs that they granted. So new epochs
-//! start above an *epoch base*, which each failover raises by more than a shard can use on one timeline.
+//! stored one, the database has failed over and may have lost commits. Those commits may have granted epochs, which
+//! must not be granted again. So new epochs start above an *epoch base*. Each failover raises that base by more epochs
+//! than a shard can use on one timeline.
 //!
 //! If the server's timeline is earlier than one on which leases were granted, the database has gone back. An operator
 //! can accept that. This begins a new *era*, which outranks all timelines of earlier eras.
@@ -16,12 +17,12 @@ use std::fmt;
 /// How many epochs a shard can use on one timeline.
 const EPOCHS_PER_TIMELINE: u64 = 1 << 32;
 
-/// What a server that takes writes says of itself.
+/// The identity and the timeline that a PostgreSQL primary reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ServerTimeline {
     /// PostgreSQL's system identifier, which a primary shares with its replicas. 0 if the server refuses to say.
     pub system: u64,
-    /// Each promotion begins a higher one.
+    /// The timeline's number. It rises each time a replica is promoted.
     pub number: u32,
 }
 
@@ -32,9 +33,9 @@ pub struct Timeline {
     pub server: ServerTimeline,
     /// Rises when an operator accepts an earlier timeline.
     pub era: u32,
-    /// New epochs on this timeline are above this one.
+    /// Every epoch that is granted on this timeline is greater than this value.
     pub epoch_base: ShardEpoch,
-    /// Whether it forbids grants on earlier timelines. It does if `leadership.demotion_time` is set.
+    /// Whether this timeline forbids grants on earlier timelines. True if `leadership.demotion_time` is set.
     pub is_binding: bool,
 }
 
@@ -45,14 +46,14 @@ impl Timeline {
         self.server.system == other.server.system && (self.era, self.server.number) > (other.era, other.server.number)
     }
 
-    /// The later of two timelines of one system, with the higher base.
+    /// Combines two timelines of one system. The result is the later timeline, with the higher of the two epoch bases.
     #[must_use]
     pub(crate) fn merge(self, other: Self) -> Self {
         let later = if other.outranks(&self) { other } else { self };
         Self { epoch_base: self.epoch_base.max(other.epoch_base), ..later }
     }
 
-    /// The era that outranks this timeline, and begins above its epochs.
+    /// The era after this timeline's era. Its epoch base is above every epoch that this timeline can have granted.
     pub(crate) fn next_era(&self) -> Era {
         Era { number: self.era.saturating_add(1), epoch_base: raise(self.epoch_base, 1) }
     }
@@ -75,7 +76,7 @@ fn raise(base: ShardEpoch, timelines: u32) -> ShardEpoch {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct StoredTimeline {
     number: u32,
-    /// New epochs are above this one, and so above all that lost commits may have granted.
+    /// Every new epoch is greater than this value, and so greater than any epoch that a lost commit may have granted.
     epoch_base: ShardEpoch,
     #[serde(default, skip_serializing_if = "is_zero")]
     era: u32,
@@ -149,8 +150,8 @@ impl ClusterState {
     /// The timeline that this state was read on. Its epoch base allows for failovers that are not stored yet.
     pub(crate) fn timeline(&self, is_binding: bool) -> Option<Timeline> {
         let server = self.server_timeline?;
-        // `pg_upgrade` starts the numbers again, so the base cannot follow from the number. It rises by the number of
-        // failovers.
+        // `pg_upgrade` resets the timeline's number, so the epoch base cannot be computed from that number. Instead,
+        // the stored base is raised once for each failover since it was stored.
         let failovers = self.stored_timeline().map_or(0, |stored| server.number.saturating_sub(stored.number));
         Some(Timeline { server, era: self.era().number, epoch_base: raise(self.epoch_base(), failovers), is_binding })
     }
@@ -160,7 +161,8 @@ impl ClusterState {
             .is_some_and(|stored| stored.era == timeline.era && stored.number == timeline.server.number)
     }
 
-    /// Whether executors may hold shards by commits that this state lacks.
+    /// Whether this state may lack commits that gave shards to executors. That is possible after a failover, and at the
+    /// start of a new era.
     pub(crate) fn may_lack_commits(&self, timeline: &Timeline) -> bool {
         self.stored_timeline().map_or(0, |stored| stored.era) < timeline.era || self.has_failed_over(timeline)
     }

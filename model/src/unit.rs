@@ -1,8 +1,11 @@
-//! What `shard-manager up` or `dev` and the executor in their application tell each other.
+//! The messages between a unit and the executor in its application.
 //!
-//! The application gets [`JoinOptions`] in [`VARIABLE`]. Its executor connects to the socket that they name, and sends
-//! a [`Report`] whenever that changes, one JSON object on each line. The unit answers with [`ADMITTED`], and then sends
-//! an [`Order`] whenever that changes.
+//! A *unit* is one `shard-manager up` or `dev` process, which starts and supervises an application. The unit *admits*
+//! the application's executor when it allows it to take shards.
+//!
+//! The application gets [`JoinOptions`] in [`VARIABLE`]. Its executor connects to the socket that these options name.
+//! It sends its [`Report`], and sends it again after each change, as one JSON object on each line. The unit answers
+//! with [`ADMITTED`], and then sends its [`Order`] after each change.
 //!
 //! A process that begins to join first sends an [`Announcement`], before it waits for anything. That goes to a second
 //! socket, because a unit of version 0.1.3 would mistake any connection to the first one for its executor.
@@ -26,7 +29,7 @@ pub const LISTEN_FIRST: &str = "listen on PORT before you await a call, or make 
 pub const MAX_KINDS: usize = 1024;
 /// The problem that an executor reports when it can neither load nor store objects.
 pub const STORE_FAILING: &str = "objects database failing";
-/// What the log, errors and `status` call a password that the database refuses.
+/// The words with which the log, errors and `status` report that the database refuses the password.
 pub const PASSWORD_REFUSED: &str = "password refused";
 /// The advice that goes with [`PASSWORD_REFUSED`].
 pub const PASSWORD_ADVICE: &str =
@@ -53,7 +56,7 @@ pub struct JoinOptions {
     pub calls_over_https: bool,
     #[serde(flatten)]
     pub service_tls: ServiceTls,
-    /// `None` for a worker.
+    /// `None` for a worker, which is a process that makes calls but holds no shards.
     #[serde(flatten)]
     pub executor: Option<ExecutorOptions>,
 }
@@ -106,11 +109,11 @@ pub struct Report {
     pub member: Owner,
     /// What it runs.
     pub service: Service,
-    /// As `Shards::ready`.
+    /// Whether it passes a readiness probe. See `Shards::ready`.
     pub ready: bool,
-    /// As `Shards::settled`.
+    /// Whether it has loaded its share of the shards. See `Shards::settled`.
     pub settled: bool,
-    /// `None` from an executor of version 0.1.3.
+    /// The application's last heartbeat. An executor of version 0.1.3 sends none.
     #[serde(default)]
     pub heartbeat: Option<Heartbeat>,
     /// Whether it has the problem [`STORE_FAILING`].
@@ -132,19 +135,20 @@ pub struct Report {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Order {
-    /// Why it must give up its shards and take none, if it must.
+    /// If set, the executor must give up its shards and take no new ones. The text is the reason.
     pub step_aside: Option<String>,
 }
 
-/// The application's last sign of life. The unit measures the time between two, because the executor may be stalled
-/// too.
+/// The application's last sign of life. The unit measures the time between two heartbeats itself, because the executor
+/// may be stalled together with the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// Changes about once a second, or more often.
     pub number: u64,
-    /// After so long a silence the application counts as stalled.
+    /// If `number` has not changed for this long, the application counts as stalled.
     pub stall_timeout_ms: u64,
-    /// The time left on the lease, while the executor keeps its shards because no leader could move them. Otherwise 0.
+    /// Normally 0. If the executor keeps its shards because there is no leader that could move them, this is the time
+    /// left on its lease.
     pub keeps_shards_ms: u64,
 }
 
@@ -164,7 +168,7 @@ pub fn announcement_socket(unit: &Path) -> PathBuf {
     unit.with_extension("join")
 }
 
-/// The facts by which a unit tells one service from another.
+/// The facts that a unit uses to distinguish one service from another.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// The option `service`, if it is set.

@@ -21,7 +21,7 @@ pub struct Cost {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QuotaUse {
-    /// `TYPE.METHOD`. Both may contain dots, so it can be split only by someone who knows the agent types.
+    /// `TYPE.METHOD`. Both names may contain dots, so splitting it requires the list of agent types.
     pub target: String,
     /// What each call reserves. `None` says that the method is free.
     pub cost: Option<Cost>,

@@ -20,8 +20,8 @@ tokio::task_local! {
     static IN_CALLBACK: ();
 }
 
-/// Whether the present task is an alarm's callback. A hand-over waits for that, as for a request that has entered the
-/// shard.
+/// Whether the current task is an alarm's callback. A hand-over of the shard waits for a callback, just as it waits for
+/// a request that has entered the shard.
 pub(crate) fn is_running() -> bool {
     IN_CALLBACK.try_with(|()| ()).is_ok()
 }
@@ -35,7 +35,8 @@ pub(crate) async fn run(
     let lease = due.lease.clone();
     let id = due.id.clone();
     let at = due.at;
-    // `finished` tells the crash marks that the callback has come to its own end. `done` carries the result.
+    // `finished` signals that the callback has returned or failed without being cancelled, so that its crash marks can
+    // be cleared. `done` carries the result.
     let (finished, has_finished) = oneshot::channel();
     let (done, outcome) = oneshot::channel();
 
@@ -94,8 +95,8 @@ pub(crate) async fn run(
 async fn is_still_set(cache: &Arc<Cache>, object: &InUse, at: i64) -> Result<bool, Error> {
     let turn = object.take_turn(&cache.metrics.waiting).await?;
     if object.row().await?.alarm != Some(at) {
-        // Either a turn has just changed the alarm, or somebody has edited the row by hand. Loading it again settles
-        // that.
+        // The alarm in memory differs from the one that was found due. Either a turn has just changed it, or somebody
+        // has edited the row by hand. Load the row again to get the current alarm.
         object.unload(&turn);
     }
     object.is_alarm_set_again.store(false, Ordering::Relaxed);

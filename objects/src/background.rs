@@ -1,10 +1,12 @@
-//! Paces messages, timers and alarms, so that those which block their thread leave half of the runtime to callers.
+//! Paces background work: messages, timers and alarms. Even if that work blocks its threads, half of the runtime's time
+//! stays free for callers.
 //!
 //! A *routine* is the messages of one method, or the alarms of one kind. Its *cost* is how long its recent runs have
 //! blocked a thread. The *room* is a semaphore with [`PARTS`] permits for each thread of the runtime.
 //!
-//! Work takes permits before it joins its key's queue, and the higher the cost, the more. Slow work keeps them while it
-//! blocks, and then for as long again. That rest is the callers' half.
+//! Work takes permits before it joins its key's queue. The higher its cost, the more permits it takes. Slow work keeps
+//! its permits while it blocks, and then *rests*: it keeps them for the same time again. During the rest, the thread is
+//! free for callers.
 
 use crate::lock;
 use leasehold_objects_storage::{Backlog, Routine};
@@ -16,7 +18,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The permits for each thread. Work takes one for each [`PART`] of its cost, up to those of a whole thread.
+/// The number of permits for each thread. Work takes one permit for each [`PART`] of its cost, but never more than this
+/// number.
 const PARTS: u32 = 32;
 const PART: Duration = Duration::from_micros(250);
 /// Work with a lower cost needs no rest, because the runtime gets to callers soon enough.
@@ -95,13 +98,16 @@ impl Background {
 /// Gives the permits of one piece of work back once it has begun and, if it is slow, has rested.
 async fn give_back(room: OwnedSemaphorePermit, lane: Arc<Mutex<Lane>>, threads: u32, begun: oneshot::Receiver<()>) {
     let began = Instant::now();
-    // The wait grows with the cost. Otherwise the queue of a key would keep growing if all threads' work were for it.
+    // The higher the cost, the longer the work keeps its permits while it waits for its key. If all admitted work is
+    // for one key, it runs one piece at a time. With a fixed wait, new work would then be admitted faster than it runs,
+    // and the key's queue would keep growing.
     let patience = KEY_PATIENCE + 2 * threads * lock(&lane).cost;
     timeout(patience, begun).await.ok();
 
     let cost = lock(&lane).cost;
     if cost >= SLOW {
-        // The rest is one `cost`. Work that blocks only after an await may not have done so yet, so that time is added.
+        // Rest for `cost`. If less than `cost` has passed, the work may not have blocked yet, because it may block only
+        // after an await. So also wait for the remainder of that time.
         sleep(cost + cost.saturating_sub(began.elapsed())).await;
     }
     drop(room);

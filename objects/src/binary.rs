@@ -7,7 +7,8 @@ use std::ops::Deref;
 
 /// Bytes at any depth of an argument, a result or an entry. Python gets `bytes`, and TypeScript a `Uint8Array`.
 ///
-/// They travel in Base64, so 3 of them count as 4 towards a limit. A plain `Vec<u8>` is an array of numbers.
+/// They are encoded as Base64, so 3 bytes count as 4 towards a size limit. A plain `Vec<u8>` would be encoded as an
+/// array of numbers instead.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Bytes(pub Vec<u8>);
 

@@ -108,7 +108,7 @@ impl Cache {
         InUse { cache: Arc::clone(self), object: Arc::clone(&slot.object) }
     }
 
-    /// Drops the objects of a lease that is over. Those in use follow when their users leave.
+    /// Drops the objects of a lease that is over. An object that is still in use is dropped when its last user is done.
     pub fn forget(&self, lease: &Lease) {
         let first = |epoch| (lease.shard(), epoch, ObjectId { kind: "".into(), key: "".into() });
         let mut slots = lock(&self.slots);
@@ -121,7 +121,7 @@ impl Cache {
         self.trim(&mut slots);
     }
 
-    /// Has every object loaded again, because the database has lost commits.
+    /// Drops every cached row, so that each is loaded again. Call it when the database has lost commits.
     pub fn drop_rows(&self) {
         let mut slots = lock(&self.slots);
         let idle = std::mem::take(&mut slots.idle);

@@ -1,4 +1,5 @@
-//! Applies the options of one kind to its values, and gives each warning about them once.
+//! Applies the options of one kind when its values are encoded and decoded. It also logs warnings about those values,
+//! each only once.
 
 use crate::format::{Encoding, Format, json};
 use crate::records::{Lost, fingerprint};
@@ -20,7 +21,7 @@ pub(crate) struct Codec {
     /// The initial state of the first new object.
     first_initial: OnceLock<Encoded>,
     initial_warning: Once,
-    /// The patterns of the lost fields that were warned of.
+    /// The lost fields for which a warning was logged. Each is a path with `*` for list indexes and map keys.
     lost_fields: Mutex<BTreeSet<String>>,
 }
 
@@ -67,8 +68,8 @@ impl Codec {
         }
     }
 
-    /// What to store for the state `after`: its encoding, and the unknown fields of `row`. `row` was decoded to
-    /// `before`.
+    /// The row to store after a turn. It is the new state `after`, plus the fields of the old `row` that `T` does not
+    /// know. `before` is the state that was decoded from `row`.
     pub fn next_row<T: State>(
         &self,
         id: &ObjectId,
@@ -81,7 +82,8 @@ impl Codec {
         Ok(next)
     }
 
-    /// Warns once of each unknown field that a value loses, or fails if the kind is strict. `root` names the value.
+    /// Reports the stored fields that a value would lose because its type does not know them. If the kind is strict,
+    /// this fails. Otherwise it warns once of each field. `root` is the value's name in the message.
     pub fn report(&self, id: &ObjectId, root: impl Display, lost: Lost) -> Result<(), CodecError> {
         if lost.is_empty() {
             return Ok(());

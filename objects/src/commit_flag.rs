@@ -1,7 +1,8 @@
 //! Lets a read from memory wait for the commit that is under way.
 //!
-//! The database shows a commit to pages, followers and receivers before its answer has updated the owner's memory. A read
-//! in that gap would return an older state than its caller may have seen already.
+//! A commit is visible in the database before the owner gets the answer and updates its memory. In that gap, a caller
+//! may already see the commit's entries or receive its messages. A read from memory would then give that caller an
+//! older state.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
@@ -25,7 +26,7 @@ impl CommitFlag {
 
     /// Waits for the commit that is under way now, if there is one, and for no later one.
     pub async fn wait(&self) {
-        // This future is made before the check, so that it hears of an end just after the check.
+        // This future is created before the check, so that it is woken even if the commit ends just after the check.
         let lowered = self.lowered.notified();
         if self.is_raised.load(Ordering::SeqCst) {
             lowered.await;

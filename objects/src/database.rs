@@ -32,7 +32,8 @@ pub fn connect_from_env() -> Options {
 
 /// The options of [`connect`]. Awaiting them connects, and creates the tables if there are none.
 ///
-/// That fails with [`Error::InvalidField`] for a wrong option or login, and else with [`Error::StoreUnavailable`].
+/// Connecting fails with [`Error::InvalidField`] if an option or the login is wrong. Any other failure is
+/// [`Error::StoreUnavailable`].
 #[derive(Clone)]
 #[must_use = "nothing happens until it is awaited"]
 pub struct Options {
@@ -49,7 +50,7 @@ impl Options {
         self
     }
 
-    /// How long to try while the database is away, up to 1 h. Default: 60 s.
+    /// How long to keep trying while the database is unavailable, up to 1 h. Default: 60 s.
     pub fn connect_timeout(mut self, within: Duration) -> Self {
         self.settings.connect_timeout = within;
         self
@@ -98,8 +99,8 @@ pub struct Database {
 }
 
 impl Database {
-    /// Begins to keep the objects of `shards`, until the process leaves the cluster. Call it once for a membership, and keep
-    /// `shards`: objects do not keep the process in the cluster.
+    /// Starts the store for the objects of `shards`. It runs until the process leaves the cluster. Call it only once
+    /// for each `shards`. Do not drop `shards`, because the store alone does not keep the process in the cluster.
     ///
     /// # Errors
     /// The namespace has data of another shard count, or the database has gone away. If the other executors use another

@@ -94,7 +94,8 @@ impl<T> Format<'_, T> {
         Ok(unknown.and_then(then))
     }
 
-    /// What to store for `after`, and which unknown fields that loses. `origin` is what was stored, and its decoded value.
+    /// Returns the text to store for the value `after`, and the unknown fields that could not be carried into it.
+    /// `origin` has the text that was stored before, and the value that was decoded from that text.
     pub fn next(&self, origin: Option<(&Encoded, &Encoding)>, after: Encoding) -> Result<(Encoded, Lost), CodecError> {
         self.check(&after)?;
 

@@ -50,20 +50,26 @@ impl fmt::Debug for Migration {
 }
 
 impl KindOptions {
-    /// Refuses a turn that would lose a field that the type of its state or entry does not know.
-    /// Default: the loss is logged once.
+    /// Stored JSON may have fields that the Rust type of the state or entry lacks. If `strict` is set, a turn that
+    /// would drop such a field fails. By default, the field is dropped and a warning is logged once.
     pub const fn strict(mut self, strict: bool) -> Self {
         self.strict = strict;
         self
     }
 
-    /// The first turn of a new object stores it, even unchanged. Set it if the initial state has a new id or the time.
+    /// If set, the first turn of a new object stores the object, even if the turn changes nothing.
+    ///
+    /// Set it if the initial state differs each time, for example because it contains a random id or the current time.
+    /// Otherwise the object gets a different initial state in each turn, until a turn changes it.
     pub const fn store_initial(mut self, store_initial: bool) -> Self {
         self.store_initial = store_initial;
         self
     }
 
-    /// Renames or removes fields of each JSON row, old or new, before it is decoded. Other unknown fields stay in the row.
+    /// Sets a function that changes a stored JSON state before it is decoded, for example to rename or remove a field.
+    ///
+    /// The function runs on every row, including rows that already have the new form, so it must leave those unchanged.
+    /// Fields that it does not remove stay in the row, even if the Rust type lacks them.
     pub fn migrate(mut self, migrate: impl Fn(&mut Value) + Send + Sync + 'static) -> Self {
         self.migrate = Migration(Some(Arc::new(migrate)));
         self

@@ -23,8 +23,9 @@ type Answer<B> = Response<Either<B, Full<Bytes>>>;
 
 /// Middleware through which other processes call, read and send to the objects of this one. [`Store::layer`] makes it.
 ///
-/// Put it around all routes, and directly inside the layer of the shards. It answers `POST /.well-known/leasehold-call` for
-/// those who know the namespace's secret, and passes every other request on. Layers outside it must let that path through.
+/// Put it around all routes, and directly inside the layer of the shards. It answers `POST
+/// /.well-known/leasehold-call`, and refuses such a request unless it is signed with the namespace's secret. It passes
+/// every other request on. Layers outside it must let that path through.
 ///
 /// ```
 /// # fn serve(store: &leasehold_objects::Store, shards: &leasehold_shards::Shards<()>, routes: axum::Router) {

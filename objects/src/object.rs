@@ -25,8 +25,9 @@ use tokio::time::Instant;
 const MAX_WAITING_TURNS: usize = 1024;
 /// A turn that has run this long is logged when another has to wait for it.
 const LONG_TURN: Duration = Duration::from_secs(10);
-/// When a load or a commit fails because the database is away, the turns that have waited for this part of
-/// `store_timeout` fail too. It is below 1, so that it includes turns which arrived just after that request began.
+/// When a load or a commit fails because the database is unavailable, a queued turn fails too if it has already waited
+/// for this fraction of `store_timeout`. The fraction is below 1, to include the turns that arrived just after the
+/// failed request began.
 const WAITED_ENOUGH: f64 = 0.9;
 
 /// The turn that has an object.
@@ -63,7 +64,8 @@ pub(crate) struct Object {
     /// Whether a turn has set the alarm since its callback last began.
     pub is_alarm_set_again: AtomicBool,
     pub storage: Arc<Storage>,
-    /// The batch at the end of the queue, which further calls may join. Empty if a block has been queued after it.
+    /// The batch at the end of the queue, which further calls may join. Empty if another sort of turn, such as a block
+    /// of `open`, has been queued after it.
     pub last_batch: std::sync::Mutex<Weak<Batch>>,
     calls: Arc<Calls>,
     /// `None` until it is loaded, and after a commit or a restore that leaves it in doubt.
@@ -165,7 +167,7 @@ impl Object {
         }
     }
 
-    /// The turn that has the object, if that began before `cutoff`.
+    /// The turn that is running on the object, if it began before `cutoff`.
     pub fn long_turn(&self, cutoff: Instant) -> Option<LongTurn> {
         let running = lock(&self.running);
         let Running { began, method, .. } = running.as_ref().filter(|it| it.began <= cutoff)?;
@@ -175,7 +177,8 @@ impl Object {
         Some(LongTurn { kind, key, epoch: self.lease.epoch(), turn })
     }
 
-    /// Runs a block or an async method. It is dropped at half the grace of a hand-over, and when the lease ends.
+    /// Runs a block or an async method. It is cancelled when the lease ends, or when a hand-over of the shard has used
+    /// half of its grace period.
     pub async fn until_cancelled<T>(&self, turn: impl Future<Output = T>) -> Result<T, Error> {
         tokio::select! {
             biased;
@@ -238,8 +241,8 @@ impl Object {
             return Ok(row);
         }
 
-        // The wait for the lock counts towards the deadline. It ends in time, since the requests ahead have earlier
-        // ones.
+        // The wait for the lock counts towards the deadline. It needs no timeout of its own, because the requests ahead
+        // of this one have earlier deadlines.
         let deadline = self.storage.deadline();
         let _in_store = self.in_store.lock().await;
         if let Some(row) = cached() {
@@ -256,8 +259,8 @@ impl Object {
         self.drop_row();
     }
 
-    /// Drops the row although a turn may be running. That turn keeps its copy, and its commit checks that the database
-    /// still has it.
+    /// Drops the cached row although a turn may be running. That turn keeps its own copy of the row. Its commit checks
+    /// that the database still has the same row.
     pub fn drop_row(&self) {
         self.row.send_replace(None);
     }
@@ -342,7 +345,7 @@ impl Object {
     /// Decodes the state in `row`, or gives the initial state if it has none.
     ///
     /// A row that cannot be decoded is dropped from memory, so that a repair in the database takes effect at once.
-    /// While a turn runs, that is left to the turn.
+    /// If a turn is running, this leaves the row in memory, and the turn is responsible for dropping it.
     pub fn decode<T: State>(&self, codec: &Codec, row: &Row) -> Result<T, Error> {
         let decoded = row.state.as_ref().map_or_else(|| Ok(T::initial()), |state| codec.decode(state));
         if decoded.is_err()

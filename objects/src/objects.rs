@@ -96,8 +96,8 @@ impl<T: State> Objects<T> {
 
     /// Runs `block` as the next turn of `key`. If it returns `Ok`, its changes are stored before this returns.
     ///
-    /// The block may wait for other services. It must not open an object, or wait for a task that does. It is dropped at half
-    /// the grace of a hand-over, and when the lease ends.
+    /// The block may wait for other services. It must not open an object, and must not wait for a task that opens one.
+    /// The block is cancelled when the lease ends, or when a hand-over of the shard has used half of its grace period.
     ///
     /// # Errors
     /// The block's error, after which memory and row are unchanged, or any [`Error`].
@@ -112,8 +112,9 @@ impl<T: State> Objects<T> {
         Ok(value)
     }
 
-    /// Like [`open`](Self::open), and stores the block's value, of up to 1 MiB, for a day. A turn with the same
-    /// `idempotency_key`, of 1 to 256 bytes, returns that value and does not run its block.
+    /// Like [`open`](Self::open), but also stores the block's value for a day. A later turn with the same
+    /// `idempotency_key` returns that value, and does not run its block. The value may have up to 1 MiB, and the
+    /// idempotency key 1 to 256 bytes.
     ///
     /// # Errors
     /// As [`open`](Self::open). A block that fails stores no result.
@@ -145,8 +146,8 @@ impl<T: State> Objects<T> {
         Ok(value)
     }
 
-    /// A copy of the committed state. It waits for no running block, and for the database only if the object is not in
-    /// memory or has a commit under way.
+    /// Returns a copy of the committed state. It does not wait for a running block. It waits for the database only if
+    /// the object is not in memory, or has a commit under way.
     ///
     /// # Errors
     /// The key is invalid or not served here, or its row cannot be loaded or decoded.
@@ -170,7 +171,8 @@ impl<T: State> Objects<T> {
         Ok(watch::follow(self.loaded(key).await?, move |object, row| object.decode(&kind.codec, row)))
     }
 
-    /// Like [`watch`](Self::watch), and decodes each state once for all who call this.
+    /// Like [`watch`](Self::watch), but each state is decoded only once, and shared by all watchers that use this
+    /// method.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
@@ -207,13 +209,15 @@ impl<T: State> Objects<T> {
         Ok(object)
     }
 
-    /// Has `callback` called with the key of each due alarm, at least once and outside a turn. At most `max_alarms` calls, from
-    /// 1 to 4,096, run at a time. A call is dropped at half the grace of a hand-over, and when the lease ends.
+    /// Sets the callback for this kind's alarms. It is called with the key of each due alarm, at least once, and
+    /// outside a turn. At most `max_alarms` calls run at a time, and `max_alarms` must be 1 to 4,096. A call is
+    /// cancelled when the lease ends, or when a hand-over of the shard has used half of its grace period.
     ///
-    /// After `Ok`, the alarm is cleared, unless a turn has set it meanwhile. After an error or a panic, it is called again after
-    /// 1 s, and then after twice as long each time, up to 5 minutes.
+    /// If the callback returns `Ok`, the alarm is cleared, unless a turn has set it again meanwhile. If the callback
+    /// fails or panics, it is called again after 1 s. That pause doubles with each failure, up to 5 minutes.
     ///
-    /// A callback that keeps ending its process is stopped, until `shard-manager objects retry`.
+    /// An alarm whose callback keeps crashing its process is stopped, until an operator runs `shard-manager objects
+    /// retry`.
     ///
     /// # Errors
     /// `max_alarms` is out of range, or this kind has a callback already.
@@ -243,7 +247,8 @@ impl<T: State> Objects<T> {
         Ok(())
     }
 
-    /// The time by which alarms are due: that of this machine, unless the testkit has moved it.
+    /// The current time on the clock that decides when alarms are due. That is this machine's clock, unless the testkit
+    /// has moved it.
     #[must_use]
     pub fn now(&self) -> SystemTime {
         system_time(self.kind.cache.storage.now_ms())

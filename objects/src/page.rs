@@ -1,4 +1,5 @@
-//! Which entries a reader wants, and their decoding, for turns and for other processes alike.
+//! Selects a page of a log or a map, and decodes its entries. Turns and readers in other processes both use this
+//! module.
 
 use crate::kind_options::Migration;
 use crate::{Error, KindOptions};
@@ -9,7 +10,8 @@ use std::fmt::Display;
 
 /// A part of a log, by numbers (`P` is `u64`), or of a map, by keys (`&str`). Keys are in the order of their bytes.
 ///
-/// A page ends at about 4 MiB, so it may be short. It is empty only at the end.
+/// A page holds about 4 MiB at most, so it may have fewer entries than its limit. It is empty only if no entries are
+/// left.
 ///
 /// ```
 /// # use leasehold_objects::Page;
@@ -55,7 +57,8 @@ impl<P> Page<P> {
 
 impl Page<u64> {
     pub(crate) fn range(self) -> Range {
-        // A range refuses a number above `i64::MAX`. No entry has one, so it is lowered.
+        // A `Range` refuses a bound above `i64::MAX`. No entry has such a number, so the bound can be lowered to
+        // `i64::MAX`.
         self.range_by(|number| Position::Number(number.min(i64::MAX.cast_unsigned())))
     }
 }

@@ -24,7 +24,8 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(1);
 /// The kinds that are declared, by name.
 pub(crate) type Kinds = Arc<Mutex<BTreeMap<String, Arc<Declared>>>>;
 
-/// The objects of this process. Its kinds share one cache and the connections, and they outlive it.
+/// The objects of this process. All kinds share one cache and the database connections. The handles of the kinds keep
+/// working after the `Store` is dropped.
 pub struct Store {
     pub(crate) shards: AnyShards,
     pub(crate) cache: Arc<Cache>,
@@ -98,8 +99,8 @@ impl Store {
         });
     }
 
-    /// Begins to run `methods` for callers and messages, which wait until then. Call it once, with all methods. Other
-    /// processes reach them through [`layer`](Self::layer).
+    /// Begins to serve `methods`. Calls and messages wait until this has been called. Call it once, with all methods.
+    /// Other processes reach them through [`layer`](Self::layer).
     ///
     /// # Errors
     /// A name or a task's option is invalid, a method or a task has two handlers, a kind has two types of state, or this is
@@ -116,8 +117,9 @@ impl Store {
         attempts.definitions().try_for_each(|task| self.cache.calls.tasks().define(task))
     }
 
-    /// Refuses a call whose idempotency key was used with other arguments, with [`Error::InvalidArgument`]. By default it gets
-    /// the first outcome, and the log has a warning. Call it before [`serve`](Self::serve).
+    /// Sets what happens to a call that reuses an idempotency key with other arguments. If `strict` is set, the call
+    /// fails with [`Error::InvalidArgument`]. By default, it gets the first call's outcome, and a warning is logged.
+    /// Set this before [`serve`](Self::serve).
     pub fn strict_idempotency(&self, strict: bool) {
         self.cache.calls.set_strict_idempotency(strict);
     }

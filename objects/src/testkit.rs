@@ -43,8 +43,8 @@ use tokio::time::{Instant, sleep};
 
 /// How long [`TestStore::advance`] waits for what is due at one time.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Expiring results takes a pass over all of them. So it is done only when the clock has advanced this far, and at the
-/// end.
+/// Expiring the stored results takes a pass over all of them. So `advance` does it only each time that the clock has
+/// moved this far, and after its last step.
 const AGEING_MS: i64 = 1000;
 
 /// A [`Store`] in memory, whose rows outlast moves, with a clock that the test moves.
@@ -91,8 +91,9 @@ impl TestStore {
         &self.store
     }
 
-    /// Moves [the clock](crate::Objects::now) forward. It stops at each timer, and at each delay, pause and timeout of a task.
-    /// There it waits until the due alarms, timers, messages and tasks have run. Results expire by it too.
+    /// Moves [the clock](crate::Objects::now) forward in steps. It stops whenever a timer or a task is due, or a task
+    /// times out. At each stop it waits until the due alarms, timers, messages and tasks have run. The results that are
+    /// stored under idempotency keys also expire by this clock.
     ///
     /// A stop takes some milliseconds. For thousands of them, use `#[tokio::test(start_paused = true)]`.
     ///
@@ -111,10 +112,12 @@ impl TestStore {
         self.step_through(by, Attempts::has_beginning_or_stopping).await;
     }
 
-    /// Waits until every message, timer and task that is due has run, and those that they cause. They also run without this.
+    /// Waits until every due message, timer and task has run, including any further ones that they cause. This only
+    /// waits: they run whether or not it is called.
     ///
     /// # Panics
-    /// If one has failed, or if they still run after a minute. One whose receiver's shard is not assigned fails after 30 s.
+    /// If any of them has failed, or if they still run after a minute. A message fails after 30 s if the test has not
+    /// assigned its receiver's shard.
     pub async fn deliver(&self) {
         self.settle(|| self.attempts(Attempts::has_running)).await;
     }
@@ -182,8 +185,8 @@ impl TestStore {
         let is_due = || self.rows.waiting_messages().iter().any(|message| message.due <= cache.storage.now_ms());
         assert!(is_serving.load(Ordering::Relaxed) || !is_due(), "a message is due; call `Store::serve` first");
 
-        // The check is made twice, because another thread may pass work from one side to the other between its two
-        // halves.
+        // The check is made twice. Between `has_due_messages` and `is_busy`, another thread may move work from what one
+        // of them covers to what the other covers, and a single check would miss it.
         until(|| (0..2).all(|_| !cache.calls.has_due_messages() && !is_busy())).await;
         // After a commit that the test has failed, a message merely waits for its next attempt.
         self.report_failure(!self.has_failed_commits.load(Ordering::Relaxed));
@@ -209,8 +212,8 @@ impl TestStore {
         }
     }
 
-    /// Makes the next commit end as [`OutcomeUnknown`](crate::Error::OutcomeUnknown). `stored` says whether it lands.
-    /// A further call does that to the commit after it.
+    /// Makes the next commit fail with [`OutcomeUnknown`](crate::Error::OutcomeUnknown). If `stored` is set, the commit
+    /// is stored nevertheless. Each further call makes one more commit fail.
     pub fn fail_next_commit(&self, stored: bool) {
         self.has_failed_commits.store(true, Ordering::Relaxed);
         self.rows.fail_next_write(if stored { Fault::AnswerLost } else { Fault::Delayed }, true);

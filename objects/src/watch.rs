@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 /// How long a watcher waits before it loads its object again.
 const RELOAD_PAUSE: Duration = Duration::from_millis(500);
-/// If an object has more watchers, they get each change one after the other.
+/// If an object has more watchers than this, the `Pacer` wakes them one at a time after each change.
 pub(crate) const MAX_UNPACED: usize = 16;
 
 /// Wakes watchers one at a time, so that other tasks do not queue behind thousands of them. A slow watcher delays no
@@ -66,7 +66,7 @@ impl SharedState {
     }
 }
 
-/// What `view` makes of the row, now and after each change, until the shard begins to leave.
+/// Streams the result of `view` for the row, now and after each change, until the shard begins to leave.
 pub(crate) fn follow<V: Send + 'static>(
     object: InUse,
     view: impl Fn(&InUse, &Row) -> Result<V, Error> + Send + Sync + 'static,
@@ -86,7 +86,8 @@ pub(crate) fn follow<V: Send + 'static>(
     views.boxed()
 }
 
-/// Waits for the next committed row. After an unknown outcome or a restore, that takes loading the object again.
+/// Waits for the next committed row. After a commit with an unknown outcome, or a restore of the database, the row must
+/// be loaded again first.
 async fn next_row(object: &InUse, rows: &mut watch::Receiver<Option<Row>>) -> Result<Row, Error> {
     rows.changed().await.expect("the object is the sender");
     loop {

@@ -39,13 +39,13 @@ pub enum ShardState {
     Releasing {
         /// The executor that releases it.
         from: ExecutorId,
-        /// The revision of the commit that took the shard out of that executor's set.
+        /// The revision of the commit that took the shard away from that executor.
         since: Revision,
     },
 }
 
 impl ShardState {
-    /// The executor in whose set the shard is.
+    /// The executor that owns the shard. A shard that is being released has no owner.
     #[must_use]
     pub const fn owner(&self) -> Option<ExecutorId> {
         match self {
@@ -80,17 +80,18 @@ impl Shard {
 /// One executor's row.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Executor {
-    /// Stable across restarts; of all lives with this name at most one is not superseded.
+    /// Its name, which stays the same across restarts. Several lives may have this name, but all except one at most are
+    /// superseded.
     pub name: ExecutorName,
     /// Where it is dialled.
     pub address: Address,
     /// Failure domain, if any.
     pub zone: Option<String>,
-    /// Its share relative to others.
+    /// How large a share of the shards it should get, relative to other executors.
     pub weight: Weight,
-    /// The longest lease that it may still hold, with all extensions.
+    /// The length of the longest lease that it may still hold, including all extensions by witnesses.
     pub lease_length: Ttl,
-    /// Hash of its secret.
+    /// The hash of its lease key, the secret by which it proves who it is.
     pub key_hash: LeaseKeyHash,
     /// Whether it was asked to leave, and so is given no shards.
     pub draining: bool,
@@ -128,7 +129,7 @@ pub struct ClusterState {
     pub(crate) server_timeline: Option<crate::timeline::ServerTimeline>,
 }
 
-/// A stored or computed state that breaks an invariant; says which and where.
+/// The error for a state that breaks an invariant. It names the invariant, and the rows that break it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{invariant}: {evidence}")]
 pub struct Broken {
@@ -154,7 +155,7 @@ impl ClusterState {
         }
     }
 
-    /// The oplog store that the cluster remembers, once an executor has named one.
+    /// The store in which the cluster's agents keep their oplogs. `None` until an executor has reported one.
     #[must_use]
     pub fn oplog_store(&self) -> Option<&OplogStoreRef> {
         self.oplog_store.as_deref()
@@ -246,7 +247,7 @@ impl ClusterState {
         self.executors.changed_since(&before.executors)
     }
 
-    /// `id` as callers see it.
+    /// The id, name and address under which callers reach the executor `id`. `None` if it is not registered.
     #[must_use]
     pub fn owner(&self, id: ExecutorId) -> Option<Owner> {
         let executor = self.executor(id)?;

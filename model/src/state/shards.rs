@@ -101,7 +101,8 @@ impl Shards {
         }
     }
 
-    /// Applies `change` to the list in the index that has the shards in `state`. `change` must return `true`.
+    /// Applies `change` to one list of the executor that `state` names: its owned shards or its releasing shards,
+    /// according to `state`. `change` must return `true`, which means that it has changed the list.
     fn change_index(&mut self, state: ShardState, change: impl FnOnce(&mut ShardList) -> bool) {
         let Some(executor) = state.executor() else { return };
         let held = Arc::make_mut(self.by_holder.entry(executor).or_default());

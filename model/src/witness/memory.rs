@@ -14,9 +14,10 @@ use std::time::Duration;
 
 /// The most executors that a witness remembers. It refuses further ones.
 const MAX_EXECUTORS: usize = 262_144;
-/// The most PostgreSQL systems whose timelines a witness remembers. It forgets the one that it heard of longest ago.
+/// The most PostgreSQL systems whose timelines a witness remembers. Beyond that, it forgets the system that was
+/// mentioned least recently.
 pub const MAX_SYSTEMS: usize = 8;
-/// An executor is forgotten after this silence, which is enough to end any lease.
+/// An executor may be forgotten once its lease has not been extended for this long. By then, any extension has ended.
 const RETENTION: Duration = MAX_LEASE.saturating_mul(2);
 
 /// What a witness remembers of one executor.
@@ -27,9 +28,9 @@ struct Entry {
     extended_until: Tick,
     /// When the executor must stop serving, unless a leader grants.
     rides_until: Tick,
-    /// Until then, the leader has forbidden extensions.
+    /// The leader has forbidden extensions of this executor's lease until this instant.
     refused_until: Tick,
-    /// Whether the executor serves any shard. `None` if its release does not report that.
+    /// Whether the executor serves any shard. `None` if its version is too old to report that.
     serves: Option<bool>,
 }
 
@@ -49,11 +50,12 @@ impl Restriction {
     }
 }
 
-/// One witness. Its clock must not run on while the machine sleeps.
+/// One witness. Its clock must stand still while the machine sleeps.
 #[derive(Debug, Clone, Hash)]
 pub struct Witness {
     address: Address,
-    /// An executor without an entry may have been answered up to this instant.
+    /// The instant from which the witness's memory is complete. The lease of an executor without an entry may have been
+    /// extended at any time before it.
     remembers_since: Tick,
     executors: BTreeMap<LeaseKeyHash, Entry>,
     /// For each shard, the end of the last extension to an executor that served it.
@@ -128,7 +130,7 @@ impl Witness {
             self.note(timeline);
         }
 
-        // A leader on an outdated timeline may not have executors refused.
+        // If the leader is on an outdated timeline, ignore its request to refuse executors.
         let is_outdated = poll
             .timeline
             .is_some_and(|leaders| leaders.is_binding && self.timelines.iter().any(|known| known.outranks(&leaders)));

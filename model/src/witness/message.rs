@@ -1,7 +1,7 @@
 //! What executors and leaders ask a witness.
 //!
-//! A witness knows an executor by the hash of its lease key. So only the executor can ask for an extension, and only a
-//! manager can have it refused.
+//! A witness identifies an executor by the hash of its lease key. Asking for an extension takes the key itself, which
+//! only the executor has. Asking a witness to refuse an executor takes the hash, which the managers have.
 
 use crate::ids::{Address, LeaseKeyHash, ShardId};
 use crate::message::LeaseKey;
@@ -23,7 +23,7 @@ pub struct ExtensionRequest {
     pub lease_key: LeaseKey,
     /// The length of an extension. For `status` only.
     pub lease: Ttl,
-    /// How much longer the executor can ride through. For `status` only.
+    /// How much longer the executor can keep its lease by extensions alone, without a leader. For `status` only.
     pub ride_through_left: Duration,
     /// The timeline of the executor's last grant. The witness remembers it.
     pub timeline: Option<Timeline>,
@@ -51,11 +51,11 @@ pub struct Poll {
     pub refuse: Vec<LeaseKeyHash>,
     /// How long the witness must refuse them.
     pub refuse_for: Ttl,
-    /// The leader's timeline, which the witness remembers. A witness that knows a later one refuses nobody for this
-    /// leader.
+    /// The leader's PostgreSQL timeline, which the witness remembers. If the witness knows a later timeline, it ignores
+    /// this leader's requests to refuse executors.
     pub timeline: Option<Timeline>,
-    /// After a failover: the executors in the store. The witness is to refuse all others, unless they have a grant on
-    /// `timeline`.
+    /// Set after a failover of the store, to the executors that the store still has. The witness must refuse every
+    /// other executor, unless that executor has a grant on `timeline` or a later one.
     pub known: Option<Arc<BTreeSet<LeaseKeyHash>>>,
 }
 
@@ -72,21 +72,23 @@ impl Poll {
 pub struct PollAnswer {
     /// One for each of [`Poll::executors`].
     pub silences: Vec<Silence>,
-    /// Whether the witness is a standby that sees the election.
+    /// Whether the witness is a standby manager that can see which manager has won the election.
     pub is_standby: bool,
-    /// The latest timeline that it has noted of each system.
+    /// For each PostgreSQL system, the latest timeline that the witness knows.
     pub timelines: Vec<Timeline>,
     /// How far back its memory reaches. `None` from an older witness, which notes no timeline.
     pub remembers_for: Option<Duration>,
-    /// With [`Poll::known`]: how long it has certainly extended no other executor. `None` from an older witness.
+    /// For how long the witness has certainly not extended the lease of any executor outside [`Poll::known`]. `None` if
+    /// the poll has no such list, or the witness is of an older version.
     pub silence_towards_unknown: Option<Duration>,
 }
 
 /// How long a witness has certainly not extended an executor's lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Silence {
-    /// On the witness's clock.
+    /// The length of the silence, by the witness's clock.
     pub span: Duration,
-    /// Whether an extension came before it. Otherwise the witness remembers nothing earlier.
+    /// Whether the silence began with an extension. If not, the witness remembers no extension for this executor, and
+    /// `span` is how far back its memory reaches.
     pub after_extension: bool,
 }

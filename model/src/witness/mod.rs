@@ -75,7 +75,8 @@ pub struct Terms {
     pub managers: List,
     /// The length of a grant, and of an extension.
     pub lease: Ttl,
-    /// No extension reaches further than this from the last grant.
+    /// How long an executor can *ride through*: keep its lease by extensions alone. No extension ends later than this
+    /// long after the leader's last grant.
     pub ride_through: Ttl,
 }
 

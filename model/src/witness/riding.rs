@@ -14,10 +14,10 @@ pub struct RidingThrough {
     pub executors: usize,
     /// How many of them say that they serve no shard.
     pub idle: usize,
-    /// The time until the first of those that serve must stop, unless a leader grants.
+    /// The time until the first executor that serves shards must stop, unless a leader renews its lease before then.
     pub left: Duration,
-    /// The shards that they have reported as served within the last lease. `None` if the release of one does not report
-    /// that.
+    /// The shards that were reported as served in requests whose extensions have not ended. `None` if any of the
+    /// executors is too old to report its shards.
     pub served: Option<BTreeSet<ShardId>>,
 }
 

@@ -15,8 +15,10 @@ use serde::{Deserialize, Serialize};
 pub struct WitnessedLease {
     /// All terms that the executor may have received.
     pub terms: Vec<Terms>,
-    /// The longest grant that may be outstanding. `None` until the executor is known to have received one, because only
-    /// from then on does it cut the grants of an older manager to this length.
+    /// The length of the longest grant that the executor may still hold, without extensions.
+    ///
+    /// `None` until the executor is known to have received a grant with witnesses. Only from then on does it shorten
+    /// the grants of an older manager to this length.
     pub longest_grant: Option<Ttl>,
 }
 

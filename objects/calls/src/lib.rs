@@ -111,8 +111,8 @@ impl Calls {
         &self.tasks
     }
 
-    /// Sets who runs methods from now on. Without a runner, callers wait. The open runs of the previous runner end with
-    /// an unknown outcome.
+    /// Sets the runner that executes methods from now on. Without a runner, callers wait. The runs that the previous
+    /// runner has not finished end with an unknown outcome.
     pub fn set_runner(&self, runner: Option<Arc<dyn Runner>>) {
         self.tasks.set_runner(runner.clone());
         self.owner.runs.set_runner(runner);
@@ -166,8 +166,8 @@ impl Calls {
         let mut effects = self.owner.effects_of(draft)?;
         self.owner.runs.complete(&commit, runs, &mut effects)?;
 
-        // If the commit gets no answer, its receipt shows whether it was stored. A call's outcome can serve as that
-        // receipt, provided that it does not expire before the lookup.
+        // A commit stores a *receipt*, a row that can be looked up if the commit gets no answer. A call's outcome can
+        // serve as that receipt, provided that it does not expire before the lookup.
         if matches!(commit.change, Change::Save { .. }) {
             let needed_until = unix_ms(SystemTime::now() + self.storage.timeout() + wire::CLOCK_MARGIN / 2);
             let lasts = |expiry| match expiry {
@@ -227,7 +227,8 @@ impl Calls {
     /// For a test: whether a message or a timer is being delivered or may be due, or a task is beginning or ending.
     #[must_use]
     pub fn has_due_messages(&self) -> bool {
-        // The tasks are asked twice, because another thread may pass work from the outbox to them between two checks.
+        // The tasks are checked before and after the outbox. Another thread may move work between the two meanwhile,
+        // and a single check of each could miss that work.
         self.tasks.is_busy() || self.outbox.is_busy() || self.tasks.is_busy()
     }
 }

@@ -28,8 +28,8 @@ pub enum Outcome<R> {
         name: String,
         /// Its text.
         message: String,
-        /// The error's causes, from the outermost to the root. Only tasks and messages have them, since no caller reads
-        /// those outcomes.
+        /// The error's causes, from the outermost to the root. They are meant for operators, so they are set only for
+        /// tasks and messages, whose outcomes no caller reads.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         causes: Vec<String>,
         /// Further errors that led to a task's error, but that its code did not name as causes. They may hold secrets,

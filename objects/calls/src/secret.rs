@@ -71,7 +71,8 @@ impl Secret {
         self.key_within(max_age, true).await
     }
 
-    /// Creates the secret unless there is one. If that fails, the first call of a method creates it.
+    /// Creates the secret if none is stored yet. If that fails, the secret is created later, by the first call of a
+    /// method.
     pub async fn make(self: Arc<Self>) {
         if let Err(error) = self.key(false).await {
             tracing::info!(%error, "the secret of calls was not made, so `objects show` may not see running turns");

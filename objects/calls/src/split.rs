@@ -4,9 +4,11 @@
 //! our database has no such record for any of its shards. It then uses another database, or is still loading, or has no
 //! objects.
 //!
-//! A *newcomer*, an executor that is starting, finds out which by sending the unrecorded owners a read. Executors that
-//! start together have no shards to check yet, so each also checks the others in its first minutes, and logs what it
-//! finds.
+//! A *newcomer* is an executor that is starting. If all other owners are unrecorded, it sends them a read, which makes
+//! them record a shard. If an owner answers and our database still has no record, that owner uses another database.
+//!
+//! Executors that start together have no shards to check yet. So each executor also checks the others during its first
+//! minutes, and logs what it finds.
 
 use crate::client::{Client, key_of_each_owner};
 use crate::metrics::Metrics;

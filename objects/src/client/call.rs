@@ -48,8 +48,9 @@ impl<R> Call<R> {
         }
     }
 
-    /// For a day, a call of this method and object with the same key gets the same result, error or rejection, and does
-    /// not run. A key has 1 to 256 bytes. `None` is no key.
+    /// Stores the call's result, error or rejection under `key` for a day. A later call of the same method on the same
+    /// object with the same key gets the stored answer, and does not run. A key has 1 to 256 bytes. `None` means no
+    /// key.
     pub fn idempotency_key<'a>(self, key: impl Into<Option<&'a str>>) -> Self {
         Self { idempotency_key: key.into().map(Arc::from), ..self }
     }
@@ -68,7 +69,8 @@ impl<R: DeserializeOwned> Call<R> {
         let kind = to.kind.clone();
         let name = method.clone();
 
-        // A caller that holds up a hand-over itself is still admitted by a shard that is being handed over.
+        // `holds` means that the caller is itself running in a shard, whose hand-over would wait for it. Such a call is
+        // admitted even if the receiver's shard is being handed over.
         let holds = client.shards.as_ref().is_some_and(|shards| shards.note_call() || alarm::is_running());
         let call = calls::Call { to, method, args, idempotency_key, timeout, holds, trace: trace::current() };
         let outcome = client.calls.call(call).await?;

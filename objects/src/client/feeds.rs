@@ -79,7 +79,8 @@ impl Feeds {
         Self { by_name: Mutex::default(), pacer: Pacer::start() }
     }
 
-    /// The feed of that object or log if it `is_usable`, or else a new one.
+    /// Returns the existing feed of that object or log, if there is one and `is_usable` accepts it. Otherwise it makes
+    /// a new feed.
     pub fn join<F: Send + Sync + 'static>(
         self: &Arc<Self>,
         object: &ObjectId,

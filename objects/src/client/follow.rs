@@ -1,8 +1,8 @@
 //! Follows a log, or the output of a task, from any process.
 //!
-//! A follower asks the owner for the page of entries after its cursor, again and again. Followers that have come
-//! equally far share one request and its decoded entries. The last pages are kept for those that are a little behind. A
-//! follower that is further behind makes requests of its own.
+//! A follower repeatedly asks the owner for the page of entries after its cursor. Followers with the same cursor share
+//! one request and its decoded entries. The last pages are kept for followers that are a little behind. A follower that
+//! is further behind makes requests of its own.
 
 use super::feeds::{Asker, Feeds, spawn, unexpected};
 use crate::page::Named;
@@ -24,7 +24,7 @@ const KEPT_BYTES: usize = 4 << 20;
 pub enum Start {
     /// With the oldest entry that is stored.
     Oldest,
-    /// With so many of the last entries. 0: with the next that is appended.
+    /// With this many of the latest entries. With 0, it begins with the next entry that is appended.
     Last(u32),
     /// After the entry that came with this [cursor](Appended::cursor).
     After(Arc<str>),
@@ -43,7 +43,7 @@ pub(super) trait Source<V>: Clone + Send + Sync + 'static {
     /// Whether a follower may join a first request that is under way.
     const SHARES_FIRST_READ: bool;
 
-    /// A name that tells it from the object's other logs or outputs.
+    /// A name that distinguishes it from the object's other logs or outputs.
     fn name(&self) -> Arc<str>;
 
     fn query(&self, cursor: Option<String>, last: Option<u32>, wait: bool) -> Query;
@@ -82,7 +82,7 @@ pub struct Appended<V> {
     pub cursor: Arc<str>,
     /// Its number in the log.
     pub number: u64,
-    /// The followers of one process share it.
+    /// The decoded entry. All followers in one process share it.
     pub value: Arc<V>,
 }
 
@@ -184,9 +184,9 @@ impl<S: Source<V>, V: Send + Sync + 'static> LogFeed<S, V> {
             let mut pages = lock(&shared);
             pages.asked.remove(&own);
 
-            // A page is kept only if the same request would always get it again. That is not so before the first entry,
-            // where an object that is deleted and made anew has the same cursor. Nor is it at the end of an output,
-            // because a failed task may be retried.
+            // Keep a page only if the same request would always get it again. That excludes two cases. A cursor before
+            // the first entry can stay the same when the object is deleted and created again. And the last page of an
+            // output can change, because a failed task may be retried.
             if let Ok(page) = &page
                 && let Wanted { start: Start::After(cursor), waits: true } = &own
                 && !cursor.starts_with("0-")

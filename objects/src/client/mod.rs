@@ -45,7 +45,7 @@ pub struct Client {
     feeds: Arc<Feeds>,
 }
 
-/// Where a worker finds the secret of the namespace, which each of its requests must prove.
+/// Where a worker finds the secret of the namespace. The worker signs each of its requests with that secret.
 #[derive(Debug, Clone)]
 pub struct Secret(Source);
 
@@ -96,18 +96,20 @@ impl Client {
         Ok(Self::new(calls::Client::for_worker(reach, secret).await?, None))
     }
 
-    /// Runs `method` on the object `key`, once, through moves and crashes. Await the result.
+    /// Runs `method` on the object `key`. It takes effect at most once, even if the shard moves or its owner crashes.
+    /// Await the result.
     pub fn call<T, A: Args, R>(&self, method: Method<T, A, R>, key: &str, args: A) -> Call<R> {
         Call::new(self, method.kind().object(key), method.name(), method.encode_args(&args))
     }
 
-    /// One object, to read, watch or follow through its owner. That takes no turn, and holds no shard.
+    /// A handle to read, watch or follow one object through its owner. These reads do not wait for a turn of the
+    /// object, and do not delay a hand-over of its shard.
     pub fn at<T>(&self, kind: Kind<T>, key: &str) -> Remote<T> {
         Remote::new(self, kind, key)
     }
 
-    /// Up to `limit` keys of the stored objects of `kind`, 1 to 1,000, in the order of their bytes. For the next page, give
-    /// the last key as `after`. A short page is the last.
+    /// Lists the keys of the stored objects of `kind`, in byte order. It returns at most `limit` keys, and `limit` must
+    /// be 1 to 1,000. For the next page, give the last key as `after`. A page with fewer keys than `limit` is the last.
     ///
     /// # Errors
     /// [`Error::InvalidField`] for a bad name, key or limit, and [`Error::Unreachable`] if no executor answers within 30 s.

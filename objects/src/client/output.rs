@@ -25,11 +25,11 @@ pub enum TaskRef<'a> {
 pub struct Output<V> {
     /// Send it as an event's id, and give it to `output_of` to go on from there.
     pub cursor: Arc<str>,
-    /// The readers of one process share it.
+    /// The decoded event. All readers in one process share it.
     pub event: Arc<OutputEvent<V>>,
 }
 
-/// What a reader is told. As JSON, it has the field `type`, which is `item`, `restart` or `end`.
+/// What has happened in a task. As JSON, it has the field `type`, which is `item`, `restart` or `end`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 #[non_exhaustive]
@@ -82,7 +82,8 @@ impl<V: DeserializeOwned> Source<OutputEvent<V>> for OutputSource {
     }
 
     fn decode(&self, number: u64, text: &str) -> Result<OutputEvent<V>, Error> {
-        // Items are numbered from 1. Any other event has the number 0, and comes with its `type`.
+        // Items are numbered from 1, and their text is only the value. Any other event has the number 0, and its text
+        // is the whole event, including `type`.
         let event = match number {
             0 => serde_json::from_str(text),
             _ => serde_json::from_str(text).map(|value| OutputEvent::Item { value }),

@@ -50,13 +50,16 @@ impl<T> Remote<T> {
         RemoteMap(self.entries(false, name), PhantomData)
     }
 
-    /// What a task of `definition` [emits](crate::Task::emit), each item once and in order, before, during or after the run. It
-    /// begins `after` an [`Output::cursor`], or else with the latest attempt. The stream ends only after
-    /// [`OutputEvent::End`](crate::OutputEvent::End) or an error.
+    /// Streams the items that a task of `definition` [emits](crate::Task::emit), each once and in order. It can be
+    /// called before, while or after the task runs.
+    ///
+    /// If `after` is an [`Output::cursor`], the stream continues after that event. Otherwise it begins at the start of
+    /// the latest attempt. The stream ends only after [`OutputEvent::End`](crate::OutputEvent::End) or an error.
     ///
     /// # Errors
-    /// [`Error::NotFound`] if there is no such output, or its task is of another definition. Here or from the stream,
-    /// [`Error::CursorLost`] if it has been removed. Also [`Error::Unreachable`] when this executor leaves the cluster.
+    /// [`Error::NotFound`] if there is no such output, or its task is of another definition. Both this call and the
+    /// stream can fail with [`Error::CursorLost`] if the output has been removed, and with [`Error::Unreachable`] when
+    /// this executor leaves the cluster.
     pub async fn output_of<V: DeserializeOwned + Send + Sync + 'static>(
         &self,
         definition: TaskDefinition<T, impl Sized, impl Sized>,
@@ -120,8 +123,8 @@ impl<T: State> Remote<T> {
         self.decoder()(state.as_ref())
     }
 
-    /// The state, now and after each commit, also through moves and crashes. The stream skips states if it is read slowly.
-    /// It ends after an error, and when this executor leaves the cluster.
+    /// Streams the state, now and after each commit. The stream continues if the shard moves or its owner crashes. It
+    /// skips states if it is read slowly. It ends after an error, and when this executor leaves the cluster.
     pub async fn watch(&self) -> Result<impl Stream<Item = Result<T, Error>> + Send + Unpin + use<T>, Error> {
         let states = watch::watch(&self.client.feeds, &self.asker, self.decoder()).await?;
         Ok(states.take_until(self.client.left()).boxed())
@@ -171,17 +174,20 @@ impl<V: DeserializeOwned> RemoteLog<V> {
         self.entries.named.numbered(&self.entries.read(page.range()).await?)
     }
 
-    /// Its followers get [`Error::Unreachable`] when this executor leaves the cluster, in place of a quiet end.
+    /// Makes the streams of `follow` fail with [`Error::Unreachable`] when this executor leaves the cluster. By
+    /// default, they end without an error.
     pub fn fail_on_stop(self) -> Self {
         Self { fails_on_stop: true, ..self }
     }
 
-    /// Each entry that is appended, once and in order, through moves and crashes. It gets no edits. The followers in one
-    /// process share their requests. The stream ends after an error, and when this executor leaves the cluster.
+    /// Streams each entry that is appended, once and in order, even if the shard moves or its owner crashes. Later
+    /// changes to an entry are not streamed. The followers in one process share their requests. The stream ends after
+    /// an error, and when this executor leaves the cluster.
     ///
     /// # Errors
-    /// Here or from the stream, [`Error::CursorLost`]: the object was deleted, or what the follower has missed was trimmed.
-    /// Once this has returned, the stream waits for an owner for as long as it takes.
+    /// Both this call and the stream fail with [`Error::CursorLost`] if the object was deleted, or if entries were
+    /// removed before the follower saw them. The stream does not fail when the owner is unreachable: it waits without a
+    /// deadline.
     pub async fn follow(
         &self,
         start: Start,

@@ -1,6 +1,7 @@
 //! Watches the state of an object from any process. All its watchers in one process share one loop of reads.
 //!
-//! Each state has a *tag*. A read that names the tag which it has seen waits at the owner for another state.
+//! Each state has a *tag* that identifies it. Each read sends the last tag that it has seen, and the owner delays its
+//! answer until the state has another tag.
 
 use super::feeds::{Asker, Feeds, spawn, unexpected};
 use crate::{Encoded, Error};
@@ -49,7 +50,7 @@ pub(super) fn read(answer: Answer) -> Result<(String, Option<Encoded>), Error> {
     state.encoded().map(|encoded| (state.tag, encoded))
 }
 
-/// What `view` makes of the state, now and after each change. It fails if the first read does.
+/// Streams the result of `view` for the state, now and after each change. It fails if the first read fails.
 pub(super) async fn watch<T, D: Fn(Option<&Encoded>) -> Result<T, Error>>(
     feeds: &Arc<Feeds>,
     asker: &Asker,

@@ -70,8 +70,9 @@ pub struct Method<T, A = (), R = ()> {
 }
 
 impl<T, A, R> Method<T, A, R> {
-    /// Makes the method run only on an object that is stored. A call to any other fails with [`Error::NotFound`], and a
-    /// message is consumed and logged. Only the definition in the owner's process counts.
+    /// Makes the method run only on an object that is stored. If the object is not stored, a call fails with
+    /// [`Error::NotFound`], and a message is logged and discarded. The owner's process checks this, so setting it only
+    /// in the caller has no effect.
     #[must_use]
     pub const fn must_exist(self) -> Self {
         Self { must_exist: true, ..self }

@@ -17,9 +17,10 @@ pub type MethodResult<R = ()> = Result<R, MethodError>;
 
 /// Why a method has no result. Nothing that it has changed or sent is stored.
 ///
-/// `?` makes one of any error. The caller then gets [`Error::MethodError`], with the name of its type and its text. An
-/// [`Error`] of the turn itself, such as an entry that is too large, reaches the caller as it is. A transient error of
-/// Leasehold, such as an exhausted quota, is not kept under an idempotency key: a retry runs the method.
+/// `?` converts any error into a `MethodError`. The caller then gets [`Error::MethodError`], with the name of the
+/// error's type and its text. An [`Error`] of the turn itself, such as an entry that is too large, reaches the caller
+/// as it is. A transient error of Leasehold, such as an exhausted quota, is not kept under an idempotency key: a retry
+/// runs the method.
 ///
 /// For `anyhow::Error` and boxed errors, use [`OrFail`].
 #[derive(Debug)]
@@ -36,13 +37,15 @@ pub(super) struct Raised {
 }
 
 impl MethodError {
-    /// The method has failed. That is logged, and a message is tried again.
+    /// The method has failed. The failure is logged. If the method ran for a message, that message is delivered again
+    /// later.
     #[track_caller]
     pub fn new(name: impl Display, message: impl Display) -> Self {
         Self::of(Error::MethodError { name: cut(name), message: cut(message) }).at(Location::caller())
     }
 
-    /// The method refuses on purpose. The caller gets [`Error::Rejected`], and a message is consumed.
+    /// The method refuses on purpose. A caller gets [`Error::Rejected`]. If the method ran for a message, that message
+    /// is not delivered again.
     pub fn rejected(code: impl Display, message: impl Display) -> Self {
         Self::of(Error::Rejected { code: cut(code), message: cut(message) })
     }
@@ -84,7 +87,8 @@ impl MethodError {
         {
             Self::of(error.clone())
         } else if let Error::NotMine(_) | Unreachable(_) | UnknownMethod(_) | BadSecret(_) | OutcomeUnknown(_) = error {
-            // These are about another object. The caller would take their codes for those of its own call.
+            // These errors concern another object. If they were passed on unchanged, the caller would think that they
+            // concern its own call.
             Self::of(Unreachable(cut(error)))
         } else {
             Self::new(error.code(), error)
@@ -122,7 +126,7 @@ impl<E: std::error::Error + 'static> From<E> for MethodError {
 /// Turns an `anyhow::Error` or a `Box<dyn Error + Send + Sync>` into a [`MethodError`], which `?` alone cannot.
 pub trait OrFail<T> {
     /// The error gets the name `Error`, and its message has the chain of causes. If one of those is an error of
-    /// Leasehold, such as a rejection or an exhausted quota, the result is that of `?` on that error.
+    /// Leasehold, such as a rejection or an exhausted quota, that cause is converted instead, as `?` would convert it.
     ///
     /// # Errors
     /// `self` is an error.

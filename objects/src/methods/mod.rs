@@ -98,7 +98,8 @@ impl Methods {
 
     /// Adds a plain handler: `fn(&mut Turn<T>, arguments...) -> MethodResult<R>`. It must not block.
     ///
-    /// Plain methods that wait for one key share a commit. If that is refused, each runs again alone.
+    /// Plain methods that are queued for the same key share one commit. If the database refuses that commit, each
+    /// method runs again with a commit of its own.
     pub fn method<T: State, A: Args, R>(self, method: Method<T, A, R>, handler: impl Handler<T, A, R>) -> Self
     where
         R: Serialize + DeserializeOwned + 'static,
@@ -116,7 +117,8 @@ impl Methods {
 
     /// Adds a handler that may wait, and so may read entries: `async fn(&mut Turn<T>, arguments...) -> MethodResult<R>`.
     ///
-    /// It has a commit of its own. It is dropped at half the grace of a hand-over, and when the lease ends.
+    /// It never shares a commit with other methods. Its future is dropped when the lease ends, or when a hand-over of
+    /// the shard has used half of its grace period.
     pub fn async_method<T: State, A: Args, R, H>(self, method: Method<T, A, R>, handler: H) -> Self
     where
         R: Serialize + DeserializeOwned + 'static,
@@ -138,8 +140,9 @@ impl Methods {
     /// Adds the function of a task: `async fn(Task<T>, arguments...) -> MethodResult<R>`. A closure can give it more, as in
     /// `move |task, prompt| think(task, model.clone(), prompt)`.
     ///
-    /// It runs outside a turn, and goes on when its shard moves. It is dropped when its attempt is cancelled, replaced, timed
-    /// out or given back. An error or a panic uses a try.
+    /// It runs outside a turn, and goes on when its shard moves. Its future is dropped when the attempt is cancelled,
+    /// is replaced, times out, or is interrupted because the process stops. An error or a panic uses one of the task's
+    /// tries.
     pub fn task<T: State, A: Args, R>(
         mut self,
         task: TaskDefinition<T, A, R>,

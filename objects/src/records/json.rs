@@ -1,4 +1,5 @@
-//! Parses JSON into a tree whose nodes are slices of the text, so that a carried value keeps every digit.
+//! Parses JSON into a tree whose nodes are slices of the text. A value can then be copied into another row exactly as
+//! it was written, without losing digits of a number.
 //!
 //! A *record* is a JSON object: a struct or a map.
 
@@ -166,8 +167,8 @@ pub(super) fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// A hash of JSON that ignores the order within objects and arrays, because each copy of a `HashMap` or `HashSet` has
-/// its own.
+/// A hash of JSON that ignores the order within objects and arrays. Two equal copies of a `HashMap` or `HashSet` may be
+/// encoded in different orders.
 ///
 /// A container's hash is the sum of the hashes of its members, which does not depend on their order.
 pub(crate) fn fingerprint(text: &str) -> u64 {

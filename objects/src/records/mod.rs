@@ -4,9 +4,10 @@
 //! commit would lose them. This module *carries* them from the old row into the new one:
 //!
 //! 1. [`unknown`] compares the row with the state that was decoded from it, and finds the fields that only the row has.
-//! 2. [`pairing`] finds out what the turn has made of each *record*: each JSON object in the state.
-//! 3. Each field is written into the record that came from its own. If that cannot be recognised, the field is *lost*, and
-//!    the caller warns or refuses.
+//! 2. [`pairing`] matches each *record* before the turn with the record that it has become. A record is a JSON object
+//!    in the state.
+//! 3. Each unknown field is written into the new version of its record. If that version cannot be recognised, the field
+//!    is *lost*, and the caller warns or refuses the turn.
 
 mod json;
 mod outline;
@@ -83,7 +84,8 @@ impl<'a> Unknown<'a> {
         (!fields.is_empty()).then_some(Self { before, fields })
     }
 
-    /// Puts each field into the record of `after` that came from the field's own record, and into no other.
+    /// Adds the unknown fields to `after`, the state after the turn. Each field goes only into the new version of the
+    /// record that it was found in.
     pub fn carry(&self, after: Snapshot, read: Read) -> Carried {
         let after = Tree::parse(after.text, after.outline);
         let pairing = Pairing::new(&self.before, &after);

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 /// The name that an outline gives to `Some(NaN)` or `Some` of an infinity. JSON stores those as null, like `None`.
 const NOT_FINITE: &str = "NaN or an infinity";
 
-/// For each type of record: its name, and how many more were written than read back.
+/// For each type of record: its name, and its surplus. The surplus is the number of such records that were written,
+/// minus the number that were read back.
 ///
 /// The key is a hash of the enum tags around the record, and the label of its type.
 type Counts = BTreeMap<(u64, u64), (&'static str, i64)>;
@@ -24,7 +25,7 @@ pub struct Outline {
     name: &'static str,
     /// A hash of its name, its fields' names and its tag.
     label: u64,
-    /// What the variants of a tagged enum have in common. `None` without a tag.
+    /// A hash that is the same for all variants of a tagged enum. `None` if the value has no tag.
     family: Option<u64>,
     /// The containers in it, by their position in the JSON.
     parts: Vec<(usize, Self)>,
@@ -128,7 +129,8 @@ impl Open {
     }
 
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
-        // Serde's derive passes the tag of an enum as one of these two types. It never passes a user's field as one.
+        // Serde's derive passes the tag of an enum as one of these two types, and never uses them for a user's field.
+        // So such a value is a tag.
         let type_name = std::any::type_name::<T>();
         if type_name == "str" || type_name.ends_with("::AdjacentlyTaggedEnumVariant") {
             self.mark(&serde_json::to_string(value)?);

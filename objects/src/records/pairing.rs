@@ -1,7 +1,8 @@
 //! Finds out which record after a turn came from which record before it.
 //!
-//! Rust's values have no identity, so only place and content can tell. The values of a record are paired by their keys.
-//! The items of a list are paired by their ids, or else by equal content. Records with different ids are never paired.
+//! Rust's values have no identity, so a record can be recognised only by its place and its content. The values of a
+//! record are paired by their keys. The items of a list are paired first by their ids, and then by equal content.
+//! Records with different ids are never paired.
 //!
 //! A record without a partner was either removed, which loses nothing, or replaced, which loses its unknown fields.
 
@@ -77,8 +78,8 @@ impl<'a> Pairing<'a> {
             gone.truncate(at + 1);
         }
 
-        // A copy has the same content, which is the first trait. Or it has the same id or strings, which no other
-        // record had.
+        // A new record looks like a copy in two cases. Either it has the same content (the first trait). Or it has the
+        // same id or strings (the second trait), and only one old record had those.
         let has_copy = |node: &usize| {
             let mut found = traits(self.before, *node).into_iter().enumerate();
             found.any(|(at, shared)| self.added.contains(&shared) && (at == 0 || self.counts.get(&shared) == Some(&1)))
@@ -115,9 +116,10 @@ impl<'a> Pairing<'a> {
         }
     }
 
-    /// Keeps the parts of two records from being paired by key, where a record may have moved from one key to another.
+    /// Prevents pairing by key when a nested record may have moved from one key to another.
     ///
-    /// A record that now equals what another key had may have come from there. Both old records then count as replaced.
+    /// If the record under key A now equals the old record under key B, it may have been moved from B to A. The old
+    /// records under A and B then both count as replaced.
     fn exclude_moves(&mut self, old: usize, new: usize) {
         let before = self.before;
         let after = self.after;
@@ -233,8 +235,9 @@ pub(super) fn ids_differ(one: Option<&str>, other: Option<&str>) -> bool {
     one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
-/// A gap in a list, named by the paired item beside it: whether that is on its left, and that item's index after the
-/// turn. The index is `None` at the end of the list.
+/// A gap between the paired items of a list, identified by one neighbouring paired item. The `bool` is true if that
+/// neighbour is on the left. The index is the neighbour's node after the turn, or `None` if the gap has no neighbour on
+/// that side.
 type Place = (bool, Option<usize>);
 
 /// Each unpaired item with its gap, once as seen from the left and once from the right.
@@ -255,8 +258,8 @@ fn places(items: &[usize], staying: impl Fn(usize) -> Option<usize>) -> Vec<(usi
     found
 }
 
-/// Hashes by which a copy of a record can be recognised. The first is of its content. The second is of its id, or else
-/// of its strings, if it has any.
+/// Hashes by which a copy of a record can be recognised. The first is a hash of its whole content. The second is a hash
+/// of its id, or of its string values if it has no id. A record with neither has no second hash.
 fn traits(tree: &Tree, record: usize) -> Vec<u64> {
     let Node { form, label, text, parts, .. } = &tree[record];
     if *form != Form::Record {

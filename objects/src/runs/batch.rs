@@ -32,7 +32,8 @@ const MAX_RUNS: usize = 256;
 const MAX_OUTCOME_BYTES: usize = 4 << 20;
 /// A commit takes no further run once its methods have run for this long.
 const LONGEST_SLICE: Duration = Duration::from_millis(10);
-/// How long a message and its successors may run. It is short, because successors bypass the limit on background work.
+/// No further successor begins once this long has passed since the first message began. The time is short, because
+/// successors bypass the limit on background work.
 const SUCCESSORS_SLICE: Duration = Duration::from_millis(2);
 
 /// Runs that wait together for one turn. Further runs can join until that turn begins.
@@ -53,7 +54,8 @@ impl Batch {
         let mut last = lock(&own.last_batch);
         if let Some(batch) = last.upgrade() {
             let mut queue = lock(&batch.queue);
-            // A timer must be the first of its batch, so that every commit before it can still cancel it.
+            // A timer must be the first run of its batch. All earlier turns are then committed before it begins, so any
+            // of them can still cancel it.
             let is_timer = pending.run.due.is_some();
             if queue.takes_more && !pending.is_async && !is_timer && queue.waiting.len() < MAX_RUNS {
                 queue.waiting.push_back(pending);
@@ -65,8 +67,8 @@ impl Batch {
         let batch = Arc::new(Self { queue: queue.into(), emptied: Notify::new() });
         *last = Arc::downgrade(&batch);
 
-        // The wait is polled once here, which takes its place in the queue. If the new task did that, a later batch
-        // could overtake it.
+        // Poll the wait once here, so that the batch gets its place in the object's queue now. If the spawned task made
+        // the first poll, a later batch could overtake this one.
         let waiter = Arc::clone(&own);
         let mut queued = async move { waiter.wait_for_turn().await }.boxed();
         let turn = tokio::task::unconstrained(&mut queued).now_or_never();
@@ -195,7 +197,8 @@ impl Serving {
 
     /// Awaits `work` for as long as the batch has runs and the shard is served.
     ///
-    /// A hand-over refuses the waiting runs at once. Those whose callers hold up a shard themselves get half the grace.
+    /// When a hand-over begins, the waiting runs are refused at once. The exception is a run whose caller is itself
+    /// running in a shard. It may wait until half of the hand-over's grace period has passed.
     async fn while_wanted<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let lease = &self.object.lease;
         let hand_over = async {

@@ -22,7 +22,7 @@ pub(super) struct Pending {
     pub trace: RunTrace,
     /// When its last attempt began.
     pub began: Option<Instant>,
-    /// The method with its decoded arguments, for the first attempt. That consumes them, so a later one decodes them
+    /// The method with its decoded arguments. The first attempt consumes them, so a later attempt decodes the arguments
     /// again.
     bound: Option<Bound>,
     /// Counts the run as waiting, until its first attempt.

@@ -85,7 +85,7 @@ impl<T, A, R> TaskDefinition<T, A, R> {
         }
     }
 
-    /// After this many errors or timeouts, the task has failed for good: 1 to 1,000,000. Default: 5.
+    /// After this many errors or timeouts, the task has failed for good. The range is 1 to 1,000,000. Default: 5.
     ///
     /// A rejection uses up all tries. A stop or a crash uses none, so even a task with one try may run more than once.
     pub const fn tries(self, tries: u32) -> Self {
@@ -102,12 +102,13 @@ impl<T, A, R> TaskDefinition<T, A, R> {
         Self { limit, ..self }
     }
 
-    /// This method of the same object gets the result, once.
+    /// When the task succeeds, `method` runs once on the task's object, with the task's result as its argument.
     pub const fn then<U>(self, method: Method<T, (R,), U>) -> Self {
         Self { then: Some((method.kind().name(), method.name())), ..self }
     }
 
-    /// This method of the same object gets the last error, once. Without it, a failed task stays, and `status` names it.
+    /// When the task has failed for good, `method` runs once on the task's object, with the last error as its argument.
+    /// Without such a method, the failed task stays stored, and `status` reports it.
     pub const fn on_failure<U>(self, method: Method<T, (TaskFailure,), U>) -> Self {
         Self { on_failure: Some((method.kind().name(), method.name())), ..self }
     }

@@ -55,8 +55,8 @@ impl<T> Task<T> {
         self.attempt() > 1
     }
 
-    /// Runs `method` on the task's own object, once, if this attempt is still the current one. It waits through moves and
-    /// outages, without a deadline.
+    /// Runs `method` once on the task's own object, provided that this attempt is still the current one. If the shard
+    /// is moving or the database is unavailable, the call waits without a deadline.
     ///
     /// # Errors
     /// [`Error::AttemptEnded`] once the attempt is over, cancelled or replaced. A call that was under way may have
@@ -82,7 +82,8 @@ impl<T> Task<T> {
     ///
     /// # Errors
     /// [`Error::AttemptEnded`] as for [`call`](Self::call), [`Error::InvalidField`] if the definition has no
-    /// [`output`](crate::TaskDefinition::output), and [`Error::InvalidState`] for an item that could not be an entry.
+    /// [`output`](crate::TaskDefinition::output), and [`Error::InvalidState`] if the item cannot be encoded or has over
+    /// 1 MiB.
     pub async fn emit<V: Serialize + DeserializeOwned>(&self, item: V) -> Result<(), Error> {
         let text = format::encode(&item).map_err(|why| Error::InvalidState(format!("item: {why}")))?;
         self.calls.tasks().emit(self.attempt.number, vec![text])?.await

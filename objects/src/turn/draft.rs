@@ -26,8 +26,8 @@ pub(crate) struct Draft {
     sends: Vec<Outgoing>,
     /// The timers and tasks that have a name. `None` stands for a cancel.
     timers: BTreeMap<Arc<str>, Option<Outgoing>>,
-    /// Every name that was cancelled, even if it was set again later. Only a cancel stops the `then` of an earlier
-    /// task.
+    /// Every name that was cancelled, even if it was set again later. The cancel must still be stored, because it also
+    /// stops the `then` method of an earlier task with that name. Setting the name again does not.
     cancelled: BTreeSet<Arc<str>>,
     outputs: Vec<NewOutput>,
     /// How many changes count towards [`MAX_ENTRY_CHANGES`].

@@ -177,7 +177,8 @@ impl<V: Serialize + DeserializeOwned> Log<'_, V> {
         Ok(number)
     }
 
-    /// Replaces the entry with this number, which [`append`](Self::append) has given. Followers do not hear of it.
+    /// Replaces the entry with this number, which [`append`](Self::append) must have returned earlier. Followers of the
+    /// log are not notified of the change.
     pub fn put(&mut self, number: u64, value: &V) -> Result<(), Error> {
         if !(1..=self.last()).contains(&number) {
             return Err(Error::InvalidField(format!("number: {number}; expected 1 to the last, {}", self.last())));

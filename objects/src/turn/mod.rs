@@ -59,7 +59,8 @@ impl Base {
     }
 }
 
-/// An object while a block or a method has it. Nobody else sees the changes until that has returned `Ok` and they are stored.
+/// Exclusive access to one object, for a block or a method. Nobody else sees the changes until the block or method has
+/// returned `Ok` and they are stored.
 pub struct Turn<T> {
     /// The state.
     pub state: T,
@@ -78,12 +79,14 @@ impl<T> Turn<T> {
         Arc::clone(&self.base.object.id.key)
     }
 
-    /// The time by which alarms and timers are due: that of this machine, unless the testkit has moved it.
+    /// The current time on the clock that decides when alarms and timers are due. That is this machine's clock, unless
+    /// the testkit has moved it.
     pub fn now(&self) -> SystemTime {
         system_time(self.base.object.storage.now_ms())
     }
 
-    /// The time that the timer was set to, if one has begun this turn. Count the next one from it, so that it does not drift.
+    /// If a timer has begun this turn, the time that the timer was set to. For a repeating timer, compute the next time
+    /// from this one, so that the schedule does not drift.
     pub fn due(&self) -> Option<SystemTime> {
         self.base.due.map(system_time)
     }
@@ -102,9 +105,11 @@ impl<T> Turn<T> {
         }
     }
 
-    /// Removes the row with its alarm, entries, timers and tasks, whatever else the turn changes. Stored results stay, and
-    /// messages are still sent. After it, a new entry or task is refused, and a new alarm or timer gets one warning
-    /// for the kind.
+    /// Deletes the object with its alarm, entries, timers and tasks, whatever else the turn changes. The results that
+    /// are stored under idempotency keys stay, and the turn's messages are still sent.
+    ///
+    /// For the rest of the turn, adding an entry or starting a task fails. A new alarm or timer is not stored, and a
+    /// warning about that is logged once for the kind.
     pub const fn delete(&mut self) {
         self.is_deleted = true;
     }
@@ -119,7 +124,8 @@ impl<T> Turn<T> {
         Map::new(self, name)
     }
 
-    /// Has `method` run on `key`, exactly once, if and only if this turn commits. Messages to one object keep their order.
+    /// Sends a message that runs `method` on the object `key`. It takes effect exactly once if this turn commits, and
+    /// otherwise not at all. The messages from this object to one receiver keep their order.
     ///
     /// # Errors
     /// The key or an argument is invalid. Or the turn would have over 1,000 sends and cancels, or over 4 MiB of arguments
@@ -198,7 +204,8 @@ impl<T> Turn<T> {
         Ok(id.into())
     }
 
-    /// Cancels the timer or task of this object that has this name, if there is one. That also stops a task's `then`.
+    /// Cancels this object's timer or task with this name, if there is one. If the task has finished and its `then`
+    /// method has not run yet, that method is cancelled too.
     ///
     /// # Errors
     /// The name is invalid, or the turn has 1,000 sends and cancels already.

@@ -16,7 +16,7 @@ pub(crate) struct Current<'a> {
     // The order of these three fields is their order of dropping: the turn, then the object, then the shard.
     guard: TurnGuard,
     pub object: InUse,
-    /// Keeps the shard here, from the start of the block.
+    /// Makes a hand-over of the shard wait for this turn. It is set when the block starts.
     entry: Option<AnyEntry>,
     row: Row,
     /// The result of an earlier turn with the same idempotency key, if there was one.
@@ -104,7 +104,8 @@ impl<'a> Current<'a> {
 /// Awaits `work`, which must change nothing, for as long as the shard is served here.
 ///
 /// When a hand-over begins, the request is refused at once, so that it can be repeated at the next owner. A request
-/// that has already entered the shard must not be repeated, so it may wait for half the grace.
+/// that has already entered the shard must not be repeated. It may wait until half of the hand-over's grace period has
+/// passed.
 pub(crate) async fn while_served<T>(
     shards: &AnyShards,
     lease: &Lease,

@@ -65,7 +65,7 @@ impl Origins {
         self.deleted.insert(location);
     }
 
-    /// What to store for `value` at `place`, and which fields that loses.
+    /// Returns the text to store for `value` at `place`, and the unknown fields that are lost by storing it.
     pub fn next<V: Serialize + DeserializeOwned>(
         &mut self,
         named: &Named,

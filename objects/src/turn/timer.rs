@@ -29,7 +29,7 @@ impl Timer {
         Self { time: Time::At(time), name: None }
     }
 
-    /// So long after [`Turn::now`](crate::Turn::now).
+    /// At `delay` after [`Turn::now`](crate::Turn::now).
     pub const fn after(delay: Duration) -> Self {
         Self { time: Time::After(delay), name: None }
     }

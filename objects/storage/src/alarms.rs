@@ -1,8 +1,10 @@
 //! Finds the alarms that are due.
 //!
-//! Only the owner writes a shard, so it knows when the shard's next alarm is due. Memory holds that one time for each shard
-//! and kind, and the store's index is read when it comes. The oldest alarms run first. During a backlog, every other read
-//! takes the latest instead, so that an alarm which falls due now does not wait for all the others.
+//! Only the owner writes a shard, so it knows when the shard's next alarm is due. Memory holds only that time, for each
+//! shard and kind. When the time comes, the due alarms are read from the store's index.
+//!
+//! The oldest alarms run first. During a backlog, every second read takes the latest alarms instead, so that an alarm
+//! which falls due now does not wait for all the others.
 //!
 //! A running alarm takes a *slot*. Each kind has `max_alarms` of them.
 
@@ -60,8 +62,8 @@ struct Reading {
 }
 
 impl Reading {
-    /// The shard's number, and how many rows to read so that `wanted` alarms are left beside the running and marked
-    /// ones.
+    /// The shard's number, and how many rows to read to find `wanted` alarms that can begin. The read also returns
+    /// alarms that are running or have crash marks, so their number is added.
     fn limit(&self, wanted: usize) -> (u32, u32) {
         let rows = self.running.len() + self.marks.count_marked() + wanted;
         (self.marks.lease().shard(), u32::try_from(rows).unwrap_or(u32::MAX))
@@ -76,7 +78,8 @@ impl Reading {
     }
 }
 
-/// The slot of a running alarm. Dropping it has the shard read again, so the alarm runs again unless it was cleared.
+/// The slot of a running alarm. Dropping it schedules a new read of the shard, so the alarm runs again unless it was
+/// cleared.
 pub(super) struct Slot {
     storage: Arc<Storage>,
     schedule: Arc<Schedule>,
@@ -110,7 +113,7 @@ impl Drop for Slot {
 }
 
 impl Schedule {
-    /// Has `shard` read at the time `at`, or earlier.
+    /// Schedules a read of `shard` for the time `at`, unless an earlier read is scheduled.
     fn note(&self, shard: u32, at: i64) {
         if lock(&self.times).reads.note(shard, at) {
             self.changed.notify_one();
@@ -140,7 +143,8 @@ impl Schedule {
             lock(&self.times).is_reading = false;
             is_turn_of_latest = !takes_latest;
             if takes_latest {
-                // A read of the latest alarms covers every shard that is behind, so it gets half of the time at most.
+                // A read of the latest alarms is costly, because it covers every shard with overdue alarms. The next
+                // such read waits for as long as this one took, so these reads use half of the time at most.
                 latest_not_before = Instant::now() + began.elapsed();
             }
 
@@ -202,7 +206,7 @@ impl Schedule {
         // If a read fails, the shards return to the timetable with their old times.
         let put_back = |_: &_| leases.iter().zip(&since).for_each(|(lease, since)| self.note(lease.shard(), *since));
         let readings = self.readings(storage, &leases).await.inspect_err(put_back)?;
-        // The row after a shard's share says when to read the shard next.
+        // Read one row more than each shard's share. That row's due time is when the shard must be read next.
         let limits = Vec::from_iter(readings.iter().map(|it| it.limit(share + 1)));
         let alarms = storage.read_partitions(&limits, |it| it.0, |store, name, it| store.alarms(name, &self.kind, it));
         let alarms = alarms.await.inspect_err(put_back)?;
@@ -277,7 +281,7 @@ impl Schedule {
         Ok(due)
     }
 
-    /// Gives `alarm` a slot, or says when its marks may let it run.
+    /// Gives `alarm` a slot. If its crash marks do not let it run now, this fails with the time at which to try again.
     fn admit(self: &Arc<Self>, storage: &Arc<Storage>, marks: &Marks, alarm: &Alarm) -> Result<Due, i64> {
         let run = marks.admit(&alarm.key)?;
 
@@ -334,7 +338,7 @@ impl Storage {
         is_served.then(|| shard.lease.clone())
     }
 
-    /// Has the alarms, messages and timers of `shard` read now.
+    /// Schedules an immediate read of the alarms, messages and timers of `shard`.
     pub fn look_for_work(&self, shard: u32) {
         self.inbox.sweep_soon(shard);
         if let Some(observer) = self.observer.get() {

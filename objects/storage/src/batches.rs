@@ -1,4 +1,5 @@
-//! Sends many calls to the database in one statement, because most of a small call's cost is the statement's.
+//! Sends many calls to the database in one statement. For a small call, the overhead of a statement is most of the
+//! cost.
 //!
 //! Each sort of call has one task for each partition. The task sends one batch at a time, and the calls that arrive
 //! meanwhile form the next batch.
@@ -17,7 +18,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 2 };
 /// With a number of callers in this range, a batch of commits *lingers*: it waits a little for more of them.
 const BUSY_CALLERS: RangeInclusive<usize> = 4..=32;
-/// A batch lingers as long as the last one took, within these bounds. So a busy database gets larger batches.
+/// A batch lingers for as long as the last one took, but between `MIN_LINGER` and `MAX_LINGER`. So a busy database gets
+/// larger batches.
 const MIN_LINGER: Duration = Duration::from_millis(2);
 const MAX_LINGER: Duration = Duration::from_millis(8);
 /// The pause after a batch that failed, so that a database that is away is not dialled for every call.
@@ -82,7 +84,8 @@ impl Call for Read {
 }
 
 impl Call for Write {
-    /// The answer, and whether the shard's record has counted this write.
+    /// The answer, and whether this write has raised the count of writes in its shard's record. See `restores` for that
+    /// count.
     type Answer = (Written, bool);
 
     const LINGERS: bool = true;
@@ -170,7 +173,8 @@ impl<C: Call> Batches<C> {
 /// How the last batch has failed.
 struct Failure {
     error: Error,
-    /// When the next batch would have failed in the same way.
+    /// The estimated time by which the next batch would fail in the same way. A call with an earlier deadline would
+    /// time out before it got that refusal.
     next_by: Instant,
 }
 

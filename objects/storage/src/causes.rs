@@ -15,8 +15,9 @@ const MAX_SKEW_MS: u64 = 30_000;
 
 /// The problem to show, if this machine's clock is far from the database's.
 ///
-/// `own` is this machine's time from the question to the answer. The database has read its clock at some moment of it,
-/// so only the distance from that range counts. A slow answer is then not taken for a wrong clock.
+/// `own` is the range of this machine's time from sending the query to getting the answer. The database has read its
+/// clock somewhere in that range. So the skew is the distance of `database_ms` from the range, and a slow answer is not
+/// mistaken for a wrong clock.
 fn wrong_clock(own: RangeInclusive<i64>, database_ms: i64) -> Option<Problem> {
     let ahead_ms = database_ms.max(*own.start()).min(*own.end()) - database_ms;
     let skew_ms = ahead_ms.unsigned_abs();

@@ -21,7 +21,7 @@ pub struct Settings {
     store: String,
     /// The namespace of the objects. `None` stands for the cluster's name.
     pub namespace: Option<String>,
-    /// How long to try while the database is away. More than an hour counts as one.
+    /// How long to keep trying while the database is unavailable. It is capped at one hour.
     pub connect_timeout: Duration,
     /// How long a load or a commit may take.
     pub store_timeout: Duration,
@@ -46,7 +46,7 @@ impl Settings {
     /// Connects, and creates the tables if there are none.
     ///
     /// # Errors
-    /// [`Error::InvalidField`] for a wrong setting or login, and else [`Error::StoreUnavailable`].
+    /// [`Error::InvalidField`] if a setting or the login is wrong. Any other failure is [`Error::StoreUnavailable`].
     pub async fn connect(self) -> Result<Database, Error> {
         if let Some(name) = &self.namespace {
             limits::check_name("namespace", name)?;

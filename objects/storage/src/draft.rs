@@ -81,7 +81,8 @@ pub struct Outgoing {
     pub name: Option<Arc<str>>,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
-    /// Whether a message or a timer began the turn. More messages to the same receiver may then wait.
+    /// Whether a message or a timer began the sending turn. If so, the higher limit `MAX_SPARE_BACKLOG` applies to the
+    /// number of messages that wait for this receiver.
     #[serde(default)]
     pub spare: bool,
     /// Whether `method` names a task of the sender. A task is stored as a timer, also if it has no time.

@@ -19,7 +19,8 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
 /// An alarm that its breaker holds is postponed by this much at most, since the hold may end early.
 const HELD_FOR_MS: i64 = 10_000;
-/// How long an alarm that may not run keeps its slot, which bounds the reads and writes for such alarms.
+/// How long an alarm keeps its slot after it was refused permission to run. Once the slot is free, the alarm may be
+/// read and refused again. So this pause limits the reads and writes that refused alarms cause.
 const REFUSED_PAUSE: Duration = Duration::from_millis(250);
 
 /// An alarm that runs. Dropping it without [`end`](Self::end) counts as a crash.
@@ -88,7 +89,8 @@ impl Due {
         });
     }
 
-    /// Stores the error "Crashed" before the attempt begins, because a process that crashes again could not store it.
+    /// Stores the error "Crashed" for an alarm that has crash marks. It is stored before the callback runs, because the
+    /// process could not store it after another crash.
     async fn with_crash_evidence(self) -> Option<Self> {
         let report = ErrorReport::plain("Crashed: this attempt began after a crash, and has not finished");
         // This runs in a task of its own, because a write must not be cancelled.

@@ -19,10 +19,11 @@ pub enum Error {
     /// Too much waits for this key, or for the database.
     #[error("{0}")]
     Overloaded(String),
-    /// The database was away, or the row was locked, until the deadline. Or a clock is wrong by minutes.
+    /// The database was unavailable until the deadline, or the row stayed locked. It also occurs if the caller's clock
+    /// is minutes behind the database's.
     #[error("{0}")]
     StoreUnavailable(String),
-    /// The block outlasted half the grace of a hand-over, or the lease.
+    /// The turn was cancelled, because the lease ended or a hand-over of the shard had used half of its grace period.
     #[error("{0}")]
     TurnCancelled(String),
     /// The commit may have been stored. Retry under the same idempotency key, or read the object.
@@ -77,7 +78,8 @@ pub enum Error {
     /// A follower cannot go on from its cursor.
     #[error("{1}")]
     CursorLost(CursorLoss, String),
-    /// The method requires its object, and that does not exist. Or a task's output does not.
+    /// The object does not exist, and the method requires it. This is also the error for a task's output that does not
+    /// exist.
     #[error("{0}")]
     NotFound(String),
     /// The attempt of a task has ended, or was cancelled or replaced. It can store nothing more.
@@ -100,7 +102,8 @@ pub enum CursorLoss {
 impl Error {
     /// The error that another process has sent as its [`code`](Self::code) and its text.
     ///
-    /// A code that says "not here" or "not now", and one that this build does not know, gives [`Self::Unreachable`].
+    /// A code that means "not here" or "not now" gives [`Self::Unreachable`]. So does any code that this build does not
+    /// know.
     #[must_use]
     pub fn from_code(code: &str, why: String) -> Self {
         match code {
@@ -167,7 +170,7 @@ pub fn about(id: &ObjectId, lease: &Lease, what: impl Display) -> String {
     format!("{} {:?} in {lease}: {what}", id.kind, id.key)
 }
 
-/// `why`, as the column `error` can hold it.
+/// Shortens `why` and replaces its NUL characters, so that the database column `error` can hold it.
 #[must_use]
 pub fn storable(why: &str) -> String {
     const MAX_BYTES: usize = 2000;

@@ -1,8 +1,8 @@
 //! Shows the alarms that keep failing in `status`, and carries out an operator's retry.
 //!
 //! The database has no index of failing alarms. An owner learns of one when it fails, or when a read of due alarms
-//! returns it. From then on the owner reads that row regularly, so the problem disappears with the alarm, whoever
-//! clears that.
+//! returns it. From then on the owner reads that row regularly. So the problem disappears when the alarm is cleared, no
+//! matter how that happens.
 
 use crate::problems::{self, Shown};
 use crate::{Change, Commit, Error, Evidence, ObjectId, Storage, lock};

@@ -219,7 +219,7 @@ impl Storage {
         loop {
             sleep(SWEEP_EVERY).await;
             let mut shards = self.inbox.take_unswept(|shard| self.partition_of(shard) == partition.number);
-            // A shard that is not served is looked at again when it is.
+            // Skip the shards that are not served now. Each is swept once it is served again.
             shards.retain(|shard| self.served(*shard).is_some());
             if shards.is_empty() {
                 continue;
@@ -266,8 +266,9 @@ impl Storage {
             if is_gone.is_err() {
                 silent.insert(self.partition_of(message.sender_shard));
             }
-            // The fence is read after the pin. A commit that got no answer retires its fence before it drops its pin,
-            // so a fence that is found here shuts that commit out.
+            // Check the pin first, and read the fence afterwards. A commit that got no answer may still be applied, but
+            // it retires its fence before it drops its pin. So if the pin is gone, the fence that is read here is a
+            // newer one, and that commit cannot be applied any more.
             if is_gone == Ok(true)
                 && !self.inbox.is_pinned(message)
                 && let Some(fence) = self.served(message.shard).and_then(|lease| self.shard(&lease).fence())

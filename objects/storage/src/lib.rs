@@ -219,8 +219,8 @@ impl Storage {
         Instant::now() + self.timeout
     }
 
-    /// Reads an object. A write that has already returned, or one of an earlier owner, cannot change the row
-    /// afterwards.
+    /// Reads an object. No delayed write can change the row after this read: neither a write of an earlier owner, nor a
+    /// write of this process whose call has already returned.
     ///
     /// # Errors
     /// Every method that takes a lease fails with [`Error::TurnCancelled`] if that lease is over.
@@ -273,7 +273,8 @@ impl Storage {
         Ok(if let Some(Encoded::Json(result)) = row.state { Some(result) } else { None })
     }
 
-    /// Stores a commit, and returns the row's next stamp.
+    /// Stores a commit, and returns the row's new stamp. The stamp is a fingerprint of the row, and is the base of the
+    /// next commit.
     ///
     /// The caller must not cancel the future, and must not load or commit the same object meanwhile.
     pub async fn commit(

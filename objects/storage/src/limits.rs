@@ -25,8 +25,8 @@ pub const MAX_PAGE_ENTRIES: u32 = 1000;
 pub(crate) const MAX_PAGE_BYTES: usize = 4 << 20;
 /// The waiting messages from one object to one receiver.
 pub const MAX_BACKLOG: u32 = 1000;
-/// That limit for turns that a message or a timer began. It is higher, so that two objects with full backlogs to each
-/// other can still work them off.
+/// Replaces `MAX_BACKLOG` in a turn that a message or a timer began. It is higher, so that two objects with full
+/// backlogs to each other can still process those messages and send replies.
 pub(crate) const MAX_SPARE_BACKLOG: u32 = 10 * MAX_BACKLOG;
 const MAX_NAME_BYTES: usize = 128;
 /// The size of an object's key, and of a key in a map.

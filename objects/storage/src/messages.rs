@@ -43,7 +43,8 @@ impl Call for MessageRead {
     }
 }
 
-/// Asks for the ids of up to so many messages that follow one message in its pair.
+/// Asks for the ids of the messages that follow the given message, from the same sender to the same receiver. The `u32`
+/// is the most ids to return.
 impl Call for (MessageId, u32) {
     type Answer = Vec<MessageId>;
 

@@ -7,7 +7,8 @@ use leasehold_shards::Lease;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A shorter outage may be a restart or a failover, which requests outlast.
+/// An outage is reported once it has lasted this long. A shorter one may be a restart or a failover, and requests wait
+/// through those.
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
 
 /// What the regular checks of the shards' records have found.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// Once a partition has been away this long, its requests are refused at once. Waiting ones would fill the memory that
 /// the requests of all partitions share.
 const REFUSED_AFTER: Duration = Duration::from_secs(5);
-/// How long a partition gets to say who owns its shards.
+/// The timeout for reading the recorded epochs of a partition's shards.
 pub(crate) const EPOCHS_WITHIN: Duration = Duration::from_secs(2);
 
 /// The store of each partition.
@@ -157,7 +157,8 @@ impl Storage {
     /// `items` must be sorted by partition. `shard` gives the shard of an item.
     ///
     /// # Errors
-    /// A partition fails. Once it is away its shards are not [served](Self::served), so the next read can leave them out.
+    /// The read of any partition fails. Once that partition counts as away, its shards are not [served](Self::served),
+    /// so the next read can leave them out.
     pub async fn read_partitions<'a, I, T>(
         &'a self,
         items: &'a [I],

@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// The limit for the total size of all requests under way. Each counts as [`SMALL_BYTES`] at least.
 pub(super) const MAX_BYTES: usize = 256 << 20;
-/// The most bytes that a first read returns, which bounds the memory of a batch. A larger value is read again, with its
-/// size.
+/// The most bytes that the first read of a value returns. This bounds the memory of a batch. For a larger value, the
+/// first read returns its size, and a second read fetches it with that size as the limit.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
 
 /// The rows of each sort that one statement erases.
@@ -164,7 +164,8 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Refuses a commit that was built under `generation`, unless the present server has the row that it was built on.
+    /// Checks that the database still has the row on which the commit's turn began, and refuses the commit otherwise.
+    /// That row was last confirmed under `generation`. Since then, the database may have failed over or been restored.
     async fn check_base(&mut self, commit: &Commit, generation: u64) -> Result<(), Error> {
         let has_entries = commit.effects.as_ref().is_some_and(|it| !it.entries.is_empty())
             || lock(&self.shard.kinds_with_entries).contains(&self.id.kind);
@@ -263,7 +264,8 @@ impl<'a> Request<'a> {
 
     /// Waits for the next attempt, or fails at the deadline.
     ///
-    /// It never fails earlier, so that the turns which are queued behind this one have used up their time too.
+    /// It never fails before the deadline, even if no time is left for another attempt. The turns that are queued
+    /// behind this one have then waited for their own timeout too, and can fail at once.
     async fn pause(&mut self, why: impl Display) -> Result<(), Error> {
         let until = Instant::now() + jittered(shard::pause(self.failures), rand::random());
         self.failures += 1;

@@ -5,9 +5,9 @@
 //! shards, and so does each new generation. The database refuses reads and writes if the record's count is below the
 //! owner's. The owner then acquires the shard again, and sees the lower count in the answer.
 //!
-//! A batch counts in one record only, so that few rows change. A loss in any record therefore concerns all shards of
-//! its partition. A regular *check* reads each record, so that an idle process notices a loss too. The checks also show
-//! whether a partition is away.
+//! A batch may write to many shards, but raises the count of only one, so that few rows change. A count that is too low
+//! in any record therefore means that all shards of its partition may have lost writes. A regular *check* reads each
+//! record, so that an idle process notices a loss too. The checks also show whether a partition is away.
 
 use super::Storage;
 use super::outages::Outage;
@@ -27,7 +27,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(2);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A partition that is silent for so long counts as away.
 const SILENCE: Duration = Duration::from_secs(2);
-/// How long a check waits for a shard that is acquired again, so that one restore is announced once.
+/// How long a check waits for a shard that is being acquired again. The shards that notice the same restore then do so
+/// in the same round of checks, and the restore is announced only once.
 const ACQUIRE_PATIENCE: Duration = Duration::from_millis(500);
 
 /// What the next check of one partition must do.
@@ -36,8 +37,9 @@ pub(super) struct Checks {
     /// Whether a record was found with too low a count, so that a restore must be announced.
     is_noticed: AtomicBool,
     noticed: Notify,
-    /// Whether a write is counted in none of this process's records, as when the shard that counted it has left. Its
-    /// loss would go unnoticed, so the next check counts a new write.
+    /// Whether some write is not counted in any record that this process checks. That happens, for example, when the
+    /// shard whose record counted it has left. The loss of that write would go unnoticed, so the next check makes an
+    /// empty write that raises a count.
     has_lost_a_count: AtomicBool,
 }
 
@@ -172,7 +174,8 @@ impl Storage {
         self.metrics.restores.inc();
         self.restores.send_modify(|count| *count += 1);
 
-        // Under a new generation, each waiting commit has its base checked, and the due work is read again.
+        // Acquire each shard again. Under the new generation, each waiting commit checks that the database still has
+        // the row on which its turn began, and the due work is read again.
         for shard in shards {
             if let Some(fence) = shard.fence() {
                 shard.retire(&fence);

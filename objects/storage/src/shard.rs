@@ -55,10 +55,11 @@ pub(super) struct Shard {
     pub histories: Histories,
     /// When this process began to hold it, in Unix milliseconds.
     pub since_ms: i64,
-    /// The kinds whose entries were read. Their commits may be built on more than the row.
+    /// The kinds whose logs or maps were read. A commit of such a kind may depend on those entries, and not only on the
+    /// object's row.
     pub kinds_with_entries: Mutex<HashSet<Arc<str>>>,
-    /// The last generation that was acquired on a server which had never seen the generation before, as after a
-    /// failover.
+    /// The generation at which the last *fork* was noticed. A fork is an acquisition on a server that has never seen
+    /// the previous generation, as can happen after a failover.
     forked_at: AtomicU64,
     /// The fence has generation 0 until the shard is first acquired.
     last: watch::Sender<Last>,
@@ -120,7 +121,8 @@ impl Shard {
         self.last.borrow().fence.generation.max(1)
     }
 
-    /// Whether the database may have commits that it lacked under `generation`. Otherwise it has at most lost some.
+    /// Whether a fork was noticed after `generation`. If so, the database may have commits that this owner has never
+    /// seen. If not, it may still have lost commits, but it has gained none.
     pub fn has_forked_since(&self, generation: u64) -> bool {
         self.forked_at.load(Ordering::Acquire) > generation
     }

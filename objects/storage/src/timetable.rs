@@ -10,7 +10,8 @@ pub struct Timetable {
 }
 
 impl Timetable {
-    /// Has `shard` read at `at`, unless it is read by then anyway. Returns whether its time has changed.
+    /// Schedules a read of `shard` for the time `at`, unless one is scheduled for that time or earlier. Returns whether
+    /// the shard's time has changed.
     pub fn note(&mut self, shard: u32, at: i64) -> bool {
         let is_earlier = self.by_shard.get(&shard).is_none_or(|known| at < *known);
         if is_earlier {

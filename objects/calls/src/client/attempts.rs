@@ -24,10 +24,10 @@ use tokio::time::Instant;
 /// The owner is given a deadline that is up to this much earlier than the caller's. Its refusal of a call that is still
 /// queued then arrives in time, and the caller knows that the call has not run.
 const LONGEST_MARGIN: Duration = Duration::from_millis(250);
-/// A call that finds no owner ends up to this long before its deadline.
+/// A call that finds no owner gives up before its deadline, by this much at most. See `head_start` for the reason.
 const LONGEST_HEAD_START: Duration = Duration::from_secs(1);
-/// The pause after a break, unless the key gets another owner sooner. A dying process still accepts connections, and
-/// would use up the call's only repeat.
+/// The pause after a break. It ends early if the key gets another owner. A call is repeated only once after a break,
+/// and a dying process still accepts connections. Without the pause, that one repeat would go to the dying process.
 const PAUSE_AFTER_BREAK: Duration = Duration::from_secs(1);
 /// For how long a request is repeated after its proof was refused. Caller and owner both read a new secret within that
 /// time.
@@ -114,20 +114,22 @@ impl<'a> Attempts<'a> {
             )
     }
 
-    /// Whether this is a task's call that has had two breaks, and so may be crashing its owners. A task's call is
-    /// repeated for as long as owners answer "unknown", but only once after a break, like any other call.
+    /// Whether this is a task's call that has had two breaks, and so may be crashing its owners.
+    ///
+    /// A task's call is repeated without limit while owners answer that its outcome is unknown. After a break it is
+    /// repeated only once, like any other call.
     const fn may_crash_owners(&self) -> bool {
         self.breaks > 1 && matches!(self.request.wants, Wants::AttemptCall { .. })
     }
 
-    /// Whether the request is repeated when an owner of an older release does not understand it, until a newer owner
-    /// does.
+    /// Whether the request should wait for an owner of a newer release, if the present owner is too old to understand
+    /// it. Such a request is repeated instead of failing.
     fn waits_for_newer_owner(&self) -> bool {
         matches!(self.request.wants, Wants::Emit(_) | Wants::Query(Query::Output(_)))
             || matches!(&self.request.wants, Wants::Query(query) if query.waits())
     }
 
-    /// Makes one attempt. The outer error says that no answer came, and the inner one is the owner's refusal.
+    /// Makes one attempt. The outer error means that no answer came. The inner error is the owner's refusal.
     async fn ask(&mut self, way: Way, deadline: &Deadline) -> Result<Result<Answer, Error>, Outcome> {
         let remaining = deadline.remaining();
         let within = remaining - (remaining / 10).min(LONGEST_MARGIN);
@@ -172,7 +174,8 @@ impl<'a> Attempts<'a> {
                 None => client.post(&to, &key, may_reuse_connection, &[&part]).await.remove(0)?,
             };
 
-            // A bundle may have answered with a placeholder, which says "unknown". Fetch the real response.
+            // In a bundle, the owner replaces a slow or large response with a placeholder, whose outcome is "unknown".
+            // In that case, fetch the real response.
             let Some(number) = response.later else { return Ok(response) };
             let collect = Part::of(&Request { wants: Wants::Collect(number), ..request.clone() });
             match client.post(&to, &key, true, &[&collect]).await.remove(0) {
@@ -224,8 +227,10 @@ impl Call for Attempts<'_> {
         }
     }
 
-    /// How long before its deadline a call that finds no owner gives up. The call is often made for an HTTP request,
-    /// for which a gateway by default waits equally long. That gateway must still learn that the call has not run.
+    /// How long before its deadline a call gives up if it finds no owner.
+    ///
+    /// The call is often made while serving an HTTP request that came through a gateway. By default, the gateway's
+    /// timeout equals the call's. The call gives up first, so that the gateway still learns that it has not run.
     fn head_start(&self, deadline: &Deadline) -> Duration {
         (deadline.within() / 30).min(LONGEST_HEAD_START)
     }

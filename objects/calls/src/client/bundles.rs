@@ -1,8 +1,8 @@
 //! Sends the requests that are made at the same moment for one owner as one HTTP request, a *bundle*. That costs the
 //! owner's application far less than an HTTP request for each.
 //!
-//! Each request keeps its own id, deadline and repeats. An owner gets bundles only after one of its responses has said
-//! that it takes them.
+//! Each request keeps its own id and deadline, and is repeated separately. An owner is sent bundles only after one of
+//! its responses has announced that it supports them.
 
 use super::Shared;
 use super::post::{Destination, Part};
@@ -19,7 +19,8 @@ use tokio::sync::oneshot;
 
 /// A larger request is sent alone.
 const MAX_PART_BYTES: usize = 4096;
-/// A request with less time is sent alone, so that its refusal does not wait for the other responses of a bundle.
+/// A request with less time left than this is sent alone. In a bundle, the owner's refusal would wait for the other
+/// responses, and might arrive too late.
 const MIN_WITHIN_MS: u64 = 1000;
 const MAX_OWNERS: usize = 4096;
 
@@ -143,7 +144,7 @@ impl Shared {
         };
 
         for (reply, response) in replies.into_iter().zip(responses) {
-            // Sending fails if that attempt has ended, and then it needs no answer.
+            // Sending fails only if the request's attempt has already ended, and so needs no answer.
             reply.send(response).ok();
         }
     }

@@ -12,13 +12,14 @@ use leasehold_objects_storage::{Error, ErrorReport, ObjectId};
 pub(crate) enum Undelivered {
     /// No process is known to have run it.
     Refused(Error),
-    /// It has failed in the executor of this name, or that executor has not answered.
+    /// It was sent to the named executor. There it has failed, or the executor has not answered.
     Failed(String, Box<ErrorReport>),
 }
 
 impl Client {
-    /// Has the receiver `to` run the message `id`, and up to `successors` of the messages behind it. Returns the time
-    /// at which each successor that has taken effect was sent.
+    /// Asks the receiver `to` to run the message `id`. The receiver may also run up to `successors` of the next
+    /// messages from the same sender. For each of those that has taken effect, the result has the time at which it was
+    /// sent.
     pub(crate) fn deliver<'a>(
         &'a self,
         retrier: &'a Retrier,

@@ -1,9 +1,12 @@
 //! Notices an application that awaits a call or a read before its server listens.
 //!
-//! A unit admits its application only once that listens. Such an *early* call therefore works in a rollout, where older
-//! units answer it, and fails in a cold start, where nobody does. An early call in the background is harmless. To tell
-//! the two apart, the answer is held back for a moment: an application that begins to listen meanwhile was not waiting
-//! for it.
+//! A unit (`shard-manager up` or `dev`) lets its application take shards only once the application listens on its port.
+//! A call that is made before then is *early*. In a rollout, the older processes answer it. But when the whole service
+//! starts at once, no process has shards, and the call fails.
+//!
+//! An early call is harmless if it runs in the background. It is a mistake only if the application waits for it before
+//! it listens. To find out which it is, the answer is held back for a moment. If the application begins to listen
+//! meanwhile, it was not waiting for the answer.
 
 use crate::wire::Answer;
 use leasehold_gateway::probe_service;
@@ -15,7 +18,8 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, SetOnce};
 use tokio::time::{sleep, timeout};
 
-/// How long answers are held back, once in the life of a process. No call loses more than half of its timeout.
+/// The longest that an answer is held back, and never more than half of its call's timeout. Once an early call has been
+/// reported, the process holds back no further answers.
 const LISTEN_WITHIN: Duration = Duration::from_secs(2);
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
 
@@ -27,8 +31,8 @@ pub(super) struct EarlyCalls {
 }
 
 impl EarlyCalls {
-    /// Runs `call`, whose timeout is `within`, for a process that is not admitted yet. Reports it if the application
-    /// waits for it before it listens.
+    /// Runs `call`, whose timeout is `within`, for a process that may not take shards yet. If the application does not
+    /// begin to listen while the answer is held back, the early call is reported to the unit.
     pub async fn watch(
         &self,
         shards: &AnyShards,

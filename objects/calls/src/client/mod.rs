@@ -57,7 +57,7 @@ pub struct Call {
     pub idempotency_key: Option<Arc<str>>,
     /// 1 ms to 1 h.
     pub timeout: Duration,
-    /// Whether the caller holds a shard, and so delays that shard's hand-over while it waits.
+    /// Whether the caller is itself running in a shard. A hand-over of that shard must then wait until this call ends.
     pub holds: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
@@ -98,7 +98,8 @@ impl Shared {
 
 impl Client {
     pub(crate) fn new(local: Option<Arc<Owner>>, reach: Option<Reach>, secret: Arc<Secret>, metrics: Metrics) -> Self {
-        // A long poll is silent by design, so its silence says nothing about the health of its owner.
+        // An owner delays its answer to a long poll on purpose, so a long wait does not mean that the owner is
+        // unhealthy.
         let silent = |most| RouterSettings { calls_most: most, waiting_most: most, ..RouterSettings::default() };
 
         Self(Arc::new(Shared {
@@ -174,7 +175,7 @@ impl Client {
         outcome
     }
 
-    /// Reads an object at its owner. A query that waits gets 20 s beyond `timeout`.
+    /// Reads an object at its owner. A long poll, which waits for a change, may take 20 s longer than `timeout`.
     ///
     /// # Errors
     /// The query is invalid, or no owner has answered it.
@@ -230,7 +231,8 @@ impl Client {
         if let Answer::Operated(was_there) = answer { Ok(was_there) } else { Err(mixed_up()) }
     }
 
-    /// Has each owner in `table` retry the held and failing work of `routine`. Returns whether there was any.
+    /// Asks each owner in `table` to retry the work of `routine` that is failing, or that the circuit breaker holds
+    /// back. Returns whether there was any such work.
     ///
     /// # Errors
     /// An owner has not confirmed it. It may be repeated.
@@ -313,7 +315,8 @@ impl Client {
         Ok(methods)
     }
 
-    /// Asks the owner of `object` for the turn that has it, if that is a long one.
+    /// Asks the owner of `object` which turn is running on it. Only a long turn is reported: for a shorter one, the
+    /// result is `None`.
     ///
     /// # Errors
     /// No owner has answered.
@@ -340,8 +343,8 @@ impl Client {
         }
     }
 
-    /// Repeats `request` until it is answered or given up. The future is boxed, or the types of its callers' futures
-    /// would be too deep for the compiler.
+    /// Repeats `request` until it is answered or given up. The future is boxed, because otherwise the types of its
+    /// callers' futures would be too deep for the compiler.
     fn run<'a>(
         &'a self,
         retrier: &'a Retrier,

@@ -30,8 +30,8 @@ pub(super) enum Destination {
 pub(super) struct Part {
     id: Arc<str>,
     pub json: Vec<u8>,
-    /// Whether the part is sent. Building the body sets `true`, the end of the attempt sets `false`, and the first of
-    /// the two counts. So a part that was reported as not sent is never sent later.
+    /// Whether the part is sent. It can be set only once: to `true` when the body is built, or to `false` if the
+    /// attempt ends before that. So a part that was reported as not sent is never sent later.
     pub is_sent: OnceLock<bool>,
 }
 
@@ -144,7 +144,8 @@ async fn read(response: http::Response<Body>, ids: &[&str]) -> Result<Vec<Respon
                 Err(Outcome::Unreachable(format!("the owner's server answered {status}")))
             }
             StatusCode::NOT_IMPLEMENTED => unserved(),
-            // A proxy or outer middleware may say this after it has passed the request on.
+            // A proxy or outer middleware may return such a status after it has passed the request on, so the request
+            // may have run.
             _ if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT => {
                 Err(Outcome::Unknown(format!("the owner's server answered {status}")))
             }

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A call that waits through an outage is made in rounds of this length. A method that outlasts its round may run
-/// again, so rounds are long: as long as possible while two of them fit into the lifetime of the call's id.
+/// During an outage, a call is repeated in rounds, each with this timeout. A method that takes longer than a round may
+/// run again, so a round should be long. But two rounds must fit into the time for which the call's id is valid.
 const ROUND: Duration = Duration::from_secs(140);
 /// The pause between two rounds.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
@@ -103,7 +103,7 @@ impl Client {
         self.send(&self.0.heartbeats, object.clone(), Wants::Heartbeat(attempt), timeout).await.map(drop)
     }
 
-    /// Tells the owner that the attempt has stored its end, unless there is no executor to tell.
+    /// Tells the owner that the attempt has ended, and that its end is stored. Does nothing if no executor is left.
     pub(crate) async fn report_end(
         &self,
         object: &ObjectId,

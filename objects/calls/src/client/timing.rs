@@ -12,12 +12,15 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Each call counts for this long at least, so that an endless loop of calls times out.
+/// The least time that a task is charged for a call, so that an endless loop of calls times out.
 const LEAST: Duration = Duration::from_millis(1);
-/// A call counts for this long at most if its owner does not measure methods.
+/// The most time that a task is charged for a call whose owner does not measure its methods.
 const UNMEASURED: Duration = Duration::from_secs(1);
-/// A call that fails after this long, most of it outside its method, counts as a disruption. This is just below the
-/// default timeout of a call. So if a task sets a shorter timeout itself, missing that uses a try.
+/// A failed call counts as a disruption if it took at least this long, and spent at least half of that time outside its
+/// method.
+///
+/// The value is just below the default timeout of a call. If a task chooses a shorter timeout and the call exceeds it,
+/// that is not a disruption, and the task's failure uses a try.
 const LONG_WAIT: Duration = Duration::from_secs(25);
 /// The least time between two requests for the time of a method that is still running.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -93,7 +96,8 @@ impl<'a> Timing<'a> {
         }
     }
 
-    /// Raises the time that this call counts for to `total`, but not above the call's real length.
+    /// Charges the task for this call until the charge is `total` in all. The charge never exceeds the time that the
+    /// call has really taken.
     fn count(&mut self, total: Duration) {
         let more = total.min(self.pause.length()).saturating_sub(self.counted);
         self.counted += more;

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The buckets of durations. [`MethodStatistics`] is exchanged between releases without them, so they must not change.
+/// The upper bounds of the buckets of durations, in seconds. They must not change: processes of different releases
+/// exchange [`MethodStatistics`], which has the counts but not the bounds.
 const BOUNDS: Bounds =
     [0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 const OUTCOMES: [&str; 6] = ["succeeded", "rejected", "failed", "refused", "unknown", "postponed"];
@@ -20,7 +21,7 @@ const OUTCOMES: [&str; 6] = ["succeeded", "rejected", "failed", "refused", "unkn
 /// Where the time of a run went.
 #[derive(Clone, Copy)]
 pub(crate) struct RunTimes {
-    /// The time until its method began. `None` if the method has not begun, or the runner does not say when.
+    /// The time until its method began. `None` if the method has not begun, or the runner has not reported its start.
     pub wait: Option<Duration>,
     /// The time from then until its end, or its whole time if `wait` is `None`.
     pub duration: Duration,
@@ -40,7 +41,7 @@ impl MethodMetrics {
     /// Counts one run that has `ended` with the text of an outcome, or with a refusal.
     pub fn count(&self, name: &Name, ended: Result<&str, &Error>, times: RunTimes) {
         let has_begun = ended.is_ok() || times.wait.is_some();
-        // The application must know a method that it has begun, or whose arguments it has checked.
+        // If the application has begun the method or has checked its arguments, then it has declared that method.
         let is_declared = has_begun || matches!(ended, Err(Error::InvalidArgument(_)));
         let series = self.0.series(name, is_declared);
 
@@ -87,12 +88,12 @@ fn label_of_refusal(error: &Error, times: RunTimes) -> &'static str {
         return "unknown";
     }
 
-    // The method has begun, so it has itself made the value that is refused.
+    // The method has begun, so the invalid value came from the method and not from its caller.
     if times.wait.is_some() && matches!(error, Error::InvalidField(_) | Error::InvalidState(_)) {
         return "failed";
     }
 
-    // A run that will be repeated is not counted as a failure, or each rollout would show some.
+    // A run that will be repeated is not counted as a failure. Otherwise every rollout would show failures.
     let comes_again = matches!(error, NotMine(_) | TurnCancelled(_) | Unreachable(_) | VersionConflict(_));
     if comes_again && !times.is_overdue { "postponed" } else { "refused" }
 }
@@ -100,7 +101,7 @@ fn label_of_refusal(error: &Error, times: RunTimes) -> &'static str {
 /// The calls, messages and timers of one method, since an executor began.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MethodStatistics {
-    /// The kind. Empty for the methods that are not known to be declared.
+    /// The kind of object. It is empty in the one entry that collects all methods that are not known to be declared.
     pub kind: Arc<str>,
     /// The method's name. Empty whenever `kind` is.
     pub method: Arc<str>,
@@ -132,7 +133,8 @@ impl MethodStatistics {
         }
     }
 
-    /// Estimates the duration within which `share` of the runs have ended, as Prometheus does. It is at most 30 s.
+    /// Estimates a quantile of the durations, as Prometheus does. `share` is from 0 to 1, so 0.5 gives the median. The
+    /// result is at most 30 s.
     #[must_use]
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let counts = self.durations.map(|count| count as f64);

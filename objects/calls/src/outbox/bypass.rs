@@ -1,8 +1,8 @@
 //! Lets work that falls due now pass a method's backlog.
 //!
 //! While a method's queue is full, new work would wait in the database behind all older work. It goes into this short
-//! second queue instead, which takes turns with the first. Each sender gets only a few places, so no single object can
-//! fill it.
+//! second queue instead, and deliveries alternate between the two queues. Each sender gets only a few places in the
+//! second queue, so no single object can fill it.
 
 use leasehold_objects_storage::ObjectId;
 use leasehold_persistence::objects::messages::{MessageId, Waiting};

@@ -17,16 +17,18 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The most deliveries to one object at a time, so that an object that hangs cannot take all slots.
+/// The most deliveries to one object at a time. Each delivery takes one of the process's limited *slots*, and an object
+/// that hangs must not take them all.
 const MAX_FOR_ONE_RECEIVER: u32 = 128;
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
-/// The pause when the receiver, or its owner, has too much to do. That is no failure.
+/// The pause when the receiver, or its owner, has too much to do. This does not count as a failure of the message.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// The longest pause while a partition of the database is unavailable. That pause grows with the wait, and is no
-/// failure either.
+/// The longest pause while a partition of the database is unavailable. The longer the message has been due, the longer
+/// its pause. This does not count as a failure of the message.
 const LONGEST_OUTAGE_PAUSE: Duration = Duration::from_secs(20);
-/// How long a delivery keeps its slot before it is postponed without a failure. This limits the rate of such writes.
+/// How long a delivery keeps its slot before its message is postponed without a failure. Each postponement is a write
+/// to the database, so this delay limits the rate of those writes.
 const BUSY_SLOT: Duration = Duration::from_millis(100);
 
 /// The pause after a failure, given the number of earlier `failures`.
@@ -109,7 +111,8 @@ impl Outbox {
         is_stored
     }
 
-    /// Stops serving `pair`. It is looked at again if it `has_more`, or if it got a new message meanwhile.
+    /// Stops serving `pair`. Its first message is read again if `has_more` is set, or if it got a new message
+    /// meanwhile.
     fn end_pair(&self, work: &mut Work, pair: Pair, has_more: bool) {
         if work.serving.remove(&pair) == Some(true) || has_more {
             work.note_pair(pair);
@@ -161,15 +164,16 @@ impl Outbox {
             ended.insert(message.id);
         }
 
-        // The next time is noted only now, because a read of the index skips a message that is being delivered.
+        // The message's next due time is noted only after its delivery. A read of the index of times during the
+        // delivery would skip the message.
         let again = again.into_iter().chain(work.timers.remove(&message.id).flatten()).min();
         if again.is_some_and(|at| work.times.note(message.pair.shard, at)) {
             self.times_changed.notify_one();
         }
 
         if !message.is_timer {
-            // A postponed message also has its pair looked at again. If its pause could not be stored, the index of
-            // times would not find it.
+            // Read the pair's first message again even if this message was only postponed. The write of its pause may
+            // have failed, and then the index of times would not find it.
             self.end_pair(&mut work, message.pair, again.is_some() || message.backlog > 1);
         }
         self.begin_deliveries(work);
@@ -211,8 +215,11 @@ impl Outbox {
         again
     }
 
-    /// The pause of a message that has just failed. If the circuit breaker holds its method, the pause ends no later
-    /// than the breaker's. All held messages are then due when one of them is tried, and go on if that one succeeds.
+    /// The pause of a message that has just failed.
+    ///
+    /// If the circuit breaker holds back the method, this pause ends no later than the breaker's pause. So all held
+    /// messages are due by the time the breaker tries one of them. If that one succeeds, the others can follow without
+    /// delay.
     async fn pause_after_failure(&self, message: &Waiting) -> Duration {
         let held_ms = self.storage.held_until(&message.routine()).await.map(|until| until - self.storage.now_ms());
         let held = held_ms.and_then(|ms| ms.try_into().ok()).map_or(Duration::MAX, Duration::from_millis);
@@ -277,13 +284,14 @@ impl Outbox {
         Note::Postpone { until, failures, error }
     }
 
-    /// Has the receiver run `message`. Returns the time at which each successor that has taken effect with it was sent.
+    /// Asks the receiver to run `message`. The pair's next messages, its successors, may take effect in the same
+    /// commit. For each that does, the result has the time at which it was sent.
     async fn send(&self, message: &Waiting, retrier: &Retrier) -> Result<Vec<i64>, Undelivered> {
         let to = &message.pair.to;
         let mut offered = self.work().offers.next(message);
         if self.storage.has_partitions() {
-            // Offer only the successors that were counted with this message. A later one may be visible before the
-            // replica of its node has it.
+            // Offer only the successors that were already stored when this message was read. A newer successor may be
+            // visible in its partition before that partition's replica has it.
             offered = offered.min(message.backlog.saturating_sub(1).try_into().unwrap_or(u32::MAX));
         }
 

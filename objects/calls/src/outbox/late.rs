@@ -1,4 +1,4 @@
-//! Has `status` name the methods whose messages and timers wait for long after they are due.
+//! Reports to `status` the methods whose messages and timers are delivered long after they are due.
 //!
 //! Each delivery notes its wait when it begins. Every few seconds, those notes are read together with the wait of the
 //! oldest message in each queue.
@@ -24,8 +24,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(3);
 pub(super) struct Late(HashMap<Routine, (i64, u32)>);
 
 impl Late {
-    /// Notes that `message` has waited until `now`. A message that has failed is reported as failing instead, and a
-    /// task waits for a slot by design.
+    /// Notes that `message` has waited until `now`. A message that has failed is ignored, because it is reported as
+    /// failing. A task is ignored too, because it is normal for tasks to wait while their limit is reached.
     pub fn note(&mut self, message: &Waiting, now: i64) {
         let waited = now.saturating_sub(message.due);
         if waited >= LATE_MS && message.failures == 0 && !message.is_task() {

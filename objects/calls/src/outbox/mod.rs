@@ -47,13 +47,13 @@ use tokio::time::sleep;
 
 /// The most pairs whose first message is being read at a time.
 const MAX_LOOKUPS: usize = 512;
-/// The most pairs that wait for that read. Further ones are left to a scan.
+/// The most pairs that wait for their first message to be read. Further pairs are found later by a scan.
 const MAX_READY: usize = 65_536;
 /// The most pairs that one step of a scan reads from each shard.
 const SCAN_PAIRS: u32 = 64;
 /// The most shards in one step of a scan.
 const SCAN_SHARDS: usize = 256;
-/// Every shard is read this often, for rows that an operator has changed.
+/// Every shard is read again this often, to find rows that an operator has changed in the database.
 const REREAD_EVERY: Duration = Duration::from_secs(60);
 /// The pause after the database has failed.
 const STORE_PAUSE: Duration = Duration::from_millis(500);
@@ -77,8 +77,8 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Work {
-    /// For each shard, the earliest time of work that is not in memory. When that time comes, the index is read from
-    /// there.
+    /// For each shard, the earliest due time of the work that is not in memory. When that time comes, the index of
+    /// times is read, starting at that time.
     times: Timetable,
     /// How many rows to read next from the index of a shard whose last page was full.
     pages: HashMap<u32, u32>,
@@ -112,7 +112,7 @@ struct Scan {
 }
 
 impl Work {
-    /// Has the first message of `pair` read.
+    /// Schedules a read of the first message of `pair`.
     fn note_pair(&mut self, pair: Pair) {
         if let Some(look_again) = self.serving.get_mut(&pair) {
             *look_again = true;
@@ -241,7 +241,7 @@ impl Outbox {
         }
     }
 
-    /// Has all pairs and the whole index of times of `shard` read again.
+    /// Schedules a new read of all pairs of `shard`, and of its whole index of times.
     fn look_at(&self, shard: u32) {
         // A service that has never used messages, timers or tasks pays for no read.
         let (store, _) = self.storage.store();
@@ -258,7 +258,7 @@ impl Outbox {
         self.problems.may_have_changed();
     }
 
-    /// Has the first message of each ready pair read. It never returns.
+    /// Keeps taking pairs from `Work::ready`, and spawns a read of the first message of each. It never returns.
     async fn serve_pairs(self: &Arc<Self>) {
         let lookups = Arc::new(Semaphore::new(MAX_LOOKUPS));
         loop {

@@ -1,8 +1,9 @@
 //! Decides how many successors a delivery *offers*: how many of the pair's next messages the receiver may read and run
 //! in the same commit.
 //!
-//! A successor that cannot share the commit is read in vain. So the offer for each method follows what its receivers
-//! have taken: it is about twice that, and nothing for a while if they take none.
+//! If a successor cannot share the commit, reading it was wasted work. So each method's offer adapts to its receivers:
+//! the next offer is about twice as many successors as the last receiver took. If a receiver takes none, the method
+//! gets no offer for a while.
 
 use crate::owner::MAX_SUCCESSORS;
 use hashlink::LruCache;
@@ -10,7 +11,8 @@ use leasehold_objects_storage::Routine;
 use leasehold_persistence::objects::messages::Waiting;
 
 const FIRST_OFFER: u32 = 32;
-/// For how many deliveries a method gets no offer after its receiver took none, as that of an async method does.
+/// After a receiver has taken no successor, this many deliveries of the method offer none. The receiver of an async
+/// method, for example, never takes any.
 const RETRY_AFTER: u32 = 16;
 const MAX_METHODS: usize = 1024;
 
@@ -53,7 +55,7 @@ impl Offers {
         let next = if taken == 0 && offered <= FIRST_OFFER {
             Offer::NoneFor { deliveries: RETRY_AFTER }
         } else {
-            // If the pair had no more messages, that is no reason to offer fewer.
+            // If the receiver took all the messages that the pair had, do not lower the offer.
             let took_all = u64::from(taken) + 1 >= message.backlog;
             let least = if took_all { offered } else { offered / 2 };
             Offer::Successors((2 * taken).max(least).min(MAX_SUCCESSORS))

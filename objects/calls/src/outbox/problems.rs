@@ -1,4 +1,4 @@
-//! Has `status` show the messages, timers and tasks that fail, and the pairs whose backlog is full.
+//! Reports to `status` the messages, timers and tasks that fail, and the pairs whose backlog is full.
 //!
 //! The failing ones are read from the database whenever they may have changed, so a new owner shows them at once. Each
 //! shown problem also waits for an operator's retry, and carries it out.
@@ -45,7 +45,7 @@ struct FailureId {
 }
 
 impl Problems {
-    /// Has the failing messages read again.
+    /// Schedules a new read of the failing messages.
     pub fn may_have_changed(&self) {
         self.changed.notify_one();
     }
@@ -69,8 +69,10 @@ fn advice(message: &Waiting, reporter: &str) -> String {
     }
 }
 
-/// Reads the failing messages of `shards`. A task without a try left stays for good, with the time [`NEVER`]. If the
-/// page is full and has such tasks, the other failures get a page of their own, so that they are not hidden.
+/// Reads one page of the failing messages of `shards`.
+///
+/// A task that has used all its tries stays stored indefinitely, with the time [`NEVER`]. Such tasks could fill the
+/// page and hide the other failures. So if the page is full and has any, a second page is read without them.
 async fn read_failing(store: &dyn ObjectStore, namespace: &str, shards: &[u32]) -> Result<Vec<Waiting>, Error> {
     let mut failing = store.failing(namespace, shards, MAX_REPORTED, i64::MAX).await?;
     if failing.len() == MAX_REPORTED as usize && failing.iter().any(|it| it.time() >= NEVER) {

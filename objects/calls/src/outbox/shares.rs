@@ -1,9 +1,13 @@
 //! Divides the deliveries of a process fairly between methods, so that one method's backlog does not hold up the
 //! others.
 //!
-//! Each method that has due work has a *share*: its queue, and its count of running deliveries. The method with the
-//! fewest begins the next. A share's *window* limits how many may run at once, and widens as a burst goes on. Work that
-//! does not fit the queue is *overflow*. It stays in the database until a *refill* reads it from the index of times.
+//! Each method that has due work has a *share*: its queue, and its count of running deliveries. The next delivery goes
+//! to the method with the fewest running. A share's *window* limits how many of its deliveries may run at once, and
+//! widens as a burst of work goes on.
+//!
+//! Work that does not fit the queue is *overflow*. It stays in the database until a *refill* reads it from the index of
+//! times.
+//!
 //! Nothing here does I/O or awaits.
 
 use super::bypass::Bypass;
@@ -17,16 +21,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The most deliveries under way. A method may begin one only while it has fewer than are still free, so that another
-/// method always finds room.
+/// The most deliveries that run at once, for all methods together. A method may begin a delivery only while it has
+/// fewer running than there are free places. So one method takes half of the places at most, and leaves room for the
+/// others.
 const MAX_RUNNING: usize = 1024;
-/// The window at the start of a burst. It is small so that the burst's requests and loads do not all queue up ahead of
-/// a caller's. It widens by one for each delivery that ends, and for each [`WINDOW_STEP`].
+/// The window at the start of a burst. It is small, so that a call does not have to wait behind all of the burst's
+/// requests and database reads. It widens by one whenever a delivery ends, and by one after each [`WINDOW_STEP`].
 const FIRST_WINDOW: usize = 32;
 pub(super) const WINDOW_STEP: Duration = Duration::from_millis(20);
 /// The most due messages and timers of one method in memory. The others wait in the index of times.
 const MAX_QUEUED: usize = 4096;
-/// Tasks are slow, so this many queued ones count as a backlog, which new ones may bypass.
+/// Once this many tasks are queued, new tasks may use the bypass. Tasks are slow, so even a short queue means a long
+/// wait.
 const MANY_TASKS: usize = 64;
 
 /// The work of one method.
@@ -37,7 +43,8 @@ struct Share {
     took_bypass: bool,
     running: usize,
     burst_began: Instant,
-    /// The window, without what the time since `burst_began` adds to it.
+    /// The part of the window that does not depend on time. The full window is larger by one for each `WINDOW_STEP`
+    /// since `burst_began`.
     base_window: usize,
     /// Each method has its own retrier, so that its slow receivers do not count against the messages of other methods.
     retrier: Arc<Retrier>,
@@ -71,7 +78,7 @@ impl Share {
         if self.took_bypass { self.bypass.pop() } else { self.queue.pop() }
     }
 
-    /// Whether queued work could begin. Tasks that wait for a slot of their own limit do not count.
+    /// Whether queued work could begin. Queued tasks do not count while their definition's `limit` is reached.
     fn has_waiting(&self, routine: &Routine, tasks: &Tasks) -> bool {
         !self.is_empty() && tasks.has_room_for(routine, self.running)
     }
@@ -103,7 +110,8 @@ impl Shares {
 
     pub fn push(&mut self, message: Waiting) {
         let share = self.all.entry(message.routine()).or_default();
-        // A new burst begins. Otherwise the window of a method that always has some deliveries would grow without end.
+        // Treat this message as the start of a new burst, and reset the window. Without the reset, the window of a
+        // method that always has some deliveries running would grow without end.
         if share.queue.is_empty() && share.burst_began.elapsed() > WINDOW_STEP * FIRST_WINDOW as u32 {
             share.burst_began = Instant::now();
             share.base_window = share.running + FIRST_WINDOW;
@@ -111,8 +119,8 @@ impl Shares {
         share.queue.push(message.due, message);
     }
 
-    /// Queues a row that was read from the index of times. Returns a row for which there is no room, and which must
-    /// stay in the index. That may be another one than `row`.
+    /// Queues a row that was read from the index of times. If there is no room, it returns a row that must stay in the
+    /// index. That is either `row`, or an older row that `row` has pushed out of the bypass.
     pub fn push_indexed(&mut self, row: Waiting, is_refill: bool) -> Option<Waiting> {
         let share = self.all.entry(row.routine()).or_default();
         let queued = share.queue.iter().len();
@@ -167,8 +175,8 @@ impl Shares {
         self.all.values().any(Share::wants_refill)
     }
 
-    /// The reads that fill short queues from their overflow. Each asks for many rows, because it may first meet all
-    /// those that its method has in memory already.
+    /// The reads that refill short queues from their overflow. Each read asks for many rows, because its first rows may
+    /// all be in memory already.
     pub fn take_refills(&mut self, now: i64) -> Vec<TimedRead> {
         let mut reads = Vec::new();
         for (routine, share) in &mut self.all {

@@ -21,7 +21,7 @@ const READ_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_SLEEP_MS: i64 = 1000;
 
 impl Work {
-    /// Has a later read continue `read` from `time`.
+    /// Schedules a read that continues `read`, starting at `time`.
     fn read_on(&mut self, read: &TimedRead, time: i64) {
         match &read.only {
             Some(routine) => self.shares.note_overflow(routine.clone(), read.shard, time),
@@ -45,8 +45,9 @@ impl Work {
         // Only a full page can have more rows behind it.
         let Some(last) = due.get(read.limit as usize - 1).map(Waiting::time) else { return };
         if last == *read.times.start() && read.limit == MAX_ROWS {
-            // More rows have the same time than the largest page holds, so reading on from that time would return the
-            // same page. Leave that time to the refills of these methods.
+            // Even the largest page is filled by rows with one and the same time. Reading on from that time would
+            // return the same page again. So skip that time here, and note it as overflow of these rows' methods, whose
+            // refills will read it.
             for row in due {
                 self.shares.note_overflow(row.routine(), read.shard, last);
             }
@@ -129,7 +130,7 @@ impl Outbox {
 
     /// Carries out `reads`, which must be of different shards, and queues what is due. Returns how long to pause.
     async fn read_times(self: &Arc<Self>, mut reads: Vec<TimedRead>) -> Duration {
-        // A shard that is not served is looked at again when it is.
+        // Skip the shards that are not served now. Each is read again once it is served.
         reads.retain(|read| self.storage.served(read.shard).is_some());
         if reads.is_empty() {
             return READ_PAUSE;

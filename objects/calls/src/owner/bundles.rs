@@ -1,7 +1,7 @@
 //! Answers the HTTP requests of other processes. A body is one request, or a *bundle* of several.
 //!
-//! One slow or large response must not hold up the others of its bundle. The bundle gets a placeholder with a number in
-//! its place, and the caller *collects* the real response with a second request.
+//! One slow or large response must not hold up the others of its bundle. So it is replaced by a numbered placeholder.
+//! The caller then *collects* the real response with a second request, which names that number.
 
 use super::Owner;
 use crate::wire::{MAX_BUNDLED, Request, Response, Wants};
@@ -25,8 +25,8 @@ const COLLECT_WITHIN: Duration = Duration::from_secs(30);
 
 type ResponseText = BoxFuture<'static, String>;
 
-/// The responses that wait to be collected, by number. Dropping the sender beside one ends the task that would expire
-/// it.
+/// The responses that wait to be collected, by number. Each has a task that removes it after `COLLECT_WITHIN`. Dropping
+/// the sender that is stored with the response ends that task early.
 #[derive(Default)]
 pub(super) struct Uncollected(Mutex<HashMap<u64, (ResponseText, oneshot::Sender<()>)>>);
 

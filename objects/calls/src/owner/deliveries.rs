@@ -35,7 +35,8 @@ pub(super) struct Delivery {
     pub takes_evidence: bool,
 }
 
-/// A message that may run, with its crash mark if it needs one.
+/// A message that may run. `mark` is its crash mark, if it needs one: a stored note that the run has begun, so that a
+/// crash during the run can be blamed on the message.
 struct Admitted {
     incoming: Incoming,
     message: Message,
@@ -136,7 +137,8 @@ impl Owner {
         };
         let _twin = self.twins.enter(&object, &format!("message:{id}").into(), deadline).await?;
 
-        // The run is opened before the message is read, so that it hears of each later commit that cancels a timer.
+        // The run is opened before the message is read. If the message is a timer and a commit cancels it after the
+        // read, the open run is notified.
         let consumed = Arc::new(Mutex::new(Consumed::default()));
         let ticket = self.runs.open(&object, Completion::Message(Arc::clone(&consumed)))?;
 
@@ -236,7 +238,7 @@ impl Owner {
     async fn admit_successors(&self, lease: &Lease, mut next: Vec<(Incoming, Message)>) -> Vec<Admitted> {
         next.truncate(next.iter().take_while(|(_, it)| it.marks == 0 && it.args.is_ok()).count());
 
-        // The deadline is now, so no successor waits to become a trial of the circuit breaker.
+        // The deadline is now, so a successor that would have to wait for the circuit breaker is refused instead.
         let mut all = join_all(next.into_iter().map(|it| self.admit(lease, it, Instant::now()))).await.into_iter();
         let admitted = all.by_ref().map_while(Result::ok).collect();
 

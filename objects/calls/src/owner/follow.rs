@@ -45,7 +45,8 @@ impl Cursor {
         Self { number: entry.place.as_number().unwrap_or(0), life: page.life, receipt: entry.receipt }
     }
 
-    /// Why the follower cannot go on from this cursor, if so. `page` was read from the cursor's own entry on.
+    /// Why the follower cannot continue from this cursor, or `None` if it can. `page` must have been read starting at
+    /// the cursor's own entry.
     fn loss(self, page: &Page) -> Option<(CursorLoss, &'static str)> {
         let first = page.entries.first().map(|entry| Self::at(page, entry));
         let own = first.filter(|it| it.number == self.number);

@@ -1,8 +1,8 @@
 //! Measures how long a running attempt of a task has sent no heartbeat.
 //!
-//! An owner replaces an attempt that stays silent for a lease. That silence must not be the owner's own fault. So it is
-//! measured by [`Listening`], a clock that runs only while this process could receive a heartbeat. Nothing here does
-//! I/O, reads a clock or awaits.
+//! An owner replaces an attempt that stays silent for the length of a lease. That silence must not be the owner's own
+//! fault. So it is measured by [`Listening`], a clock that runs only while this process could receive a heartbeat.
+//! Nothing here does I/O, reads a clock or awaits.
 
 use leasehold_actors::extension::Health;
 use leasehold_model::ExecutorId;
@@ -11,17 +11,18 @@ use std::time::Duration;
 
 pub(super) const TICK: Duration = Duration::from_millis(250);
 /// An attempt's requests reach the owner through the owner's application. If that application has itself sent no
-/// heartbeat for this long, it is taken to be stalled, and to pass no requests on.
+/// heartbeat for this long, assume that it is stalled and passes no requests on.
 const STALLED: Duration = Duration::from_millis(1500);
-/// The shortest and the longest lease that is assumed. The real lease of a test is very short, and that of a process
-/// under a debugger has no end.
+/// The lower and the upper bound for the estimated length of a lease. Bounds are needed because a lease is very short
+/// in a test, and has no end under a debugger.
 const LEASES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
-/// The silence after which an attempt is replaced if its executor has crashed, and this owner has never heard from it.
+/// An attempt is replaced after this shorter silence if two things hold: the leader reports that its executor has
+/// crashed, and this owner has never had a request from the attempt.
 const AFTER_CRASH: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Listening {
-    /// For how long this process could receive heartbeats, in all.
+    /// The total time during which this process was able to receive heartbeats.
     pub time: Duration,
     longest_lease: Duration,
     /// The last heartbeat of this process's own application.
@@ -52,7 +53,7 @@ impl Listening {
 /// What an owner knows of the silence of one attempt. All times are those of [`Listening`].
 #[derive(Default)]
 pub(super) struct Silence {
-    /// Who runs the attempt, once its record has been read.
+    /// The executor that runs the attempt. `None` until the task's record has been read.
     pub executor: Option<ExecutorId>,
     since: Duration,
     was_heard: bool,
@@ -74,8 +75,8 @@ impl Silence {
         if self.has_crashed && !self.was_heard { lease.min(AFTER_CRASH) } else { lease }
     }
 
-    /// Whether the silence is long enough to ask the leader which executors have crashed. After an ordinary move of the
-    /// shard, the new owner hears from an attempt sooner.
+    /// Whether the silence is long enough to ask the leader which executors have crashed. If the shard had only moved,
+    /// the attempt's first heartbeat would have reached the new owner by now.
     pub fn suggests_crash(&self, now: Duration) -> bool {
         self.executor.is_some() && !self.was_heard && !self.has_crashed && self.length(now) >= AFTER_CRASH / 2
     }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// A turn is long from this age on, and long turns are reported this often.
 pub const LONG_TURN: Duration = Duration::from_secs(1);
-/// How many of the longest are reported.
+/// The most long turns in one report. The longest are chosen.
 pub const MAX_LONG_TURNS: usize = 32;
 /// A turn is stuck from this age on. It is the default timeout of a call.
 const STUCK: Duration = Duration::from_secs(30);
@@ -65,7 +65,8 @@ impl Owner {
             let place = (ObjectId { kind, key }, epoch);
             let object = &place.0;
             let Some(lease) = self.shards.lease(self.shards.shard_of(&object.key)) else { continue };
-            // Problems go to the leader with the lease's renewal, which it would refuse for an invalid object's name.
+            // Skip turns of another epoch, and objects with invalid names. Problems are sent to the leader with the
+            // lease's renewal, and an invalid name would make the leader refuse the whole renewal.
             if lease.epoch() != epoch || !is_valid(object) {
                 continue;
             }

@@ -57,8 +57,8 @@ const MAX_OPEN: usize = 16_384;
 /// The fraction of its timeout within which a delivery must begin. The rest is left for the answer, which must pass
 /// through an application that may be busy.
 const BEGIN_WITHIN: f64 = 0.8;
-/// A delivery that arrives with no more time than this has spent its timeout on earlier refusals. If it then misses its
-/// deadline, that does not show that the receiver is overloaded.
+/// A delivery that misses its deadline usually shows that the receiver is overloaded. That does not hold if it arrived
+/// with no more than this much time left, because earlier attempts had then used up its timeout.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Owner {
@@ -135,7 +135,8 @@ impl Owner {
         let within = Duration::from_millis(request.within_ms).min(WITHIN_MOST);
         let deadline = Instant::now() + within;
 
-        // `respond_to` hands out the responses that are kept for collection. So this one is no longer kept.
+        // `respond_to` answers a `Collect` request itself if it still has the response. The request gets here only if
+        // that response is gone.
         if matches!(request.wants, Wants::Collect(_)) {
             return Err(Error::OutcomeUnknown("the owner has not kept its response".to_owned()));
         }
@@ -147,8 +148,9 @@ impl Owner {
 
     /// The lease under which a request for `object` runs. Fails if the request must go to another owner.
     ///
-    /// A shard that is being handed over takes no new turns. The exception is a call whose caller holds a shard: that
-    /// caller delays a hand-over itself, so the two could wait for each other (M3).
+    /// A shard that is being handed over takes no new turns. The exception is a call whose caller is itself running in
+    /// a shard. A hand-over of the caller's shard waits for that caller. If the call waited for a hand-over too, the
+    /// two could wait for each other (M3).
     fn lease_for_request(&self, object: &ObjectId, wants: &Wants) -> Result<Lease, Error> {
         let not_here =
             || Error::Unreachable(format!("the executor does not serve shard {}", self.shards.shard_of(&object.key)));
@@ -242,8 +244,8 @@ impl Owner {
         let work = async move { owner.deliver(lease, object, delivery, deadline).await }.boxed();
 
         match self.detached(work).await {
-            // The message has waited for its turn until the deadline. `Overloaded` has its sender postpone it without
-            // counting a failure.
+            // The message has waited for its turn until the deadline. Answer `Overloaded`, so that the sender postpones
+            // it without counting a failure.
             Err(Error::Unreachable(why)) if within > SHORTEST_WAIT && Instant::now() >= deadline => {
                 Err(Error::Overloaded(why))
             }
@@ -340,14 +342,16 @@ impl Owner {
         Ok(Effects { receipt_kept_ms, ..draft.into_effects(self.storage.now_ms())? })
     }
 
-    /// Tells the waiting timers, running tasks and long polls of an object about a commit that is stored, or may be.
+    /// Notifies an object's waiting timers, running tasks and long polls of a commit. The commit is stored, or its
+    /// outcome is unknown.
     pub fn note_commit(&self, commit: &Commit) {
         self.runs.withdraw_ended_timers(commit);
         self.watches.note_commit(commit);
         self.waits.wake(commit);
     }
 
-    /// Has every long poll and every watch read the database again whenever it has gone back to an earlier state.
+    /// Waits for restores of the database, which take it back to an earlier state. After each, it makes every long poll
+    /// and every watch read the database again.
     pub async fn wake_after_restores(self: Arc<Self>) {
         let mut restores = self.storage.restores();
         while restores.changed().await.is_ok() {

@@ -68,7 +68,8 @@ impl Owner {
         done.map(Answer::Operated)
     }
 
-    /// Ends the pauses of the failing `messages` of `routine`, or else the pause of its circuit breaker.
+    /// If `messages` is set, ends the pauses of the failing messages of `routine`. Otherwise it ends the pause of the
+    /// routine's circuit breaker.
     pub(super) async fn retry(&self, routine: Routine, messages: bool, deadline: Instant) -> Result<Answer, Error> {
         let has_any = if messages {
             self.storage.retry_failing(&routine, deadline).await?
@@ -104,8 +105,8 @@ impl Owner {
         ended.ok_or_else(super::crashed)?
     }
 
-    /// Deletes the object, or else clears its alarm, in the object's turn. Returns whether the row or the alarm
-    /// existed.
+    /// Waits for the object's turn. Then it deletes the object if `deletes` is set, and otherwise clears its alarm.
+    /// Returns whether the row or the alarm existed.
     async fn in_turn(&self, lease: &Lease, object: &ObjectId, deletes: bool, deadline: Instant) -> Result<bool, Error> {
         let progress = Arc::new(Progress { deletes, is_begun: false.into(), ended: OnceLock::new() });
         let ticket = self.runs.open(object, Completion::Operation(Arc::clone(&progress)))?;
@@ -141,8 +142,8 @@ impl Owner {
         changed.map(|(_, row)| row)
     }
 
-    /// Deletes the object, or else clears its alarm. Returns whether the row or the alarm existed, and the row
-    /// afterwards.
+    /// Deletes the object if `deletes` is set, and otherwise clears its alarm. Returns whether the row or the alarm
+    /// existed, and the row afterwards.
     async fn change_row(
         &self,
         calls: &Calls,

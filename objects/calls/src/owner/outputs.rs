@@ -110,8 +110,9 @@ impl Owner {
         let watch = self.watches.open(&lease, &object, attempt, None)?;
         let Current { task, record, name, method } = watch.current(&lease, deadline).await?;
 
-        // The first batch of an attempt stores again which task the name stands for. The task may have been started
-        // before its definition had an output, or be retried after its output has expired.
+        // Readers can look a task up by its name. The first batch of each attempt stores that mapping again, because it
+        // may be missing: the task may have been started before its definition had an output, or retried after its
+        // output expired.
         let name = if after.number == 0 { name.as_deref() } else { None };
         let naming = outputs::naming(name.map(|name| (name, task)));
         let entries = naming.into_iter().chain([after.append(task, tasks::task_of(&method), &items)]).collect();
@@ -224,8 +225,9 @@ impl Owner {
             return Ok(Progress::default());
         }
 
-        // The task is read before its status. One transaction removes the task and stores its end, so in this order a
-        // success never looks like a cancel.
+        // A task that is gone without a stored end counts as cancelled. One transaction removes a finished task and
+        // stores its end. So the task is read before its status. In the other order, a task that finished between the
+        // two reads would look cancelled.
         let is_gone = self.storage.task(lease.shard(), task, false).await?.is_none();
         let status = self.storage.outcome(lease, object, &outputs::status_id(task), self.storage.deadline()).await?;
         let Some(OutputStatus { mut end, until, .. }) = status.as_deref().map(OutputStatus::read) else {

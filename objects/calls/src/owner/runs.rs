@@ -37,12 +37,14 @@ pub struct Run {
     pub is_message: bool,
     /// The time of a timer, in Unix milliseconds.
     pub due: Option<i64>,
-    /// Whether its caller holds a shard. If so, a shard that is being handed over may still admit it.
+    /// Whether its caller is itself running in a shard. If so, the run may still be admitted while the object's shard
+    /// is being handed over.
     pub holds: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
-    /// The next messages from the same sender. Each may run directly after the one before it, in the same commit, if
-    /// neither method is async and the one before has not failed. They get no answer of their own.
+    /// The next messages from the same sender. Each may run directly after the previous message, and share its commit.
+    /// That is allowed only if neither of the two methods is async, and the previous message has not failed. Successors
+    /// get no answer of their own.
     pub successors: Vec<Successor>,
     /// Set if the caller is a task. The runner measures the method with it.
     pub stopwatch: Option<Stopwatch>,
@@ -162,10 +164,11 @@ struct Open {
     stopwatch: Option<Stopwatch>,
 }
 
-/// What is known of a delivery that may be a timer of an object to itself. Such a timer must not begin once an earlier
-/// turn has cancelled it, although its row was read before.
+/// Tracks whether a delivery is a timer that an object has set for itself, and whether that timer was cancelled. A turn
+/// may cancel the timer after the delivery has read its row. The timer must then not begin.
 enum Delivery {
-    /// The message is being read. Meanwhile, commits have ended the timers with these `names`, or `all` timers.
+    /// The message is still being read. `names` has the timers that commits have cancelled or replaced meanwhile. `all`
+    /// is set if a commit has deleted the object, and with it all timers.
     Reading {
         names: HashSet<Arc<str>>,
         all: bool,
@@ -219,7 +222,7 @@ impl Runs {
         state.open.clear();
     }
 
-    /// Opens a run, and gives it a number. The runner hears of it only when the ticket is used.
+    /// Opens a run, and gives it a number. The run is passed to the runner only when the ticket is used.
     pub(super) fn open(&self, object: &ObjectId, completion: Completion) -> Result<Ticket<'_>, Error> {
         let mut state = lock(&self.0);
         let is_built_in = matches!(completion, Completion::Operation(_) | Completion::Migration | Completion::Peek(_));

@@ -1,8 +1,8 @@
 //! Keeps two attempts of the same call or message from running at once.
 //!
 //! A caller that gets no answer sends its request again, perhaps while the first attempt still runs. Attempts with the
-//! same id are *twins*. The later one waits here until the earlier one has ended, and can then find what that has
-//! stored.
+//! same id are *twins*. The later twin waits here until the earlier one has ended, and can then look up its stored
+//! outcome.
 
 use leasehold_objects_storage::{Error, ObjectId, lock};
 use std::collections::HashMap;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 /// An object, and the id of a call or a message to it.
 type Name = (ObjectId, Arc<str>);
 
-/// The attempts that are under way. Each gets a signal for its end as soon as a twin waits for it.
+/// The attempts that are under way. The value signals an attempt's end. It is created only when a twin begins to wait.
 #[derive(Default)]
 pub(super) struct Twins(Mutex<HashMap<Name, Option<Arc<SetOnce<()>>>>>);
 

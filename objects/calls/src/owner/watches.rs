@@ -1,8 +1,8 @@
 //! Watches the running attempts of the tasks of this process's objects (J4).
 //!
-//! An attempt stays in its process when its shard moves, and sends heartbeats to whoever owns its key. That owner keeps
-//! a *watch* for it. The watch caches the task's stored *record*, which names the current attempt. It tells an attempt
-//! to stop once the record no longer names it, and replaces an attempt that has gone silent.
+//! An attempt stays in its process when its shard moves, and sends heartbeats to its key's current owner. That owner
+//! keeps a *watch* for it. The watch caches the task's stored *record*, which names the current attempt. It tells an
+//! attempt to stop once the record no longer names it, and replaces an attempt that has gone silent.
 //!
 //! A stale watch cannot let a replaced attempt write, because each commit checks the record in the database.
 
@@ -29,7 +29,7 @@ const REREAD_EVERY: Duration = Duration::from_secs(60);
 /// The least time between two requests to the leader for the crashed executors.
 const ASK_PAUSE: Duration = Duration::from_secs(1);
 
-/// The task of an attempt that was the current one at the last read.
+/// What a watch has cached of a task, if the task's record named the watched attempt when it was last read.
 #[derive(Clone)]
 pub(super) struct Current {
     pub task: MessageId,
@@ -66,8 +66,8 @@ struct State {
     all: HashMap<ObjectId, OfObject>,
     count: usize,
     listening: Listening,
-    /// The most attempts that were overdue at once, since the last moment at which none was. An attempt is overdue
-    /// after half of the silence that it is allowed. This estimates how many attempts were in the same crash.
+    /// An estimate of how many attempts were running in the same crash. An attempt is *overdue* once it has been silent
+    /// for half of its limit. This is the largest number that were overdue at once. It is reset when none is overdue.
     most_overdue: u32,
 }
 
@@ -148,12 +148,13 @@ impl Watches {
         self.knows(lease, object, task, |it| !matches!(it, Known::Ended))
     }
 
-    /// Whether `task` has an attempt whose end this owner will hear of.
+    /// Whether `task` has a watched attempt that its record names as the current one. This owner will be notified when
+    /// that attempt ends.
     pub(super) fn is_running(&self, lease: &Lease, object: &ObjectId, task: MessageId) -> bool {
         self.knows(lease, object, task, |it| matches!(it, Known::Current(_)))
     }
 
-    /// Whether `that` holds for any watched attempt of `task`.
+    /// Whether the predicate `that` is true for any watched attempt of `task`.
     fn knows(&self, lease: &Lease, object: &ObjectId, task: MessageId, that: fn(&Known) -> bool) -> bool {
         let [first, last] = [i64::MIN, i64::MAX].map(|token| (lease.epoch(), AttemptId { task, token }));
         let fits = |(_, watch): (_, &Arc<Watch>)| that(&watch.known.borrow());
@@ -162,8 +163,8 @@ impl Watches {
 
     /// Watches `attempt` unless it is watched already, and counts its silence from now.
     ///
-    /// `time` is when its task was due, if the owner has found the attempt in the database or has begun it. It is
-    /// `None` if a request of the attempt has arrived.
+    /// If the owner has begun the attempt, or has found it in the database, `time` is when its task was due. If the
+    /// watch is opened because a request from the attempt has arrived, `time` is `None`.
     pub fn open(
         self: &Arc<Self>,
         lease: &Lease,
@@ -243,7 +244,8 @@ impl Watches {
         }
     }
 
-    /// Has the records read again of the tasks that a commit may have cancelled. The commit is stored, or may be.
+    /// Makes the watches read their records again, if a commit may have cancelled their tasks. The commit is stored, or
+    /// its outcome is unknown.
     pub(super) fn note_commit(&self, Commit { id, change, effects, .. }: &Commit) {
         let names = || effects.iter().flat_map(|it| it.ended_timers());
         if *change == Change::Delete {
@@ -253,8 +255,8 @@ impl Watches {
         }
     }
 
-    /// Has those records of `object` read again for which `is_meant` holds. A record that is being read may be outdated
-    /// on arrival, so it is always read again.
+    /// Makes the watches of `object` that `is_meant` selects read their records again. A watch whose read is still
+    /// under way always reads again, because that read may return an outdated record.
     pub(super) fn reread(&self, object: &ObjectId, is_meant: impl Fn(&Current) -> bool) {
         let state = lock(&self.state);
         let Some(watches) = state.all.get(object) else { return };

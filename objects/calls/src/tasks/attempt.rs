@@ -1,8 +1,8 @@
 //! Looks after one attempt of a task, from the start of its function until its end is stored.
 //!
 //! While the function runs, a background task sends heartbeats to the key's owner, stores the output, and watches the
-//! timeout. When the attempt ends, that task *settles* it: it stores what [`rules`](super::rules) makes of the end, and
-//! tells the owner.
+//! timeout. When the attempt ends, the background task *settles* it: [`rules`](super::rules) decides how the task's row
+//! changes, that change is stored, and the owner is notified.
 
 use super::begin::Slot;
 use super::rules::{End, Recorded};
@@ -17,12 +17,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The pause after a heartbeat that no owner has taken.
+/// The pause after a heartbeat that no owner has answered.
 const HEARTBEAT_PAUSE: Duration = Duration::from_millis(500);
 /// If one read takes longer, the database counts as unavailable.
 const DATABASE_PATIENCE: Duration = Duration::from_secs(2);
-/// Only a task's first attempts, up to this number, are excused by a disruption. A task may cause disruptions itself,
-/// by blocking its process.
+/// An attempt that fails after a disruption, such as an outage during one of its calls, uses no try. That applies only
+/// to this many of a task's first attempts, because a task may cause disruptions itself by blocking its process.
 const MAX_DISRUPTED: u32 = 20;
 /// How long a function that ignores the signal to stop keeps its slot.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
@@ -175,8 +175,8 @@ impl Slot {
         !matches!(read, Ok(Ok(_)))
     }
 
-    /// Stores the attempt's end, waiting through any outage. Returns the remaining work to tell the owner of, if there
-    /// is anything to tell.
+    /// Stores the attempt's end, waiting through any outage. Returns the remaining work that must be reported to the
+    /// owner, or `None` if no report is needed.
     async fn store(&self, recorded: &Recorded, end: &End) -> Option<Remainder> {
         let in_outage = (end.is_error() || *end == End::Stopped(StopReason::Timeout))
             && self.is_in_outage(recorded.attempt.count).await;
@@ -220,7 +220,7 @@ impl Slot {
         Ok(Some(Remainder::after(&swap.change)))
     }
 
-    /// Sends heartbeats to whoever owns the key, and interrupts the attempt once it is cancelled or replaced.
+    /// Sends heartbeats to the key's current owner, and interrupts the attempt once it is cancelled or replaced.
     async fn keep_in_touch(&self) -> Infallible {
         let Self { tasks, progress, .. } = self;
         loop {
@@ -247,7 +247,8 @@ impl Slot {
         std::future::pending().await
     }
 
-    /// Tells the circuit breaker how its trial has ended.
+    /// Tells the circuit breaker how its trial has ended. A *trial* is a run that the breaker has recorded, to see
+    /// whether it crashes the process.
     ///
     /// The trial ends before the attempt in two cases. One is a hand-over, because the breaker counts a crash if a
     /// trial's shard gets another owner. The other is that a second suspect is about to run beside this one.

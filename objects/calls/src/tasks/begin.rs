@@ -1,8 +1,8 @@
 //! Begins a task that is due, at the owner of its key.
 //!
 //! The owner takes a *slot*, which counts against the task's limit, and stores the new attempt in the task's record.
-//! Only then does the function start. If the record names a running attempt already, that may be alive in another
-//! process, so the owner only watches it.
+//! Only then does the function start. If the record already names a running attempt, that attempt may be alive in
+//! another process. The owner then only watches it.
 
 use super::output::Buffer;
 use super::rules::{self, End, Recorded};
@@ -109,8 +109,9 @@ impl Tasks {
         let args = crate::owner::arguments_of(&timer)?;
         let (slot, definition) = self.take_slot(lease, due, &mut record)?;
 
-        // The circuit breaker counts in crash marks, of which two make a suspect. A task counts as one only if it runs
-        // alone.
+        // The circuit breaker expects a count of crash marks, and treats work with two marks as a suspect. Tasks have
+        // no marks, so convert: a task that has been in a crash gets two if it now runs as the only suspect, and
+        // otherwise one.
         let marks = match (record.crashes, record.suspect_slots) {
             (0, _) => None,
             (_, Some(1)) => Some(2),
@@ -138,7 +139,7 @@ impl Tasks {
             return is_recorded.map(|_| Some(time));
         }
 
-        // If the previous attempt has crashed, its own process could not count that.
+        // If the previous attempt has crashed, count that in the metrics now. The process that crashed could not do so.
         let evidence = due.error.as_ref().and_then(|it| it.evidence.as_ref());
         if evidence.is_some_and(|it| it.attempt == record.attempts - 1 && rules::is_crash(it)) {
             slot.progress.series.runs("crashed").inc();

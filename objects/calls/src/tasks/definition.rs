@@ -102,6 +102,7 @@ pub enum StopReason {
     Replaced,
     /// It has run for too long.
     Timeout,
-    /// Another process goes on with the task.
+    /// The attempt is interrupted, as when its process stops. The task begins again without using a try, possibly in
+    /// another process.
     GivenBack,
 }

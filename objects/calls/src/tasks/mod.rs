@@ -106,7 +106,7 @@ struct Progress {
     end: SetOnce<End>,
     /// Set when the function has ended, or its application has gone.
     returned: SetOnce<()>,
-    /// Set when its end is stored, and the owner is told.
+    /// Set once its end is stored and the owner has been notified.
     settled: SetOnce<()>,
 }
 
@@ -139,7 +139,8 @@ fn ended() -> Error {
 }
 
 impl State {
-    /// Whether another attempt of `routine` may begin, beside `beginning` others that have no slot yet.
+    /// Whether another attempt of `routine` may begin. `beginning` is the number of attempts that are about to begin,
+    /// and are not counted yet.
     fn has_room(&self, routine: &Routine, beginning: usize) -> bool {
         let used = self.counts.get(routine).unwrap_or(&0) + beginning;
         let is_below_limit = self.definitions.get(routine).is_none_or(|it| used < it.limit as usize);
@@ -222,8 +223,8 @@ impl Tasks {
         Ok(())
     }
 
-    /// Whether the outbox may begin another delivery of `routine`, beside `beginning` others that are under way. Only
-    /// tasks are limited here.
+    /// Whether the outbox may begin another delivery of `routine`, if `beginning` of its deliveries are under way
+    /// already. Only tasks are limited here.
     pub(crate) fn has_room_for(&self, routine: &Routine, beginning: usize) -> bool {
         let is_task = routine.method.as_deref().and_then(task_of).is_some();
         !is_task || self.state().has_room(routine, beginning)
@@ -280,7 +281,8 @@ impl Tasks {
         Err(ended())
     }
 
-    /// For a test: gives the running attempts of `object` back. Returns how many it had.
+    /// For a test: interrupts the running attempts of `object`, as the stop of a process does. Their tasks begin again
+    /// without using a try. Returns how many attempts there were.
     pub fn interrupt(&self, object: &ObjectId) -> usize {
         let mut interrupted = 0;
         for attempt in self.state().attempts.values() {

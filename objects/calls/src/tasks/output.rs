@@ -41,7 +41,8 @@ impl Items {
     }
 
     fn take_batch(&mut self) -> Arc<[Arc<str>]> {
-        // Take items for as long as the batch stays within its bytes, that is, at least `least_left` bytes remain.
+        // The batch may take `BATCH_BYTES` at most. So take items for as long as at least `least_left` bytes stay in
+        // the buffer.
         let least_left = self.bytes.saturating_sub(BATCH_BYTES);
         let mut batch = Vec::new();
         while batch.len() < BATCH_ITEMS

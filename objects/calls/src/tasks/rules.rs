@@ -1,8 +1,9 @@
 //! Decides what becomes of a task when an attempt ends. Nothing here does I/O, reads a clock, logs or awaits.
 //!
-//! Only a failure that is the task's own fault uses one of its tries. A crash does not say which task caused it, so a
-//! task that was running in two crashes becomes a *suspect*, and runs beside fewer and fewer other suspects. A crash is
-//! *lone* if the task ran as the only suspect. Lone crashes stop it for a while.
+//! Only a failure that is the task's own fault uses one of its tries. After a crash, it is unknown which task caused
+//! it. So a task that was running in two crashes becomes a *suspect*. With each further crash, fewer other suspects may
+//! run beside it. A crash is *lone* if the task ran as the only suspect. After two lone crashes, the task is stopped
+//! for a while.
 //!
 //! | The attempt | Uses | The next one begins |
 //! | --- | --- | --- |
@@ -221,8 +222,9 @@ pub(crate) fn given_back(record: &TaskRecord, now: i64) -> TaskChange {
 
 /// The change after the process of the attempt of `record` has ended or gone silent.
 ///
-/// `together` is how many attempts may be to blame. `is_proved` says that the leader knows of the crash. The owner has
-/// then waited for the attempt already, so a first crash needs no further pause.
+/// `together` is how many attempts may be to blame. `is_proved` is set if the leader has confirmed the crash. In that
+/// case the owner has already waited for the attempt's heartbeats, so after a first crash the task is due again at
+/// once.
 pub(crate) fn crashed(record: &TaskRecord, together: u32, is_proved: bool, now: i64) -> TaskChange {
     let crashes = record.crashes.saturating_add(1);
     let lone_crashes = record.lone_crashes.saturating_add((record.suspect_slots == Some(1)).into());
@@ -245,13 +247,16 @@ pub(crate) fn crashed(record: &TaskRecord, together: u32, is_proved: bool, now: 
     waits(&record, later(now, pause), Some(evidence(&record, report, now)))
 }
 
-/// Whether [`crashed`] has made `evidence`. Comparing texts is good enough, because only a metric depends on it.
+/// Whether `evidence` describes a crash, that is, whether [`crashed`] created it. Comparing texts is good enough,
+/// because only a metric depends on the result.
 pub(super) fn is_crash(evidence: &Evidence) -> bool {
     [CRASHED, KEEPS_CRASHING].iter().any(|it| evidence.report.error.starts_with(it))
 }
 
-/// The change when a task without a try left has come due. If an operator has retried it, it gets all its tries again.
-/// Otherwise an earlier owner's write of a pause has arrived late, and the task goes back to waiting for ever.
+/// The change for a task that has used all its tries, and has become due nevertheless.
+///
+/// If an operator has retried it, it gets all its tries again. The only other cause is a delayed write by an earlier
+/// owner, which has set a new due time. The task then goes back to waiting indefinitely.
 pub(super) fn due_after_failure(record: &TaskRecord, is_retried: bool, now: i64) -> TaskChange {
     if is_retried {
         waits(&TaskRecord { used_tries: 0, has_failed: false, ..record.clone() }, now, None)

@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 const GIVE_BACK_WITHIN: Duration = Duration::from_secs(2);
 /// How long a function that was told to stop may still use its quotas.
 const RETURN_WITHIN: Duration = Duration::from_millis(500);
-/// For this long, all shards may be without an owner only because they are moving. After that, no executor is taken to
-/// be left.
+/// If no shard has had an owner for this long, assume that no executor remains. A shorter gap may only mean that the
+/// shards are moving.
 const LONGEST_MOVE: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -34,7 +34,7 @@ impl Tasks {
         self.stopped.wait().await;
     }
 
-    /// Waits for the running attempts for the time `allowed`, and gives back the rest (J5).
+    /// Gives the running attempts at most the time `allowed` to end. Those that still run are then given back (J5).
     async fn stop(&self, allowed: Duration) {
         self.state().is_stopping = true;
         let running = Vec::from_iter(self.state().attempts.values().cloned());

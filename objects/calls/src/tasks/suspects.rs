@@ -38,11 +38,12 @@ pub(super) struct Suspects {
     successes: u32,
     /// Since when suspects have been running without a known crash.
     quiet_since: Duration,
-    /// The crashes in the record that has last shown a new crash. A record with more shows another.
+    /// The count of crashes in the last record that revealed a new crash. A record with a higher count reveals another
+    /// one.
     most_crashes: u32,
 }
 
-/// Has `record` say that other suspects may run beside it, so that a crash is not blamed on it alone.
+/// Changes `record` to allow other suspects beside this task, so that a crash is not blamed on this task alone.
 pub(super) fn note_company(record: &mut TaskRecord) {
     record.suspect_slots = record.suspect_slots.map(|slots| slots.max(2));
 }
@@ -63,7 +64,7 @@ impl Suspects {
             self.quiet_since = now;
         }
 
-        // The strictest values of this suspect and the running ones count.
+        // Among this suspect and the running ones, use the fewest slots and the most crashes.
         let own = (slots.max(1), record.crashes);
         let (mut fewest, mut crashes) = own;
         for (other_slots, other_crashes) in self.running.values() {

@@ -1,5 +1,5 @@
-//! Has `status` name the tasks that Leasehold itself keeps waiting, since they show no error and still make no
-//! progress.
+//! Reports to `status` the tasks that Leasehold itself keeps waiting. They make no progress but have no error, so an
+//! operator would not notice them otherwise.
 //!
 //! These are suspects that get no slot, and attempts that are *held back*: their stopwatch has hardly moved for
 //! minutes, because they wait for a quota, an owner, the database or the CPU.
@@ -19,8 +19,8 @@ use tokio::time::sleep;
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 /// An attempt is reported after this long without progress.
 const HELD_BACK: Duration = Duration::from_secs(300);
-/// An attempt has made progress once its stopwatch has advanced this much. Repeating a request that keeps waiting takes
-/// less.
+/// An attempt has made progress once its stopwatch has advanced this much. An attempt that only repeats a waiting
+/// request also advances its stopwatch, but by less.
 const PROGRESS: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]

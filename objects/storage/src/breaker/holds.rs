@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A hold is shown until this long after its pause. If no held work has asked to run by then, none is left.
+/// A hold stays in `status` until this long after its pause has ended. If no held work has asked to run by then, assume
+/// that none is left.
 const SHOWN_BEYOND_MS: i64 = 30_000;
 /// The most messages that one round of a retry reads and changes.
 const RETRIED_AT_ONCE: u32 = 1000;

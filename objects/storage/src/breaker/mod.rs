@@ -44,8 +44,9 @@ const UNUSABLE_FOR: Duration = Duration::from_secs(60);
 pub(super) struct Breakers {
     stored: Stored,
     routines: Mutex<HashMap<Routine, Arc<Local>>>,
-    /// Locked during the head start of a routine that has crashed before, so that no routine is blamed for another's
-    /// crash.
+    /// A trial's *head start* is its first period, in which no other trial of its routine begins. If the routine has
+    /// crashed before, its trial holds this lock during the head start. Two such routines then do not begin at the same
+    /// time, so neither is blamed for the other's crash.
     alone: Arc<AsyncMutex<()>>,
     unusable_since: Mutex<Option<Instant>>,
     /// The tasks that show holds in `status`.
@@ -221,8 +222,8 @@ impl Admission {
         Ok(epochs.iter().any(|(shard, epoch)| *shard == running.shard && *epoch > running.epoch))
     }
 
-    /// Spawns the task that stores the end of a recorded trial. It keeps `locks` until the trial or its head start is
-    /// over.
+    /// Spawns the task that stores the end of a recorded trial. It releases `locks` when the trial ends or its head
+    /// start is over, whichever comes first.
     fn begin(&self, head_start: Duration, locks: [Option<OwnedMutexGuard<()>>; 2]) -> Trial {
         let own = self.clone();
         let release = self.lease.delay_release();

@@ -26,10 +26,11 @@ const LONGEST_HEAD_START: Duration = Duration::from_secs(32);
 const TAKEOVER: Duration = Duration::from_secs(20);
 /// The first pause of held work.
 const HELD_PAUSE: Duration = Duration::from_secs(50);
-/// The first pause of work that fell due during a hold. It begins when such work crashes too.
+/// The first pause of work that fell due during a hold. Such work is paused only after one of its own trials has
+/// crashed.
 const LATER_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
-/// Crashes are forgotten this long after the last.
+/// All crashes are forgotten once this long has passed since the last crash.
 const REMEMBERED: Duration = Duration::from_secs(2 * 3600);
 
 /// The state of one routine's breaker. It is stored as JSON, and its times are Unix milliseconds.
@@ -41,7 +42,8 @@ pub(super) struct Breaker {
     crashes: u32,
     /// When the last trial that crashed began.
     pub crashed_at: i64,
-    /// Hashes of the keys whose trials have crashed alone.
+    /// Hashes of the keys whose trials have crashed *alone*: during their head start, or while they ran as the only
+    /// suspect.
     keys: BTreeSet<u64>,
     hold: Option<Hold>,
 }

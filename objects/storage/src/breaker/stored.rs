@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How old the copy may be when it lets work run.
+/// The maximum age of this process's copy, when it is used to decide that work may run.
 pub(super) const FRESH: Duration = Duration::from_secs(1);
 /// For this long after a read has failed, callers get its error instead of reading again.
 const FAILURE_KEPT: Duration = Duration::from_millis(50);

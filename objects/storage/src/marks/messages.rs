@@ -4,6 +4,9 @@
 //! Marking every message would cost a write each. But a message that has crashed an owner must have been due before the
 //! next owner took the receiver's shard. So a message is marked only if it was due by then, has marks already, or runs
 //! as a trial of the circuit breaker.
+//!
+//! A stopped message is not reported here. Its receiver refuses each delivery with an error, and the sender's owner
+//! treats that like any other failure. So `status` shows it under the sender, as "message failing" or "timer failing".
 
 use super::rules::{self, Verdict};
 use crate::breaker::{Admission, Refusal, Trial};
@@ -114,7 +117,10 @@ impl Storage {
 }
 
 impl MessageMark {
-    /// Whether the message must run by itself, so that a crash during its run can be blamed on it alone.
+    /// Whether the message must run without the messages that follow it, so that a crash is not blamed on them too.
+    ///
+    /// This is true from the first mark on, and for a trial of the circuit breaker. So it is wider than "suspect" in
+    /// `rules`, which takes two marks and means running beside no other suspect. That rule applies to messages as well.
     #[must_use]
     pub const fn is_suspect(&self) -> bool {
         self.crashes > 0 || self.trial.is_some()

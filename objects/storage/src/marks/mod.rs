@@ -14,8 +14,17 @@
 //! 4. A crash also leaves marks on innocent keys that ran at the same time. So a key with several marks is a *suspect*, and
 //!    runs beside no other suspect. If it goes on crashing, it is *stopped* until an operator retries it.
 //!
+//! There are two limits:
+//!
+//! - A mark is removed once its callback has returned. A later crash is not attributed to that key, even if the
+//!   callback caused it, for example through work that it left running in the background.
+//! - A survey returns at most `MAX_SURVEYED` (4,096) marked keys for each shard and kind, those with the most marks
+//!   first. The owner treats any further key as having no marks. Such a key runs without a pause, and its count starts
+//!   again.
+//!
 //! [`rules`] has the numbers and makes the decisions, and this module stores them. [`run`] follows one run of an alarm,
-//! [`stopped`] reports stopped alarms, and [`messages`] applies the same rules to messages.
+//! and [`stopped`] reports stopped alarms. [`messages`] applies the same rules to messages, and explains where a
+//! stopped message is reported.
 
 mod messages;
 mod rules;
@@ -284,8 +293,8 @@ impl Storage {
         Ok(())
     }
 
-    /// Stops watching up to `limit` keys whose alarms have not run long after they were due. Stopped keys keep their
-    /// marks.
+    /// Stops watching up to `limit` keys that have expired. A key expires `MARKS_KEPT_MS` after its alarm was due, or
+    /// after it was last marked. Stopped keys keep their marks.
     pub(super) async fn remove_expired_marks(&self, store: &dyn ObjectStore, limit: u32) -> Result<u64, Error> {
         if !self.marks.is_usable.load(Ordering::Relaxed) {
             return Ok(0);

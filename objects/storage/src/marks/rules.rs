@@ -9,8 +9,8 @@
 //! | has 2 or 3 marks (a suspect) | is marked first, and runs beside no other suspect |
 //! | has 4 marks (stopped) | waits for an operator |
 //!
-//! The first crash leaves no mark on an alarm: it only has the pending keys watched. So work that always crashes its
-//! process is stopped after five crashes.
+//! The first crash leaves no mark on an alarm. It only makes the next owner watch the keys with pending alarms. So work
+//! that always crashes its process is stopped after five crashes, with four marks.
 
 use leasehold_model::backoff::doubled;
 use leasehold_persistence::objects::marks::{Cursor, Entry, Survey};
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// With this many marks, a key is a suspect.
 pub(crate) const SUSPECT: u32 = 2;
-/// How often a key may crash as the only running suspect.
+/// A suspect is stopped after this many further crashes. In each of them, it was the only suspect that ran.
 const LONE_CRASHES: u32 = 2;
 /// With this many marks, a key is stopped.
 pub(super) const STOPPED: u32 = SUSPECT + LONE_CRASHES;

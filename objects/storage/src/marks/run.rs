@@ -61,7 +61,7 @@ impl Run {
         &self.marks
     }
 
-    /// During how many crashes its key was running.
+    /// Its key's count of marks: the number of crashes during which the key's alarm was running.
     pub fn crashes(&self) -> u32 {
         self.marks.history.borrow().marks(&self.key)
     }

@@ -1,8 +1,11 @@
 //! The journal, which makes a list of operations atomic although it does not fit into one transaction.
 //!
-//! They are first stored as a list, in pieces, then carried out, and then the pieces are deleted. A new leader that
-//! finds every piece carries the list out again before it reads the state. If a piece is missing, either none of the
-//! operations was carried out or all were, and it only deletes the other pieces.
+//! The list is first stored in etcd, split into *pieces*. Then the operations are carried out, and finally the pieces
+//! are deleted.
+//!
+//! A new leader looks for pieces before it reads the state. If it finds all of them, it carries the list out again. If
+//! a piece is missing, the old leader was still storing the pieces or already deleting them. So either no operation was
+//! carried out or all were, and the new leader only deletes the remaining pieces.
 
 use super::keys::Keys;
 use super::load::{Kind, Pairs, not_ours, pages};

@@ -1,6 +1,7 @@
 //! The names of a cluster's keys in etcd. They all begin with the cluster's prefix.
 //!
-//! Shards are stored in *chunks*: one key has [`CHUNK`] consecutive shards.
+//! Shards are stored in *chunks*: one key has [`CHUNK`] consecutive shards. The *head* is the key that has the
+//! cluster's name, shard count and revision.
 
 use crate::etcd::prefix;
 use leasehold_model::state::CHUNK;

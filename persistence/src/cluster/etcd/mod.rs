@@ -1,8 +1,11 @@
 //! The cluster store on etcd, for managers of which one is elected to lead.
 //!
-//! Every transaction has two conditions: the leader's key is still the one that this leader's election created, and the
-//! head has not changed since this store last saw it. A write that is too large for one transaction is split into
-//! *parts* (see `plan`). A part has *landed* once etcd has stored it.
+//! The *head* is the key that has the cluster's revision, and every transaction rewrites it. Every transaction has two
+//! conditions. The leader's key must still be the one that this leader's election created. And the head must not have
+//! changed since this store last saw it.
+//!
+//! A write that is too large for one transaction is split into *parts* (see `plan`). A part has *landed* once etcd has
+//! stored it.
 //!
 //! A write whose outcome is unknown stays *pending*, and the store *settles* it before the next load or write. If its
 //! first part has landed, the other parts are stored too. Otherwise the store *fences* the write: it rewrites the head,
@@ -79,7 +82,7 @@ struct Pending {
     tag: u128,
     expected: Revision,
     planned: Planned,
-    /// With `bytes`, what is added to the counters when the write is complete.
+    /// How many rows the write changes. This and `bytes` are added to the counters when the write is complete.
     rows: u64,
     bytes: u64,
     /// How many parts are known to be stored.
@@ -105,7 +108,7 @@ enum Stuck {
 /// What was sent to etcd to be stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EtcdTraffic {
-    /// Transactions, those included that did not land.
+    /// The number of transactions, including those that etcd did not store.
     pub transactions: u64,
     /// Bytes of the keys and values in them.
     pub bytes: u64,
@@ -115,7 +118,8 @@ impl EtcdClusterStore {
     /// The store of `cluster`, which can write for as long as the key `leader` exists.
     ///
     /// # Panics
-    /// If `leader` has no creation revision. etcd would then take a missing key for the leader's.
+    /// If `leader` has no creation revision. In etcd, a missing key has the creation revision 0, so the check for
+    /// leadership would pass when the key is gone.
     #[must_use]
     pub fn new(connection: EtcdConnection, cluster: &ClusterName, leader: LeaderKey) -> Self {
         assert!(leader.create_revision > 0, "a leader's key without a creation revision");
@@ -467,7 +471,8 @@ impl StateStore for EtcdClusterStore {
         }
     }
 
-    /// Compacts etcd, but keeps its last `compaction_retention_revisions` revisions before the commit of `upto`.
+    /// Compacts etcd's history. It keeps the etcd revision that committed `upto`, all later ones, and
+    /// `compaction_retention_revisions` earlier ones.
     ///
     /// To spare etcd the work, this does nothing until at least a tenth of that number can be discarded.
     async fn compact(&self, upto: Revision) -> Result<(), Error> {
