@@ -89,8 +89,9 @@ async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() ->
             }
         }
 
-        // At most one report is under way. Requests for a new host may be waiting for the leader's answer to it. They
-        // are released if no answer can be expected: the unit is aside, or the last report failed.
+        // At most one report is under way. Requests for a new host may be waiting for the leader to answer a report.
+        // They stop waiting if no answer can be expected: the last report failed, or this gateway's unit has stepped
+        // aside because it is cut off.
         if reporting.is_terminated() {
             let report = schedule.report(routing.table.cluster.clone(), reporter.id);
             let is_aside = is_aside();

@@ -59,7 +59,7 @@ pub(crate) struct Health {
     roll_call: roll_call::RollCall,
     /// When each process last finished a load.
     loaded_at: OrdMap<ExecutorId, Tick>,
-    /// The registered processes whose crash is counted.
+    /// The registered processes whose crash has been recorded, so that it is not counted twice.
     crashed: OrdSet<ExecutorId>,
     /// The names whose objections may have ended since the last review.
     relieved: OrdSet<ExecutorName>,
@@ -219,7 +219,7 @@ impl Health {
         &self.windows.failures
     }
 
-    /// Whether `name` has failed `shard` since it was last served.
+    /// Whether the host `name` has failed to load `shard` since that shard was last served.
     pub fn has_failed(&self, name: &ExecutorName, shard: ShardId) -> bool {
         self.windows.has_failed(name, shard)
     }

@@ -33,7 +33,8 @@ pub struct Effects {
     /// How long the receipt is kept. That must outlast the commit's deadline.
     pub receipt_kept_ms: i64,
     /// The id of one of `outcomes` that serves as the receipt, so that no separate receipt is stored. That outcome must
-    /// be kept beyond the commit's deadline. Together with the row's new version, it shows that the commit was applied.
+    /// be kept beyond the commit's deadline. Another attempt of the same call may have stored that outcome, so the
+    /// writer must also check the row's version.
     pub receipt_outcome: Option<Arc<str>>,
     /// The changes of each log or map.
     pub entries: Vec<EntryChanges>,
@@ -50,8 +51,8 @@ pub struct Effects {
     /// The messages from other partitions that the commit has handled, and adds to the [inbox](super::inbox). Each
     /// `Arc` pins its id: while a commit holds the `Arc`, the owner does not remove that id from the inbox.
     pub receives: Vec<Arc<Received>>,
-    /// If a running task has made a call that this commit belongs to, this has the task's id and the record of that
-    /// attempt. The commit fails as a conflict if the stored record differs, because the attempt is then over.
+    /// The task attempts whose calls this commit carries out, each as the task's id and the attempt's record. The
+    /// commit fails as a conflict if a stored record differs, because that attempt is then over.
     pub attempts: Vec<(MessageId, Arc<str>)>,
 }
 
@@ -76,7 +77,7 @@ pub enum Expiry {
 }
 
 impl Effects {
-    /// The id of an outcome that exists only if this commit was applied.
+    /// The id of the outcome that serves as this commit's receipt.
     #[must_use]
     pub fn receipt_id(&self) -> Arc<str> {
         self.receipt_outcome.clone().unwrap_or_else(|| format!("receipt:{}", self.receipt).into())

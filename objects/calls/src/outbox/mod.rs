@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | a timer, or a message whose pause ends | the index of times, read when the shard's time comes |
 //! | a pair with a new message | the commit that sent it |
-//! | a pair's next message | the delivery of the one before, which may consume it too |
+//! | a pair's next message | the delivery of the previous message; the receiver may handle both in one commit |
 //! | the pairs of a new shard, or those that did not fit the list | a *scan*, which lists a shard's pairs page by page |
 //! | what did not fit its method's queue | the index of times, read for that method when the queue is short |
 

@@ -1,8 +1,9 @@
 //! Remembers where the oplogs that this process writes end, so that an append can use a cheaper statement.
 //!
-//! An append normally checks that the previous entry exists, to rule out a gap. It can skip that check if the server
-//! has already returned its index as the oplog's next one. That is safe because only the record's writer can extend an
-//! oplog, and nothing shortens an oplog within a life. Every append still checks that the record names the same writer.
+//! An append normally checks that the previous entry exists, to rule out a gap. It can skip that check if it begins
+//! at the index that the server last reported as the oplog's next one. That is safe because only the record's writer
+//! can extend an oplog, and nothing shortens an oplog within a life. Every append still checks that the record names
+//! the same writer.
 //!
 //! A known end is valid only until the server restarts or is replaced, because a restored or promoted server may have
 //! lost entries.

@@ -41,7 +41,11 @@ OUTCOMES = ("committed", "unchanged", "repeated", "failed", "refused")
 
 
 class Definition:
-    """One kind. It outlives memberships. Its methods take the object's key only to name it in errors."""
+    """The definition of one kind of object.
+
+    It stays valid when the process leaves the cluster and joins again. Its methods take the object's key only to name
+    it in errors.
+    """
 
     def __init__(
         self,

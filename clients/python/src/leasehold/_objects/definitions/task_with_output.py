@@ -38,7 +38,7 @@ class TaskWithOutput(TaskDefinition[*Arguments], Generic[V, *Arguments]):
         super().__init__(kind, name, function, options)
         self._at = at
 
-    def start(  # type: ignore[override]  # A caller that expects nothing ignores the id.
+    def start(  # type: ignore[override]  # The base method returns None, so its callers ignore the id.
         self,
         turn: Turn[Any],
         /,
