@@ -2,6 +2,7 @@
 
 use leasehold_model::command::{Cause, Changes, Command, Draft, Move, Outcome};
 use leasehold_model::error::Refusal;
+use leasehold_model::membership::{Change, Gateway, GatewayId, MAX_GATEWAYS, Notice, TunnelNumber, TunnelState};
 use leasehold_model::message::Weight;
 use leasehold_model::plan::{Limits, Plan, plan};
 use leasehold_model::refusal::Credential;
@@ -625,5 +626,81 @@ fn a_drain_holds_for_the_process_that_takes_the_name() {
         assert!(state.executor(id(2)).unwrap().draining, "at {port}");
         let (state, _) = commit(&state, &[drain(1, false)]);
         assert!(!state.executor(id(2)).unwrap().draining, "whoever has the name is meant");
+    }
+}
+
+const TUNNEL_SECRET: LeaseKeyHash = LeaseKeyHash([8; 32]);
+
+fn gateway(key: u8) -> Gateway {
+    Gateway {
+        address: Address::new("localhost:9000").unwrap(),
+        membership: Revision(0),
+        key_hash: LeaseKeyHash([key; 32]),
+        peer_hash: LeaseKeyHash([9; 32]),
+        liveness: Ttl::from_ms(30_000).unwrap(),
+        leaving: false,
+    }
+}
+
+fn join(number: u128, key: u8) -> Command {
+    Command::Members(Change::Join(GatewayId::from_u128(number), gateway(key)))
+}
+
+/// Gateways 1 and 2, and executor 1, whose first tunnel is awaited.
+fn awaiting_tunnel() -> ClusterState {
+    let key_hash = executor(1, 1).key_hash;
+    let awaited = Command::Members(Change::AwaitTunnel { executor: id(1), key_hash, secret_hash: TUNNEL_SECRET });
+    commit(&empty(1), &[register(1, 1, 1, None), awaited, join(1, 1), join(2, 2)]).0
+}
+
+/// The state after gateway `from` has reported that a tunnel of executor 1 has opened or ended.
+fn after_notice(state: &ClusterState, from: u128, tunnel: u64, ended: bool) -> ClusterState {
+    let from = GatewayId::from_u128(from);
+    let row = state.members().gateways.get(&from).unwrap();
+    let notices = vec![Notice { executor: id(1), number: TunnelNumber(tunnel), secret: TUNNEL_SECRET, ended }];
+    let beat = Change::Beat { from: (from, row.membership), leaving: false, liveness: row.liveness, notices, at_ms: 0 };
+
+    let (outcome, state, _) = commit_one(state, Command::Members(beat));
+    outcome.unwrap();
+    state
+}
+
+#[test]
+fn a_gateway_joins_once_and_only_its_own_key_may_repeat_the_join() {
+    let (joined, _) = commit(&empty(1), &[join(1, 1)]);
+    let row = Gateway { membership: joined.revision, ..gateway(1) };
+    assert_eq!(joined.members().gateways.get(&GatewayId::from_u128(1)), Some(&row));
+
+    for (key, expected) in [(1, Ok(Outcome::Unchanged)), (2, Err(Refusal::BadCredential(Credential::LeaseKey)))] {
+        let (outcome, state, _) = commit_one(&joined, join(1, key));
+        assert_eq!(outcome, expected);
+        assert_eq!(state.members(), joined.members());
+    }
+}
+
+#[test]
+fn a_cluster_with_the_most_gateways_refuses_another_but_not_a_repeated_join() {
+    let most = MAX_GATEWAYS as u128;
+    let joins: Vec<_> = (1..=most).map(|number| join(number, 1)).collect();
+    let (full, _) = commit(&empty(1), &joins);
+
+    assert!(matches!(commit_one(&full, join(most + 1, 1)).0, Err(Refusal::Overloaded { .. })));
+    assert_eq!(commit_one(&full, join(most, 1)).0, Ok(Outcome::Unchanged));
+}
+
+#[test]
+fn late_notices_neither_displace_a_newer_tunnel_nor_reopen_one_that_has_ended() {
+    let tunnel = |state: &ClusterState| state.members().tunnels.get(&id(1)).unwrap().state;
+
+    let held = after_notice(&awaiting_tunnel(), 2, 2, false);
+    assert_eq!(tunnel(&held), TunnelState::Held(GatewayId::from_u128(2)));
+    for ended in [false, true] {
+        assert_eq!(after_notice(&held, 1, 1, ended).members(), held.members(), "the older tunnel, ended: {ended}");
+    }
+
+    let departed = after_notice(&held, 2, 2, true);
+    assert_eq!(tunnel(&departed), TunnelState::Departed { since_ms: 0, ended: true });
+    for ended in [false, true] {
+        assert_eq!(after_notice(&departed, 2, 2, ended).members(), departed.members(), "a repeat, ended: {ended}");
     }
 }

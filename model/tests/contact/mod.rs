@@ -4,7 +4,7 @@ mod properties;
 mod world;
 
 use leasehold_model::Tick;
-use leasehold_model::contact::{MANAGER, Note};
+use leasehold_model::contact::{MANAGER, Note, ROUND};
 use std::sync::Arc;
 use world::{Kind, PLAIN, WORKER, World};
 
@@ -223,4 +223,69 @@ fn u11_a_vanished_unit_makes_no_stranger() {
     world.start(PLAIN);
     assert!((0..5).all(|_| world.run(2).units[2].verdict.not_ready.is_none()));
     assert_eq!(world.ready(), [2]);
+}
+
+/// Two units that serve, and a third that starts with two copies. Unit 0 cannot reach the second copy.
+fn with_a_new_copy_that_one_unit_cannot_reach() -> World {
+    let mut world = World::plain(2);
+    world.broken.insert((0, 2, 2));
+    world.start(Kind { copies: 2, ..PLAIN });
+    world
+}
+
+#[test]
+fn u15_a_new_copy_of_a_serving_unit_takes_no_shard_until_every_other_unit_has_reached_it() {
+    let mut world = with_a_new_copy_that_one_unit_cannot_reach();
+    for _ in 0..5 {
+        world.run(2);
+        assert!(world.units[2].verdict.unfit[1].is_some());
+    }
+    assert_eq!(world.units[2].verdict.unfit[0], None, "the copy that all reach does not wait");
+
+    world.heal();
+    world.run(4);
+    assert_eq!(world.units[2].verdict.unfit, [None, None]);
+}
+
+#[test]
+fn rounds_are_urgent_while_a_copy_waits_to_be_admitted() {
+    let mut world = with_a_new_copy_that_one_unit_cannot_reach();
+    world.run(10);
+    assert!(!world.units[2].contact.is_starting());
+    assert!(world.units[2].contact.is_round_urgent(world.now));
+
+    world.heal();
+    world.run(10);
+    assert!(!world.units[2].contact.is_round_urgent(world.now));
+}
+
+#[test]
+fn a_greeting_that_shows_a_changed_row_makes_one_round_urgent() {
+    let mut world = World::plain(2);
+    world.units[1].parts.listening[0] = false;
+    world.run(2);
+    assert!(!world.units[0].contact.is_round_urgent(world.now), "it read the rows before the other unit wrote");
+
+    let greeting = world.units[1].contact.greeting(world.now, "0".into());
+    world.units[0].contact.greeted(world.now, greeting);
+    assert!(world.units[0].contact.is_round_urgent(world.now));
+
+    world.run(2);
+    assert!(!world.units[0].contact.is_round_urgent(world.now));
+}
+
+#[test]
+fn a_unit_without_a_row_is_probed_until_it_has_been_silent_for_a_minute() {
+    let is_probed_next = |world: &World| {
+        let mut unit = world.units[0].clone();
+        let probes = unit.contact.tick(world.now.plus(ROUND), &unit.parts);
+        probes.iter().any(|probe| &*probe.unit == "1")
+    };
+    let mut world = World::plain(2);
+    world.stop(1);
+    // The silence counts from this round, which finds that the row is gone.
+    world.run(2);
+
+    assert!(is_probed_next(world.run(58)));
+    assert!(!is_probed_next(world.run(2)));
 }

@@ -154,3 +154,13 @@ fn a_follower_that_hears_that_its_name_is_taken_asks_again_with_a_higher_number(
     bench.fire(Purpose::Call);
     assert_eq!(sent(&bench).number, 1);
 }
+
+/// E4
+#[test]
+fn a_refusal_is_reported_with_the_hosts_reason_made_valid() {
+    let mut bench = Bench::holding(&[(3, 5)]);
+    let reason = "no tenant\nin the database".to_owned();
+    bench.step(Event::Host(HostEvent::Refused { shard: SHARD, epoch: epoch(5), reason }));
+
+    assert_eq!(sent(&bench).refusals[&SHARD].reason, "no tenant in the database");
+}

@@ -2,8 +2,11 @@
 
 use super::bench::*;
 use leasehold_model::error::{CallError, Refusal};
-use leasehold_model::holder::{DEREGISTER_LIMIT, Effect, Event, HostEvent, Purpose, Request, SWEEP_SLACK};
+use leasehold_model::holder::{
+    DEREGISTER_LIMIT, Effect, Event, Holder, HostEvent, Purpose, Request, SWEEP_SLACK, Settings,
+};
 use leasehold_model::progress::Advice;
+use leasehold_model::protocol::Grant;
 use leasehold_model::refusal::Credential;
 use leasehold_model::{ShardId, Tick};
 
@@ -297,4 +300,48 @@ fn a_stop_keeps_no_quotas_without_a_lease_or_another_executor() {
     let mut bench = stopping_with_last_work(Advice::default());
     bench.fire(Purpose::Lapse);
     assert!(deregisters(&bench));
+}
+
+/// A grant of shard 1 that says that another executor could take it.
+fn grant_with_a_taker(seq: u64) -> Grant {
+    let mut advised = grant(seq, set(M1, 10, &[(1, 7)]));
+    advised.advice = Some(Advice::default());
+    advised
+}
+
+/// It serves shard 1, and has just called the manager to be drained before it stops.
+fn asking_to_be_drained() -> Bench {
+    let mut bench = Bench::new(identity());
+    bench.holder = Holder::new(Settings { stop_drain: ms(30_000), ..settings() }, identity(), life(1));
+    bench.step(Event::Started { seed: 7 });
+    bench.answer(Ok(grant_with_a_taker(1)));
+
+    let effects = bench.step(Event::Shutdown);
+    assert_eq!(admission(&effects), []);
+    assert_eq!(calls(&effects), 1);
+    bench
+}
+
+#[test]
+fn a_drain_whose_first_call_fails_ends_at_once_with_an_orderly_stop() {
+    let mut bench = asking_to_be_drained();
+    let effects = bench.answer(Err(CallError::Unreachable("no manager runs".to_owned())));
+
+    assert_eq!(admission(&effects), [Effect::CloseShard(ShardId(1))]);
+    assert_eq!(sweeps(&effects), [(shards(&[(1, 7)]), GRACE)]);
+}
+
+#[test]
+fn a_drain_that_a_manager_has_answered_outlasts_a_failed_call_and_ends_after_a_second_without_an_answer() {
+    let mut bench = asking_to_be_drained();
+    bench.answer(Ok(grant_with_a_taker(2)));
+    assert_eq!(calls(&bench.step(Event::RenewNow)), 1);
+    let asked_at = bench.now;
+
+    let effects = bench.answer(Err(CallError::Unreachable("the leader changes".to_owned())));
+    assert_eq!(admission(&effects), []);
+
+    let effects = bench.fire(Purpose::Leave);
+    assert_eq!(admission(&effects), [Effect::CloseShard(ShardId(1))]);
+    assert_eq!(bench.now.since(asked_at), ms(1_000));
 }

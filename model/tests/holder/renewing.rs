@@ -551,3 +551,26 @@ fn a_shed_renewal_does_not_wait_for_the_hint() {
     bench.refuse(overloaded());
     assert!(bench.armed(Purpose::Call).since(bench.now) <= ms(50));
 }
+
+#[test]
+fn a_grant_has_a_receipt_only_in_the_life_that_asked_for_it() {
+    let mut bench = Bench::holding(&[]);
+    bench.fire(Purpose::Call);
+    let (attempt, ..) = bench.call.clone().unwrap();
+    let asked_at = bench.now;
+    let granted = grant(2, set(M1, 10, &[]));
+    bench.wait(ms(10));
+    bench.answer(Ok(granted.clone()));
+
+    let receipt = bench.holder.receipt(attempt, &granted).expect("the grant is for the present life");
+    assert_eq!(receipt.manager, M1);
+    assert!(receipt.followed);
+    assert_eq!(receipt.seq, granted.seq);
+    assert_eq!(receipt.noted, asked_at);
+    assert_eq!(receipt.expires, ends(asked_at));
+
+    bench.fire(Purpose::Call);
+    bench.refuse(Refusal::UnknownExecutor);
+    bench.step(Event::NewIdentity(life(2)));
+    assert_eq!(bench.holder.receipt(attempt, &granted), None);
+}

@@ -6,6 +6,7 @@ mod grouping;
 mod health;
 mod history;
 mod hosts;
+mod load;
 mod moving;
 mod oplog_store;
 mod passes;

@@ -1,6 +1,10 @@
 //! What `status` and may-restart say while hosts come and go.
 
 use super::deployment::Deployment;
+use super::service::{SECOND, Service};
+use super::world::{LEASE, World, settings};
+use leasehold_model::ManagerId;
+use leasehold_model::history::Entry;
 use leasehold_model::report::Level;
 
 fn awaited(s: &Deployment) -> String {
@@ -84,4 +88,45 @@ fn the_banner_is_not_calm_while_a_release_takes_long() {
     assert_eq!(s.summary().level, Level::Moving);
     s.run(6);
     assert_eq!(s.summary().level, Level::NotServed);
+}
+
+/// P1. Until then the shares are unknown, so further shards may be due.
+#[test]
+fn a_new_leader_calls_no_host_settled_until_every_host_has_reported() {
+    let mut service = Service::new(12, &["a", "b"]);
+    service.run(6 * SECOND);
+    assert_eq!(service.served(), 12);
+
+    let late = service.hosts.remove("b").unwrap();
+    service.w = World::take_over(service.w.stored, settings(), ManagerId::from_u128(77), service.w.now);
+    service.host("a").settled = false;
+    service.run(3 * SECOND);
+    assert!(!service.hosts["a"].settled);
+
+    service.hosts.insert("b", late);
+    service.until(LEASE / 2, |it| it.hosts["a"].settled);
+}
+
+/// The history never learns when a gap ended if the leader changed during it.
+#[test]
+fn a_short_reload_is_not_counted_from_an_old_hand_over_whose_end_is_unknown() {
+    let mut s = Deployment::new(1, 0);
+    s.hosts.clear();
+    s.w.deregister(1);
+    s.loading.insert(2);
+    s.start(2);
+    let stored = Vec::from_iter(s.w.history.history().entries().map(|entry| Entry::clone(entry)));
+    let hand_over = &stored.last().unwrap().transfers[0];
+    assert!(hand_over.since_ms.is_some());
+    assert_eq!(hand_over.not_served_ms, None);
+
+    s.fail_over();
+    s.w.history.restore(stored);
+    s.loading.clear();
+    s.run(60);
+    assert_eq!(s.summary().level, Level::Served);
+
+    s.loading.insert(2);
+    s.run(2);
+    assert_eq!(s.summary().level, Level::Moving, "{}", s.summary().sentence);
 }

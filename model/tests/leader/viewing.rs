@@ -427,3 +427,24 @@ fn the_worst_trouble_is_told_first() {
     assert!(order.is_sorted(), "{troubles:?}");
     assert!([0, 2, 3].iter().all(|kind| order.contains(kind)), "{troubles:?}");
 }
+
+/// The operator may have restarted it to correct its `oplog.url`.
+#[test]
+fn an_executor_is_not_shown_as_having_another_oplog_store_than_the_process_that_it_superseded() {
+    let renew = |w: &mut World, n, oplog_store| {
+        let mut renewal = w.renewal(n, w.up_to_date_claim(n), 1);
+        renewal.condition = Condition { oplog_store, ..Condition::default() };
+        w.ask_to_renew(renewal);
+    };
+    let mut w = World::new(8);
+    w.settle(&[1]);
+    renew(&mut w, 1, 7);
+
+    w.take_name(2, World::registration(2, "e1", "127.0.0.1:5000"));
+    renew(&mut w, 2, 8);
+
+    assert!(status_of(&w, 1).superseded);
+    assert_eq!(status_of(&w, 1).condition.oplog_store, 7);
+    assert_eq!(status_of(&w, 2).condition.oplog_store, 8);
+    assert!(!trouble(&w, "keep oplogs in different stores"));
+}

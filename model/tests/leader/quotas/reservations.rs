@@ -3,11 +3,12 @@
 use super::fleet::Fleet;
 use super::*;
 use crate::leader::world::LEASE;
+use leasehold_model::command::{Command, Draft};
 use leasehold_model::error::Refusal;
 use leasehold_model::leader::{CommitFailure, RequestId};
 use leasehold_model::quota::{
-    MAX_PATIENCE, NewReservation, Renews, ReservationAction, ReservationId, ReservationKey, ReservationRequest,
-    ReservationState, Resource,
+    MAX_PATIENCE, NewReservation, QuotaCommand, Renews, ReservationAction, ReservationCommand, ReservationId,
+    ReservationKey, ReservationRequest, ReservationState, Resource,
 };
 use leasehold_model::records::Table;
 use leasehold_model::refusal::QuotaExhausted;
@@ -282,5 +283,21 @@ fn q1_no_fault_lets_callers_and_executors_together_hold_more_than_the_limit() {
             assert!(running.sum::<u64>() + callers.holding.len() as u64 <= 4, "seed {seed}");
         });
         assert!(callers.served > 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn q1_one_write_opens_each_reservation_that_fits_beside_those_before_it() {
+    for (amounts, out) in [([4, 4, 4, 2], 10), ([1, 9, 1, 1], 10), ([3, 3, 3, 3], 9)] {
+        let w = World::with_quota(capacity(10), 0);
+        let wanted =
+            (1..).zip(amounts).map(|(key, amount)| NewReservation { key: ReservationKey(key), amount, ttl: TTL });
+        let open = QuotaCommand::Reservations(name(), ReservationCommand::Open(wanted.collect()));
+
+        let mut draft = Draft::on(&w.stored);
+        draft.apply(&Command::Quota(open)).unwrap();
+        let (state, _) = draft.finish();
+
+        assert_eq!(state.quotas().out(&name()), out, "{amounts:?}");
     }
 }

@@ -334,3 +334,93 @@ fn a_quota_with_many_users_plans_once_for_many_reports_and_serves_them_all() {
     assert!(all.clone().all(|n| w.was_hinted(n)));
     assert!(all.into_iter().all(|n| w.tell(n, wants(1)).granted >= 1));
 }
+
+#[test]
+fn capacity_is_granted_ahead_by_twice_a_recent_increase_and_by_half_an_old_one() {
+    let increase_and_ahead = |pause| {
+        let mut w = World::with_quota(capacity(100_000), 1);
+        let held = w.obtain(1, 100);
+        w.pass_time(pause);
+
+        let needs_one_more = Usage { spent: held.granted, demand: wants(1).demand, ..held };
+        w.tell(1, needs_one_more);
+        let granted = w.tell(1, needs_one_more).granted;
+        (held.granted, granted - held.granted - 1)
+    };
+
+    let (increase, ahead) = increase_and_ahead(SECOND);
+    assert_eq!(ahead, increase * 2);
+
+    let (increase, ahead) = increase_and_ahead(LEASE / 2);
+    assert_eq!(ahead, increase / 2);
+}
+
+#[test]
+fn a_slot_in_use_is_taken_back_for_a_line_that_only_grows_but_not_for_one_that_advances() {
+    for (totals, keep) in [([1, 2, 3], Some(0)), ([3, 2, 1], None)] {
+        let mut w = World::with_quota(slots(2), 2);
+        let waiter = Usage { in_use: 1, ..w.obtain(1, 1) };
+        let other = Usage { in_use: 1, ..w.obtain(2, 1) };
+        w.tell(2, other);
+
+        // The first in line has always waited since the start, so only the total shows whether the line advances.
+        let began = w.now;
+        for total in totals {
+            let waited_ms = w.now.since(began).as_millis() as u64;
+            let demand = Demand { total, waited_ms, ..wants(1).demand };
+            w.tell(1, Usage { demand, ..waiter });
+            w.pass_time(LEASE / 6);
+        }
+
+        assert_eq!(w.tell(2, other).keep, keep, "{totals:?}");
+    }
+}
+
+#[test]
+fn a_waiter_is_hinted_to_fetch_its_refusal_as_soon_as_the_holder_confirms_that_nothing_is_idle() {
+    let mut w = World::with_quota(rejecting(slots(1)), 2);
+    let busy = Usage { in_use: 1, ..w.obtain(1, 1) };
+    w.tell(1, busy);
+    assert!(matches!(w.tell(2, wants(1)).supply, Supply::Pending { .. }));
+
+    w.other.clear();
+    let recall = w.tell(1, busy);
+    assert!(recall.return_idle && recall.confirm, "{recall:?}");
+    assert!(!w.was_hinted(2));
+
+    w.tell(1, busy);
+    assert!(w.was_hinted(2));
+    assert!(matches!(w.tell(2, wants(1)).supply, Supply::Exhausted { .. }));
+}
+
+#[test]
+fn a_grant_that_serves_the_first_reservation_leaves_the_supply_open_and_needs_no_confirmation() {
+    for definition in [slots(10), capacity(10), rejecting(slots(10)), rejecting(capacity(10))] {
+        let mut w = World::with_quota(definition, 1);
+        w.prompt = false;
+        w.tell(1, wants(4));
+        w.be_prompt();
+
+        let told = w.tell(1, wants(4));
+        assert!(told.granted >= 4, "{told:?}");
+        assert_eq!(told.supply, Supply::Open, "{definition:?}");
+        assert!(!told.confirm, "{definition:?}");
+    }
+}
+
+#[test]
+fn a_reservation_of_the_whole_burst_keeps_a_rate_from_being_divided_only_while_it_is_recent() {
+    // The use of this rate is measured over one second.
+    for (pause, divided) in [(SECOND / 2, false), (SECOND * 2, true)] {
+        let mut w = World::with_quota(rate("100/s", 100), 2);
+        w.obtain(1, 100);
+        w.pass_time(pause);
+
+        for _ in 0..3 {
+            w.tell(1, wants(1));
+            w.tell(2, wants(1));
+        }
+
+        assert_eq!([1, 2].map(|n| w.stored_rate(n) > 0), [divided; 2], "after {pause:?}");
+    }
+}
