@@ -94,7 +94,10 @@ impl Chaos {
                 failures.plant_due(cluster);
             }
             cluster.step()?;
-            cluster.world.reach(if lease_holders(cluster) > 1 { coverage::COMPANY } else { coverage::ALONE });
+            // This share judges the mix of the other faults. Planted panics end executors on top of that mix.
+            if self.actor_failures.is_none() {
+                cluster.world.reach(if lease_holders(cluster) > 1 { coverage::COMPANY } else { coverage::ALONE });
+            }
             self.supervise(cluster);
         }
         Ok(())
