@@ -128,6 +128,44 @@ async def a_queue_under_the_timeouts_of_another_library():
     return await a_queue(get)
 
 
+def a_timer(task):
+    return task.get_loop().call_later(TIMEOUT_S, task.cancel)
+
+
+def a_callback(task):
+    return task.get_loop().call_later(TIMEOUT_S, lambda: task.cancel("too late"))
+
+
+def a_watchdog(task):
+    async def watch():
+        await asyncio.sleep(TIMEOUT_S)
+        task.cancel()
+
+    return asyncio.create_task(watch())
+
+
+@every_form
+@pytest.mark.parametrize("start_timer", [a_timer, a_callback, a_watchdog])
+async def j12_the_cancellation_of_a_hand_written_timeout_never_lands_after_its_block(form, start_timer):
+    async def get(queue):
+        task = asyncio.current_task()
+        timer = start_timer(task)
+        try:
+            return await queue.get()
+        except asyncio.CancelledError:
+            task.uncancel()
+            raise TimeoutError from None
+        finally:
+            timer.cancel()
+
+    async def get_and_go_on(queue):
+        item = await get(queue)
+        await asyncio.sleep(0)  # A stray cancellation would arrive here.
+        return item
+
+    assert await paced(form, lambda: a_queue(get_and_go_on)) == ITEMS
+
+
 async def read_anyio_stream(source):
     (send, receive), items = anyio.create_memory_object_stream(), []
 
@@ -225,16 +263,8 @@ async def a_cancel_scope():
         yield scope.cancel
 
 
-@contextlib.asynccontextmanager
-async def a_plain_cancel():
-    task = asyncio.current_task()
-    with pytest.raises(asyncio.CancelledError, match="why"):
-        yield lambda: task.cancel("why")
-    assert task.uncancel() == 0
-
-
 @every_form
-@pytest.mark.parametrize("cancellable", [a_timeout, a_task_group, a_cancel_scope, a_plain_cancel])
+@pytest.mark.parametrize("cancellable", [a_timeout, a_task_group, a_cancel_scope])
 async def m15_a_result_arrives_before_a_later_cancellation_which_is_not_lost(form, cancellable):
     async def read_one(item, items):
         async with cancellable() as cancel:
@@ -248,3 +278,21 @@ async def m15_a_result_arrives_before_a_later_cancellation_which_is_not_lost(for
         return items
 
     assert await paced(form, read) == ITEMS
+
+
+@every_form
+async def m15_a_plain_cancellation_arrives_with_its_message(form):
+    async def wait_until_cancelled(task):
+        await result_before(lambda: task.cancel("why"), None)
+        await asyncio.Event().wait()
+
+    async def count_cancellations():
+        task = asyncio.current_task()
+        left = []
+        for _ in ITEMS:
+            with pytest.raises(asyncio.CancelledError, match="why"):
+                await wait_until_cancelled(task)
+            left.append(task.uncancel())
+        return left
+
+    assert await paced(form, count_cancellations) == [0] * len(ITEMS)

@@ -7,13 +7,13 @@ suspend the coroutine.
 
 import asyncio
 import inspect
-import types
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
 from typing import Any, TypeVar
 
+from .steps import StepHooks, step_through
 from .tasks import start_task
 
 T = TypeVar("T")
@@ -38,7 +38,7 @@ class Changes:
         return bool(condition())
 
 
-class Scope(ABC):
+class Scope(StepHooks, ABC):
     """Runs tasks, and cancels them when it ends. The clock is read before each of their steps."""
 
     def __init__(self) -> None:
@@ -80,7 +80,7 @@ class Scope(ABC):
         """Runs `work` in a task that is cancelled when the scope ends."""
 
         async def run() -> T:
-            return await self._step_through(work)
+            return await step_through(work, self)
 
         def forget(task: asyncio.Task[T]) -> None:
             discard(work)
@@ -116,37 +116,22 @@ class Scope(ABC):
             raise self.error()
         return result
 
-    @types.coroutine
-    def _step_through(self, work: Awaitable[T]) -> Generator[Any, None, T]:
-        """Awaits `work`, and checks before each of its steps that the scope still lasts."""
-        steps = work.__await__()
-        thrown: BaseException | None = None
-        while True:
-            # After a stall, wait for the holder's decision. Even a cancellation is held back until then, since the work
-            # may catch it and go on.
-            while not isinstance(thrown, GeneratorExit) and self.must_wait():
-                try:
-                    yield from self.wait_after_stall().__await__()
-                except asyncio.CancelledError as cancelled:
-                    thrown = cancelled
-
+    async def wait_for_step(self, thrown: BaseException | None) -> BaseException | None:
+        """Checks that the scope still lasts."""
+        # After a stall, wait for the holder's decision. Even a cancellation is held back until then, since the work may
+        # catch it and go on.
+        while self.must_wait():
             try:
-                if not self.ended and not self.alive():
-                    yield  # Receives the cancellation that `alive` has just caused.
+                await self.wait_after_stall()
             except asyncio.CancelledError as cancelled:
                 thrown = cancelled
 
+        if not self.ended and not self.alive():
             try:
-                awaited = steps.send(None) if thrown is None else steps.throw(thrown)
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
-
-            try:
-                thrown = None
-                yield awaited
-            except BaseException as error:  # noqa: BLE001 - thrown into the work
-                thrown = error
+                await asyncio.sleep(0)  # Receives the cancellation that `alive` has just caused.
+            except asyncio.CancelledError as cancelled:
+                thrown = cancelled
+        return thrown
 
 
 def discard(work: Awaitable[object]) -> None:

@@ -14,17 +14,17 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
-import types
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Generator, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from .._core.caller import Latest
 from .._core.clock import now
+from .._core.steps import StepHooks, step_through
 from .._core.stopwatch import held_back
-from .late_cancels import Wakeup, cancel_again
+from .late_cancels import Wakeup
 
 T = TypeVar("T")
 
@@ -229,56 +229,57 @@ class Job:
         self._steps += 1
         self._scheduler.charge(self._lane, began)
 
-    @types.coroutine
-    def run(self, work: Awaitable[T]) -> Generator[Any, None, T]:
+    async def run(self, work: Awaitable[T]) -> T:
         """Awaits `work`, whose first step may run now.
 
         Each later step waits for a slice, because any step may be slow.
         """
-        steps = work.__await__()
-        thrown: BaseException | None = None
-        cancelled: Wakeup | None = None
         self.is_running = True
         _job.set(self)
-
         try:
-            while True:
-                began = now()
-                try:
-                    awaited = steps.send(None) if thrown is None else steps.throw(thrown)
-                except StopIteration as stop:
-                    if cancelled and (owed := cancelled.owed_cancellation()):
-                        raise owed from None
-                    result: T = stop.value
-                    return result
-                finally:
-                    if not isinstance(thrown, GeneratorExit):  # The event loop may be gone.
-                        self.charge(began)
-
-                if cancelled and (owed := cancelled.owed_cancellation()):
-                    cancel_again(owed)
-                thrown, cancelled = yield from self._between_steps(awaited)
+            return await step_through(work, _PacedSteps(self))
         finally:
             self.is_running = False
 
-    def _between_steps(self, awaited: object) -> Generator[Any, None, tuple[BaseException | None, Wakeup | None]]:
-        """Waits for `awaited`, and then for a slice. Work that is being cancelled waits for no slice.
 
-        Returns the exception to raise in the work, if any, and the wake-up that has postponed a cancellation, if any.
-        """
-        failure = None
-        try:
+class _PacedSteps(StepHooks):
+    """Makes each step of one `Job.run` wait for a slice, and charges the job for it."""
+
+    __slots__ = ("_began", "_job", "_postponing")
+
+    def __init__(self, job: Job) -> None:
+        self._job = job
+        # When the latest step began, or `None` before the first.
+        self._began: float | None = None
+        # The wake-up that has postponed a cancellation until the end of this step.
+        self._postponing: Wakeup | None = None
+
+    async def wait_for_step(self, thrown: BaseException | None) -> BaseException | None:
+        """Waits for a slice, unless this is the first step or the work is being cancelled."""
+        if self._began is None or isinstance(thrown, asyncio.CancelledError):
+            return thrown
+
+        while not self._job.may_run():
+            task = asyncio.current_task()
+            if task is not None and task.cancelling():
+                break
+
             try:
-                yield awaited
-            except Exception as error:  # noqa: BLE001 - thrown into the work
-                failure = error
-            while not self.may_run():
-                task = asyncio.current_task()
-                if task is not None and task.cancelling():
-                    break
-                wakeup = yield from self.wait(holds_result=True).__await__()
-                if wakeup.was_cancelled:
-                    return failure, wakeup
-        except BaseException as error:  # noqa: BLE001 - thrown into the work
-            return error, None
-        return failure, None
+                wakeup = await self._job.wait(holds_result=True)
+            except asyncio.CancelledError as cancelled:
+                return cancelled
+            if wakeup.was_cancelled:
+                self._postponing = wakeup
+                break
+        return thrown
+
+    def begin_step(self) -> None:
+        self._began = now()
+
+    def end_step(self) -> None:
+        assert self._began is not None
+        self._job.charge(self._began)
+
+        if self._postponing is not None:
+            self._postponing.cancel_again_if_due()
+            self._postponing = None
