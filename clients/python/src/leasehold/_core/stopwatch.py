@@ -8,14 +8,14 @@ called has a stopwatch too.
 from __future__ import annotations
 
 import threading
-import types
-from collections.abc import Awaitable, Callable, Generator, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import TypeVar
 from weakref import WeakSet
 
 from .clock import now
+from .steps import StepHooks, step_through
 
 T = TypeVar("T")
 
@@ -23,7 +23,7 @@ _current: ContextVar[Stopwatch | None] = ContextVar("leasehold.stopwatch", defau
 _NO_PAUSE = nullcontext()
 
 
-class Stopwatch:
+class Stopwatch(StepHooks):
     """The time of one attempt of a task, or of one run of a method. Any thread may use it."""
 
     def __init__(self, lag: Callable[[], float], attempt: int | None) -> None:
@@ -69,12 +69,14 @@ class Stopwatch:
             self._unreported_s -= ms / 1000
         return ms
 
-    def set_lag(self, lag: Callable[[], float]) -> None:
-        """Measures the lag with another function from now on. This is for work that moves to another thread."""
+    def replace_lag(self, lag: Callable[[], float]) -> Callable[[], float]:
+        """Measures the lag with another function, and returns the old one. This is for work that changes its thread."""
         self._update()
         with self._lock:
+            replaced = self._lag
             self._lag = lag
             self._counted = (now(), lag())
+        return replaced
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -84,39 +86,27 @@ class Stopwatch:
         finally:
             self._update(pauses=-1)
 
+    def begin_step(self) -> None:
+        self._update(steps=1)
+
+    def end_step(self) -> None:
+        self._update(steps=-1)
+
     @contextmanager
     def computing(self) -> Iterator[None]:
-        self._update(steps=1)
+        self.begin_step()
         try:
             yield
         finally:
-            self._update(steps=-1)
+            self.end_step()
 
     async def time(self, work: Awaitable[T]) -> T:
-        """Awaits `work`. This becomes the current stopwatch for the work, and for the tasks that it starts."""
+        """Awaits `work`, and counts each of its steps as computing.
+
+        This becomes the current stopwatch for the work, and for the tasks that it starts.
+        """
         _current.set(self)
-        return await self._time_steps(work)
-
-    @types.coroutine
-    def _time_steps(self, work: Awaitable[T]) -> Generator[Any, None, T]:
-        """Awaits `work`, and counts each of its steps as computing."""
-        steps = work.__await__()
-        thrown: BaseException | None = None
-        while True:
-            self._update(steps=1)
-            try:
-                awaited = steps.send(None) if thrown is None else steps.throw(thrown)
-            except StopIteration as stop:
-                result: T = stop.value
-                return result
-            finally:
-                self._update(steps=-1)
-
-            try:
-                thrown = None
-                yield awaited
-            except BaseException as error:  # noqa: BLE001 - thrown into the work
-                thrown = error
+        return await step_through(work, self)
 
 
 def current_stopwatch() -> Stopwatch | None:

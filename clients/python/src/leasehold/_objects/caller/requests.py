@@ -130,7 +130,9 @@ class Requests:
         asking = (exchange or self.exchange)(line)
         if self.place.is_loop_thread():
             return checked(await asking)
-        return checked(await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asking, self.place.loop)))
+
+        with held_back():
+            return checked(await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asking, self.place.loop)))
 
     def ask_blocking(self, line: Message, exchange: Exchange | None = None) -> Message:
         """Like `ask`, for a thread."""
@@ -139,14 +141,15 @@ class Requests:
         if self.place.is_loop_thread():
             raise RuntimeError("a blocking call would block the event loop; await the call instead")
 
-        answer = asyncio.run_coroutine_threadsafe((exchange or self.exchange)(line), self.place.loop)
         patience = line["timeout_ms"] / 1000 + 2 * ANSWER_MARGIN_S if "timeout_ms" in line else None
-        try:
-            return checked(answer.result(patience))
-        except (TimeoutError, CancelledError):
-            answer.cancel()
-            code = "OUTCOME_UNKNOWN" if line["type"] in WRITES else "UNREACHABLE"
-            raise noted(remote_error(code, "the event loop is blocked or has stopped")) from None
+        with held_back():
+            answer = asyncio.run_coroutine_threadsafe((exchange or self.exchange)(line), self.place.loop)
+            try:
+                return checked(answer.result(patience))
+            except (TimeoutError, CancelledError):
+                answer.cancel()
+                code = "OUTCOME_UNKNOWN" if line["type"] in WRITES else "UNREACHABLE"
+                raise noted(remote_error(code, "the event loop is blocked or has stopped")) from None
 
     def check_loop(self) -> None:
         self._check_open()

@@ -84,7 +84,9 @@ class Task:
             method: A method of the task's kind.
             *arguments: The method's arguments after its turn.
         """
-        result: R = self._call(method, arguments).run_blocking()
+        call = self._call(method, arguments)
+        with self._held_back():
+            result: R = call.run_blocking()
         return result
 
     async def emit(self, value: object, /) -> None:
@@ -104,7 +106,9 @@ class Task:
         Args:
             value: Has the type that the task declares as `output`.
         """
-        self._requests.ask_blocking(self._item_line(value), self._emit)
+        line = self._item_line(value)
+        with self._held_back():
+            self._requests.ask_blocking(line, self._emit)
 
     @cached_property
     def _items(self) -> Named:

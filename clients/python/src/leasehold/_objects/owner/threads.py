@@ -102,10 +102,12 @@ class Threads:
 
         def timed() -> Any:
             clock.start()
-            stopwatch.set_lag(clock.lag)
+            loop_lag = stopwatch.replace_lag(clock.lag)
             try:
                 return function()
             finally:
+                # The result now waits for the event loop, which may be busy.
+                stopwatch.replace_lag(loop_lag)
                 self._cost_s = min(clock.used(), MAX_COST_S)
 
         with stopwatch.paused():
