@@ -1,7 +1,8 @@
 /**
  * Measures how long async work blocks the event loop after its first `await`.
  *
- * V8's promise hooks tag each promise that the work makes, and time each "step": the code between two awaits.
+ * V8's promise hooks tag each promise that the work makes, and time each "step": the code between two awaits. In a
+ * runtime without these hooks, such as Deno or Bun, the work runs all the same, and a meter reports no steps.
  */
 
 import v8 from "node:v8";
@@ -28,8 +29,7 @@ export class Meter {
     this.#onStep = onStep;
     this.#report = report;
     Meter.#open++;
-    // Bun has no such hooks.
-    if (Meter.#open === 1 && !process.versions.bun) Meter.#installHooks();
+    if (Meter.#open === 1) Meter.#removeHooks = Meter.#tryToInstallHooks();
   }
 
   /** Runs `work`, and follows the promises that it makes. */
@@ -53,8 +53,18 @@ export class Meter {
     Meter.#current = undefined;
   }
 
-  static #installHooks(): void {
-    Meter.#removeHooks = v8.promiseHooks.createHook({
+  /** Returns the function that removes the hooks, or `undefined` if the runtime lacks them. */
+  static #tryToInstallHooks(): (() => void) | undefined {
+    try {
+      return Meter.#installHooks();
+    } catch {
+      // Some runtimes lack `promiseHooks`, and others have a stub that throws.
+      return undefined;
+    }
+  }
+
+  static #installHooks(): () => void {
+    return v8.promiseHooks.createHook({
       init(promise: Tagged) {
         if (Meter.#current) promise[METER] = Meter.#current;
       },
