@@ -60,12 +60,13 @@ demo-up: $(COMPILER) python-env node-env ## three units behind HAProxy: replaced
 LINK_ROWS = $(if $(SHORT),short,$(or $(ROWS),broken))
 demo-links: $(COMPILER) python-env node-env ## links between units and to the database break; one group serves, and the rest steps aside (root); ROWS="NAME …" for some, SHORT=1 for one, JOBS=5 for five at once
 	@scripts/install.sh $(UNIT_TOOLS)
+	$(if $(SHORT)$(ROWS),,$(PYTEST) tests/selftest/test_network_faults.py)
 	$(call build)
 	old=$(if $(findstring rollout,$(LINK_ROWS))$(findstring intact,$(LINK_ROWS)),$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(LAST_RELEASE)))) && \
 	  $(PYTHON) tests/chaos/links/demo.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(LAST_RELEASE) \
 	  $(if $(JOBS),--jobs $(JOBS)) $(LINK_ROWS)
 
-demo-links-intact: ## no unit steps aside in a rollout, a database outage, a failover or overload (root); takes ROWS and JOBS
+demo-links-intact: ## no unit steps aside in a rollout, a database outage, a failover, overload or packet loss, nor behind sidecars (root); takes ROWS and JOBS
 	$(MAKE) --no-print-directory demo-links SHORT= ROWS="$(or $(ROWS),intact)"
 
 # The last release without tasks. OLD_BIN names a folder with its binaries.

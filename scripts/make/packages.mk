@@ -2,7 +2,7 @@
 
 test-python: python-env ## the unit tests of the Python package; part of `make test`
 	$(PYTEST) clients/python
-	$(PYTEST) tests/selftest --ignore=tests/selftest/test_teardown.py
+	$(PYTEST) tests/selftest --ignore=tests/selftest/test_teardown.py -m "not root"
 
 test-python-newest: ## the same on Python 3.14, which micromamba fetches if it is missing; ONLY=WORD for some
 	@TOOLS=$(CURDIR)/target/python3.14 scripts/conda-tool.sh python=3.14:python3.14

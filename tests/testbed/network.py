@@ -4,12 +4,16 @@ import contextlib
 import ctypes
 import os
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 
 from testbed.checks import Failed
 from testbed.commands import attempt, run
 
 CONTROL = "control"  # the host that the script itself runs on
 CLONE_NEWNET = 0x40000000
+PREFIX_BITS = 15
+# The most bytes that a packet may have on a path with the wrong MTU. The hosts send up to 1500.
+PATH_MTU = 1450
 
 
 def move_to(file):
@@ -49,7 +53,7 @@ class Network:
             there, port = self.add(host), f"port{number}"
             run("ip", "-n", switch, "link", "add", port, "type", "veth", "peer", "name", "net0", "netns", there)
             run("ip", "-n", switch, "link", "set", port, "master", "switch", "up")
-            run("ip", "-n", there, "address", "add", f"{self.address(host)}/15", "dev", "net0")
+            run("ip", "-n", there, "address", "add", f"{self.address(host)}/{PREFIX_BITS}", "dev", "net0")
             run("ip", "-n", there, "link", "set", "net0", "up")
             run("ip", "-n", there, "link", "set", "lo", "up")
 
@@ -96,18 +100,59 @@ class Network:
         self.drop(host, "OUTPUT", "-d", addresses)
 
     @contextlib.contextmanager
-    def blocked(self, source: str, target: str, port: int, refused: bool) -> Iterator[None]:
-        """Resets one host's connections to a port of another, or drops their packets. That includes open ones."""
-        inbound = ("INPUT", "-p", "tcp", "-s", self.address(source), "--dport", port, "-j")
-        outbound = ("OUTPUT", "-p", "tcp", "-d", self.address(source), "--sport", port, "-j")
-        rules = [(*inbound, "REJECT", "--reject-with=tcp-reset")] if refused else [(*inbound, "DROP"), (*outbound, "DROP")]
-        for rule in rules:
-            self.rules(target, "-A", *rule)
-        try:
-            yield
-        finally:
+    def filtered(self, host: str, *rules: tuple[object, ...]) -> Iterator[None]:
+        """Gives a host these rules of iptables until the block ends."""
+        with contextlib.ExitStack() as added:
             for rule in rules:
-                self.rules(target, "-D", *rule)
+                self.rules(host, "-A", *rule)
+                added.callback(self.rules, host, "-D", *rule)
+            yield
+
+    def refused(self, source: str, target: str, port: int) -> AbstractContextManager[None]:
+        """Resets one host's connections to a port of another. That includes open ones."""
+        inbound = ("INPUT", "-p", "tcp", "-s", self.address(source), "--dport", port)
+        return self.filtered(target, (*inbound, "-j", "REJECT", "--reject-with=tcp-reset"))
+
+    def dropped(self, source: str, target: str, port: int, *match: object) -> AbstractContextManager[None]:
+        """Drops the packets of one host's connections to a port of another, both ways. `match` selects only some."""
+        inbound = ("INPUT", "-p", "tcp", "-s", self.address(source), "--dport", port)
+        outbound = ("OUTPUT", "-p", "tcp", "-d", self.address(source), "--sport", port)
+        return self.filtered(target, (*inbound, *match, "-j", "DROP"), (*outbound, *match, "-j", "DROP"))
+
+    def large_packets_dropped(self, source: str, target: str, port: int) -> AbstractContextManager[None]:
+        """As on a path with the wrong MTU, where no router tells the sender."""
+        return self.dropped(source, target, port, "-m", "length", "--length", f"{PATH_MTU + 1}:65535")
+
+    def new_connections_dropped(self, source: str, target: str, port: int) -> AbstractContextManager[None]:
+        """Open connections go on."""
+        return self.dropped(source, target, port, "--syn")
+
+    @contextlib.contextmanager
+    def lossy(self, one: str, other: str, share: float) -> Iterator[None]:
+        """Loses this share of the packets between two hosts, in each direction."""
+        by_chance = ("-m", "statistic", "--mode", "random", "--probability", share, "-j", "DROP")
+        # Each end drops what it receives. A sender would notice that its own filter drops a packet, and send it again.
+        with (
+            self.filtered(one, ("INPUT", "-s", self.address(other), *by_chance)),
+            self.filtered(other, ("INPUT", "-s", self.address(one), *by_chance)),
+        ):
+            yield
+
+    @contextlib.contextmanager
+    def readdressed(self, host: str) -> Iterator[str]:
+        """Replaces a host's address until the block ends, and yields the new one."""
+
+        def replace(old: str, new: str) -> None:
+            for verb, address in (("delete", old), ("add", new)):
+                run("ip", "-n", self.namespace(host), "address", verb, f"{address}/{PREFIX_BITS}", "dev", "net0")
+
+        usual = self.address(host)
+        other = f"198.18.1.{self.hosts.index(host) + 1}"
+        replace(usual, other)
+        try:
+            yield other
+        finally:
+            replace(other, usual)
 
     def unplug(self, hosts):
         """Takes hosts off the switch for good, all at the same moment."""

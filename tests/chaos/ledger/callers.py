@@ -4,6 +4,7 @@ import collections
 import contextlib
 import itertools
 import json
+import secrets
 import threading
 import time
 import uuid
@@ -21,6 +22,8 @@ PAUSE_S, TIMER_S = 0.4, 2
 SILENCE_S = 8
 # So many of the last failed posts are sent again, under the same idempotency key.
 REPEATS = 50
+# The memo of a large post fills several packets.
+LARGE_MEMO_BYTES = 4000
 
 
 class LedgerCallers(Callers):
@@ -35,6 +38,11 @@ class LedgerCallers(Callers):
     def draft(self, key: str, method: str = "receive", to: Iterable[str] = (), after_s: float | None = None) -> Post:
         due_ms = None if after_s is None else round(time.time() + after_s) * 1000
         post = Post(uuid.uuid4().hex, key, method, tuple(to), due_ms)
+        self.posts[post.id] = post
+        return post
+
+    def draft_large(self, key: str) -> Post:
+        post = self.draft(key)._replace(memo=secrets.token_hex(LARGE_MEMO_BYTES // 2))
         self.posts[post.id] = post
         return post
 

@@ -15,6 +15,7 @@ from chaos.up.trial import KILLED_AFTER_S
 from testbed.checks import expect
 from testbed.clusters.units import POLL_S, Unit
 from testbed.paths import NODE, PYTHON
+from testbed.sidecar import start_sidecar
 from testbed.waiting import wait_for
 
 LAPTOP, STAGING, STAGING_DATABASE = "laptop", "staging", "staging-postgres"
@@ -49,6 +50,8 @@ class Ledger(Site):
         self.defects = self.folder / "defects"
         self.slots: list[Slot] = []
         self.peers: tuple[str, ...] = ()
+        # With a mode, each unit that starts gets a sidecar.
+        self.sidecar_mode: str | None = None
         self.free_machines = collections.deque(MACHINES)
         # Each end of a unit that the manual does not allow.
         self.bad_exits: list[str] = []
@@ -67,6 +70,9 @@ class Ledger(Site):
     def launch(self, machine: str, *words: object, binaries: Path | None = None, **variables: object) -> Unit:
         """Starts a unit, and waits until it handles SIGTERM."""
         expect(not self.closing.is_set(), "the run is over")
+        if self.sidecar_mode:
+            start_sidecar(self, machine, self.sidecar_mode)
+
         defaults = self.defaults(machine) | {
             "LEASEHOLD_NAME": self.name,
             "LEASEHOLD_STORE": self.store,

@@ -25,6 +25,10 @@ WORK_DUE_BY = """
 IS_RECONCILED = """
     SELECT bool_and((value::json->>'number')::int = ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int)
     FROM leasehold.records WHERE key LIKE 'timeline%'"""
+# The sessions that renew the rows in `units`. Each holds the lock of its row.
+RENEWING_SESSIONS = """
+    SELECT pid FROM pg_locks, leasehold.units WHERE locktype = 'advisory' AND mode = 'ExclusiveLock'
+    AND (classid::bigint << 32 | objid::bigint) = hashtextextended('leasehold unit ' || id, 0)"""
 
 
 def admin_url(server: PostgresServer, database: str = DATABASE) -> str:
@@ -74,6 +78,15 @@ class Database:
         """Changes the password, and ends the sessions that the old one has opened."""
         self.primary.sql(f"ALTER ROLE {LOGIN} PASSWORD '{password}'")
         self.primary.sql(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{LOGIN}'")
+
+    def leave_one_session(self, host: str) -> None:
+        """Ends all sessions of the unit at this address, except the one that renews its row in `units`."""
+        sessions = f"pg_stat_activity WHERE client_addr = '{host}'"
+        spared = self.primary.sql(f"SELECT pid FROM {sessions} AND pid IN ({RENEWING_SESSIONS})").split()
+        expect(len(spared) == 1, f"{len(spared)} sessions of {host} renew a row")
+
+        ended = self.primary.sql(f"SELECT count(pg_terminate_backend(pid)) FROM {sessions} AND pid <> {spared[0]}")
+        expect(int(ended) > 0, f"{host} had no other session")
 
     def shut_down(self) -> None:
         self.primary.process.signal(signal.SIGINT)

@@ -10,6 +10,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 const { CursorLost, join, Kind, NotRun, ShardMiddleware } = await import(process.argv[2]);
 const [BLOCK_MS, WAIT_MS, HANG_MS, KEEPALIVE_MS] = [30, 15_000, 3_600_000, 2000];
 const [ALARM_MS, JOB_ALARM_MS] = [1000, 10_000];
+const [SLOW_ITERATION_MS, DEFECT_POLL_MS] = [400, 500];
 const ATTEMPT_S = [0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 1, 5, 5, 5, 20];
 
 const print = (line) => writeSync(1, `${line}\n`);
@@ -90,7 +91,8 @@ const methods = {
   }),
 };
 
-function bookPost(turn, id, method, to, dueMs) {
+function bookPost(turn, id, method, to, dueMs, memo) {
+  turn.state.memo = memo;
   for (const key of to) {
     if (dueMs === null) turn.send(methods[method], key, id);
     else turn.schedule({ at: new Date(dueMs) }, methods[method], key, id);
@@ -139,6 +141,17 @@ async function follow(key, after, response) {
   }
 }
 
+// Only this twin has the defect `slow_loop`. Node.js accepts one connection in each iteration of its event loop.
+function slowLoopIfDefective() {
+  if (isDefective("slow_loop")) {
+    blockFor(SLOW_ITERATION_MS);
+    setImmediate(slowLoopIfDefective);
+  } else {
+    setTimeout(slowLoopIfDefective, DEFECT_POLL_MS).unref();
+  }
+}
+
+slowLoopIfDefective();
 process.on("SIGUSR2", () => print("the ledger got SIGUSR2"));
 const shards = await join(null, { kinds: [accounts, jobs], service: "ledger" });
 const server = createServer(async (request, response) => {

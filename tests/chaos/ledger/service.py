@@ -72,7 +72,8 @@ jobs = leasehold.Kind("job", initial=initial, on_alarm=lambda key: ring(jobs, ke
 
 
 @accounts.method
-def post(turn: Turn[dict], id: str, method: str, to: list[str], due_ms: int | None) -> int:
+def post(turn: Turn[dict], id: str, method: str, to: list[str], due_ms: int | None, memo: str) -> int:
+    turn.state["memo"] = memo
     for key in to:
         turn.send(METHODS[method], key, id, at=due_ms and datetime.fromtimestamp(due_ms / 1000, UTC))
     return book(turn, id, "post")

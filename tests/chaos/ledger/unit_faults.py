@@ -25,6 +25,8 @@ FOR_EVER_S = 3600
 # Beside another fault, an application may be unable to take a request. The fault then goes on without that.
 TAKES_EFFECT_S = 20
 SENDS_PER_TURN = 1000
+# As in service.mjs.
+SLOW_ITERATION_S = 0.4
 # For `objects retry`, by the defects that can get work stopped.
 RETRY_FLAGS = {
     "hang": ("--method", "hang"),
@@ -112,6 +114,15 @@ def stall(trial: LedgerTrial, slot: Slot, seconds: int = FOR_EVER_S) -> None:
     with awaiting_line(trial, slot.unit, "the ledger stalls"):
         connection = calls.connect(slot.unit.address("application"), timeout=TAKES_EFFECT_S)
         trial.threads.submit(calls.succeeds, connection, f"POST /stalls/{seconds}")
+
+
+@contextmanager
+def slow_loop(trial: LedgerTrial) -> Iterator[None]:
+    """Each iteration of the event loop takes `SLOW_ITERATION_S`, in the applications on Node.js."""
+    defect = trial.site.defects / "slow_loop"
+    defect.touch()
+    yield
+    defect.unlink()
 
 
 def send_sigusr2(trial: LedgerTrial, slot: Slot) -> None:

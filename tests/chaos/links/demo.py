@@ -1,7 +1,8 @@
 """Show that a unit with a broken link steps aside, and that no other does. Each row has a cluster of its own.
 
 The ledger of `make soak` runs as units of `shard-manager up` behind HAProxy. Callers and SQL are the judges. Exit code 0:
-every row kept its bounds. The logs of a row that failed are kept. It needs what tests/chaos/up/demo.py needs.
+every row kept its bounds. The logs of a row that failed are kept. It needs what tests/chaos/up/demo.py needs, and
+/dev/net/tun.
 """
 
 import argparse
@@ -10,10 +11,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from chaos.ledger.release import release
-from chaos.ledger.trial import ledger_trial
-from chaos.links.intact import ALSO_WITH_PEERS, overload
-from chaos.links.rows import ALL, SEEDS, seeded, short
+from chaos.ledger.release import Release, release
+from chaos.ledger.trial import LedgerTrial, ledger_trial
+from chaos.links.intact import ALSO_WITH_PEERS, crashes, overload, packet_loss, rollout, slow_loop
+from chaos.links.rows import ALL, SEEDS, Layout, application_ports_closed, cut_off, seeded, short
 from chaos.up.demo import parse_rows
 from testbed.rows import Finding, run_rows
 from testbed.script import arguments, exit_on_signals
@@ -31,9 +32,13 @@ def named(*rows: Callable[..., None]) -> dict[str, Row]:
     return {it.__name__.replace("_", "-"): Row(it.__doc__, it) for it in rows}
 
 
-def seeded_row(seed: int, units: int, peers: bool) -> Row:
-    title = f"Random links break among {units} units{' with --peers' * peers} and the database."
-    return Row(title, partial(seeded, seed=seed, units=units, peers=peers))
+def seeded_row(seed: int, layout: Layout) -> Row:
+    units = f"{layout.units} units"
+    if layout.peers:
+        units += " with --peers"
+    if layout.sidecar_mode:
+        units += f" behind {layout.sidecar_mode} sidecars"
+    return Row(f"Random links break among {units} and the database.", partial(seeded, seed=seed, layout=layout))
 
 
 def with_peers(rows: dict[str, Row]) -> dict[str, Row]:
@@ -42,8 +47,30 @@ def with_peers(rows: dict[str, Row]) -> dict[str, Row]:
     }
 
 
-BROKEN = named(*ALL) | {f"seed-{seed}": seeded_row(seed, *it) for seed, it in SEEDS.items()}
-INTACT = named(*ALSO_WITH_PEERS) | with_peers(named(*ALSO_WITH_PEERS)) | named(overload)
+def behind_sidecars(mode: str, rows: dict[str, Row]) -> dict[str, Row]:
+    def play_behind(row: Row, trial: LedgerTrial, *releases: Release) -> None:
+        trial.site.sidecar_mode = mode
+        row.play(trial, *releases)
+
+    return {
+        f"{name}-{mode}-sidecars": Row(f"{it.title} Each unit has a sidecar in {mode} mode.", partial(play_behind, it))
+        for name, it in rows.items()
+    }
+
+
+BROKEN = (
+    named(*ALL)
+    | behind_sidecars("tcp", named(cut_off, application_ports_closed))
+    | behind_sidecars("http", named(application_ports_closed))
+    | {f"seed-{seed}": seeded_row(seed, layout) for seed, layout in SEEDS.items()}
+)
+INTACT = (
+    named(*ALSO_WITH_PEERS)
+    | with_peers(named(*ALSO_WITH_PEERS))
+    | behind_sidecars("tcp", named(rollout, crashes))
+    | behind_sidecars("http", named(*ALSO_WITH_PEERS, crashes))
+    | named(packet_loss, slow_loop, overload)
+)
 ROWS = BROKEN | INTACT | named(short)
 
 

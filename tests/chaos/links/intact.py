@@ -7,13 +7,17 @@ from chaos.ledger import database_faults as database
 from chaos.ledger import unit_faults as faults
 from chaos.ledger.links import DATABASE, Link, broken
 from chaos.ledger.release import Release
-from chaos.ledger.trial import RETURN_S, LedgerTrial
+from chaos.ledger.trial import POLL_S, RETURN_S, LedgerTrial
 from chaos.links.judge import BROKEN_S, STAYS_S, nobody_steps_aside, nothing_restarts
+from testbed import calls
 from testbed.rows import Finding
 
 AWAY_S, APART_S, OVERLOAD_S = 60, 20, 120
 # So many callers post without a pause. It counts as overload if calls take so many times as long as before.
 CROWD, SLOWDOWN = 300, 5
+# A link's failures are counted over a minute, so a fault that must not break it lasts longer than that.
+ENDURED_S = 90
+LOST_SHARE = 0.25
 
 
 def rollout(trial: LedgerTrial, old: Release, peers: bool = False) -> None:
@@ -86,6 +90,47 @@ def overload(trial: LedgerTrial) -> None:
         trial.note(
             Finding("calls are slower by a factor of", f"{slowdown:.0f}", f"at least {SLOWDOWN}", slowdown >= SLOWDOWN)
         )
+        trial.expect_service(RETURN_S)
+
+
+def packet_loss(trial: LedgerTrial) -> None:
+    """For 90 s, 25 % of the packets between the leader's unit and another are lost, in each direction."""
+    site = trial.site
+    trial.start()
+    leader, standby, _ = site.machines(first=site.leader())
+    with nobody_steps_aside(trial, all_stay_ready=False), nothing_restarts(trial):
+        with site.network.lossy(leader, standby, LOST_SHARE):
+            trial.wait(ENDURED_S)
+        trial.expect_service(RETURN_S)
+
+
+def slow_loop(trial: LedgerTrial) -> None:
+    """For 90 s, each iteration of a Node.js application's event loop takes 0.4 s."""
+    [unit] = [it.unit for it in trial.start() if it.style == "node"]
+    before = trial.site.assignments()
+
+    def answers_slowly() -> bool:
+        began = time.monotonic()
+        has_answered = calls.succeeds(unit.address("application"), "POST /stalls/0")
+        return has_answered and time.monotonic() - began >= faults.SLOW_ITERATION_S
+
+    with nobody_steps_aside(trial, all_stay_ready=False), nothing_restarts(trial):
+        with faults.slow_loop(trial):
+            trial.until("the loop to be slow", answers_slowly, faults.TAKES_EFFECT_S)
+            trial.wait(ENDURED_S)
+        trial.expect_service(RETURN_S)
+    trial.expect_no_move(before)
+
+
+def crashes(trial: LedgerTrial) -> None:
+    """For 90 s, one unit's application is killed whenever it is back."""
+    slot, *_ = trial.start()
+    until = time.monotonic() + ENDURED_S
+    with nobody_steps_aside(trial, all_stay_ready=False):
+        while time.monotonic() < until:
+            faults.kill_application(trial, slot)
+            trial.pause(POLL_S)
+            trial.until("the application to be back", slot.unit.is_ready, RETURN_S)
         trial.expect_service(RETURN_S)
 
 

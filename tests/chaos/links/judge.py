@@ -5,10 +5,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 
-from chaos.ledger.links import Link, Topology, broken
+from chaos.ledger.links import CANNOT_REACH, LOST_ADDRESS, NO_LEASE, Link, Topology, broken
 from chaos.ledger.trial import POLL_S, RETURN_S, LedgerTrial
 from testbed.clusters.units import Unit
+from testbed.unsteady import in_background
 
 STEPS_ASIDE, RETURNS = "this unit steps aside", "this unit may lead and take shards from now on"
 KEPT_OUT = "neither leads nor takes shards"
@@ -47,7 +49,7 @@ def await_outcome(trial: LedgerTrial, what: str, since: float, flaws: Callable[[
 
 
 def flaws_of_service(trial: LedgerTrial, group: set[str]) -> Iterator[str]:
-    """The group must have HAProxy's calls and all shards, and each member must store a post in every shard."""
+    """The group must have HAProxy's calls and all shards. Each member must serve small and large posts in each."""
     site, callers = trial.site, trial.callers
     if (rotation := site.in_rotation()) != group:
         yield f"HAProxy uses {sorted(rotation)}"
@@ -58,31 +60,29 @@ def flaws_of_service(trial: LedgerTrial, group: set[str]) -> Iterator[str]:
         yield f"shards are with {sorted(others)}"
     # The application finds the owner on one route, and the gateway on the other.
     posts = [
-        trial.threads.submit(callers.send, callers.draft(key), route, site.units[name].public)
+        trial.threads.submit(callers.send, draft(key), route, site.units[name].public)
         for key in site.key_of_each_shard()
+        for draft in (callers.draft, callers.draft_large)
         for route in ("calls", "blocks")
         for name in group
     ]
-    yield from [f"a ready unit fails {it.result()}" for it in posts if it.result().failed]
+    failed = [it.result() for it in posts if it.result().failed]
+    for call in failed:
+        yield f"a ready unit fails a {'large' if call.body.memo else 'small'} post: {call}"
 
 
 @contextmanager
 def health_answers(trial: LedgerTrial) -> Iterator[set[tuple[str, str]]]:
     """Collects each unit's name with all that its health path says during the block."""
     answers: set[tuple[str, str]] = set()
-    ended = threading.Event()
 
-    def watch() -> None:
+    def watch(ended: threading.Event) -> None:
         while not ended.wait(POLL_S):
             # On a busy machine, a question may time out.
             answers.update((it.name, text) for it in units_of(trial) if (text := it.health()))
 
-    watcher = trial.threads.submit(watch)
-    try:
+    with in_background(watch):
         yield answers
-    finally:
-        ended.set()
-    watcher.result()
 
 
 @contextmanager
@@ -103,7 +103,8 @@ def nobody_steps_aside(trial: LedgerTrial, all_stay_ready: bool = True) -> Itera
     if all_stay_ready:
         trial.expect_none("unready answers", [it for it in answers if it[1] != "ready"])
     else:
-        trial.expect_none("unready answers that name a link", [it for it in answers if "cannot reach" in it[1]])
+        blaming = [it for it in answers if any(words in it[1] for words in (CANNOT_REACH, NO_LEASE, LOST_ADDRESS))]
+        trial.expect_none("unready answers that name a link", blaming)
 
 
 class Breakage:
@@ -118,34 +119,51 @@ class Breakage:
     def others(self) -> list[Unit]:
         return [it for it in units_of(self.trial) if it.name not in self.group]
 
-    def expect_group(self, allowed: list[set[str]]) -> None:
-        def flaws() -> Iterator[str]:
-            self.group = {it.name for it in units_of(self.trial) if it.is_ready()}
-            if self.group not in allowed:
-                yield f"the ready units are {sorted(self.group)}"
-            yield from flaws_of_service(self.trial, self.group)
+    def flaws_of_group(self, allowed: list[set[str]]) -> Iterator[str]:
+        self.group = {it.name for it in units_of(self.trial) if it.is_ready()}
+        if self.group not in allowed:
+            yield f"the ready units are {sorted(self.group)}"
+        yield from flaws_of_service(self.trial, self.group)
 
+    def expect_group(self, allowed: list[set[str]]) -> None:
         self.trial.say(f"the ready units must be {' or '.join(str(sorted(it)) for it in allowed)}")
+        flaws = partial(self.flaws_of_group, allowed)
         await_outcome(self.trial, "the right units are ready and serve every shard", self.since, flaws)
 
     def names_link(self, text: str, unit: Unit) -> bool:
-        return any(it.message(self.site) in text for it in self.topology.broken if unit.name in (it.source, it.target))
+        own_links = [it for it in self.topology.broken if unit.name in (it.source, it.target)]
+        return any(it.is_named_in(text, self.site) for it in own_links)
+
+    def flaws_of_naming(self, logged: str) -> Iterator[str]:
+        """Each unit outside the group must log one of its links in a line with these words."""
+        for unit in self.others():
+            if not self.names_link(health := unit.health(), unit):
+                yield f"{unit.name} says {health!r}"
+            if not any(logged in it and self.names_link(it, unit) for it in unit.output().splitlines()):
+                yield f"{unit.log.name} has no line with {logged!r} and the link"
+
+        found = problems(self.trial)
+        for unit in self.others():
+            if not self.names_link(found, unit) and not self.topology.seems_dead(unit.name, self.group):
+                yield f"`status` has no problem with a link of {unit.name}"
 
     def expect_named(self, logged: str) -> None:
-        """Each unit outside the group must log one of its links in a line with these words."""
-
-        def flaws() -> Iterator[str]:
-            for unit in self.others():
-                if not self.names_link(health := unit.health(), unit):
-                    yield f"{unit.name} says {health!r}"
-                if not any(logged in it and self.names_link(it, unit) for it in unit.output().splitlines()):
-                    yield f"{unit.log.name} has no line with {logged!r} and the link"
-            found = problems(self.trial)
-            for unit in self.others():
-                if not self.names_link(found, unit) and not self.topology.seems_dead(unit.name, self.group):
-                    yield f"`status` has no problem with a link of {unit.name}"
-
+        flaws = partial(self.flaws_of_naming, logged)
         await_outcome(self.trial, "logs, health paths and `status` name the links", self.since, flaws)
+
+    def expect_service_from_bound_on(self) -> None:
+        """Judges a set with a marginal link. Its unit may stay ready, so all can look right before the harm shows."""
+        trial = self.trial
+        allowed = self.topology.allowed_groups()
+        trial.wait(self.since + SETTLE_S - time.monotonic())
+
+        trial.expect_none(f"flaws of the service after {SETTLE_S} s", list(self.flaws_of_group(allowed)))
+        trial.say(f"the ready units are {sorted(self.group)}")
+        trial.expect_none("flaws in how the others name their links", list(self.flaws_of_naming(STEPS_ASIDE)))
+
+        with trial.no_call_fails():
+            trial.wait(STAYS_S)
+        trial.expect_none("flaws of the service after that", list(self.flaws_of_group(allowed)))
 
     def expect_no_change(self) -> None:
         trial, printed = self.trial, self.site.printed
@@ -174,7 +192,10 @@ def break_and_heal(trial: LedgerTrial, links: Sequence[Link]) -> None:
     with nothing_restarts(trial):
         with broken(trial.site, links):
             breakage = Breakage(trial, links)
-            breakage.expect_group(breakage.topology.largest_groups())
-            breakage.expect_named(STEPS_ASIDE)
-            breakage.expect_no_change()
+            if any(it.is_marginal for it in links):
+                breakage.expect_service_from_bound_on()
+            else:
+                breakage.expect_group(breakage.topology.largest_groups())
+                breakage.expect_named(STEPS_ASIDE)
+                breakage.expect_no_change()
         expect_return(trial)

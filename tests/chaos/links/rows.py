@@ -1,16 +1,31 @@
 """The rows of `make demo-links`. The first line of each docstring is the row's title."""
 
+import itertools
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import NamedTuple
 
 from chaos.ledger.cluster import Slot
 from chaos.ledger.database import login_url
-from chaos.ledger.links import APPLICATION, DATABASE, SECOND_COPY, Link, both_ways, broken, draw, one_way
-from chaos.ledger.trial import LedgerTrial
+from chaos.ledger.links import (
+    APPLICATION,
+    DATABASE,
+    LOST_ADDRESS,
+    SECOND_COPY,
+    Damage,
+    Link,
+    both_ways,
+    broken,
+    draw,
+    one_way,
+)
+from chaos.ledger.trial import RETURN_S, LedgerTrial
 from chaos.links.judge import (
     KEPT_OUT,
     SETTLE_S,
     Breakage,
+    await_outcome,
     break_and_heal,
     expect_return,
     health_answers,
@@ -53,10 +68,64 @@ def cut_off(trial: LedgerTrial) -> None:
     break_and_heal(trial, both_ways(others, [unit]))
 
 
+def application_ports_closed(trial: LedgerTrial) -> None:
+    """The application's port is closed on all units, so only one can serve."""
+    pairs = itertools.permutations(start(trial), 2)
+    break_and_heal(trial, [Link(source, target, APPLICATION) for source, target in pairs])
+
+
+def large_packets_to_database(trial: LedgerTrial) -> None:
+    """Large packets vanish between a standby's unit and PostgreSQL."""
+    *_, unit = start(trial)
+    break_and_heal(trial, [Link(unit, DATABASE, damage=Damage.LARGE_PACKETS)])
+
+
+def large_packets_to_units(trial: LedgerTrial) -> None:
+    """Large packets vanish between a unit and the other two."""
+    *others, unit = start(trial)
+    break_and_heal(trial, both_ways(others, [unit], Damage.LARGE_PACKETS))
+
+
+def flapping(trial: LedgerTrial) -> None:
+    """A unit is cut off from the other two for 11 s of every 15."""
+    *others, unit = start(trial)
+    break_and_heal(trial, both_ways(others, [unit], Damage.FLAPPING))
+
+
+def slow_database(trial: LedgerTrial) -> None:
+    """A round trip from the leader's unit to PostgreSQL takes a second."""
+    leader, *_ = start(trial)
+    break_and_heal(trial, [Link(leader, DATABASE, damage=Damage.SLOW)])
+
+
+def one_session_left(trial: LedgerTrial) -> None:
+    """The leader's unit keeps only the session that renews its row, and can open no other."""
+    leader, *_ = start(trial)
+    break_and_heal(trial, [Link(leader, DATABASE, damage=Damage.ONE_SESSION)])
+
+
+def lost_address(trial: LedgerTrial) -> None:
+    """The machine of the only unit gets another address, and later its old one."""
+    [machine] = start(trial, units=1)
+    unit = trial.site.units[machine]
+    old_address = unit.host
+
+    def flaws() -> Iterator[str]:
+        health = unit.health()
+        if f"{LOST_ADDRESS} {old_address}" not in health:
+            yield f"{machine} says {health!r}"
+
+    with trial.site.network.readdressed(machine) as new_address:
+        unit.host = new_address
+        await_outcome(trial, "the unit is unready and names the address", time.monotonic(), flaws)
+    unit.host = old_address
+    trial.expect_service(RETURN_S)
+
+
 def short(trial: LedgerTrial) -> None:
     """One of two units refuses connections to its application."""
     leader, standby = start(trial, units=2)
-    break_and_heal(trial, [Link(leader, standby, APPLICATION, refused=True)])
+    break_and_heal(trial, [Link(leader, standby, APPLICATION, Damage.REFUSED)])
 
 
 def copy_behind_closed_port(trial: LedgerTrial) -> None:
@@ -74,9 +143,9 @@ def copy_behind_closed_port(trial: LedgerTrial) -> None:
             trial.expect("the copy takes no shard", not trial.wait(SETTLE_S, has_shard))
         trial.expect("its unit never turns ready", (unit.name, "ready") not in answers)
         trial.expect_none("unready members", [it for it in answers if it[0] in members and it[1] != "ready"])
-        message = links[0].message(site)
-        trial.expect("its log and health path name the link", message in unit.output() and message in unit.health())
-        trial.expect("`status` fails for it", message in problems(trial))
+        is_named = all(links[0].is_named_in(it, site) for it in (unit.output(), unit.health()))
+        trial.expect("its log and health path name the link", is_named)
+        trial.expect("`status` fails for it", links[0].is_named_in(problems(trial), site))
     with nothing_restarts(trial):
         expect_return(trial)
 
@@ -127,15 +196,25 @@ def links_ignored(trial: LedgerTrial) -> None:
     """With --ignore-broken-links, a unit that loses PostgreSQL stays ready and keeps its shards."""
     *_, unit = start(trial, LEASEHOLD_IGNORE_BROKEN_LINKS="true")
     before = trial.site.assignments()
-    with nobody_steps_aside(trial), broken(trial.site, [Link(unit, DATABASE, refused=True)]):
+    with nobody_steps_aside(trial), broken(trial.site, [Link(unit, DATABASE, damage=Damage.REFUSED)]):
         trial.wait(SETTLE_S)
         trial.expect_no_move(before)
         trial.expect("calls fail", any(it.failed for it in trial.callers.calls))
     expect_return(trial)
 
 
-def seeded(trial: LedgerTrial, seed: int, units: int, peers: bool) -> None:
-    break_and_heal(trial, draw(seed, start(trial, peers, units), peers))
+class Layout(NamedTuple):
+    """The cluster in which a seed breaks links."""
+
+    units: int
+    peers: bool = False
+    sidecar_mode: str | None = None
+
+
+def seeded(trial: LedgerTrial, seed: int, layout: Layout) -> None:
+    trial.site.sidecar_mode = layout.sidecar_mode
+    machines = start(trial, layout.peers, layout.units)
+    break_and_heal(trial, draw(seed, machines, layout.peers, sidecars=bool(layout.sidecar_mode)))
 
 
 ALL = (
@@ -144,9 +223,21 @@ ALL = (
     ports_closed,
     copy_behind_closed_port,
     cut_off,
+    large_packets_to_database,
+    large_packets_to_units,
+    flapping,
+    slow_database,
+    one_session_left,
+    lost_address,
     other_network,
     move,
     links_ignored,
 )
-# For each seed: how many units there are, and whether they have --peers.
-SEEDS = dict(enumerate([(3, False)] * 4 + [(4, False)] * 4 + [(3, True)] * 4, 1))
+LAYOUTS = (
+    *[Layout(3)] * 3,
+    Layout(3, sidecar_mode="tcp"),
+    *[Layout(4)] * 3,
+    Layout(4, sidecar_mode="http"),
+    *[Layout(3, peers=True)] * 4,
+)
+SEEDS = dict(enumerate(LAYOUTS, 1))

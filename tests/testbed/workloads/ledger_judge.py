@@ -31,6 +31,8 @@ class Post(NamedTuple):
     to: tuple[str, ...]
     # With a time, the turn sets timers.
     due_ms: int | None = None
+    # The account keeps it in its state until its next post. It makes a request and a commit large.
+    memo: str = ""
 
 
 def step_of(entry: Entry) -> tuple[int, str] | None:
