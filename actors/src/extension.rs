@@ -242,6 +242,10 @@ pub trait BuilderExt {
     #[must_use]
     fn program(self, program: String) -> Self;
 
+    /// Whether the application to which the shards are delegated has a handler. The default is `true`.
+    #[must_use]
+    fn delegates_to_handler(self, delegates_to_handler: bool) -> Self;
+
     /// Makes the process take no shard until the unit at `socket` has admitted it. With `debugging`, the process's
     /// lease outlasts any breakpoint.
     #[must_use]

@@ -59,6 +59,8 @@ pub struct Hello {
     #[serde(default)]
     pub(crate) application: String,
     pub(crate) pid: Option<i32>,
+    /// `false` if the application has no handler, and so nothing to flush.
+    pub(crate) has_handler: Option<bool>,
     /// `objects` on the second connection, and `calls` on that of a worker.
     pub(crate) channel: Option<String>,
     /// Whether the application runs methods.

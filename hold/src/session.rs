@@ -17,7 +17,7 @@ use crate::reservations::Reservations;
 use crate::{Error, Mode};
 use futures::FutureExt;
 use futures::future::OptionFuture;
-use leasehold_actors::extension::{Failure, ShardsExt};
+use leasehold_actors::extension::{BuilderExt, Failure, ShardsExt};
 use leasehold_model::ShardId;
 use leasehold_rpc::platform::Platform;
 use leasehold_shards::{NotMine, Shards};
@@ -38,10 +38,11 @@ const LINGER: Duration = Duration::from_secs(10);
 /// Serves the application of `first` until it has left the cluster and closed its connection, or has ended.
 pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Future<Output = ()>) -> Result<(), Error> {
     let Greeted { connection, hello, process } = first;
-    let options = match Options::read(hello.options.into(), listener) {
+    let mut options = match Options::read(hello.options.into(), listener) {
         Ok(options) => options,
         Err(error) => return fail(Some(connection), error).await,
     };
+    options.builder = options.builder.delegates_to_handler(hello.has_handler.unwrap_or(true));
 
     let membership = Membership::default();
     let (relay, mut callbacks) = mpsc::unbounded_channel();

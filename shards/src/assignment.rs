@@ -98,9 +98,9 @@ impl Assignment {
         self.finished.set(()).ok();
     }
 
-    /// Logs and counts a loss that cut a hand-over short.
+    /// Logs and counts a loss that cut a hand-over short. A service without a handler has nothing to flush.
     fn report_missed_flush<H: Handler>(&self, host: &Host<H>, why: Lost) {
-        if !self.lease.0.revoked.initialized() {
+        if !self.lease.0.revoked.initialized() || !host.service_has_handler() {
             return;
         }
 

@@ -67,6 +67,7 @@ pub fn join(managers: impl Display) -> Builder {
         identity_file: None,
         security: SecuritySettings::default(),
         program: None,
+        delegates_to_handler: true,
         unit: None,
         debugging: false,
         refusal: None,
@@ -133,6 +134,8 @@ pub struct Builder {
     /// The name of the service's program, if that runs in another process. The helper process that holds the lease for
     /// a Python or Node.js service sets it.
     program: Option<String>,
+    /// `false` if the service runs in another process, and has no handler there.
+    delegates_to_handler: bool,
     /// The socket of the `up` or `dev` that has started the process.
     unit: Option<PathBuf>,
     /// Whether the lease must outlast a stop at a debugger's breakpoint.
@@ -148,6 +151,10 @@ impl BuilderExt for Builder {
 
     fn program(self, program: String) -> Self {
         Self { program: Some(program), ..self }
+    }
+
+    fn delegates_to_handler(self, delegates_to_handler: bool) -> Self {
+        Self { delegates_to_handler, ..self }
     }
 
     fn in_unit(self, socket: PathBuf, debugging: bool) -> Self {
@@ -423,6 +430,7 @@ impl Builder {
         member.reach = Some(reach);
         member.awaits_admission = unit.is_some().into();
         member.last_work_time = self.last_work_time();
+        member.delegates_to_handler = self.delegates_to_handler;
         let host = Host::new(handler, member, self.grace, self.preparing);
 
         let security = dialer.security().clone();

@@ -11,6 +11,7 @@ use crate::{Entry, Handler, Lease, Lost, Over, lock};
 use leasehold_model::progress::{Advice, Progress};
 use leasehold_model::set::Holdings;
 use leasehold_model::{ShardEpoch, ShardId};
+use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
@@ -44,6 +45,11 @@ impl<H: Handler> Host<H> {
             grace,
             assignments: Mutex::default(),
         })
+    }
+
+    /// Whether the service has a handler of its own. A service without one passes `()`, or tells its holder.
+    pub(crate) fn service_has_handler(&self) -> bool {
+        TypeId::of::<H>() != TypeId::of::<()>() && self.member.delegates_to_handler
     }
 
     pub(crate) fn assignment(&self, shard: ShardId) -> Option<Arc<Assignment>> {

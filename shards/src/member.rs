@@ -109,6 +109,8 @@ pub(crate) struct Member {
     /// Counts the hand-overs that ended before `on_revoked` returned.
     pub(crate) unflushed: Counter,
     pub(crate) metrics: Mutex<Registry>,
+    /// `false` in a holder whose application has no handler.
+    pub(crate) delegates_to_handler: bool,
     /// In a holder: the last metrics of its application, as text.
     pub(crate) delegated_metrics: Mutex<String>,
     /// Answers that the lease thread has not picked up yet.
@@ -182,6 +184,7 @@ impl Member {
             calls: AtomicU32::new(0),
             unflushed,
             metrics: Mutex::new(metrics),
+            delegates_to_handler: true,
             delegated_metrics: Mutex::default(),
             answers: Mutex::default(),
             answered: Notify::new(),

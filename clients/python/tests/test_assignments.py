@@ -95,6 +95,14 @@ async def a_failed_flush_is_a_loss_and_is_logged_as_an_error(flushing, grace, wh
     assert any(it.levelname == "ERROR" and "ended without its flush" in it.message for it in caplog.records)
 
 
+async def a_service_without_a_handler_misses_no_flush(caplog):
+    async with TestShards(grace=0.05) as test:
+        await test.assign(0)
+        async with test.shards.enter_shard(0):
+            assert await test.revoke(0) == Over(lost=Lost.GRACE_OVER)
+    assert "without its flush" not in caplog.text
+
+
 async def a_spawned_task_is_told_and_ends_before_the_flush():
     handler = Recorder()
 

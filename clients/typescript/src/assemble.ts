@@ -48,10 +48,11 @@ export interface Parts<S> {
 export function assemble<S>(setup: Setup<S>): Parts<S> {
   const { name, hasUnit, logger, clock } = setup;
   const handler = setup.handler ?? { onAssigned: () => undefined as S, onLost() {} };
+  const hasHandler = handler === setup.handler;
 
   // `newLease` runs only once a shard is assigned. By then `member` and `shards` exist.
   const newLease = (assignment: Assignment<S, Lease>): Lease => new ShardLease(assignment, member.table, shards);
-  const member: Member<S, Lease> = new Member({ name, hasUnit, handler, logger, clock, newLease });
+  const member: Member<S, Lease> = new Member({ name, hasUnit, handler, hasHandler, logger, clock, newLease });
   const admission = new Admission(member, { hash, notMine });
 
   const objects = setup.objects && new ObjectsLayer(admission, setup.objects, (kind) => member.addKind(kind));

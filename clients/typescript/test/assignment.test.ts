@@ -3,7 +3,8 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Fenced } from "leasehold";
-import { gate, kit, LONG_MS, until } from "./support.js";
+import { TestShards } from "leasehold/testkit";
+import { gate, kit, LONG_MS, recorder, until } from "./support.js";
 
 const SHORT_GRACE_MS = 40;
 
@@ -62,6 +63,16 @@ test("an entry that outlasts the grace costs the flush, which is logged and coun
   assert.deepEqual(events, ["assigned 0@1", "lost 0@1 GRACE_OVER"]);
   assert.match(logs.join("\n"), /^error .* without its flush.* waiting for a call/m);
   assert.match(await shards.metrics(), /unflushed_handovers_total 1$/m);
+});
+
+test("a service without a handler misses no flush", async () => {
+  const { logger, logs } = recorder();
+  const cluster = new TestShards(undefined, 1, { graceMs: SHORT_GRACE_MS, logger });
+  await cluster.assign(0);
+  await cluster.shards.acquire("a");
+  assert.equal(await cluster.revoke(0), "GRACE_OVER");
+  assert.doesNotMatch(logs.join("\n"), /without its flush/);
+  assert.match(await cluster.shards.metrics(), /unflushed_handovers_total 0$/m);
 });
 
 test("a flush that throws is a loss", async () => {

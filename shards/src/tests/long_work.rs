@@ -22,7 +22,7 @@ impl Drop for Dropped {
     }
 }
 
-fn unflushed(test: &TestShards<Service>) -> u32 {
+fn unflushed<H: Handler>(test: &TestShards<H>) -> u32 {
     let metrics = test.shards().metrics();
     let count = metrics.lines().find_map(|line| line.strip_prefix("leasehold_executor_unflushed_handovers_total "));
     count.unwrap().parse().unwrap()
@@ -135,6 +135,16 @@ async fn a_hand_over_without_its_flush_is_logged_as_an_error_and_counted() {
     (&*log).read_to_string(&mut text).unwrap();
     let lines: Vec<_> = text.lines().filter(|line| line.contains("ended without its flush")).collect();
     assert!(lines.len() == 2 && lines[0].contains("an Entry") && lines[1].contains("on_revoked"), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_without_a_handler_misses_no_flush() {
+    let test = TestShards::new((), 1);
+    test.assign(0).await.unwrap();
+    let _entry = test.shards().enter("a").unwrap();
+
+    assert_eq!(test.revoke(0).await, Over::Lost(Lost::GraceOver));
+    assert_eq!(unflushed(&test), 0);
 }
 
 /// Refuses shard 0 with an `anyhow::Error`, and shard 1 with a boxed error.

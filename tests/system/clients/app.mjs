@@ -240,7 +240,8 @@ const server = createServer({ keepAliveTimeout: FOREVER * 1000 }, answer).listen
 await once(server, "listening");
 const address = `127.0.0.1:${server.address().port}`;
 const options = { address, ...Object.fromEntries(Object.entries(plan.options).map(translate)) };
-const joining = join(plan.managers, { ...options, handler: { ...handler, ...(script.prepare && preparing) } });
+if (script.handler ?? true) options.handler = { ...handler, ...(script.prepare && preparing) };
+const joining = join(plan.managers, options);
 try {
   shards = await joining;
   const running = shards.runUntilSignal(server);

@@ -12,6 +12,7 @@ The script, all optional:
   prepare           "wait" (for the command end_preparing) or "fail"
   items             what `load` returns
   probe             false for no calls of its own
+  handler           false to join without one
 """
 
 import asyncio
@@ -323,6 +324,8 @@ async def main() -> None:
     listener = socket.create_server(("127.0.0.1", 0))
     options = {"address": f"127.0.0.1:{listener.getsockname()[1]}"} | plan["options"]
     handler = PreparingHandler() if "prepare" in script else Handler()
+    if not script.get("handler", True):
+        handler = None
     async with leasehold.join(plan["managers"], handler=handler, **options) as shards:
         await asyncio.start_server(lambda *streams: answer(shards, *streams), sock=listener)
         start(obey(Commands(shards)))

@@ -8,7 +8,7 @@ import pytest
 
 from system.clients.world import World
 from testbed.calls import call
-from testbed.clusters.local import LONG, T
+from testbed.clusters.local import LONG, G, T
 from testbed.waiting import wait_for
 
 
@@ -79,6 +79,21 @@ def test_e7_callbacks_that_fail_or_hang_cost_only_their_own_shard(world: World) 
     assert [it.shard for it in h1.events("flushed")] == [3]
     assert sorted(it.shard for it in h1.events("lost")) == [1, 2]
     assert "without its flush" in h1.log.read_text()
+
+
+@pytest.mark.parametrize("has_handler", [True, False])
+def test_the_holder_logs_a_missed_flush_only_for_a_service_with_a_handler(world: World, has_handler: bool) -> None:
+    world.cluster(1, lease=T)
+    h1, h2 = world.two({"handler": has_handler, "probe": False}, grace=G)
+
+    # Only the holder can log while its application is frozen.
+    h1.freeze()
+    world.admin("drain", "h1")
+    h2.holds(1)
+
+    log = h1.log.read_text()
+    assert "outlasted the grace" in log
+    assert ("without its flush" in log) == has_handler
 
 
 def test_e10_a_task_is_told_of_the_hand_over_and_ends_before_on_revoked(world: World) -> None:

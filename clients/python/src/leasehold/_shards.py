@@ -17,7 +17,7 @@ from ._core.member import Member
 from ._core.not_mine import Owner
 from ._core.quotas import Quotas
 from ._entry import Entry
-from ._handler import Handler, callback, checked_handler
+from ._handler import Handler, NoHandler, callback, checked_handler
 from ._http.signals import catching_stop
 from ._lease import Lease
 from ._objects.current import Runtime
@@ -96,6 +96,10 @@ class HandlerService:
     def __init__(self, handler: Handler[Any], shards: Shards[Any]) -> None:
         self._handler = handler
         self._shards = shards
+
+    @property
+    def has_handler(self) -> bool:
+        return not isinstance(self._handler, NoHandler)
 
     def has(self, name: str) -> bool:
         return callback(self._handler, name) is not None

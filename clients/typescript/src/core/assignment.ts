@@ -27,6 +27,8 @@ const RELEASE_MARGIN_MS = 100;
 /** What an assignment needs of the table that lists it. */
 export interface Table<S, L> {
   readonly handler: Callbacks<S, L>;
+  /** A service without a handler has nothing to flush. */
+  readonly hasHandler: boolean;
   readonly logger: Logger;
   readonly clock: Clock;
   readonly stall: StallWait;
@@ -247,7 +249,7 @@ export class Assignment<S, L> implements HeldShard {
     if (this.over.aborted) return;
 
     const reason = new LeaseOver(why, cause);
-    if (isLoss(why) && this.loaded && this.#isRevoked) {
+    if (isLoss(why) && this.loaded && this.#isRevoked && this.#table.hasHandler) {
       this.#table.unflushed++;
       const detail = `${reason.message}; it was waiting for ${this.#stage}`;
       this.#log("error", `a hand-over ended without its flush, and buffered writes may be lost: ${detail}`);

@@ -120,8 +120,14 @@ export class Link<S, L> {
     this.#connection = connection;
     connection.socket.on("drain", () => this.#member.claimSoon());
 
-    const { pid } = process;
-    connection.write({ type: "hello", version: VERSION, application: this.#application, pid, options: this.#wire });
+    connection.write({
+      type: "hello",
+      version: VERSION,
+      application: this.#application,
+      pid: process.pid,
+      has_handler: this.#member.table.hasHandler,
+      options: this.#wire,
+    });
 
     const error = await connection.closed.promise;
     clearTimeout(helloTimer);

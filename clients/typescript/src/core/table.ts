@@ -28,6 +28,8 @@ const BATCH_SHARDS = 128;
 
 export interface TableSetup<S, L> {
   readonly handler: Callbacks<S, L>;
+  /** `false` if the service has no handler, and `handler` is one that does nothing. */
+  readonly hasHandler: boolean;
   readonly logger: Logger;
   readonly clock: Clock;
   /** Makes the handle that the service gets for an assignment. */
@@ -36,6 +38,7 @@ export interface TableSetup<S, L> {
 
 export class ShardTable<S, L> implements Table<S, L> {
   readonly handler: Callbacks<S, L>;
+  readonly hasHandler: boolean;
   readonly logger: Logger;
   readonly clock: Clock;
   readonly stall: StallWait;
@@ -67,6 +70,7 @@ export class ShardTable<S, L> implements Table<S, L> {
 
   constructor(setup: TableSetup<S, L>, stall: StallWait, claimSoon: () => void) {
     this.handler = setup.handler;
+    this.hasHandler = setup.hasHandler;
     this.logger = setup.logger;
     this.clock = setup.clock;
     this.stall = stall;

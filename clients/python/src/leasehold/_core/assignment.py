@@ -39,6 +39,10 @@ MAX_LOAD = 2**32 - 1
 class Service(Protocol):
     """What the membership knows of the service: its callbacks, the handle that they get, and its kinds."""
 
+    @property
+    def has_handler(self) -> bool:
+        """Whether the service has a handler. Without one, it has nothing to flush."""
+
     def has(self, name: str) -> bool:
         """Whether the service implements an optional callback."""
 
@@ -344,7 +348,7 @@ class Assignment(Scope):
         if self.ended or self.member.forked:
             return
 
-        if self.ending and self.stage is not Stage.LOADING:
+        if self.ending and self.stage is not Stage.LOADING and self.member.service.has_handler:
             message = "a hand-over ended without its flush; buffered writes may be lost: %s, %s while waiting for %s"
             log.error(message, self.lease, why, self.stage.value)
             self.member.unflushed += 1

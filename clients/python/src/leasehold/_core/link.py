@@ -206,7 +206,7 @@ class Link:
         if member.shard_count:
             # A key's shard never changes, so a later holder must not join a cluster with another count.
             self._options["shard_count"] = member.shard_count
-        write(hello | {"pid": os.getpid(), "options": self._options})
+        write(hello | {"pid": os.getpid(), "has_handler": member.service.has_handler, "options": self._options})
 
         async with asyncio.timeout(HELLO_TIMEOUT_S):
             greeting = await self._read(reader)
