@@ -115,6 +115,8 @@ fn reply(to: u64, answer: Answer) -> Reply {
         | Answer::MethodTime(_)
         | Answer::Heard
         | Answer::Statistics(..)
+        | Answer::Ends(..)
+        | Answer::LastErrors(..)
         | Answer::Delivered
         | Answer::DeliveredWith(_)
         | Answer::Failed(..)

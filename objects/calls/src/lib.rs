@@ -32,7 +32,7 @@ mod tasks;
 mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};
-pub use metrics::MethodStatistics;
+pub use metrics::{EndCounts, LastError, MethodStatistics, Subject};
 pub use outcome::{NOT_FOUND_CODE, Outcome};
 pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
 pub use secret::{SecretSource, stored_secret};

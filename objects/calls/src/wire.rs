@@ -5,7 +5,7 @@
 //! is a request to run a stored message. Its *successors* are the next messages from the same sender to the same
 //! receiver.
 
-use crate::MethodStatistics;
+use crate::{EndCounts, LastError, MethodStatistics, Subject};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_model::ExecutorId;
 use leasehold_objects_storage::entries::{Listing, Range};
@@ -102,6 +102,11 @@ pub(crate) enum Wants {
     Turn,
     /// Asks for the statistics of each method. The request's object only selects an executor.
     Statistics,
+    /// Asks how each method and task has ended lately. The request's object only selects an executor. Owners before
+    /// 0.1.6 do not know it.
+    Ends,
+    /// Asks for the last errors of a method or a task. Otherwise it is like `Ends`.
+    LastErrors(Subject),
     /// An operator's retry of a method of the kind, or of its alarms if `method` is `None`. The request's key only
     /// selects an executor.
     Retry {
@@ -273,6 +278,10 @@ pub enum Answer {
     Turn(Option<RunningTurn>),
     /// The executor that answers, and the statistics of each method that it has run.
     Statistics(ExecutorId, Vec<MethodStatistics>),
+    /// The executor that answers, and how each method and task has ended there in the last ten minutes.
+    Ends(ExecutorId, Vec<(Subject, EndCounts)>),
+    /// The executor that answers, and its last errors of one method or task.
+    LastErrors(ExecutorId, Vec<LastError>),
 }
 
 /// A committed state, as JSON or as bytes. Both are absent if the object has no row.

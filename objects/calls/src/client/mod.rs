@@ -16,7 +16,7 @@ mod timing;
 pub(crate) use deliveries::Undelivered;
 pub use network::{Posted, TestNetwork};
 
-use crate::metrics::{MethodStatistics, Metrics};
+use crate::metrics::{EndCounts, LastError, MethodStatistics, Metrics, Subject};
 use crate::owner::Owner;
 use crate::secret::{Secret, SecretSource};
 use crate::wire::{Answer, LONG_POLL, Operation, Query, Request, RunningTurn, Wants};
@@ -289,30 +289,69 @@ impl Client {
         table: &RoutingTable,
         timeout: Duration,
     ) -> BTreeMap<ExecutorId, Result<Vec<MethodStatistics>, Error>> {
-        let keys = key_of_each_owner(table);
-        let answers = join_all(keys.clone().into_iter().map(|(owner, key)| self.statistics_of(owner, key, timeout)));
-        keys.into_keys().zip(answers.await).collect()
+        let read = |answer| if let Answer::Statistics(from, methods) = answer { Some((from, methods)) } else { None };
+        self.ask_each_owner(table, Wants::Statistics, timeout, read).await
     }
 
-    async fn statistics_of(
+    /// Asks each owner in `table` how its methods and tasks have ended in the last ten minutes. An owner of 0.1.5 or
+    /// earlier gives [`Error::UnknownMethod`].
+    pub async fn recent_ends(
+        &self,
+        table: &RoutingTable,
+        timeout: Duration,
+    ) -> BTreeMap<ExecutorId, Result<Vec<(Subject, EndCounts)>, Error>> {
+        let read = |answer| if let Answer::Ends(from, ends) = answer { Some((from, ends)) } else { None };
+        self.ask_each_owner(table, Wants::Ends, timeout, read).await
+    }
+
+    /// Asks each owner in `table` for its last errors of `subject`. An owner of 0.1.5 or earlier gives
+    /// [`Error::UnknownMethod`].
+    pub async fn last_errors(
+        &self,
+        table: &RoutingTable,
+        subject: Subject,
+        timeout: Duration,
+    ) -> BTreeMap<ExecutorId, Result<Vec<LastError>, Error>> {
+        let read = |answer| if let Answer::LastErrors(from, errors) = answer { Some((from, errors)) } else { None };
+        self.ask_each_owner(table, Wants::LastErrors(subject), timeout, read).await
+    }
+
+    /// Asks each owner in `table` about its own process. `read` takes an answer apart into the executor that has given
+    /// it and its content.
+    async fn ask_each_owner<T>(
+        &self,
+        table: &RoutingTable,
+        wants: Wants,
+        timeout: Duration,
+        read: fn(Answer) -> Option<(ExecutorId, T)>,
+    ) -> BTreeMap<ExecutorId, Result<T, Error>> {
+        let keys = key_of_each_owner(table);
+        let ask = |(owner, key)| self.ask_owner(owner, key, wants.clone(), timeout, read);
+        let answers = join_all(keys.clone().into_iter().map(ask)).await;
+        keys.into_keys().zip(answers).collect()
+    }
+
+    async fn ask_owner<T>(
         &self,
         owner: ExecutorId,
         key: Arc<str>,
+        wants: Wants,
         timeout: Duration,
-    ) -> Result<Vec<MethodStatistics>, Error> {
+        read: fn(Answer) -> Option<(ExecutorId, T)>,
+    ) -> Result<T, Error> {
         let to = ObjectId { kind: "statistics".into(), key };
-        let answer = match self.send(&self.0.calls, to, Wants::Statistics, checked(timeout)?).await {
+        let answer = match self.send(&self.0.calls, to, wants, checked(timeout)?).await {
             // The original text names the key, which means nothing to the operator: it only selects the executor.
             Err(Error::Unreachable(_)) => return Err(Error::Unreachable(format!("no answer within {timeout:?}"))),
             answer => answer?,
         };
-        let Answer::Statistics(executor, methods) = answer else { return Err(mixed_up()) };
+        let (executor, content) = read(answer).ok_or_else(mixed_up)?;
 
-        // If the shard has moved, another executor has answered, whose statistics would then count twice.
+        // If the shard has moved, another executor has answered, whose figures would then count twice.
         if executor != owner {
             return Err(Error::Unreachable("its shard has moved".to_owned()));
         }
-        Ok(methods)
+        Ok(content)
     }
 
     /// Asks the owner of `object` which turn is running on it. Only a long turn is reported: for a shorter one, the

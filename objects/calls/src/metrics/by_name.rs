@@ -3,21 +3,25 @@
 //! Looking metrics up by their labels for each run would be slow, so the metrics of a name, its *series*, are cached
 //! together. Only the first run of a declared name allocates, or takes the write lock.
 
+use super::ends::{EndCounts, FinalEnd, LastError, LastErrors, RecentEnds, Subject};
 use super::histogram::{Bounds, Times};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::{Family, MetricConstructor};
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
+use tokio::time::Instant;
 
 /// The most names with series of their own. Further names share the series of the undeclared ones.
 const MAX_NAMES: usize = 1024;
 
 /// A kind, and one of its methods or tasks.
 pub(crate) type Name = (Arc<str>, Arc<str>);
-type Labels<const N: usize> = [(&'static str, Arc<str>); N];
+pub(super) type Labels<const N: usize> = [(&'static str, Arc<str>); N];
 
 /// The metrics of one name.
 pub(crate) struct Series {
+    pub(super) subject: Subject,
+    ends: RecentEnds,
     outcomes: Vec<(&'static str, Counter)>,
     pub durations: Times,
     pub waits: Times,
@@ -39,18 +43,27 @@ impl MetricConstructor<Times> for WithBounds {
 }
 
 pub(crate) struct ByName {
-    label: &'static str,
+    is_of_tasks: bool,
     outcomes: &'static [&'static str],
     pub(super) runs: Family<Labels<3>, Counter>,
     pub(super) durations: Family<Labels<2>, Times, WithBounds>,
     pub(super) waits: Family<Labels<2>, Times, WithBounds>,
     known: RwLock<HashMap<Name, Arc<Series>>>,
+    errors: LastErrors,
 }
 
 impl ByName {
-    pub(super) fn new(label: &'static str, outcomes: &'static [&'static str], bounds: &'static Bounds) -> Self {
+    pub(super) fn new(is_of_tasks: bool, outcomes: &'static [&'static str], bounds: &'static Bounds) -> Self {
         let times = || Family::new_with_constructor(WithBounds(bounds));
-        Self { label, outcomes, runs: Family::default(), durations: times(), waits: times(), known: RwLock::default() }
+        Self {
+            is_of_tasks,
+            outcomes,
+            runs: Family::default(),
+            durations: times(),
+            waits: times(),
+            known: RwLock::default(),
+            errors: LastErrors::default(),
+        }
     }
 
     /// The series of `name`. Callers can send any name, so a name gets its own series only if the application has
@@ -68,16 +81,38 @@ impl ByName {
     /// Creates the counter of each outcome at 0, so that a rate shows the first failure.
     fn create(&self, name: &Name) -> Arc<Series> {
         let (kind, name) = name;
-        let labels = [("kind", kind.clone()), (self.label, name.clone())];
+        let label = if self.is_of_tasks { "task" } else { "method" };
+        let labels = [("kind", kind.clone()), (label, name.clone())];
         let counter = |outcome: &'static str| {
             let [kind, name] = labels.clone();
             (outcome, self.runs.get_or_create(&[kind, name, ("outcome", outcome.into())]).clone())
         };
         Arc::new(Series {
+            subject: Subject { is_task: self.is_of_tasks, kind: kind.clone(), name: name.clone() },
+            ends: RecentEnds::default(),
             outcomes: self.outcomes.iter().copied().map(counter).collect(),
             durations: self.durations.get_or_create(&labels).clone(),
             waits: self.waits.get_or_create(&labels).clone(),
         })
+    }
+
+    /// Remembers an end of the method or task of `series`, for the operator's page.
+    pub(super) fn note_end(&self, series: &Series, end: FinalEnd) {
+        series.ends.count(Instant::now(), &end);
+        if let FinalEnd::Failed(error) = end {
+            self.errors.add(&series.subject, error);
+        }
+    }
+
+    /// The ends of the last ten minutes. Names without any are left out.
+    pub(super) fn recent_ends(&self) -> Vec<(Subject, EndCounts)> {
+        let now = Instant::now();
+        let each = self.all().into_values().map(|series| (series.subject.clone(), series.ends.sum(now)));
+        each.filter(|(_, counts)| *counts != EndCounts::default()).collect()
+    }
+
+    pub(super) fn last_errors(&self, subject: &Subject) -> Vec<LastError> {
+        self.errors.of(subject)
     }
 
     pub(super) fn all(&self) -> HashMap<Name, Arc<Series>> {

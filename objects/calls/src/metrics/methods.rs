@@ -3,14 +3,15 @@
 //! Prometheus scrapes these counts. The operator's page gets the same counts from each owner as [`MethodStatistics`],
 //! and adds them up.
 
-use super::by_name::{ByName, Name};
+use super::by_name::ByName;
+use super::ends::{FinalEnd, LastError};
 use super::histogram::{Bounds, Buckets};
 use crate::Outcome;
-use leasehold_objects_storage::Error;
+use leasehold_objects_storage::{Error, ErrorReport, Evidence, ObjectId, unix_ms};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// The upper bounds of the buckets of durations, in seconds. They must not change: processes of different releases
 /// exchange [`MethodStatistics`], which has the counts but not the bounds.
@@ -29,21 +30,84 @@ pub(crate) struct RunTimes {
     pub is_overdue: bool,
 }
 
+/// What has asked for a run. That decides whether the run is repeated after a failure.
+#[derive(Clone, Copy)]
+pub(crate) enum Origin {
+    Call,
+    /// A call by an attempt of a task.
+    Task,
+    /// A message or a timer.
+    Message,
+}
+
+impl Origin {
+    /// Whether Leasehold repeats a run that has failed. `refusal` is `None` if the error is the method's own.
+    const fn repeats(self, refusal: Option<&Error>) -> bool {
+        use Error::{
+            NotMine, OutcomeUnknown, Overloaded, StoreUnavailable, TurnCancelled, Unreachable, VersionConflict,
+        };
+        match self {
+            Self::Call => false,
+            // A task's call waits through moves and outages of any length.
+            Self::Task => matches!(
+                refusal,
+                Some(
+                    NotMine(_)
+                        | TurnCancelled(_)
+                        | Unreachable(_)
+                        | VersionConflict(_)
+                        | OutcomeUnknown(_)
+                        | Overloaded(_)
+                        | StoreUnavailable(_)
+                )
+            ),
+            Self::Message => true,
+        }
+    }
+}
+
+/// A run that is to be counted.
+pub(crate) struct MethodRun<'a> {
+    pub object: &'a ObjectId,
+    pub method: &'a Arc<str>,
+    pub origin: Origin,
+    /// The name of this executor.
+    pub process: &'a str,
+}
+
+impl MethodRun<'_> {
+    /// Describes the failure of this run, which has just `ended`.
+    fn error(&self, ended: Result<&str, &Error>) -> LastError {
+        let text = match ended.map(serde_json::from_str::<Outcome<IgnoredAny>>) {
+            Ok(Ok(Outcome::Error { name, message, .. })) => format!("{name}: {message}"),
+            Ok(_) => "the application has answered with an outcome that cannot be read".to_owned(),
+            Err(refusal) => format!("{}: {refusal}", refusal.code()),
+        };
+        let evidence = Evidence {
+            at_ms: unix_ms(SystemTime::now()),
+            process: Some(self.process.to_owned()),
+            attempt: 1,
+            report: ErrorReport::plain(&text),
+        };
+        LastError { kind: self.object.kind.clone(), key: self.object.key.clone(), evidence }
+    }
+}
+
 pub(crate) struct MethodMetrics(pub(super) ByName);
 
 impl Default for MethodMetrics {
     fn default() -> Self {
-        Self(ByName::new("method", &OUTCOMES, &BOUNDS))
+        Self(ByName::new(false, &OUTCOMES, &BOUNDS))
     }
 }
 
 impl MethodMetrics {
     /// Counts one run that has `ended` with the text of an outcome, or with a refusal.
-    pub fn count(&self, name: &Name, ended: Result<&str, &Error>, times: RunTimes) {
+    pub fn count(&self, run: &MethodRun<'_>, ended: Result<&str, &Error>, times: RunTimes) {
         let has_begun = ended.is_ok() || times.wait.is_some();
         // If the application has begun the method or has checked its arguments, then it has declared that method.
         let is_declared = has_begun || matches!(ended, Err(Error::InvalidArgument(_)));
-        let series = self.0.series(name, is_declared);
+        let series = self.0.series(&(run.object.kind.clone(), run.method.clone()), is_declared);
 
         let label = match ended {
             Ok(outcome) => label_of_outcome(outcome),
@@ -56,6 +120,15 @@ impl MethodMetrics {
         if let Some(wait) = times.wait {
             series.waits.observe(wait);
         }
+
+        let end = match label {
+            "succeeded" => FinalEnd::Succeeded,
+            "rejected" => FinalEnd::Rejected,
+            "postponed" => return,
+            _ if run.origin.repeats(ended.err()) => return,
+            _ => FinalEnd::Failed(run.error(ended)),
+        };
+        self.0.note_end(&series, end);
     }
 
     pub fn statistics(&self) -> Vec<MethodStatistics> {
@@ -159,12 +232,38 @@ impl MethodStatistics {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{EndCounts, Subject};
 
     const RESULT: Result<&str, &Error> = Ok(r#"{"result":1}"#);
 
     fn count(metrics: &MethodMetrics, method: &str, ended: Result<&str, &Error>, ms: u64) {
+        count_from(Origin::Call, metrics, method, ended, ms);
+    }
+
+    fn count_from(origin: Origin, metrics: &MethodMetrics, method: &str, ended: Result<&str, &Error>, ms: u64) {
+        let object = ObjectId { kind: "room".into(), key: "lobby".into() };
         let times = RunTimes { wait: None, duration: Duration::from_millis(ms), is_overdue: false };
-        metrics.count(&("room".into(), method.into()), ended, times);
+        metrics.count(&MethodRun { object: &object, method: &method.into(), origin, process: "a" }, ended, times);
+    }
+
+    #[test]
+    fn v7_a_rejection_is_no_failure_and_a_run_that_is_repeated_is_no_end() {
+        let error = Ok(r#"{"error": {"name": "TypeError", "message": "no"}}"#);
+        let outage = Error::StoreUnavailable("it is away".to_owned());
+        let metrics = MethodMetrics::default();
+        for origin in [Origin::Call, Origin::Task, Origin::Message] {
+            count_from(origin, &metrics, "say", RESULT, 1);
+            count_from(origin, &metrics, "say", Ok(r#"{"rejected": {"code": "FULL", "message": ""}}"#), 1);
+            count_from(origin, &metrics, "say", Err(&Error::Unreachable(String::new())), 1);
+            count_from(origin, &metrics, "say", error, 1);
+            count_from(origin, &metrics, "say", Err(&outage), 1);
+        }
+
+        // The failures are the call's error, the call's outage, and the error of the task's call.
+        let say = Subject { is_task: false, kind: "room".into(), name: "say".into() };
+        let errors = Vec::from_iter(metrics.0.last_errors(&say).into_iter().map(|it| it.evidence.report.error));
+        assert_eq!(errors, ["TypeError: no", "STORE_UNAVAILABLE: it is away", "TypeError: no"]);
+        assert_eq!(metrics.0.recent_ends(), [(say, EndCounts { succeeded: 3, rejected: 3, failed: 3 })]);
     }
 
     #[test]

@@ -1,14 +1,17 @@
 //! The Prometheus metrics of calls, messages and tasks. [`Metrics::register`] has the name and the meaning of each.
 
 mod by_name;
+mod ends;
 mod histogram;
 mod methods;
 
 pub(crate) use by_name::{Name, Series};
+pub(crate) use ends::FinalEnd;
+pub use ends::{EndCounts, LastError, Subject};
 pub use methods::MethodStatistics;
-pub(crate) use methods::{MethodMetrics, RunTimes};
+pub(crate) use methods::{MethodMetrics, MethodRun, Origin, RunTimes};
 
-use by_name::ByName;
+use by_name::{ByName, Labels};
 use histogram::Bounds;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -35,6 +38,7 @@ pub(crate) struct Metrics {
     pub tasks_running: Gauge,
     pub methods: Arc<MethodMetrics>,
     pub tasks: Arc<ByName>,
+    task_ends: Family<Labels<3>, Counter>,
 }
 
 impl Default for Metrics {
@@ -49,12 +53,43 @@ impl Default for Metrics {
             task_attempts: Family::default(),
             tasks_running: Gauge::default(),
             methods: Arc::default(),
-            tasks: Arc::new(ByName::new("task", &TASK_OUTCOMES, &TASK_BOUNDS)),
+            tasks: Arc::new(ByName::new(true, &TASK_OUTCOMES, &TASK_BOUNDS)),
+            task_ends: Family::default(),
         }
     }
 }
 
 impl Metrics {
+    /// Creates the metrics of a task at 0, so that a rate shows its first attempt and its first end.
+    pub fn declare_task(&self, name: &Name) {
+        let series = self.tasks.series(name, true);
+        for outcome in FinalEnd::LABELS {
+            self.task_ends(&series, outcome);
+        }
+    }
+
+    /// Counts the final end of the task of `series`.
+    pub fn count_task_end(&self, series: &Series, end: FinalEnd) {
+        self.task_ends(series, end.label()).inc();
+        self.tasks.note_end(series, end);
+    }
+
+    /// The counter of a task's ends with this outcome. It is created if it does not exist.
+    fn task_ends(&self, series: &Series, outcome: &str) -> Counter {
+        let Subject { kind, name, .. } = series.subject.clone();
+        self.task_ends.get_or_create(&[("kind", kind), ("task", name), ("outcome", outcome.into())]).clone()
+    }
+
+    /// How each method and task has ended in this process in the last ten minutes.
+    pub fn recent_ends(&self) -> Vec<(Subject, EndCounts)> {
+        [self.methods.0.recent_ends(), self.tasks.recent_ends()].concat()
+    }
+
+    /// The last errors of a method or a task in this process. The latest is first.
+    pub fn last_errors(&self, subject: &Subject) -> Vec<LastError> {
+        if subject.is_task { self.tasks.last_errors(subject) } else { self.methods.0.last_errors(subject) }
+    }
+
     pub fn register(&self, registry: &mut Registry) {
         registry.register("leasehold_objects_calls", "Calls that this process made, by outcome", self.calls.clone());
         let help = "How long those calls took";
@@ -93,5 +128,7 @@ impl Metrics {
         registry.register_with_unit("leasehold_objects_task_run", help, Unit::Seconds, durations.clone());
         let help = "How long after their time attempts began";
         registry.register_with_unit("leasehold_objects_task_wait", help, Unit::Seconds, waits.clone());
+        let help = "Tasks that have ended for good, by name and outcome";
+        registry.register("leasehold_objects_task_ends", help, self.task_ends.clone());
     }
 }

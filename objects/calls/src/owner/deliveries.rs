@@ -8,7 +8,7 @@
 
 use super::runs::{Completion, Consumed};
 use super::{Owner, Run, Successor};
-use crate::metrics::RunTimes;
+use crate::metrics::{MethodRun, Origin, RunTimes};
 use crate::outcome::Outcome;
 use crate::wire::Answer;
 use futures::FutureExt;
@@ -162,7 +162,8 @@ impl Owner {
         let successors = self.admit_successors(&lease, next).await;
         lock(&consumed).messages.extend([&first].into_iter().chain(&successors).map(|it| it.incoming.clone()));
 
-        let (ended, times) = self.run_counted(ticket, first.run(&lease, &successors), deadline).await?;
+        let run = first.run(&lease, &successors);
+        let (ended, times) = self.run_counted(ticket, run, Origin::Message, deadline).await?;
         let ending = if ended.is_ok() { Ending::Finished } else { Ending::Unfinished };
         let failure = match ended {
             Ok(outcome) => first.judge(&lease, &outcome).err().map(Ok),
@@ -195,7 +196,9 @@ impl Owner {
         unmark_all(lease, unconsumed).await;
 
         for (successor, outcome) in successors.iter().zip(outcomes.iter().skip(1)) {
-            self.methods.count(&(object.kind.clone(), successor.message.method.clone()), Ok(outcome), times);
+            let method = &successor.message.method;
+            let counted = MethodRun { object, method, origin: Origin::Message, process: self.shards.name() };
+            self.metrics.methods.count(&counted, Ok(outcome), times);
         }
 
         let mut sent_at = Vec::new();

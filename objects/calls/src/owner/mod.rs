@@ -27,7 +27,7 @@ pub use operations::{MIGRATE_METHOD, WOULD_MIGRATE_METHOD};
 pub use runs::{Run, Runner, Successor};
 pub(crate) use watches::Watches;
 
-use crate::metrics::{MethodMetrics, Metrics, RunTimes};
+use crate::metrics::{MethodRun, Metrics, Origin, RunTimes};
 use crate::wire::{Answer, AttemptId, CLOCK_MARGIN, Remainder, Request, Wants};
 use arguments::Arguments;
 use bundles::Uncollected;
@@ -68,7 +68,7 @@ pub(crate) struct Owner {
     pub runs: Runs,
     pub arguments: Arguments,
     pub stopwatches: Arc<Stopwatches>,
-    methods: Arc<MethodMetrics>,
+    metrics: Metrics,
     timings: Timings,
     twins: Twins,
     waits: Waits,
@@ -105,7 +105,7 @@ impl Owner {
             runs: Runs::default(),
             arguments: Arguments::default(),
             stopwatches: Stopwatches::new(storage.clock()),
-            methods: Arc::clone(&metrics.methods),
+            metrics: metrics.clone(),
             timings: Timings::default(),
             twins: Twins::default(),
             waits: Waits::new(metrics.long_polls.clone()),
@@ -220,7 +220,9 @@ impl Owner {
 
             // The requests of an operator.
             Wants::Turn => Ok(Answer::Turn(self.long_turns.of(&object, &lease))),
-            Wants::Statistics => Ok(Answer::Statistics(self.shards.executor(), self.methods.statistics())),
+            Wants::Statistics => Ok(Answer::Statistics(self.shards.executor(), self.metrics.methods.statistics())),
+            Wants::Ends => Ok(Answer::Ends(self.shards.executor(), self.metrics.recent_ends())),
+            Wants::LastErrors(of) => Ok(Answer::LastErrors(self.shards.executor(), self.metrics.last_errors(&of))),
             Wants::Operation(operation) => {
                 self.detached(async move { owner.operate(lease, object, operation, deadline).await }.boxed()).await
             }
@@ -295,18 +297,28 @@ impl Owner {
             return Ok(timings::answer(outcome, timing));
         }
 
+        let origin = if attempt.is_some() { Origin::Task } else { Origin::Call };
         let arguments = arguments::record(&id, &run.args);
         let ticket = self.runs.open(&run.object, Completion::Call { arguments, id, expiry, attempt })?;
-        let (ended, _) = self.run_counted(ticket, run, deadline).await?;
+        let (ended, _) = self.run_counted(ticket, run, origin, deadline).await?;
         ended.map(|outcome| timings::answer(outcome, timing))
     }
 
     /// Runs a method, and counts it in the metrics. Fails if the runner has gone before the run has ended.
-    async fn run_counted(&self, ticket: Ticket<'_>, run: Run, deadline: Instant) -> Result<(Ended, RunTimes), Error> {
-        let name = (run.object.kind.clone(), run.method.clone());
+    async fn run_counted(
+        &self,
+        ticket: Ticket<'_>,
+        run: Run,
+        origin: Origin,
+        deadline: Instant,
+    ) -> Result<(Ended, RunTimes), Error> {
+        let object = run.object.clone();
+        let method = run.method.clone();
         let (ended, times) = ticket.run(run, deadline).await;
         let ended = ended.ok_or_else(crashed);
-        self.methods.count(&name, ended.as_ref().and_then(Result::as_deref), times);
+
+        let counted = MethodRun { object: &object, method: &method, origin, process: self.shards.name() };
+        self.metrics.methods.count(&counted, ended.as_ref().and_then(Result::as_deref), times);
         Ok((ended?, times))
     }
 

@@ -17,11 +17,12 @@
 
 use super::{Attempt, StopReason, TaskDefinition};
 use crate::Outcome;
+use crate::metrics::{FinalEnd, LastError};
 use crate::outbox::retry_pause;
 use leasehold_model::backoff::doubled;
 use leasehold_objects_storage::error::storable;
 use leasehold_objects_storage::limits::{MAX_VALUE_BYTES, check_size};
-use leasehold_objects_storage::{Error, ErrorReport, Evidence, random_id};
+use leasehold_objects_storage::{Error, ErrorReport, Evidence, ObjectId, random_id};
 use leasehold_persistence::objects::outputs::OutputStatus;
 use leasehold_persistence::objects::tasks::{NEVER, TaskChange, TaskRecord};
 use serde_json::value::RawValue;
@@ -166,8 +167,7 @@ impl Recorded {
 
     /// The status of the task's output, if it has one and `change` ends the task.
     pub fn output_after(&self, end: &End, change: &TaskChange, now: i64) -> Option<OutputStatus> {
-        let goes_on = matches!(change, TaskChange::Record { time, .. } if *time != NEVER);
-        if goes_on {
+        if goes_on(change) {
             return None;
         }
         let keep_ms = self.definition.keep_output_ms?;
@@ -181,6 +181,24 @@ impl Recorded {
         };
         let end = Some(event.to_string().into());
         Some(OutputStatus { name: self.attempt.name.clone(), keep_ms, end, until: Some(now + keep_ms) })
+    }
+
+    /// How the task has ended for good, if `change` ends it. A failure counts even if `on_failure` gets it.
+    pub fn final_end(&self, end: &End, change: &TaskChange, now: i64) -> Option<FinalEnd> {
+        if goes_on(change) {
+            return None;
+        }
+
+        let report = match end {
+            End::Finished(Ok(_)) => return Some(FinalEnd::Succeeded),
+            End::Finished(Err(Failure { code: Some(_), .. })) => return Some(FinalEnd::Rejected),
+            End::Finished(Err(failure)) => *failure.report.clone(),
+            End::Stopped(StopReason::Timeout) => *self.timeout().report,
+            End::Stopped(_) | End::NotBegun(_) | End::Crashed(_) => return None,
+        };
+        let ObjectId { kind, key } = self.attempt.object.clone();
+        let evidence = Arc::unwrap_or_clone(evidence(&self.record, report, now));
+        Some(FinalEnd::Failed(LastError { kind, key, evidence }))
     }
 
     fn timeout(&self) -> Failure {
@@ -213,6 +231,11 @@ impl Recorded {
         };
         (change, Some(why))
     }
+}
+
+/// Whether the task has another attempt after `change`.
+const fn goes_on(change: &TaskChange) -> bool {
+    matches!(change, TaskChange::Record { time, .. } if *time != NEVER)
 }
 
 /// The change after the attempt of `record` was interrupted on purpose: the task is due again at once.
