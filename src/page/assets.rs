@@ -43,6 +43,7 @@ pub(super) async fn file(Path(name): Path<String>) -> Response {
         "address.js" => (SCRIPT, include_str!("assets/address.js")),
         "changes.js" => (SCRIPT, include_str!("assets/changes.js")),
         "cluster.js" => (SCRIPT, include_str!("assets/cluster.js")),
+        "ends.js" => (SCRIPT, include_str!("assets/ends.js")),
         "lists.js" => (SCRIPT, include_str!("assets/lists.js")),
         "object.js" => (SCRIPT, include_str!("assets/object.js")),
         "objects.js" => (SCRIPT, include_str!("assets/objects.js")),

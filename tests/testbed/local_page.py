@@ -14,7 +14,7 @@ OVERVIEW = ("kinds", "counts", "failures", "methods", "problems")
 
 
 def object_view(kind: str, key: str) -> list[str]:
-    return [f"object?kind={kind}&key={key}&part={it}" for it in ("state", "entries", "work", "owner")]
+    return [f"object?kind={kind}&key={key}&part={it}" for it in ("state", "entries", "work", "outputs", "owner")]
 
 
 class LocalPage(Child):

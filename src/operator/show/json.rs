@@ -2,7 +2,8 @@
 
 use super::task::Task;
 use super::{Live, Shown};
-use leasehold_persistence::objects::inspect::{Collection, EntryStart, Sent, Work};
+use leasehold_persistence::objects::inspect::{Collection, EntryStart, Output, Sent, Work};
+use leasehold_persistence::objects::outputs::Offset;
 use leasehold_persistence::objects::tasks::task_of;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -37,6 +38,9 @@ pub struct Document<'a> {
     timers: Listed<'a>,
     messages: Listed<'a>,
     tasks: Listed<'a>,
+    /// Only the page reads the outputs of tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outputs: Option<Value>,
 }
 
 impl Document<'_> {
@@ -103,6 +107,34 @@ fn task(row: &Sent) -> WithValue<'_> {
     with_value(fields, Some(&row.args), row.bytes)
 }
 
+/// Describes the output of a task. Its items are text, and its `length` counts those of the latest attempt.
+fn output(output: &Output) -> Value {
+    let Output { task, definition, status, is_cancelled, last, items } = output;
+    let item = |entry: &EntryStart| {
+        let number = Offset::at(&entry.place()).map(|it| it.number);
+        json!({ "number": number, "start": entry.value, "bytes": entry.bytes })
+    };
+    let end: Option<Value> = if *is_cancelled {
+        Some(json!({ "type": "end", "status": "cancelled" }))
+    } else {
+        status.end.as_deref().and_then(|text| serde_json::from_str(text).ok())
+    };
+    json!({
+        "id": task.to_string(), "task": definition, "name": status.name, "end": end, "until_ms": status.until,
+        "attempt": last.map(|it| it.attempt), "length": last.map_or(0, |it| it.number),
+        "items": Vec::from_iter(items.iter().map(item)),
+    })
+}
+
+/// Describes the outputs that were read, if there are any. `found` has their total count, and the latest few.
+fn outputs(found: &(u64, Vec<Output>)) -> Option<Value> {
+    let (count, latest) = found;
+    if *count == 0 {
+        return None;
+    }
+    Some(json!({ "count": count, "items": Vec::from_iter(latest.iter().map(output)) }))
+}
+
 /// Describes timers, messages or tasks. `rows` has their total count, and the first few rows.
 fn sent(rows: &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> Listed<'_> {
     let (count, first) = rows;
@@ -144,5 +176,6 @@ pub fn of<'a>(shown: &'a Shown<'_>) -> Document<'a> {
         timers: sent(&stored.timers, message),
         messages: sent(&stored.messages, message),
         tasks: sent(&stored.tasks, task),
+        outputs: outputs(&stored.outputs),
     }
 }

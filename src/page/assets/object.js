@@ -1,7 +1,7 @@
-// The view of one object: its owner, its work, its state, and its logs and maps.
+// The view of one object: its owner, its work, its tasks' outputs, its state, and its logs and maps.
 import { html, useState } from './preact-htm.js';
 import { Action } from './changes.js';
-import { amount, capital, counted, plural, size, span } from './format.js';
+import { amount, capital, counted, plural, size, span, time, visible } from './format.js';
 import { Empty, ObjectLink, Part, Text, Trail, usePart, why } from './parts.js';
 import { Block, Inline, isCut } from './values.js';
 import { ShardLink } from './widgets.js';
@@ -78,6 +78,35 @@ function Work({ id }) {
   });
 }
 
+const END_STYLES = { succeeded: 'served', failed: 'not_served', cancelled: 'faint' };
+
+// The last items of an output. Pieces of text, such as a model's words, are joined. Other items are listed.
+function LastItems({ items }) {
+  const isText = items.every((it) => it.start.startsWith('"') && !isCut(it));
+  if (isText) return html`<pre tabindex="0">${items[0].number > 1 && '… '}${visible(items.map((it) => JSON.parse(it.start)).join(''))}</pre>`;
+  return html`<dl>${items.map((it) => html`<div key=${it.number}><dt>${it.number}</dt><dd><${Inline} value=${it} /></dd></div>`)}</dl>`;
+}
+
+function Output({ output: { id, task, name, attempt, length, items, end, until_ms: until } }) {
+  const failure = end?.failure;
+  return html`<article>
+    <div class="line">
+      <span class="state ${END_STYLES[end?.status] ?? 'moving'}">${end?.status ?? 'open'}</span>
+      <span><${Name} item=${{ task: task ?? `task ${id}`, name }} /></span>
+      <span class="faint schedule">${amount(length)} ${length === 1 ? 'item' : 'items'}${attempt > 1 && ` in attempt ${attempt}`}${until && `, kept until ${time(until)}`}</span>
+    </div>
+    ${items.length > 0 && html`<${LastItems} items=${items} />`}
+    ${failure && html`<${Evidence} item=${{ error: `${failure.error}: ${failure.message}` }} />`}
+  </article>`;
+}
+
+function Outputs({ id }) {
+  const [part, more] = useLists(id, 'outputs');
+  const about = ({ outputs }) => outputs && html`<span class="faint">${counted(outputs.count)}</span>${more(outputs, 'latest')}`;
+  const show = ({ outputs }) => outputs?.items.map((it) => html`<${Output} key=${it.id} output=${it} />`);
+  return (part.error || part.data?.outputs) && html`<${Part} id="outputs" title="Outputs of tasks" part=${part} about=${about} show=${show} />`;
+}
+
 const Alarm = ({ id, alarm }) => html`<section id="alarm">
   <div class="line">
     <h2>Alarm</h2>
@@ -126,7 +155,7 @@ export function OneObject({ address: { kind, key } }) {
     </div>
     <${Problems} id=${id} problems=${otherProblems(live.error ? [] : live.data?.problems)} />
     <div class="halves">
-      <div><${Work} id=${id} />${stored.data?.alarm && html`<${Alarm} id=${id} alarm=${stored.data.alarm} />`}</div>
+      <div><${Work} id=${id} /><${Outputs} id=${id} />${stored.data?.alarm && html`<${Alarm} id=${id} alarm=${stored.data.alarm} />`}</div>
       <div><${Part} id="state" title="State" part=${stored} about=${about} show=${show} /><${Entries} id=${id} /></div>
     </div>`;
 }

@@ -2,6 +2,7 @@
 import { html, useLayoutEffect, useRef } from './preact-htm.js';
 import { objectsAt } from './address.js';
 import { Changes } from './changes.js';
+import { LastErrors } from './ends.js';
 import { Keys, TasksOf } from './lists.js';
 import { mayChange } from './manager.js';
 import { OneObject } from './object.js';
@@ -16,9 +17,9 @@ function find(text) {
 
 export function Objects({ hash }) {
   const address = Object.fromEntries(new URLSearchParams(hash));
-  const { kind, key, task } = address;
-  const View = !kind ? Overview : key ? OneObject : task ? TasksOf : Keys;
-  const place = objectsAt({ kind, key, task });
+  const { kind, key, task, errors, name } = address;
+  const View = errors ? LastErrors : !kind ? Overview : key ? OneObject : task ? TasksOf : Keys;
+  const place = objectsAt({ kind, key, task, errors, name });
   const main = useRef();
 
   // In a new view, the link that had the focus is gone, so the focus moves to the top. A filter being typed in keeps

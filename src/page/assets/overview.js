@@ -2,37 +2,62 @@
 import { html, useState } from './preact-htm.js';
 import { objectsAt } from './address.js';
 import { Action } from './changes.js';
-import { amount, capital, counted, rounded, span } from './format.js';
+import { END_TITLES, EndCells, LeftOut, errorsAt, mostlyFails, nameOf, totalOf } from './ends.js';
+import { amount, capital, counted, plural, rounded, span } from './format.js';
 import { Empty, ObjectLink, Pages, Part, Text, usePart, why } from './parts.js';
 import { Columns } from './widgets.js';
 import { STATES, TaskActions, WorkTable, countOf, groupsOf, otherProblems } from './work.js';
 
 const KINDS_PAUSE_MS = 5000;
 const FAILURES_SHOWN = 5;
+const NAMED_IN_HEADLINE = 3;
 const BARS = 30;
 
-// The summary's level, which is a CSS class, and its sentence.
-function headline({ data, error }, problems) {
-  if (error) return ['in_doubt', 'It is unknown whether anything fails.'];
-  if (!data) return ['faint', 'Loading…'];
+// The ends of the last ten minutes, unless they are unknown.
+const endsOf = (figures) => (figures.error ? undefined : figures.data?.ends);
+
+// The headline's sentences about the methods and tasks that mostly fail. Those with the most failures are named.
+function mostlyFailing(figures) {
+  const failing = (endsOf(figures)?.items ?? []).filter((it) => mostlyFails(it.counts)).sort((a, b) => b.counts.failed - a.counts.failed);
+  const sentences = failing.slice(0, NAMED_IN_HEADLINE).map(({ of, counts }) => html`
+    ${of.is_task ? 'The task' : 'Calls of'} <a href=${errorsAt(of)}>${nameOf(of)}</a> failed ${amount(counts.failed)} of ${amount(totalOf(counts))} times in the last 10\u00a0minutes.`);
+  const more = failing.length - sentences.length;
+  return more > 0 ? [...sentences, `${plural(more, 'more method or task mostly fails', 'more methods or tasks mostly fail')}.`] : sentences;
+}
+
+// The headline if nothing is known to fail. It is green only if every executor has said how its work has ended.
+function quietHeadline(figures) {
+  const sentence = 'No task, message or timer is failing.';
+  if (figures.error) return ['faint', [sentence, 'It is unknown how calls and tasks have ended.']];
+  if (!figures.data) return ['faint', ['Loading…']];
+  const { unknown } = figures.data.ends;
+  if (unknown.length > 0) return ['faint', [sentence, `It is unknown how calls and tasks have ended on ${plural(unknown.length, 'executor')}.`]];
+  return ['served', [sentence]];
+}
+
+// The summary's level, which is a CSS class, and its sentences.
+function headline({ data, error }, figures, problems) {
+  const failing = mostlyFailing(figures);
+  if (error) return ['in_doubt', failing.length ? failing : ['It is unknown whether anything fails.']];
+  if (!data) return failing.length ? ['in_doubt', failing] : ['faint', ['Loading…']];
   const sum = (state, isTask) => groupsOf(data).filter((it) => Boolean(it.task) === isTask).reduce((all, it) => all + (it[state]?.count ?? 0), 0);
   const say = (count, one, many) => count > 0 && `${amount(count)}\u00a0${count === 1 ? one : many}.`;
   const stored = [say(sum('failed', true), 'task has failed', 'tasks have failed'), say(sum('failing', true), 'task is failing', 'tasks are failing'),
     say(sum('failing', false), 'message or timer is failing', 'messages or timers are failing')].filter(Boolean);
-  const sentences = [...stored.map((it) => (data.incomplete.includes('failed') ? `At least ${it}` : it)),
+  const sentences = [...failing, ...stored.map((it) => (data.incomplete.includes('failed') ? `At least ${it}` : it)),
     say(problems.length, 'problem needs attention', 'problems need attention')].filter(Boolean);
-  return sentences.length ? ['in_doubt', sentences.join(' ')] : ['served', 'No task, message or timer is failing.'];
+  return sentences.length ? ['in_doubt', sentences] : quietHeadline(figures);
 }
 
-function Summary({ counts }) {
+function Summary({ counts, figures }) {
   const { data, error } = usePart('problems');
   const problems = otherProblems(error ? [] : data?.problems);
-  const [level, sentence] = headline(counts, problems);
+  const [level, sentences] = headline(counts, figures, problems);
   const isWell = !error && !['in_doubt', 'not_served'].includes(data?.summary?.level);
   const cluster = error ? 'No manager answers. Objects are shown as the database has them.' : data?.summary?.sentence;
 
   return html`<section id="summary" class=${isWell ? level : 'in_doubt'}>
-    <p id="sentence">${sentence}</p>
+    <p id="sentence">${sentences.map((it, at) => [at > 0 && ' ', it])}</p>
     <p title=${error ? why(error) : ''}>${cluster} <a href="#">See the cluster</a></p>
     ${problems.length > 0 && html`<ul>${problems.map(({ what, object, executor, advice }) => html`<li>
       ${capital(what)}${object && html`: <${ObjectLink} to=${object} />`} on ${executor}: <${Text} of=${advice} />
@@ -70,35 +95,36 @@ function Failures({ counts }) {
 const total = (numbers) => numbers.reduce((sum, it) => sum + it, 0);
 const duration = (ms) => (ms == null ? '–' : ms < 1000 ? `${rounded(ms)} ms` : span(ms));
 
-function Method({ method: it, seconds }) {
+function Method({ method: it, seconds, ends }) {
+  const subject = { is_task: false, kind: it.kind, name: it.method };
   const rates = it.runs.map((count, at) => count / seconds[at]).reverse().slice(0, BARS);
   const most = Math.max(...rates) || 1;
   const isRecent = it.recent?.count > 0;
-  const { count, failed, median_ms: median, p99_ms: p99 } = isRecent ? it.recent : it.total;
+  const { median_ms: median, p99_ms: p99 } = isRecent ? it.recent : it.total;
   return html`<tr class=${isRecent ? '' : 'faint'}>
-    <td class="name"><b>${it.kind ? `${it.kind}.${it.method}` : 'unknown methods'}</b></td>
+    <td class="name"><b>${nameOf(subject)}</b></td>
     <td>
       <span class="number">${seconds.length ? `${rounded(total(it.runs) / total(seconds))}/s` : '–'}</span>
       <span class="minutes" aria-hidden="true">${rates.map((rate) => html`<i style=${{ height: `${(100 * rate) / most}%` }} />`)}</span>
     </td>
-    <td data-label="failed" class=${failed && isRecent ? 'not_served' : ''}>${failed ? rounded((100 * failed) / count) : 0} %</td>
+    <${EndCells} ends=${ends} subject=${subject} />
     <td data-label="median">${duration(median)}</td>
     <td data-label="p99">${duration(p99)}</td>
     <td data-label="runs since start">${amount(it.total.count)}</td>
   </tr>`;
 }
 
-function Methods() {
+function Methods({ figures }) {
   const about = ({ methods, seconds }) => methods.length > 0 && html`
-    ${seconds.length > 0 && html`<span class="faint">in the last ${Math.round(total(seconds))} s</span>`}
-    ${methods.some((it) => !it.recent?.count) && html`<span class="end faint">Grey rows cover the time since the processes started.</span>`}`;
-  const show = ({ methods, seconds, unknown }) => html`
-    ${unknown.length > 0 && html`<p class="in_doubt">▲ Executors that are left out: ${unknown.length}. ${capital(unknown[0])}</p>`}
+    <span class="faint">ends in the last 10 min${seconds.length > 0 && `, rates and times in the last ${Math.round(total(seconds))} s`}</span>
+    ${methods.some((it) => !it.recent?.count) && html`<span class="end faint">Grey rows have the times since the processes started.</span>`}`;
+  const show = ({ methods, seconds, unknown, ends }) => html`
+    <${LeftOut} reasons=${unknown.length ? unknown : ends.unknown} />
     ${methods.length ? html`<div class="rows"><table class="figures">
-      <${Columns} titles=${['Method', 'Rate', 'Failed', 'Median', 'p99', 'Runs since start']} />
-      <tbody>${methods.map((it) => html`<${Method} key="${it.kind}/${it.method}" method=${it} seconds=${seconds} />`)}</tbody>
+      <${Columns} titles=${['Method', 'Rate', ...END_TITLES, 'Median', 'p99', 'Runs since start']} />
+      <tbody>${methods.map((it) => html`<${Method} key="${it.kind}/${it.method}" method=${it} seconds=${seconds} ends=${ends} />`)}</tbody>
     </table></div>` : !unknown.length && html`<${Empty}>No method has run since the processes started.<//>`}`;
-  return html`<${Part} id="methods" title="Methods" part=${usePart('methods')} about=${about} show=${show} />`;
+  return html`<${Part} id="methods" title="Methods" part=${figures} about=${about} show=${show} />`;
 }
 
 function Tasks({ counts }) {
@@ -109,7 +135,7 @@ function Tasks({ counts }) {
   </td>`;
   const show = (data) => {
     const tasks = groupsOf(data).filter((it) => it.task);
-    if (!tasks.length) return html`<${Empty}>${data.incomplete.length ? 'No task is among the rows that were read.' : 'No task runs, waits or has failed.'}<//>`;
+    if (!tasks.length) return html`<${Empty}>${data.incomplete.length ? 'No task is among the rows that were read.' : 'No task runs, waits or needs a retry.'}<//>`;
     return html`<div class="rows"><table class="figures">
       <${Columns} titles=${['Task', ...Object.keys(STATES).map(capital), ' ']} />
       <tbody>${tasks.map((it) => html`<tr key="${it.kind}/${it.task}">
@@ -123,12 +149,30 @@ function Tasks({ counts }) {
   return html`<${Part} id="tasks" title="Tasks" part=${counts} about=${about} show=${show} />`;
 }
 
+// A task that has ended is usually gone from the database, so only the executors know of it.
+function EndedTasks({ figures }) {
+  const tasks = figures.data?.ends.items.map((it) => it.of).filter((it) => it.is_task) ?? [];
+  const about = () => html`<span class="faint">in the last 10 min</span>`;
+  const show = ({ ends }) => html`
+    <${LeftOut} reasons=${ends.unknown} />
+    <div class="rows"><table class="figures">
+      <${Columns} titles=${['Task', ...END_TITLES]} />
+      <tbody>${tasks.map((it) => html`<tr key=${nameOf(it)}>
+        <td class="name"><b>${nameOf(it)}</b></td>
+        <${EndCells} ends=${ends} subject=${it} />
+      </tr>`)}</tbody>
+    </table></div>`;
+  return tasks.length > 0 && html`<${Part} id="ended" title="Ended tasks" part=${figures} about=${about} show=${show} />`;
+}
+
 export function Overview({ address }) {
   const counts = usePart('counts');
+  const figures = usePart('methods');
   return html`
-    <${Summary} counts=${counts} />
+    <${Summary} counts=${counts} figures=${figures} />
     <${Failures} counts=${counts} />
     <${Kinds} address=${address} />
-    <${Methods} />
-    <${Tasks} counts=${counts} />`;
+    <${Methods} figures=${figures} />
+    <${Tasks} counts=${counts} />
+    <${EndedTasks} figures=${figures} />`;
 }

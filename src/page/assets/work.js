@@ -59,11 +59,12 @@ export function schedule(item) {
 export const Name = ({ item }) => html`<b>${item.task ?? item.method}</b>${item.name != null && html` “<${Text} of=${item.name} />”`}`;
 
 // Shows the last failure. A failure that release 0.1.4 has stored has only its error, and no evidence.
-export function Evidence({ item: { evidence, error } }) {
+// `what` names what has failed, if that is not a numbered attempt.
+export function Evidence({ item: { evidence, error }, what }) {
   if (!evidence) return error && html`<div class="evidence"><p class="error">${visible(error)}</p></div>`;
   const { attempt, at_ms: at, process, causes, traceback } = evidence;
   return html`<div class="evidence">
-    <p class="faint">Attempt ${attempt} failed at ${time(at)}${process && ` on ${process}`}</p>
+    <p class="faint">${what ?? `Attempt ${attempt}`} failed at ${time(at)}${process && ` on ${process}`}</p>
     <p class="error">${visible(evidence.error)}</p>
     ${causes.map((cause) => html`<p class="error"><span class="faint">caused by: </span>${visible(cause)}</p>`)}
     ${traceback && html`<details><summary>Traceback</summary><pre tabindex="0">${visible(traceback)}</pre></details>`}

@@ -1,14 +1,20 @@
-//! Works out the rates and durations of methods for the local page.
+//! Gathers what executors know of methods and tasks for the local page: rates, durations, ends and last errors.
 //!
-//! Executors report only totals since their start. So the page keeps their last answers, and takes the difference to
-//! the next ones. Each difference is an *interval*, and the figures cover the intervals of the last [`WINDOW`].
+//! For rates and durations, executors report only totals since their start. So the page keeps their last answers, and
+//! takes the difference to the next ones. Each difference is an *interval*, and the figures cover the intervals of the
+//! last [`WINDOW`].
+//!
+//! Executors themselves remember the ends of the last ten minutes, and their last errors. The page only merges those.
 
-use super::{Error, Shared};
+use super::{Error, Local, Parameters, Shared, parameters};
 use axum::Json;
 use leasehold_model::ExecutorId;
-use leasehold_objects_calls::MethodStatistics;
+use leasehold_model::message::RoutingTable;
+use leasehold_objects_calls::{Client, EndCounts, MethodStatistics, Subject};
+use leasehold_objects_storage::Error as CallError;
 use leasehold_rpc::manager::Manager;
 use serde_json::{Value, json};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +26,8 @@ const PAUSE: Duration = Duration::from_millis(1500);
 const WINDOW: Duration = Duration::from_secs(60);
 /// How long an executor may take to answer. A silent one delays the figures of all by this long.
 const PATIENCE: Duration = Duration::from_secs(2);
+/// The most errors that are shown of one method or task.
+const MAX_ERRORS: usize = 20;
 
 /// Statistics by kind and method.
 type Methods = BTreeMap<(Arc<str>, Arc<str>), MethodStatistics>;
@@ -33,6 +41,35 @@ pub(super) struct Samples {
     unknown: Vec<String>,
     /// The oldest is first.
     intervals: VecDeque<Interval>,
+    /// The ends of the last ten minutes, by the last answers.
+    ends: Merged<(Subject, EndCounts)>,
+}
+
+/// The lists with which executors have answered, as one list.
+struct Merged<T> {
+    items: Vec<T>,
+    /// For each executor that has not answered, the reason.
+    unknown: Vec<String>,
+}
+
+impl<T> Default for Merged<T> {
+    fn default() -> Self {
+        Self { items: Vec::new(), unknown: Vec::new() }
+    }
+}
+
+impl<T> Merged<T> {
+    fn of(answers: BTreeMap<ExecutorId, Result<Vec<T>, CallError>>) -> Self {
+        let mut merged = Self::default();
+        for answer in answers.into_values() {
+            match answer {
+                Ok(items) => merged.items.extend(items),
+                Err(CallError::UnknownMethod(_)) => merged.unknown.push("its release is older than 0.1.6".to_owned()),
+                Err(why) => merged.unknown.push(why.to_string()),
+            }
+        }
+        merged
+    }
 }
 
 /// The time between two polls of the executors.
@@ -84,7 +121,7 @@ impl Samples {
             let quantile_ms = |share| method.quantile(share).map(|time| time.as_secs_f64() * 1000.0);
             let median = quantile_ms(0.5);
             let p99 = quantile_ms(0.99);
-            json!({ "count": method.count, "failed": method.failed, "median_ms": median, "p99_ms": p99 })
+            json!({ "count": method.count, "median_ms": median, "p99_ms": p99 })
         };
 
         let methods = Vec::from_iter(sum(self.totals.values()).iter().map(|(name, total)| {
@@ -95,19 +132,49 @@ impl Samples {
             json!({ "kind": name.0, "method": name.1, "total": total, "recent": recent, "runs": runs })
         }));
         let seconds = Vec::from_iter(self.intervals.iter().map(|interval| interval.length.as_secs_f64()));
-        json!({ "methods": methods, "seconds": seconds, "unknown": self.unknown })
+        json!({ "methods": methods, "seconds": seconds, "unknown": self.unknown, "ends": self.report_ends() })
     }
+
+    fn report_ends(&self) -> Value {
+        let mut sums = BTreeMap::<&Subject, EndCounts>::new();
+        for (subject, counts) in &self.ends.items {
+            sums.entry(subject).or_default().add(*counts);
+        }
+
+        let items = Vec::from_iter(sums.iter().map(|(subject, counts)| json!({ "of": subject, "counts": counts })));
+        json!({ "items": items, "unknown": self.ends.unknown })
+    }
+}
+
+/// A client for the executors, and the table that lists them.
+async fn owners(local: &Local) -> Result<(Client, Arc<RoutingTable>), Error> {
+    let namespace = local.connections.namespace().await?;
+    let (ask, status) = namespace.cluster().await?;
+    let table = ask.answer(ask.manager().routing()).await?.table;
+    let owners = namespace.ask_owners(&status, local.options.https.clone()).await?;
+    Ok((owners, table))
 }
 
 pub(super) async fn figures(local: Shared) -> Result<Json<Value>, Error> {
     let mut samples = local.methods.lock().await;
     if samples.taken.is_none_or(|at| at.elapsed() >= PAUSE) {
-        let namespace = local.connections.namespace().await?;
-        let (ask, status) = namespace.cluster().await?;
-        let table = ask.answer(ask.manager().routing()).await?.table;
-        let owners = namespace.ask_owners(&status, local.options.https.clone()).await?;
+        let (owners, table) = owners(&local).await?;
         let asked = Instant::now();
-        samples.note(asked, owners.method_statistics(&table, PATIENCE).await);
+        let (methods, ends) =
+            tokio::join!(owners.method_statistics(&table, PATIENCE), owners.recent_ends(&table, PATIENCE));
+        samples.note(asked, methods);
+        samples.ends = Merged::of(ends);
     }
     Ok(Json(samples.report()))
+}
+
+/// The last errors of one method or task, on all executors. The latest is first.
+pub(super) async fn errors(local: Shared, query: Parameters<Subject>) -> Result<Json<Value>, Error> {
+    let subject = parameters(query)?;
+    let (owners, table) = owners(&local).await?;
+    let Merged { mut items, unknown } = Merged::of(owners.last_errors(&table, subject, PATIENCE).await);
+
+    items.sort_by_key(|error| Reverse(error.evidence.at_ms));
+    items.truncate(MAX_ERRORS);
+    Ok(Json(json!({ "items": items, "unknown": unknown })))
 }

@@ -116,6 +116,7 @@ fn routes(local: &Arc<Local>) -> Router {
         .route("/v1/objects/failures", get(objects::failures))
         .route("/v1/objects/tasks", get(objects::tasks))
         .route("/v1/objects/methods", get(methods::figures))
+        .route("/v1/objects/errors", get(methods::errors))
         .route("/v1/objects/problems", get(cluster::problems))
         .route("/v1/explain", get(cluster::call))
         .route("/v1/drain-plan", get(cluster::call))

@@ -60,6 +60,7 @@ enum Part {
     WholeState,
     Entries,
     Work,
+    Outputs,
     Owner,
 }
 
@@ -87,6 +88,7 @@ pub(super) async fn object(local: Shared, query: Parameters<ObjectQuery>) -> Res
         Part::WholeState => extent.state_chars = Some(MAX_STATE_CHARS),
         Part::Entries => extent.entries = Some(limit),
         Part::Work => extent.sent = Some(limit),
+        Part::Outputs => extent.outputs = Some(limit),
         Part::Owner => https = Some(local.options.https.clone()),
     }
 

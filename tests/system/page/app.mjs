@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { json } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { join, Kind, ShardMiddleware } from '../../../clients/typescript/dist/index.js';
+import { join, Kind, Rejected, ShardMiddleware } from '../../../clients/typescript/dist/index.js';
 
 const DAY_MS = 86400e3;
 
@@ -35,8 +35,22 @@ const stream = rooms.task('stream', { output: true, then: answered }, async (tas
   await task.emit('word');
   return 'streamed';
 });
+const apologise = rooms.method('apologise', (room) => {
+  room.state.answer = 'sorry';
+});
+const summarise = rooms.task('summarise', { tries: 2, output: true, onFailure: apologise }, async (task, words) => {
+  for (let number = 1; number <= words; number++) await task.emit(`<b>${number} `);
+  connect();
+});
 
 const methods = {
+  sumUp: rooms.method('sumUp', (room, words) => summarise.start(room, words)),
+  fail: rooms.method('fail', (_, text) => {
+    throw new RangeError(text);
+  }),
+  enter: rooms.method('enter', (_, password) => {
+    if (password !== 'secret') throw new Rejected('the password is wrong');
+  }),
   say: rooms.method('say', (room, user, text) => {
     if (!text) throw new Error('the line is empty');
     room.log('chat').append({ user, text });

@@ -114,7 +114,7 @@ const ON_EACH = {
     await picture(page, 'objects-empty');
     await Promise.all(Array.from({ length: 60 }, (_, at) => service.call('say', `room-${at + 10}`, 'ann', 'hi')));
     for (let count = 0; count < 20; count++) await assert.rejects(service.call('say', 'room-10', 'ann', ''));
-    await shows(page, 'main', /room 60 user 1 .*room\.say [\d.]*[1-9]\d*\/s 25 % [\d.]+ m?s [\d.]+ m?s 80 /);
+    await shows(page, 'main', /room 60 user 1 .*room\.say [\d.]*[1-9]\d*\/s 60 0 20 [\d.]+ m?s [\d.]+ m?s 80 /);
     await page.click('#kinds a');
     await shows(page, '#keys', /Alarm room-10 1 .* room-59 [^-]*Next page/);
     await page.getByText('Next page').click();
@@ -159,6 +159,7 @@ const ON_EACH = {
     await find(page, 'room/room-10');
     await shows(page, '#state', /streamed/);
     await page.reload();
+    await shows(page, '#outputs', /^Outputs of tasks 1 succeeded stream 1 item, kept until .* word$/);
     await shows(page, '#entries', /^Logs and maps 2 chat [^#]*$/);
   },
 
@@ -192,7 +193,7 @@ const ON_EACH = {
     service.expire();
     await service.call('ask', 'd', 'why?');
     await change(page, 'Drop failed tasks room.think');
-    await shows(page, 'body', /No task, message or timer is failing.*dropped: 1/);
+    await shows(page, 'body', /The task room\.think failed 4 of 6 times in the last 10 minutes.*dropped: 1/);
   },
 };
 
@@ -206,6 +207,64 @@ for (const [name, start] of Object.entries(BACK_ENDS)) {
     }
   });
 }
+
+test('green means that work succeeds', async (t) => {
+  const service = await units(t, 2), link = await service.page();
+  const times = (count, call) => Promise.all(Array.from({ length: count }, (_, at) => call(`key-${at}`)));
+  const isGreen = (page) => page.locator('#summary.served').waitFor();
+  const check = (what, steps) => t.test(what, async () => {
+    const page = await service.tabs.open(link);
+    await steps(page).finally(() => page.close());
+  });
+
+  await check('a service whose methods reject most calls stays green', async (page) => {
+    await times(20, (key) => assert.rejects(service.call('enter', key, 'guess'), /the password is wrong/));
+    await service.call('enter', 'lobby', 'secret');
+    await shows(page, '#methods', /room\.enter \S+ 1 20 0 /);
+    await isGreen(page);
+  });
+
+  await check('a failing method reaches the headline with its fifth end, and one click leads to its error, as text', async (page) => {
+    await times(4, (key) => assert.rejects(service.call('fail', key, 'an earlier error')));
+    await shows(page, '#methods', /room\.fail \S+ 0 0 4 /);
+    await isGreen(page);
+
+    await assert.rejects(service.call('fail', 'lobby', HTML));
+    await shows(page, '#summary.in_doubt #sentence', /^Calls of room\.fail failed 5 of 5 times in the last 10 minutes\.$/);
+    await page.click('#sentence a');
+    await shows(page, '#errors', /room\/lobby The call failed at [\d:]+ on \S+ RangeError: <img src=x onerror=alert\(1\)> & "a\/b" #1 room\/key-\d .*an earlier error/);
+    assert.equal(await page.locator('img').count(), 0);
+  });
+
+  // These tasks fail while no page is open. Each has a try that is repeated.
+  const mend = service.expire();
+  await times(6, (key) => service.call('sumUp', key, 25));
+  await service.until('each onFailure', async () => (await times(6, (key) => service.report('objects', 'show', 'room', key).state?.value.answer)).every(Boolean));
+
+  await check('a task with onFailure is in the headline, one click from its error and two from its output', async (page) => {
+    await shows(page, '#sentence', /^The task room\.summarise failed 6 of 6 times in the last 10 minutes\. Calls of room\.fail/);
+    await shows(page, '#ended', /room\.summarise 0 0 6$/);
+    await picture(page, 'objects-failing');
+    await page.getByRole('link', { name: 'room.summarise', exact: true }).click();
+    await shows(page, '#errors', RegExp(`^Last errors room/key-\\d Attempt 2 failed at [\\d:]+ on \\S+ ${CAUSE}`));
+    await page.getByText('Traceback').first().click();
+    await shows(page, '#errors pre', /at connect .*app\.mjs/);
+    await picture(page, 'objects-errors');
+
+    await page.click('#errors a');
+    await shows(page, '#outputs', /failed summarise 25 items in attempt 2, kept until .* … <b>6 <b>7 .*<b>25 TypeError: fetch failed/);
+    await picture(page, 'objects-output');
+  });
+
+  await check('a task leaves the headline once half of its ends succeed, and its errors stay one click away', async (page) => {
+    mend();
+    await times(6, (key) => service.call('sumUp', key, 1));
+    await shows(page, '#ended', /room\.summarise 6 0 6$/);
+    await shows(page, '#sentence', /^Calls of room\.fail [^.]*\.$/);
+    await page.click('#ended a');
+    await shows(page, '#errors', RegExp(CAUSE));
+  });
+});
 
 test('with one unit', async (t) => {
   const service = await units(t, 1), link = await service.page(), { origin, port, hash } = new URL(link);

@@ -1,4 +1,4 @@
-"""`shard-manager page` without a browser (V1 to V4). tests/system/page has the tests in Chromium."""
+"""`shard-manager page` without a browser (V1 to V4, V7). tests/system/page has the tests in Chromium."""
 
 import json
 import re
@@ -6,6 +6,7 @@ import signal
 
 import pytest
 
+from system.up import test_metrics as crowd
 from testbed.calls import call
 from testbed.clusters.units import LocalUnits, Unit
 from testbed.commands import run
@@ -16,7 +17,7 @@ from testbed.waiting import wait_for
 READS = (*OVERVIEW, "keys?kind=room", "tasks?kind=room&task=think&state=failed", *object_view("room", "lobby"))
 CHANGE = "POST /v1/objects/change?kind=room"
 CHANGES = (f"{CHANGE}&verb=delete&key=lobby", "POST /v1/drain?executor=a&draining=true&reason=none")
-OF_OBJECTS = [f"GET /v1/objects/{it}" for it in READS]
+OF_OBJECTS = [f"GET /v1/objects/{it}" for it in (*READS, "errors?is_task=true&kind=room&name=think")]
 ROUTES = (*OF_OBJECTS, *CHANGES, "GET /v1/events", "GET /v1/explain?shard=0", "GET /v1/drain-plan")
 FAILED = ("task:think", "failed")
 
@@ -118,6 +119,29 @@ def test_v4_one_of_more_failures_than_status_lists_is_retried_and_each_change_is
     ):
         refusal = page.ask(request)
         assert (refusal.status, field in json.loads(refusal.text)["detail"]) == (400, True), refusal
+
+
+@pytest.mark.slow
+@crowd.each_language
+def test_v7_a_page_that_starts_later_has_the_ends_and_the_last_errors(units: LocalUnits, language: str) -> None:
+    unit = crowd.start(units, language)
+    ends = {"succeeded": 1, "rejected": 3, "failed": 7}
+    crowd.make_calls(
+        units,
+        *((count, "end", "key-#", [how]) for how, count in ends.items()),
+        (2, "order", "cy", ["narrow", [["sleep", 1]]]),
+        (1, "order", "dan", ["wide", [["keep unknown-quota", 1]]]),
+    )
+    crowd.await_sum(unit, 2, "objects_task_ends_total", kind="job", task="narrow", outcome="succeeded")
+    crowd.await_sum(unit, 1, "objects_task_ends_total", kind="job", task="wide", outcome="failed")
+    assert crowd.Scrape(unit).sum("objects_task_ends_total") == 3
+
+    page = serve(units)
+    counts = {it["of"]["name"]: it["counts"] for it in page.read("methods")["ends"]["items"]}
+    assert (counts["end"], counts["wide"]) == (ends, {"succeeded": 0, "rejected": 0, "failed": 1})
+    assert len(page.read("errors?is_task=false&kind=job&name=end")["items"]) == 5
+    [error] = page.read("errors?is_task=true&kind=job&name=wide")["items"]
+    assert (error["key"], "unknown-quota" in error["evidence"]["error"]) == ("dan", True), error
 
 
 @pytest.mark.slow

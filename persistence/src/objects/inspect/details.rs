@@ -1,6 +1,6 @@
-//! Reads all that is stored of one object: its row, logs and maps, timers, messages, tasks and results.
+//! Reads all that is stored of one object: its row, logs and maps, timers, messages, tasks, outputs and results.
 
-use super::{Inspector, Summary};
+use super::{Inspector, Output, Summary};
 use crate::objects::entries::Place;
 use crate::objects::evidence::{Evidence, LastFailure};
 use crate::objects::messages::MessageId;
@@ -12,14 +12,14 @@ use serde::Deserialize;
 /// The most logs and maps that are read of one object.
 pub const MAX_COLLECTIONS: usize = 32;
 /// The characters that are read of an entry, or of a message's arguments.
-const MAX_VALUE_CHARS: u32 = 1000;
+pub(super) const MAX_VALUE_CHARS: u32 = 1000;
 /// The most characters that are read of a state. A service can store no more.
 pub const MAX_STATE_CHARS: u32 = 4 << 20;
 /// The search for logs and maps begins at this name. That skips the outputs of tasks, whose names begin with `#`.
 const FIRST_NAME: &str = "$";
 
-const OF_OBJECT: &str = "namespace = $1 AND kind = $2 AND key = $3";
-const OF_LIFE: &str = "life = (SELECT life FROM lives WHERE namespace = $1 AND kind = $2 AND key = $3)";
+pub(super) const OF_OBJECT: &str = "namespace = $1 AND kind = $2 AND key = $3";
+pub(super) const OF_LIFE: &str = "life = (SELECT life FROM lives WHERE namespace = $1 AND kind = $2 AND key = $3)";
 
 /// How much to read of an object. `None` leaves that part out.
 #[derive(Debug, Clone, Copy, Default)]
@@ -30,13 +30,15 @@ pub struct Extent {
     pub entries: Option<u32>,
     /// Reads the timers, messages and tasks. The number is the most of each sort.
     pub sent: Option<u32>,
+    /// Reads the outputs of tasks. The number is the most outputs.
+    pub outputs: Option<u32>,
 }
 
 impl Extent {
-    /// The whole state, and up to `limit` items of each list.
+    /// The whole state, and up to `limit` items of each list. The outputs of tasks are left out.
     #[must_use]
     pub const fn all(limit: u32) -> Self {
-        Self { state_chars: Some(MAX_STATE_CHARS), entries: Some(limit), sent: Some(limit) }
+        Self { state_chars: Some(MAX_STATE_CHARS), entries: Some(limit), sent: Some(limit), outputs: None }
     }
 }
 
@@ -134,6 +136,8 @@ pub struct Details {
     pub messages: (u64, Vec<Sent>),
     /// Its tasks, counted and listed like `timers`.
     pub tasks: (u64, Vec<Sent>),
+    /// How many outputs of its tasks are kept, and the latest of them.
+    pub outputs: (u64, Vec<Output>),
     /// How many results and outcomes are stored under idempotency keys.
     pub results: u64,
 }
@@ -168,6 +172,9 @@ impl Inspector {
             details.tasks = self.sent(&timed("LIKE"), "due_at", &object, limit).await?;
             let of_sender = format!("{OF_OBJECT} AND shard = {shard} AND number IS NOT NULL");
             details.messages = self.sent(&of_sender, "to_kind, to_key, number", &object, limit).await?;
+        }
+        if let Some(limit) = extent.outputs {
+            details.outputs = self.outputs(object, limit).await?;
         }
         Ok(details)
     }

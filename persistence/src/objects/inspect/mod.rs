@@ -4,10 +4,12 @@
 //! JSON, and every answer is bounded.
 
 mod details;
+mod outputs;
 mod tasks;
 mod work;
 
 pub use details::{Collection, Details, EntryStart, Extent, MAX_COLLECTIONS, MAX_STATE_CHARS, Sent, StoredRow};
+pub use outputs::Output;
 pub use tasks::{FoundTask, TaskSelection};
 pub use work::{Work, WorkCount, WorkCounts, WorkSelection, WorkState};
 
