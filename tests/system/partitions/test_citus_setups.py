@@ -1,15 +1,17 @@
 """Copies, failovers, passwords and weak settings of the nodes of Citus. The steps are read from the guide."""
 
+import contextlib
 import re
+import time
 
 import pytest
 
 from system.partitions.bank_units import SERVICE, frozen
 from testbed.calls import call
 from testbed.clusters.units import LocalUnits
-from testbed.commands import run
+from testbed.commands import attempt, run
 from testbed.paths import ROOT
-from testbed.stores.partitions import distribute
+from testbed.stores.partitions import DISTRIBUTE, distribute
 from testbed.stores.postgres import PROGRAMS, ROLE, postgres_url
 from testbed.waiting import wait_for
 from testbed.workloads.bank_callers import read_stored
@@ -19,6 +21,9 @@ pytestmark = pytest.mark.citus
 
 REFUSAL = "give it its own workers with citus_update_node"
 NAMES = ("db", "worker-1", "worker-2")
+# On the coordinator: how many sessions have held a shard's lock for writing for some seconds.
+HANGING_WRITES = """SELECT count(*) FROM pg_locks JOIN pg_stat_activity USING (pid)
+    WHERE locktype = 'advisory' AND application_name = 'leasehold-objects' AND xact_start < now() - interval '3 seconds'"""
 
 
 def follow_guide(url, words, nodes):
@@ -86,6 +91,50 @@ def test_d7_a_failover_serves_although_the_workers_keep_the_sessions_of_the_form
         new.promote()
         wait_for("the next count", lambda: count(unit, "ann").status == 200, 0.5)
     assert int(new.sql_in(shop.database, "SELECT state FROM leasehold_objects.objects")) > 1
+
+
+@pytest.mark.parametrize("can_be_killed", [True, False], ids=["killed", "coordinator restarted"])
+def test_d4_by_the_guide_the_bank_is_exact_through_the_failover_of_a_frozen_worker(shop, can_be_killed):
+    distribute(shop.store)
+    old = shop.server.workers[0]
+    partitions = shop.server.partitions_on(old, shop.database)
+    new = old.start_replica()
+    old.sql("ALTER SYSTEM SET synchronous_standby_names = '*'")
+    old.sql("SELECT pg_reload_conf()")
+    wait_for("a synchronous replica", lambda: old.sql("SELECT sync_state FROM pg_stat_replication") == "sync")
+    shop.start("a")
+
+    with contextlib.ExitStack() as faults, shop.bank(with_faults=True) as callers:
+        faults.enter_context(frozen(old.process))
+        wait_for("a write that hangs", lambda: shop.sql(HANGING_WRITES) != "0", 0.5)
+
+        began = time.monotonic()
+        if can_be_killed:
+            old.kill()
+        else:
+            shop.server.crash()
+            shop.server.start()
+        new.promote()
+        follow_guide(shop.store, "replica-1", {"worker-1": old, "replica-1": new})
+        updated = time.monotonic()
+
+        key = shop.new_key(partitions)
+        wait_for("the partition to serve", lambda: count(shop.units["a"], key).status == 200, 0.2)
+        print(f"the steps took {updated - began:.1f} s, and it served {time.monotonic() - updated:.1f} s later")
+        callers.make(100)
+    assert shop.server.partitions_on(new, shop.database) == partitions
+
+
+def test_d5_distribute_names_a_worker_that_it_cannot_reach_and_its_error(shop):
+    healthy, away = shop.server.workers
+    away.crash()
+    refused = attempt(*DISTRIBUTE, shop.store)
+    print(refused.stderr)
+    assert refused.returncode == 78
+    assert f"the worker {away.host}:{away.port} cannot be used" in refused.stderr
+    assert "Connection refused" in refused.stderr and f":{healthy.port}" not in refused.stderr
+    away.start()
+    distribute(shop.store)
 
 
 def test_d7_a_restore_point_of_a_running_bank_is_exact(shop):

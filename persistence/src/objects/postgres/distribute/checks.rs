@@ -3,7 +3,7 @@
 use super::super::{TABLES, effects, marks, partitions};
 use super::Conversion;
 use crate::objects::Error;
-use sqlx::{Row, query};
+use sqlx::{Row, query, raw_sql};
 
 /// Conditions in SQL, each with the reason for refusing the conversion if it is false.
 const NEEDS: [(&str, &str); 3] = [
@@ -20,7 +20,7 @@ const NEEDS: [(&str, &str); 3] = [
 ];
 
 /// The further conditions of a conversion for Citus.
-const CITUS_NEEDS: [(&str, &str); 5] = [
+const CITUS_NEEDS: [(&str, &str); 4] = [
     (
         "EXISTS (SELECT FROM pg_extension WHERE extname = 'citus' AND split_part(extversion, '.', 1)::int >= 12)",
         "the database lacks the extension citus, 12 or later; install it, and run CREATE EXTENSION citus on each node",
@@ -33,11 +33,6 @@ const CITUS_NEEDS: [(&str, &str); 5] = [
     (
         "NOT EXISTS (SELECT FROM pg_dist_node WHERE noderole = 'primary' AND NOT (hasmetadata AND metadatasynced))",
         "a worker lacks the metadata of Citus; run start_metadata_sync_to_all_nodes()",
-    ),
-    (
-        "NOT EXISTS (SELECT FROM run_command_on_workers('SELECT has_database_privilege(current_database(), ''CREATE'')') \
-         WHERE result <> 't')",
-        "a worker is away, refuses this login, or does not grant it CREATE on the database",
     ),
 ];
 
@@ -53,7 +48,45 @@ impl Conversion<'_> {
                 return Err(refusal(why));
             }
         }
-        Ok(())
+        if without_citus { Ok(()) } else { self.check_workers().await }
+    }
+
+    /// Fails unless this login can create schemas on every worker. The error names each worker on which it cannot.
+    async fn check_workers(&mut self) -> Result<(), Error> {
+        const UNFIT: &str = "SELECT nodename || ':' || nodeport, success, result \
+             FROM run_command_on_workers('SELECT has_database_privilege(current_database(), ''CREATE'')') \
+             WHERE result <> 't' ORDER BY 1";
+
+        let mut reasons = Vec::new();
+        let mut has_failure = false;
+        for row in self.rows(query(UNFIT)).await? {
+            let worker: &str = row.get(0);
+            let has_answered: bool = row.get(1);
+            let result: &str = row.get(2);
+            if has_answered {
+                reasons.push(format!("the worker {worker} does not grant this login CREATE on the database"));
+            } else {
+                reasons.push(format!("the worker {worker} cannot be used: {result}"));
+                has_failure = true;
+            }
+        }
+
+        if has_failure {
+            reasons.extend(self.error_of_a_worker().await?);
+        }
+        if reasons.is_empty() { Ok(()) } else { Err(refusal(&reasons.join("; "))) }
+    }
+
+    /// The error of the first worker that fails, with its name.
+    ///
+    /// `run_command_on_workers` says only that a connection has failed. Citus says why when it has to pass a command on
+    /// to every worker, so this sends such a command and rolls it back.
+    async fn error_of_a_worker(&mut self) -> Result<Option<String>, Error> {
+        self.execute("BEGIN; SET LOCAL citus.multi_shard_modify_mode = sequential").await?;
+        let probe = raw_sql("CREATE SCHEMA leasehold_probe").execute(&mut self.connection);
+        let error = self.server.bounded(probe).await.err().map(|failed| failed.to_string());
+        self.execute("ROLLBACK").await?;
+        Ok(error)
     }
 
     pub(super) async fn check(&mut self, count: u32, without_citus: bool) -> Result<(), Error> {
