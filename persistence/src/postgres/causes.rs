@@ -25,7 +25,7 @@ pub(crate) fn cause_of(failed: &Failed) -> Option<Cause> {
     let error = match failed {
         Failed::Sql(error) => error,
         Failed::Silent(_) | Failed::Authentication(_) => return None,
-        Failed::NoPrimary(_, cause) => return *cause,
+        Failed::NoPrimary { cause, .. } => return *cause,
         Failed::Found(cause, _) => return Some(*cause),
     };
     match state(error)? {

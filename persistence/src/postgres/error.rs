@@ -54,8 +54,15 @@ pub(crate) enum Failed {
     Authentication(Arc<sqlx::Error>),
     /// No answer came for this long.
     Silent(Duration),
-    /// No host is the primary. The fields are the reason for each host, and the one cause to report for all of them.
-    NoPrimary(Vec<String>, Option<Cause>),
+    /// No host was found to be the primary.
+    NoPrimary {
+        /// The reason for each host.
+        reasons: Vec<String>,
+        /// The one cause to report for all of them.
+        cause: Option<Cause>,
+        /// Whether a host has not answered in time. That host may well accept writes.
+        is_one_silent: bool,
+    },
     /// One of our own checks has found this cause. The text is the evidence.
     Found(Cause, String),
 }
@@ -73,7 +80,10 @@ impl fmt::Display for Failed {
             Self::Authentication(error) => write!(f, "{PASSWORD_REFUSED}: {}", told(error)),
             Self::Sql(error) => f.write_str(&told(error)),
             Self::Silent(span) => write!(f, "no answer within {span:?}"),
-            Self::NoPrimary(reasons, _) => write!(f, "no server accepts writes ({})", reasons.join("; ")),
+            Self::NoPrimary { reasons, is_one_silent: true, .. } => {
+                write!(f, "the database is slow or unreachable ({})", reasons.join("; "))
+            }
+            Self::NoPrimary { reasons, .. } => write!(f, "no server accepts writes ({})", reasons.join("; ")),
             Self::Found(_, evidence) => f.write_str(evidence),
         }
     }
@@ -98,7 +108,7 @@ pub(crate) fn code(failed: &Failed) -> Option<&str> {
     match failed {
         Failed::Sql(error) => state(error),
         Failed::Authentication(error) => state(error),
-        Failed::Silent(_) | Failed::NoPrimary(..) | Failed::Found(..) => None,
+        Failed::Silent(_) | Failed::NoPrimary { .. } | Failed::Found(..) => None,
     }
 }
 
@@ -135,9 +145,11 @@ pub(super) fn is_tls(failed: &Failed) -> bool {
         // The TLS library reports a problem with the server as an I/O error of the kind `InvalidData`. No other step of
         // connecting uses that kind.
         Failed::Sql(sqlx::Error::Io(why)) => why.kind() == ErrorKind::InvalidData,
-        Failed::Sql(_) | Failed::Authentication(_) | Failed::Silent(_) | Failed::NoPrimary(..) | Failed::Found(..) => {
-            false
-        }
+        Failed::Sql(_)
+        | Failed::Authentication(_)
+        | Failed::Silent(_)
+        | Failed::NoPrimary { .. }
+        | Failed::Found(..) => false,
     }
 }
 

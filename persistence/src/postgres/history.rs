@@ -72,5 +72,5 @@ pub(super) async fn check(session: &mut Session, granted: Option<Timeline>, limi
         "{endpoint} is a former primary: it is on timeline {own}, and leases were granted on timeline {}",
         granted.number
     );
-    Err(Failed::NoPrimary(vec![why], None))
+    Err(Failed::NoPrimary { reasons: vec![why], cause: None, is_one_silent: false })
 }

@@ -80,6 +80,7 @@ impl Primary {
             Ok(None) => Some(Cause::ReadOnly),
             Err(failed) => cause_of(failed),
         }));
+        let is_one_silent = answers.iter().any(|(_, answer)| matches!(answer, Err(Failed::Silent(_))));
 
         let mut reasons = Vec::new();
         let mut misconfigured = None;
@@ -110,7 +111,7 @@ impl Primary {
             return Err(failed);
         }
         reasons.sort();
-        Err(Failed::NoPrimary(reasons, cause_of_all(&causes)))
+        Err(Failed::NoPrimary { reasons, cause: cause_of_all(&causes), is_one_silent })
     }
 
     async fn connect_if_writable(&self, host: &Host, limit: Duration) -> HostAnswer {

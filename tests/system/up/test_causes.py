@@ -11,6 +11,7 @@ from threading import Event
 
 import pytest
 
+from system.partitions.bank_units import frozen
 from system.up.programs import APP, JOB, KEY, VISITS, key_of, visit
 from testbed.calls import call, succeeds
 from testbed.clusters.units import LocalUnits, Unit, Variables
@@ -58,6 +59,19 @@ def own_server(units: LocalUnits) -> PostgresServer:
     (server := PostgresServer(units, "fsync=off")).start()
     units.store = server.url
     return server
+
+
+@pytest.mark.slow
+def test_u17_a_database_that_does_not_answer_in_time_is_not_said_to_refuse_writes(units: LocalUnits) -> None:
+    def ask() -> str:
+        return call(unit.address("manager_http"), "GET /v1/may-restart", **token)[2]
+
+    server = own_server(units)
+    unit = units.up("a").await_ready()
+    token = {"leasehold-join-token": units.tokens()["join"]}
+    with frozen(server.process):
+        assert poll(lambda: "the database is slow or unreachable" in ask(), POLL_S), ask()
+        assert "accepts writes" not in ask() + unit.output()
 
 
 @pytest.mark.slow

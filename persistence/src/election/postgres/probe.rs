@@ -40,6 +40,8 @@ pub(super) enum State {
     InUse,
     /// The server has no free connection, so its role is unknown.
     Full,
+    /// The server has not answered within this time, so its role is unknown.
+    Silent(Duration),
     Failed(String),
 }
 
@@ -86,6 +88,7 @@ impl Probe {
             Ok(state) => state,
             Err(_) if database.has_answered(&endpoint, began) => State::InUse,
             Err(failed) if is_full(&failed) => State::Full,
+            Err(Failed::Silent(waited)) => State::Silent(waited),
             Err(failed) => State::Failed(failed.to_string()),
         };
         Self { endpoint, state, cause }

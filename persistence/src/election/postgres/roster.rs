@@ -292,7 +292,7 @@ impl Roster for PostgresRoster {
                 State::Writable(_) | State::InUse => (Some("primary"), MemberState::Healthy),
                 State::ReadOnly => (Some("read-only"), MemberState::Healthy),
                 State::Full => (Some("no free connection"), MemberState::Unavailable),
-                State::Failed(_) => (None, MemberState::Unavailable),
+                State::Silent(_) | State::Failed(_) => (None, MemberState::Unavailable),
             };
             StoreMember { name: name.map(str::to_owned), endpoint: format!("postgres://{endpoint}"), state }
         };
@@ -310,6 +310,7 @@ impl Roster for PostgresRoster {
                 State::Writable(_) | State::InUse => return self.obstacle(&probes),
                 State::ReadOnly => format!("{endpoint} is read-only"),
                 State::Full => format!("{endpoint} has no free connection"),
+                State::Silent(waited) => format!("{endpoint}: {}", Failed::Silent(*waited)),
                 State::Failed(why) => format!("{endpoint}: {why}"),
             };
             reasons.push(reason);
@@ -321,7 +322,13 @@ impl Roster for PostgresRoster {
         } else if self.database.server.primary.logins.were_refused() {
             format!("PostgreSQL: {PASSWORD_REFUSED}, so no manager can lead: {PASSWORD_ADVICE}")
         } else {
-            format!("PostgreSQL: {}. No manager can lead until one does", Failed::NoPrimary(reasons, cause))
+            let is_one_silent = probes.iter().any(|it| matches!(it.state, State::Silent(_)));
+            let outlook = if is_one_silent {
+                "A manager can lead only while it gets answers"
+            } else {
+                "No manager can lead until one does"
+            };
+            format!("PostgreSQL: {}. {outlook}", Failed::NoPrimary { reasons, cause, is_one_silent })
         };
         match cause {
             Some(cause) => Some(format!("{outage}; {cause}")),
