@@ -132,7 +132,8 @@ fn a_crash_counts_only_against_the_shards_that_the_holder_names() {
         service.leave(service.hosts["a"].n, Ending::Crash { interrupted: Some([SHARD].into()) });
         service.start("a");
     }
-    assert!(service.w.full_status().troubles[0].starts_with("two processes ended while loading shard 7:"));
+    let troubles = service.w.full_status().troubles;
+    assert!(troubles[0].starts_with("two processes ended or lost their leases while loading shard 7:"), "{troubles:?}");
 }
 
 /// C2.
@@ -162,6 +163,18 @@ fn a_move_to_a_dead_process_fails_although_its_grant_was_not_sent() {
     service.steer(move_to("a"));
     service.run(SECOND);
     assert!(crash_fails_a_move(&mut service, "a"));
+}
+
+#[test]
+fn a_process_whose_lease_lapses_during_a_load_is_not_said_to_have_ended() {
+    let mut service = serving(16);
+    service.host("a").restarts_at = Some(Tick::NEVER);
+    service.steer(move_to("a"));
+    service.run(2 * LEASE);
+
+    let findings = format!("{:?}", service.findings);
+    assert!(findings.contains("did not load: its lease lapsed"), "{findings}");
+    assert!(!findings.contains("ended"), "{findings}");
 }
 
 fn crash_fails_a_move(service: &mut Service, name: &'static str) -> bool {

@@ -76,7 +76,8 @@ fn an_executor_that_vanished_is_reported_until_its_name_returns_or_the_time_is_o
     w.deregister(9);
     assert_eq!(missing(&w), ["e2"]);
     let troubles = w.full_status().troubles;
-    assert!(troubles[0].starts_with("e2 (127.0.0.1:4002) left without a clean stop"), "{troubles:?}");
+    assert!(troubles[0].starts_with("e2 (127.0.0.1:4002) is missing: its lease lapsed"), "{troubles:?}");
+    assert!(troubles[0].contains("if it still runs, check its network"), "{troubles:?}");
     w.pass_time(MISSING_REPORTED_FOR);
     assert!(missing(&w).is_empty());
 }

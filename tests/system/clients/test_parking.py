@@ -37,4 +37,4 @@ def test_a_holder_reports_the_shard_that_its_application_was_loading_when_it_end
         world.says(f"1 of 4 shards is not served yet: loading on {name}", "status")
         host.kill()
         world.says("no executor is registered", "status")
-    world.says("two processes ended while loading shard 2:", "status")
+    world.says("two processes ended or lost their leases while loading shard 2:", "status")

@@ -67,7 +67,7 @@ test('the summary is not green while it lists a problem', async (t) => {
   await shows(page, '#summary.served', /^All 96/);
   const green = await colour();
   executors[1].kill('SIGKILL');
-  await shows(page, '#summary', /^All 96 shards are served.*orders-2 .*left without a clean stop/);
+  await shows(page, '#summary', /^All 96 shards are served.*orders-2 .*is missing: its lease lapsed/);
   assert.notEqual(await colour(), green);
   await shows(page, '#summary.in_doubt #sentence', /1 problem needs attention\.$/);
   cluster.command('forget', 'orders-2');

@@ -25,7 +25,7 @@ impl View {
                 continue;
             }
             status.troubles.push(format!(
-                "{name} ({address}) left without a clean stop: its lease lapsed {} s ago; start it again, check its network, or run `shard-manager forget {name}`",
+                "{name} ({address}) is missing: its lease lapsed {} s ago; if it still runs, check its network; if not, start it again or run `shard-manager forget {name}`",
                 ago.as_secs()
             ));
             let missing = MissingExecutor { name: name.clone(), address: address.clone(), missing_ms: millis(ago) };

@@ -77,7 +77,8 @@ impl View {
         let noun = if suspects.len() == 1 { "shard" } else { "shards" };
         let shards = ranges(suspects.iter().copied());
         Some(format!(
-            "two processes ended while loading {noun} {shards}: such shards load one at a time, to find the cause"
+            "two processes ended or lost their leases while loading {noun} {shards}: such shards load one at a time, to \
+             find the cause"
         ))
     }
 
@@ -114,7 +115,7 @@ impl View {
         if let Some(crashes) = health.crashes(shard) {
             lines.push(match &crashes.victim {
                 Some(name) => {
-                    format!("loading it alone ended {name}; it is parked if that happens to another executor")
+                    format!("{name} ended or lost its lease while loading it alone; it is parked if another does too")
                 }
                 None => "it is a suspect: it was loading in two crashes".to_owned(),
             });

@@ -12,7 +12,7 @@ use crate::plan::{Arrival, Reason};
 use crate::progress::{Preparation, Progress};
 use crate::set::Claim;
 use crate::state::ClusterState;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 impl Planner {
@@ -90,9 +90,12 @@ impl Planner {
     /// Counts a crash for each process that the commit removes or replaces without a clean stop.
     fn note_crashes(&mut self, input: &Input<'_>, changes: &Changes) {
         let lost = changes.moves.iter().filter(|step| matches!(step.cause, Cause::Reaped | Cause::Replaced));
-        for id in BTreeSet::from_iter(lost.filter_map(|step| step.from.state.owner())) {
+        let owners = lost.filter_map(|step| Some((step.from.state.owner()?, step.cause)));
+        for (id, cause) in BTreeMap::from_iter(owners) {
             if !matches!(Health::against_keeping(input, id), Some(Objection::Draining | Objection::Stopping)) {
-                self.crashed(input, id, None, "its process ended");
+                // A process whose lease has lapsed may still run, for example behind a broken link.
+                let how = if cause == Cause::Reaped { "its lease lapsed" } else { "its process ended" };
+                self.crashed(input, id, None, how);
             }
         }
         for (id, _) in changes.executors.iter().filter(|(_, row)| row.superseded) {
