@@ -15,6 +15,7 @@ use tokio::net::UnixListener;
 use tokio::time::{sleep, timeout};
 
 const WRITE_WITHIN: Duration = Duration::from_secs(1);
+const CHECK_SOCKET_EVERY: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) fn text(member: &Member) -> String {
@@ -43,7 +44,12 @@ async fn answer_scrapes(socket: &Path, member: &Arc<Member>) -> io::Result<Infal
     let listener = UnixListener::bind(socket)?;
 
     loop {
-        let (mut stream, _) = listener.accept().await?;
+        let Ok(accepted) = timeout(CHECK_SOCKET_EVERY, listener.accept()).await else {
+            // Fail if a cleaner of temporary files has removed the socket, so that the caller listens anew.
+            socket.metadata()?;
+            continue;
+        };
+        let (mut stream, _) = accepted?;
         let member = Arc::clone(member);
         let delegated = lock(&member.delegated_metrics).clone();
         // Encode on another thread: with many series, it could delay a renewal on this one.

@@ -56,6 +56,7 @@ pub(super) async fn start(
         let launch = Launch {
             command: command.clone(),
             options: options.clone(),
+            tokens: None,
             port: Some((listen, Address::new(listen.to_string())?)),
             debugged_as: Some(name.clone()),
             identity_folder: None,

@@ -4,18 +4,20 @@
 //! when it hangs, and starts it again after a pause that grows with each failure.
 
 use super::child::Children;
+use super::folder::{Socket, restore_folder};
 use super::joining::Announcements;
 use super::link::Link;
 use super::signals::Recipients;
 use super::watchdog::{self, HungAfter, Verdict, Watchdog};
 use super::{ServiceCheck, Status, StopTimes};
 use crate::cli::{Exit, Failure};
+use crate::up::secret::TokenFiles;
 use futures::future::OptionFuture;
 use leasehold_actors::extension::metrics_socket;
 use leasehold_config::typed;
 use leasehold_hold::unit_folders::UnitFolder;
 use leasehold_model::backoff::doubled;
-use leasehold_model::unit::{self, ExecutorOptions, JoinOptions};
+use leasehold_model::unit::{self, ExecutorOptions, JoinOptions, announcement_socket};
 use leasehold_model::{Address, ExecutorName};
 use leasehold_persistence::election::ClusterValues;
 use leasehold_rpc::channel::Dialer;
@@ -42,6 +44,8 @@ const PASSWORD_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The log says after this long why an application is not ready, and then again after each [`REPEAT_EVERY`].
 const EXPLAIN_AFTER: Duration = Duration::from_secs(8);
 const REPEAT_EVERY: Duration = Duration::from_secs(30);
+/// How often the temporary files are checked while the application runs.
+const RESTORE_EVERY: Duration = Duration::from_secs(2);
 /// The variable that tells the Python and Node.js packages which program to start as their *holder*: the helper process
 /// that keeps the lease for them.
 const HOLDER_VARIABLE: &str = "LEASEHOLD_EXECUTOR";
@@ -51,6 +55,8 @@ pub(crate) struct Launch {
     pub command: Vec<OsString>,
     /// How the application reaches the cluster. The options of its executor are added later.
     pub options: JoinOptions,
+    /// The unit's own token files, which `options` may name. `None` under `dev`.
+    pub tokens: Option<Arc<TokenFiles>>,
     /// Where the application listens, and where others dial it. `None` for a worker.
     pub port: Option<(SocketAddr, Address)>,
     /// The executor's name, which is set only under `dev`. Setting it also turns on debugging mode, in which the
@@ -97,17 +103,22 @@ impl Application {
         let folder = tempfile::Builder::new().prefix("leasehold-").tempdir().map_err(failed)?;
         let socket = folder.path().join("unit.sock");
         let variables = Variables::new(&mut launch, folder.path(), &socket);
-        let Launch { command, times, hung_after, signals_group, runs_once, dialer, service, port, .. } = launch;
+        let Launch { command, times, hung_after, signals_group, runs_once, dialer, service, port, tokens, .. } = launch;
 
         let (status, status_receiver) = watch::channel(Status::default());
-        let announcements = Announcements::listen(&socket, status.clone())?;
+        let mut files = TemporaryFiles { folder: folder.path().to_owned(), sockets: Vec::new(), tokens };
+        let announcements = Announcements::new(files.listen(announcement_socket(&socket))?, status.clone());
         let database = service.as_ref().map(|service| Arc::clone(&service.values));
-        let link = if port.is_some() { Some(Link::listen(&socket, status.clone(), dialer, service)?) } else { None };
+        let link = match port {
+            Some(_) => Some(Link::new(files.listen(socket.clone())?, status.clone(), dialer, service)),
+            None => None,
+        };
 
         let (orders, orders_receiver) = watch::channel(Order::Run);
         let supervisor = Supervisor {
             command,
             variables,
+            files,
             times,
             hung_after,
             signals_group,
@@ -163,6 +174,31 @@ impl Application {
 impl Drop for Application {
     fn drop(&mut self) {
         self.orders.send_replace(Order::Stop);
+    }
+}
+
+/// What the application needs in `TMPDIR` to join the cluster.
+struct TemporaryFiles {
+    /// The folder of the sockets.
+    folder: PathBuf,
+    sockets: Vec<Socket>,
+    tokens: Option<Arc<TokenFiles>>,
+}
+
+impl TemporaryFiles {
+    fn listen(&mut self, path: PathBuf) -> Result<Socket, Failure> {
+        let socket = Socket::listen(path)?;
+        self.sockets.push(socket.clone());
+        Ok(socket)
+    }
+
+    /// Makes again whatever has been removed.
+    fn restore(&self) -> Result<(), Failure> {
+        restore_folder(&self.folder)?;
+        for socket in &self.sockets {
+            socket.restore()?;
+        }
+        self.tokens.as_deref().map_or(Ok(()), TokenFiles::restore)
     }
 }
 
@@ -241,6 +277,7 @@ async fn wait_while_refused(database: &ClusterValues) {
 struct Supervisor {
     command: Vec<OsString>,
     variables: Variables,
+    files: TemporaryFiles,
     times: StopTimes,
     hung_after: Option<HungAfter>,
     signals_group: bool,
@@ -336,6 +373,9 @@ impl Supervisor {
 
     /// Starts the child, and waits until all its processes are gone. Returns whether it ended by itself or was killed as hung.
     async fn run_one_life(&self) -> Result<bool, Failure> {
+        // If this fails, the unit ends. Its next run has new folders.
+        self.files.restore()?;
+
         let child = self.children.spawn(&self.command, &self.variables.for_next_start()?);
         let child =
             child.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the application: {error}")))?;
@@ -367,6 +407,7 @@ impl Supervisor {
             () = self.refuses_to_step_aside() => (Order::Stop, None),
             order = self.wait_for_order(|order| order != Order::Run) => (order, None),
             never = self.kill_when_hung(processes) => match never {},
+            never = self.keep_files() => match never {},
         };
         self.status.send_modify(|status| {
             status.is_running = false;
@@ -387,6 +428,26 @@ impl Supervisor {
             self.status.send_modify(|status| status.last_exit = processes.child.exit_status());
         }
         exit.is_some()
+    }
+
+    /// Restores the temporary files while the application runs, because it may join late or start a new holder.
+    async fn keep_files(&self) -> Infallible {
+        let mut has_failed = false;
+        loop {
+            sleep(RESTORE_EVERY).await;
+            // A dropped `Application` has removed its folder on purpose.
+            if *self.orders.borrow() == Order::Stop {
+                continue;
+            }
+
+            let restored = self.files.restore();
+            if let Err(failure) = &restored
+                && !has_failed
+            {
+                tracing::warn!(%failure, "the unit's temporary files cannot be restored; trying again");
+            }
+            has_failed = restored.is_err();
+        }
     }
 
     /// Resolves when the executor must give up its shards but does not understand the order to step aside. An executor

@@ -7,19 +7,18 @@
 
 use super::Status;
 use super::child::POLL;
-use super::link::{RETRY_PAUSE, listen};
+use super::folder::Socket;
+use super::link::RETRY_PAUSE;
 use super::processes::{Processes, pid_of};
-use crate::cli::Failure;
 use futures::StreamExt;
-use leasehold_model::unit::{Announcement, announcement_socket};
+use leasehold_model::unit::Announcement;
 use leasehold_rpc::platform::Platform;
 use rustix::process::{Pid, test_kill_process};
 use std::convert::Infallible;
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -39,19 +38,19 @@ const FORKS: &str = "the application forks its own workers, and only one of them
 
 /// The socket at which processes announce that they join.
 pub(super) struct Announcements {
-    listener: UnixListener,
+    socket: Socket,
     status: watch::Sender<Status>,
 }
 
 impl Announcements {
-    pub fn listen(unit_socket: &Path, status: watch::Sender<Status>) -> Result<Self, Failure> {
-        Ok(Self { listener: listen(&announcement_socket(unit_socket))?, status })
+    pub fn new(socket: Socket, status: watch::Sender<Status>) -> Self {
+        Self { socket, status }
     }
 
     pub async fn serve(self) -> Infallible {
-        let connections = futures::stream::poll_fn(|context| self.listener.poll_accept(context).map(Some));
-        let hear = async |accepted: io::Result<(UnixStream, _)>| {
-            if let Err(error) = async { self.hear(accepted?.0).await }.await {
+        let connections = futures::stream::repeat(&self.socket).then(Socket::accept);
+        let hear = async |accepted: io::Result<UnixStream>| {
+            if let Err(error) = async { self.hear(accepted?).await }.await {
                 tracing::warn!(%error, "cannot tell which process of the application joins");
                 sleep(RETRY_PAUSE).await;
             }

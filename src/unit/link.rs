@@ -4,6 +4,7 @@
 //! it. The executor sends *reports* of its state, one JSON line each. After the admission, the unit sends *orders* to step
 //! aside or to come back. An *obstacle* is the reason why an executor may hold no shards at present.
 
+use super::folder::Socket;
 use super::joining::outlast_other_workers;
 use super::service::Verdict;
 use super::{Clearance, ServiceCheck, Status};
@@ -15,11 +16,10 @@ use leasehold_rpc::channel::Dialer;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 use tokio::net::unix::{ReadHalf, WriteHalf};
-use tokio::net::{TcpStream, UnixListener};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -37,20 +37,15 @@ const KINDS_PATIENCE: Duration = Duration::from_secs(2);
 const RECORD_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Link {
-    listener: UnixListener,
+    socket: Socket,
     status: watch::Sender<Status>,
     dialer: Dialer,
     service: Option<ServiceCheck>,
 }
 
 impl Link {
-    pub fn listen(
-        socket: &Path,
-        status: watch::Sender<Status>,
-        dialer: Dialer,
-        service: Option<ServiceCheck>,
-    ) -> Result<Self, Failure> {
-        Ok(Self { listener: listen(socket)?, status, dialer, service })
+    pub fn new(socket: Socket, status: watch::Sender<Status>, dialer: Dialer, service: Option<ServiceCheck>) -> Self {
+        Self { socket, status, dialer, service }
     }
 
     /// Serves one executor after the other, since the lock on their identity file lets only one run at a time.
@@ -66,7 +61,7 @@ impl Link {
     }
 
     async fn serve_next(&self, refuse: impl Fn(Failure)) -> io::Result<()> {
-        let (mut stream, _) = self.listener.accept().await?;
+        let mut stream = self.socket.accept().await?;
         self.status.send_modify(|status| status.is_connected = true);
         self.note_obstacle("the application's port has not been reached yet".to_owned());
 
@@ -220,13 +215,6 @@ impl Link {
             }
         }
     }
-}
-
-pub(super) fn listen(socket: &Path) -> Result<UnixListener, Failure> {
-    UnixListener::bind(socket).map_err(|error| {
-        let why = format!("cannot listen at {}: {error}; set TMPDIR to a short path", socket.display());
-        Failure::new(Exit::Failed, why)
-    })
 }
 
 /// Whether the application listens on loopback instead of its address. That is the usual reason why a probe fails.

@@ -17,6 +17,7 @@
 //! | a second process joins | That process is refused. The first is admitted only if the application survives this. |
 //! | its heartbeats stop | It is not ready, and is killed after `--hung-after`. |
 //! | a link to another unit or the database is broken | Its executor is not admitted, or is told to step aside. |
+//! | its temporary files are removed | They are made again within seconds, and before each start. |
 //! | it is another service | It is stopped for good. |
 //! | this process is killed | The child gets SIGTERM, and its executor leaves through another manager. |
 
@@ -24,6 +25,7 @@ mod application;
 mod child;
 mod clearance;
 mod copies;
+mod folder;
 mod joining;
 mod link;
 mod processes;
@@ -38,6 +40,7 @@ pub(crate) use application::{Application, Launch, worker_variables};
 pub(crate) use child::{Children, Inherited, find_program};
 pub(crate) use clearance::Clearance;
 pub(crate) use copies::{Copies, Statuses};
+pub(crate) use folder::restore_folder;
 pub(crate) use service::ServiceCheck;
 pub(crate) use settings::{GATEWAY_DEFAULTS, Settings, join_options};
 pub(crate) use status::Status;

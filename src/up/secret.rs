@@ -10,6 +10,7 @@
 use super::database_url;
 use crate::certificates::{random_token, write_private};
 use crate::cli::{Exit, Failure};
+use crate::unit::restore_folder;
 use leasehold_config::typed;
 use leasehold_model::{ClusterName, Ttl};
 use leasehold_persistence::cluster::Error;
@@ -17,7 +18,7 @@ use leasehold_persistence::election::{ClusterValues, PostgresOptions};
 use ring::hmac;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -96,6 +97,38 @@ pub(crate) fn write_tokens(folder: &Path, cluster: &ClusterName, secrets: &[&Sec
     Ok(())
 }
 
+/// A unit's token files. It remembers their secrets, so that it can write the files again after they were removed.
+pub(crate) struct TokenFiles {
+    folder: PathBuf,
+    cluster: ClusterName,
+    /// Locked during a write, so that restoring cannot undo a step of a rotation.
+    secrets: Mutex<Vec<Secret>>,
+}
+
+impl TokenFiles {
+    /// From now on, the files have the tokens of `secrets`. See [`write_tokens`].
+    fn replace(&self, secrets: &[&Secret]) -> Result<(), Failure> {
+        let mut current = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
+        restore_folder(&self.folder)?;
+        write_tokens(&self.folder, &self.cluster, secrets)?;
+        *current = secrets.iter().copied().cloned().collect();
+        Ok(())
+    }
+
+    /// Writes the files again if one is missing.
+    pub(crate) fn restore(&self) -> Result<(), Failure> {
+        let current = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
+        restore_folder(&self.folder)?;
+        if TOKENS.iter().all(|(_, name)| token_file(&self.folder, name).exists()) {
+            return Ok(());
+        }
+
+        write_tokens(&self.folder, &self.cluster, &Vec::from_iter(current.iter()))?;
+        tracing::info!(folder = %self.folder.display(), "the token files were removed, and are written again");
+        Ok(())
+    }
+}
+
 /// `--state-dir`, or its default.
 pub(super) fn state_folder(given: Option<PathBuf>) -> Option<PathBuf> {
     let of_systemd = || std::env::split_paths(&typed::variable_os("STATE_DIRECTORY")?).next();
@@ -169,9 +202,8 @@ fn unusable(why: &str) -> Failure {
 /// Keeps a unit's token files in step with the secret in the database.
 pub(super) struct Keeper {
     values: Arc<ClusterValues>,
-    cluster: ClusterName,
     local: Local,
-    folder: PathBuf,
+    pub files: Arc<TokenFiles>,
     secret: Secret,
 }
 
@@ -257,9 +289,10 @@ impl Keeper {
         {
             accepted.push(local_copy);
         }
-        write_tokens(folder, cluster, &accepted)?;
+        let files = TokenFiles { folder: folder.to_owned(), cluster: cluster.clone(), secrets: Mutex::default() };
+        files.replace(&accepted)?;
 
-        Ok(Self { values, cluster: cluster.clone(), local, folder: folder.to_owned(), secret })
+        Ok(Self { values, local, files: Arc::new(files), secret })
     }
 
     /// Writes a missing secret back, and follows one that was replaced. It does not return.
@@ -284,15 +317,15 @@ impl Keeper {
         tracing::info!("the cluster's secret was replaced; changing the tokens");
 
         // Accept both, and still send the old tokens.
-        write_tokens(&self.folder, &self.cluster, &[&self.secret, &new])?;
+        self.files.replace(&[&self.secret, &new])?;
         sleep(ROTATION_STEP).await;
 
         // Accept both, and send the new tokens.
-        write_tokens(&self.folder, &self.cluster, &[&new, &self.secret])?;
+        self.files.replace(&[&new, &self.secret])?;
         sleep(ROTATION_STEP).await;
 
         // Accept only the new tokens.
-        write_tokens(&self.folder, &self.cluster, &[&new])?;
+        self.files.replace(&[&new])?;
         self.secret = new;
         tracing::info!("the old tokens are refused from now on");
         self.local.follow(&self.secret)
