@@ -156,8 +156,8 @@ pub struct ClusterStatus {
     pub notes: Vec<String>,
     /// The pinned shards, the shards with the most load, and whether balancing is paused. An older manager sends none.
     pub placement: Option<PlacementStatus>,
-    /// Set if restarts are blocked only because a single executor can take shards. This is that executor's name, and
-    /// any other executor may be restarted. The field is set only in the leader's process.
+    /// Set if restarts are blocked only because a single executor can take shards, or only the copies of one unit. This
+    /// names such an executor. Drained executors may still be restarted. The field is set only in the leader's process.
     #[serde(skip)]
     pub only_taker: Option<ExecutorName>,
 }
@@ -209,7 +209,7 @@ impl ClusterStatus {
     /// kept.
     pub fn block_restarts(&mut self, why: &str) {
         if let Some(summary) = &mut self.summary {
-            // If `only_taker` is set, the recorded reason applies to that executor alone. The new reason applies to all
+            // If `only_taker` is set, the recorded reason spares drained executors. The new reason applies to all
             // processes, so it replaces the recorded one.
             if self.only_taker.take().is_some() {
                 summary.restart_blocker = None;
@@ -222,11 +222,12 @@ impl ClusterStatus {
     #[must_use]
     pub fn restart_blocker(&self, executor: Option<&ExecutorName>) -> Option<String> {
         let Some(summary) = &self.summary else { return Some("the leader gave no summary".to_owned()) };
+        let is_drained = |name: &ExecutorName| self.executors.iter().all(|it| it.name != *name || it.draining);
         match executor {
             Some(name) if self.executors.iter().all(|it| it.name != *name) => {
                 Some(format!("no executor {name} is registered"))
             }
-            Some(name) if self.only_taker.as_ref().is_some_and(|taker| taker != name) => None,
+            Some(name) if self.only_taker.as_ref().is_some_and(|taker| taker != name) && is_drained(name) => None,
             Some(_) | None => summary.restart_blocker.clone(),
         }
     }

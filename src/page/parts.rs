@@ -81,6 +81,13 @@ impl Parts {
         if let Ok(peers) = peers {
             status.add_managers(peers.managers.clone());
             status.add_store_members(peers.store_members.clone());
+
+            // The leader counts executors. Only the report knows whether they are all copies of one unit.
+            if let Some(why) = &peers.only_taker
+                && status.restart_blocker(None).is_none()
+            {
+                status.block_restarts(why);
+            }
         }
         if status.managers.is_empty() && matches!(page.source, super::Source::Replica(..)) {
             status.block_restarts("the other managers are unknown");

@@ -30,6 +30,8 @@ pub enum Source {
 pub(super) struct Peers {
     pub managers: Vec<ManagerStatus>,
     pub store_members: Vec<StoreMember>,
+    /// Why nothing may be restarted, if the reason is that no other executor or unit could take the shards.
+    pub only_taker: Option<String>,
 }
 
 /// Why this manager has no report.
@@ -77,7 +79,11 @@ impl Source {
             return self.answer(handle.check()).await.map(|()| Peers::default());
         }
         let report = self.report().await?;
-        let peers = |report: ClusterStatus| Peers { managers: report.managers, store_members: report.store_members };
+        let peers = |report: ClusterStatus| Peers {
+            only_taker: if report.only_taker.is_some() { report.restart_blocker(None) } else { None },
+            managers: report.managers,
+            store_members: report.store_members,
+        };
         // Freeing the rest of a large report takes milliseconds, so it must not happen on this thread.
         Ok(blocking::if_large(report.executors.len(), move || peers(report)).await)
     }

@@ -9,6 +9,7 @@
 pub(crate) mod address;
 mod contact;
 pub(crate) mod database_url;
+mod only_unit;
 mod password;
 pub(crate) mod secret;
 mod settings;
@@ -29,7 +30,7 @@ use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::Security;
-use secret::Keeper;
+use secret::{Keeper, TokenFiles};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -58,6 +59,7 @@ pub(crate) struct Unit {
     is_stopping: Arc<AtomicBool>,
     /// Keeps the token files current, and deregisters the executors of an earlier run. Dropping the set ends both tasks.
     _background_tasks: JoinSet<()>,
+    tokens: Arc<TokenFiles>,
     /// The folder of the token files. Dropping it removes them.
     token_folder: TempDir,
 }
@@ -74,6 +76,7 @@ impl Unit {
 
         // The keeper writes the token files, which the security settings name.
         let keeper = plan.start_keeper(&folder).await?;
+        let tokens = Arc::clone(&keeper.files);
         let mut background_tasks = JoinSet::new();
         background_tasks.spawn(keeper.keep());
         let manager_security = load_security(&plan.manager.security)?;
@@ -94,6 +97,7 @@ impl Unit {
             contact,
             is_stopping: Arc::new(AtomicBool::new(false)),
             _background_tasks: background_tasks,
+            tokens,
             token_folder: folder,
         };
         if let Err(failure) = unit.start_parts(&manager_security, &gateway_security).await {
@@ -120,7 +124,8 @@ impl Unit {
         // Give the election a moment. Otherwise the gateway and the application would warn that there is no leader.
         timeout(LEADER_PATIENCE, wait_for_leader(&self.managers)).await.ok();
 
-        self.copies = Copies::start(self.plan.launches(application_dialer, &self.contact), &self.children)?;
+        let launches = self.plan.launches(application_dialer, &self.contact, &self.tokens);
+        self.copies = Copies::start(launches, &self.children)?;
 
         if !self.plan.options.worker {
             self.start_gateway(gateway_security).await?;
@@ -300,7 +305,7 @@ impl Plan {
     }
 
     /// Describes how to run each copy of the application.
-    fn launches(&self, dialer: Dialer, contact: &Contact) -> impl Iterator<Item = Launch> {
+    fn launches(&self, dialer: Dialer, contact: &Contact, tokens: &Arc<TokenFiles>) -> impl Iterator<Item = Launch> {
         let options = &self.options;
         let cluster = &self.manager.config.cluster;
         let copies = if options.command.is_empty() { 0 } else { options.copies };
@@ -309,6 +314,7 @@ impl Plan {
         (0..copies).map(move |copy| Launch {
             command: options.command.clone(),
             options: join_options(&self.gateway, cluster.as_str(), &self.store),
+            tokens: Some(Arc::clone(tokens)),
             port: ports.next(),
             debugged_as: None,
             identity_folder: if options.worker { None } else { self.identity_folders().create() },

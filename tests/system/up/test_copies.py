@@ -1,10 +1,13 @@
 """Several executors in one unit, and servers that fork their own workers."""
 
+import contextlib
 from collections import Counter
+from urllib.request import Request, urlopen
 
 import pytest
 
 from system.up.programs import APP, HANGING, KEY, SOURCE, about, visit
+from testbed.calls import call
 from testbed.clusters.units import PARTS, LocalUnits, Unit
 from testbed.paths import PYTHON
 from testbed.ports import free_port
@@ -59,6 +62,37 @@ def test_u13_a_unit_is_not_ready_before_all_copies_have_settled(units: LocalUnit
     assert not poll(unit.is_ready, patience=1) and "has not joined" in unit.health()
     (units.folder / "go").touch()
     unit.await_ready()
+
+
+def test_o3_may_restart_counts_units_and_not_their_copies(units: LocalUnits) -> None:
+    def await_answer(expected: str, query: str = "") -> None:
+        def ask() -> str:
+            return call(unit.address("manager_http"), f"GET /v1/may-restart{query}", **token)[2].strip()
+
+        assert poll(lambda: ask() == expected, 0.2), ask()
+
+    def page_says_no() -> bool:
+        events = Request(f"http://{unit.address('manager_http')}/v1/events", headers=token)
+        with contextlib.closing(urlopen(events, timeout=60)) as lines:
+            return reason in next(it.decode() for it in lines if b'"restart_blocker"' in it)
+
+    unit = with_copies(units, 2, *APP).await_ready()
+    units.await_balance(2)
+    token = {"leasehold-join-token": units.tokens()["join"]}
+    copies = [it["name"] for it in units.report("status")["executors"]]
+    reason = f"{unit.address('manager_grpc')} is the only unit that takes shards"
+    for query in ("", *(f"?executor={it}" for it in copies)):
+        await_answer(f"no: {reason}", query)
+    wait_for("status to say so", lambda: f"no: {reason}" in units.run("status").stdout, 0.5)
+    wait_for("the page to say so", page_says_no, 0.5)
+
+    units.up("b", *APP).await_ready()
+    await_answer("yes")
+
+    (other,) = {it["name"] for it in units.report("status")["executors"]} - set(copies)
+    units.admin("drain", other)
+    await_answer(f"no: {reason}")
+    await_answer("yes", f"?executor={other}")
 
 
 def test_u12_u13_wrong_values_are_refused_by_their_flag(units: LocalUnits) -> None:
