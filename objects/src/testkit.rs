@@ -71,6 +71,7 @@ impl TestStore {
         let store = Database { reached, cache: Bounds::default() }.start(shards).await;
 
         let mut store = store.expect("an empty store takes any cluster");
+        store.cache.calls.tasks().send_items_at_once();
         let failure = Arc::new(Mutex::new(None));
         let first = Arc::clone(&failure);
         store.on_failure = Some(Arc::new(move |why| _ = lock(&first).get_or_insert(why)));

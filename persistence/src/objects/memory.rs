@@ -74,6 +74,7 @@ struct State {
     faults: VecDeque<(Fault, bool)>,
     fails_next_read: bool,
     refused_discards: u32,
+    pages_read: usize,
     /// The delayed writes, each with its namespace.
     late: Vec<(String, Write)>,
 }
@@ -101,6 +102,11 @@ impl MemoryObjectStore {
     /// that batch fails too, so that the writer cannot look up the outcome.
     pub fn fail_next_write(&self, fault: Fault, hides_outcome: bool) {
         self.state().faults.push_back((fault, hides_outcome));
+    }
+
+    /// How many pages of entries have been read so far.
+    pub fn pages_read(&self) -> usize {
+        self.state().pages_read
     }
 
     /// Carries out the writes that were [delayed](Fault::Delayed).

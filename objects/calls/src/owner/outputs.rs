@@ -121,8 +121,16 @@ impl Owner {
 
         let commit = Commit { effects: Some(Arc::new(effects)), ..Commit::new(object, 0, Change::Output) };
         self.storage.commit(&lease, &commit, self.storage.deadline()).await.inspect_err(|_| watch.reread())?;
+        watch.note_output(Offset { number: after.number + items.len() as u64, ..after });
         self.waits.wake(&commit);
         Ok(Answer::Heard)
+    }
+
+    /// Whether the reader has seen all that a running task has stored, as far as this owner remembers. This is only a
+    /// hint, because it neither checks the cursor nor asks the database.
+    pub(super) fn is_caught_up(&self, lease: &Lease, object: &ObjectId, read: &OutputRead) -> bool {
+        let cursor = read.cursor.as_deref().and_then(Cursor::parse);
+        cursor.is_some_and(|it| self.watches.has_output_up_to(lease, object, it.task, it.offset))
     }
 
     /// The id of the task whose output `read` asks for.

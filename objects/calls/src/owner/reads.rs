@@ -12,10 +12,12 @@ use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// If the application has not answered a peek within this time, the database is asked too.
 const PEEK_PATIENCE: Duration = Duration::from_secs(1);
+/// How long the first read of a long poll is put off, if its reader seems to have all of a running task's output.
+const BATCH_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Owner {
     pub(super) async fn read(
@@ -65,16 +67,20 @@ impl Owner {
         let wait = self.waits.begin(object, subject)?;
         let until = deadline.min(Instant::now() + LONG_POLL);
 
+        // The reader of a stream asks again right after each batch, when a read would find nothing. Waiting for the next
+        // batch first saves half of its reads.
+        let read_by = Instant::now() + BATCH_PATIENCE;
+        if let Query::Output(read) = query
+            && read_by < until
+            && self.is_caught_up(lease, object, read)
+        {
+            wait.changes_before(lease, read_by).await?;
+        }
+
         loop {
             let (answer, is_news) = self.read_now(lease, object, query).await?;
-            if is_news {
+            if is_news || !wait.changes_before(lease, until).await? {
                 return Ok(answer);
-            }
-            tokio::select! {
-                biased;
-                () = sleep_until(until) => return Ok(answer),
-                () = wait.changed.notified() => {}
-                _ = lease.over() => return Err(Error::Unreachable(format!("{lease} has left the executor"))),
             }
         }
     }

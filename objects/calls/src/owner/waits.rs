@@ -6,10 +6,12 @@
 use leasehold_objects_storage::{Change, Commit, Error, ObjectId, lock};
 use leasehold_persistence::objects::messages::MessageId;
 use leasehold_persistence::objects::outputs;
+use leasehold_shards::Lease;
 use prometheus_client::metrics::gauge::Gauge;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
 
 const MAX_WAITS: i64 = 16_384;
 
@@ -34,7 +36,7 @@ pub(super) struct Wait<'a> {
     object: &'a ObjectId,
     /// Is notified of each commit that may concern the poll. A commit that comes while the poll is reading is
     /// remembered.
-    pub changed: Arc<Notify>,
+    changed: Arc<Notify>,
 }
 
 impl Waits {
@@ -81,6 +83,19 @@ impl Waits {
 
     pub fn wake_all(&self) {
         lock(&self.by_object).values().flatten().for_each(|(_, changed)| changed.notify_one());
+    }
+}
+
+impl Wait<'_> {
+    /// Waits for a commit that may concern the poll, and returns whether one has come before `until`. Fails if the lease
+    /// ends first.
+    pub async fn changes_before(&self, lease: &Lease, until: Instant) -> Result<bool, Error> {
+        tokio::select! {
+            biased;
+            () = sleep_until(until) => Ok(false),
+            () = self.changed.notified() => Ok(true),
+            _ = lease.over() => Err(Error::Unreachable(format!("{lease} has left the executor"))),
+        }
     }
 }
 

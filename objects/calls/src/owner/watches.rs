@@ -13,6 +13,7 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use leasehold_objects_storage::{AnyShards, Change, Commit, Error, ObjectId, Storage, lock};
 use leasehold_persistence::objects::messages::{Message, MessageId};
+use leasehold_persistence::objects::outputs::Offset;
 use leasehold_persistence::objects::tasks::{TaskRecord, TaskSwap};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
@@ -55,6 +56,8 @@ pub(crate) struct Watch {
     must_reread: Notify,
     silence: Mutex<Silence>,
     fell_silent: Notify,
+    /// Where the attempt's output ends, by the last batch that this owner has stored.
+    output_end: Mutex<Option<Offset>>,
 }
 
 type Observer = Box<dyn Fn(u32, MessageId, Remainder) + Send + Sync>;
@@ -90,6 +93,16 @@ impl Watch {
     pub(super) fn reread(&self) {
         self.learn(Known::Nothing);
         self.must_reread.notify_one();
+    }
+
+    /// Notes that the attempt's output is stored up to `end`.
+    pub(super) fn note_output(&self, end: Offset) {
+        *lock(&self.output_end) = Some(end);
+    }
+
+    /// Whether the task's record named the attempt when it was last read, and is not being read again.
+    fn is_current(&self) -> bool {
+        matches!(*self.known.borrow(), Known::Current(_))
     }
 
     fn learn(&self, news: Known) {
@@ -145,19 +158,24 @@ impl Watches {
 
     /// Whether `task` has a watched attempt that is not known to have ended.
     pub fn has(&self, lease: &Lease, object: &ObjectId, task: MessageId) -> bool {
-        self.knows(lease, object, task, |it| !matches!(it, Known::Ended))
+        self.any_watch(lease, object, task, |it| !matches!(*it.known.borrow(), Known::Ended))
     }
 
     /// Whether `task` has a watched attempt that its record names as the current one. This owner will be notified when
     /// that attempt ends.
     pub(super) fn is_running(&self, lease: &Lease, object: &ObjectId, task: MessageId) -> bool {
-        self.knows(lease, object, task, |it| matches!(it, Known::Current(_)))
+        self.any_watch(lease, object, task, Watch::is_current)
+    }
+
+    /// Whether `task` is running, and the last batch of its output has ended at `offset`.
+    pub(super) fn has_output_up_to(&self, lease: &Lease, object: &ObjectId, task: MessageId, offset: Offset) -> bool {
+        self.any_watch(lease, object, task, |it| it.is_current() && *lock(&it.output_end) == Some(offset))
     }
 
     /// Whether the predicate `that` is true for any watched attempt of `task`.
-    fn knows(&self, lease: &Lease, object: &ObjectId, task: MessageId, that: fn(&Known) -> bool) -> bool {
+    fn any_watch(&self, lease: &Lease, object: &ObjectId, task: MessageId, that: impl Fn(&Watch) -> bool) -> bool {
         let [first, last] = [i64::MIN, i64::MAX].map(|token| (lease.epoch(), AttemptId { task, token }));
-        let fits = |(_, watch): (_, &Arc<Watch>)| that(&watch.known.borrow());
+        let fits = |(_, watch): (_, &Arc<Watch>)| that(watch);
         lock(&self.state).all.get(object).is_some_and(|own| own.range(first..=last).any(fits))
     }
 
@@ -188,6 +206,7 @@ impl Watches {
             must_reread: Notify::new(),
             silence: Mutex::new(Silence::begin(state.listening.time, was_heard)),
             fell_silent: Notify::new(),
+            output_end: Mutex::default(),
         });
         state.all.entry(object.clone()).or_default().insert(place, Arc::clone(&watch));
         state.count += 1;
@@ -274,11 +293,7 @@ impl Watches {
 
     /// Whether a record is being read, or a watch is ending.
     pub fn is_busy(&self) -> bool {
-        lock(&self.state)
-            .all
-            .values()
-            .flat_map(BTreeMap::values)
-            .any(|it| !matches!(*it.known.borrow(), Known::Current(_)))
+        lock(&self.state).all.values().flat_map(BTreeMap::values).any(|it| !it.is_current())
     }
 
     /// Finds the attempts that have been silent for too long. It never returns.

@@ -82,6 +82,8 @@ struct State {
     refused_suspects: HashMap<Routine, (Lease, ObjectId)>,
     last_number: u64,
     is_stopping: bool,
+    /// Set by the testkit. See [`Tasks::send_items_at_once`].
+    sends_items_at_once: bool,
 }
 
 /// The state of one running attempt.
@@ -216,8 +218,7 @@ impl Tasks {
             return Err(Error::InvalidField(format!("task: a process may define {MAX_DEFINITIONS}")));
         }
 
-        // Create the task's metrics at 0 now, so that a rate shows its first attempt.
-        self.metrics.tasks.series(&definition.name(), true);
+        self.metrics.declare_task(&definition.name());
         definitions.insert(routine, definition);
         self.has_room.notify_one();
         Ok(())

@@ -1,7 +1,8 @@
 //! Buffers the items that an attempt emits, and sends them to the key's owner.
 //!
-//! A commit for each item would be slow. So one batch is under way at a time, and the items that are emitted meanwhile
-//! form the next. A task that emits faster than that is made to wait.
+//! A commit for each item would be slow, and would keep the database busy. So items share commits: one batch is under
+//! way at a time, and the items that are emitted until the next is due form that batch. A task that emits faster than
+//! full batches can be stored is made to wait.
 
 use super::begin::Slot;
 use super::rules::End;
@@ -12,8 +13,12 @@ use leasehold_objects_storage::limits::{MAX_VALUE_BYTES, check_json};
 use leasehold_persistence::objects::outputs::Offset;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
+/// The least time from one batch of items to the next, unless the buffer is full or the attempt has ended.
+const BATCH_EVERY: Duration = Duration::from_millis(100);
 /// The most items and bytes of one batch. `emit` waits while a full batch is buffered.
 const BATCH_ITEMS: usize = 1000;
 const BATCH_BYTES: usize = MAX_VALUE_BYTES;
@@ -38,6 +43,10 @@ impl Items {
         self.bytes += text.len();
         self.texts.push_back(text);
         Ok(())
+    }
+
+    fn is_full(&self) -> bool {
+        self.texts.len() >= BATCH_ITEMS || self.bytes >= BATCH_BYTES
     }
 
     fn take_batch(&mut self) -> Arc<[Arc<str>]> {
@@ -82,10 +91,15 @@ impl Tasks {
             let _pause = progress.stopwatch.pause();
             tokio::select! {
                 biased;
-                _ = buffer.wait_for(|it| it.texts.len() < BATCH_ITEMS && it.bytes < BATCH_BYTES) => Ok(()),
+                _ = buffer.wait_for(|it| !it.is_full()) => Ok(()),
                 _ = progress.end.wait() => Err(ended()),
             }
         })
+    }
+
+    /// For a test: no item waits for later ones, so what a test finds in an output does not depend on real time.
+    pub fn send_items_at_once(&self) {
+        self.state().sends_items_at_once = true;
     }
 }
 
@@ -121,18 +135,25 @@ impl Slot {
 
     /// Sends batches until the attempt has ended and the buffer is empty. The first batch is sent even if it is empty,
     /// which tells readers that this attempt has begun.
+    ///
+    /// The first item is sent at once, and so is one that follows a pause. The items of a steady stream wait for each
+    /// other (J13).
     async fn send_items(&self, buffer: &Buffer, attempt: u32) -> Result<(), Error> {
         let progress = &self.progress;
+        let interval = if self.tasks.state().sends_items_at_once { Duration::ZERO } else { BATCH_EVERY };
         let mut after = Offset { attempt, number: 0 };
-        let mut changes = buffer.subscribe();
+        let mut next_batch_at = Instant::now();
         loop {
             let mut emit = Emit { attempt: progress.id, after, items: Arc::default() };
             buffer.send_modify(|it| emit.items = it.take_batch());
             after.number += emit.items.len() as u64;
+            if !emit.items.is_empty() {
+                next_batch_at = Instant::now() + interval;
+            }
             self.tasks.client.emit(&progress.object, emit).await?;
 
             tokio::select! {
-                _ = changes.wait_for(|it| !it.texts.is_empty()) => {}
+                () = batch_is_due(buffer, next_batch_at) => {}
                 _ = progress.end.wait() => {}
             }
             if buffer.borrow().texts.is_empty() {
@@ -140,6 +161,15 @@ impl Slot {
             }
         }
     }
+}
+
+/// Returns when `buffer` is full, or has any item at the time `earliest` or later.
+async fn batch_is_due(buffer: &Buffer, earliest: Instant) {
+    let mut changes = buffer.subscribe();
+    if Instant::now() < earliest {
+        _ = timeout_at(earliest, changes.wait_for(Items::is_full)).await;
+    }
+    _ = changes.wait_for(|it| !it.texts.is_empty()).await;
 }
 
 #[cfg(test)]

@@ -154,6 +154,7 @@ impl Life {
 #[async_trait]
 impl EntryStore for MemoryObjectStore {
     async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error> {
+        self.state().pages_read += reads.len();
         self.within(namespace, |stored| {
             let page = |read: &PageRead| {
                 if !read.fence.is_confirmed_by(stored.fences.get(&read.fence.shard)) {
