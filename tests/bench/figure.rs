@@ -144,6 +144,8 @@ pub const FIGURES: &[Figure] = &[
     of_objects!("task_vs_message", "tasks/s", Bound::RatioAtLeast(0.4)),
     of_objects!("task_late_ms", "ms", Bound::AtMost(250.0)),
     of_objects!("emit_vs_call", "items/s", Bound::RatioAtLeast(5.0)),
+    of_objects!("streams_statements_per_item", "statements", Bound::AtMost(0.7)),
+    of_objects!("streams_late_ms", "ms", Bound::None),
     of_objects!("objects_page_ms", "ms", Bound::AtMost(1000.0)),
     figure!("forwarded_vs_nginx", "requests/s", Bound::RatioAtLeast(0.8), crate::nginx::forwarded),
     figure!("invocation_vs_nginx", "requests/s", Bound::RatioAtLeast(0.5), crate::nginx::invocations),

@@ -70,6 +70,8 @@ FIGURES = {
     "follow_late_ms": Plan(lateness.of_followers, max, settings=lateness.SETTINGS),
     "task_vs_message": Plan(tasks.against_messages, LOWEST_RATIO),
     "emit_vs_call": Plan(tasks.emits_against_calls, LOWEST_RATIO),
+    "streams_statements_per_item": Plan(tasks.steady_stream, max, settings=tasks.COUNT_STATEMENTS),
+    "streams_late_ms": Plan(tasks.steady_stream, max, settings=tasks.COUNT_STATEMENTS),
     "objects_page_ms": Plan(page_views.slowest, max, languages=("python",)),
     "task_late_ms": Plan(tasks.lateness, max, settings=lateness.SETTINGS),
 }

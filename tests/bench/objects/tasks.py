@@ -1,4 +1,4 @@
-"""What a task costs, how fast it stores items, and how soon it begins."""
+"""What a task costs, how fast it stores items, what a stream of them costs, and how soon it begins."""
 
 import itertools
 import time
@@ -12,6 +12,11 @@ from testbed.waiting import wait_for
 
 RUNNING, TASKS_PER_S, TASKS_FOR_S = 2000, 50, 30
 ROWS = "SELECT count(*) FROM messages"
+
+ITEMS_PER_S, ITEMS_FOR_S = 50, 20
+SETTLE_S, IDLE_S = 10, 5
+COUNT_STATEMENTS = ("shared_preload_libraries=pg_stat_statements",)
+STATEMENTS = "SELECT calls, query FROM pg_stat_statements WHERE query NOT LIKE '%pg_stat_statements%' ORDER BY calls DESC"
 
 
 def against_messages(bench: Bench) -> Figure:
@@ -53,6 +58,41 @@ def emits_against_calls(bench: Bench) -> Figure:
         return Side(way, load)
 
     return compare(bench, side("emit"), side("call"), round_s=2)
+
+
+def steady_stream(bench: Bench) -> dict[str, Figure]:
+    """One task emits at a steady rate to one reader, on an otherwise idle service.
+
+    Every statement that the database gets meanwhile counts. The baseline is what the idle service sends in that time.
+    The delay is in milliseconds from `emit` until the reader has the item: p99 and median.
+    """
+    [executor], count = bench.start_executors("task_writer"), bench.scaled(ITEMS_PER_S * ITEMS_FOR_S)
+    bench.database.sql("CREATE EXTENSION pg_stat_statements")
+    # The first task of a service opens sessions, and looks for the tables that it needs.
+    executor.ask(f"POST /stream/warm-up/1/{ITEMS_PER_S}")
+    time.sleep(bench.scaled(SETTLE_S))
+
+    idle_s = bench.scaled(IDLE_S)
+    bench.database.sql("SELECT pg_stat_statements_reset()")
+    time.sleep(idle_s)
+    idle_per_s = sum(calls for calls, _ in bench.database.sql(STATEMENTS)) / idle_s
+
+    bench.database.sql("SELECT pg_stat_statements_reset()")
+    began = time.monotonic()
+    delays = executor.ask(f"POST /stream/measured/{count}/{ITEMS_PER_S}")
+    took = time.monotonic() - began
+    statements = bench.database.sql(STATEMENTS)
+    assert len(delays) == count, f"{count} items were emitted, and {len(delays)} read"
+    assert took < count / ITEMS_PER_S + 1, "the items fell behind"
+
+    for calls, query in statements[:5]:
+        bench.say(f"{calls} times: {' '.join(query.split()):.70}")
+    bench.say(f"the first item took {delays[0]:.1f} ms")
+    total = sum(calls for calls, _ in statements)
+    return {
+        "streams_statements_per_item": Figure(total / count, idle_per_s * took / count),
+        "streams_late_ms": bench.percentiles("items", delays),
+    }
 
 
 def lateness(bench: Bench) -> Figure:

@@ -1,5 +1,7 @@
 // The twin of task_writer.py.
 
+import assert from "node:assert/strict";
+import { setTimeout as sleep } from "node:timers/promises";
 import { join, Kind, ShardMiddleware } from "../../../../clients/typescript/dist/index.js";
 import { app, serve } from "./serving.mjs";
 
@@ -18,6 +20,27 @@ const write = jobs.task("write", { output: true }, async (task, way, seconds) =>
 });
 const start = jobs.method("start", (job, way, seconds) => void write.with({ name: "items" }).start(job, way, seconds));
 
+const tick = jobs.task("tick", { output: true }, async (task, count, rate) => {
+  const began = performance.now();
+  for (let number = 0; number < count; number++) {
+    await sleep(Math.max(0, began + (number * 1000) / rate - performance.now()));
+    await task.emit([number, performance.now()]);
+  }
+});
+const startTicks = jobs.method("start_ticks", (job, count, rate) => tick.start(job, count, rate));
+
+async function stream(key, count, rate) {
+  const id = await startTicks.call(key, count, rate);
+  const delays = [];
+  for await (const event of tick.output(key, { id })) {
+    if (event.type !== "item") continue;
+    const [number, emitted] = event.value;
+    assert.equal(number, delays.length, "not once and in order");
+    delays.push(performance.now() - emitted);
+  }
+  return delays;
+}
+
 async function stored(key, way) {
   if (way === "call") return (await jobs.at(key).log("items").page({ reverse: true, limit: 1 }))[0][0];
   let count = 0;
@@ -31,5 +54,6 @@ new ShardMiddleware(shards).attach(app.server);
 
 app.post("/start/:key/:way/:seconds", ({ params: { key, way, seconds } }) => start.call(key, way, Number(seconds)));
 app.get("/counts/:key/:way", async ({ params: { key, way } }) => [written[key], await stored(key, way)]);
+app.post("/stream/:key/:count/:rate", ({ params: { key, count, rate } }) => stream(key, Number(count), Number(rate)));
 app.get("/held", async () => shards.held().length);
 await serve(port);

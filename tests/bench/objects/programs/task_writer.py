@@ -2,6 +2,7 @@
 
 POST /start/KEY/WAY/SECONDS   starts a task that writes for so long, by `emit` or by `call`
 GET /counts/KEY/WAY           how many items it has written, and how many can be read back
+POST /stream/KEY/COUNT/RATE   reads a task that emits RATE items a second, and returns each item's delay in ms
 GET /held                     how many shards it serves
 """
 
@@ -37,6 +38,31 @@ async def write(task: Task, way: str, seconds: int) -> None:
 @jobs.method
 def start(job: Turn[dict], way: str, seconds: int) -> None:
     write.start(job, way, seconds, name="items")
+
+
+@jobs.task(output=tuple[int, float])
+async def tick(task: Task, count: int, rate: int) -> None:
+    began = time.monotonic()
+    for number in range(count):
+        await asyncio.sleep(began + number / rate - time.monotonic())
+        await task.emit((number, time.monotonic()))
+
+
+@jobs.method
+def start_ticks(job: Turn[dict], count: int, rate: int) -> str:
+    return tick.start(job, count, rate)
+
+
+@app.post("/stream/{key}/{count}/{rate}")
+async def stream(key: str, count: int, rate: int) -> list[float]:
+    task_id = await start_ticks.call(key, count, rate)
+    delays: list[float] = []
+    async for event in tick.output(key, id=task_id):
+        if event.type == "item":
+            number, emitted = event.value
+            assert number == len(delays), "not once and in order"
+            delays.append((time.monotonic() - emitted) * 1000)
+    return delays
 
 
 @app.post("/start/{key}/{way}/{seconds}")
