@@ -661,7 +661,7 @@ fn after_notice(state: &ClusterState, from: u128, tunnel: u64, ended: bool) -> C
     let beat = Change::Beat { from: (from, row.membership), leaving: false, liveness: row.liveness, notices, at_ms: 0 };
 
     let (outcome, state, _) = commit_one(state, Command::Members(beat));
-    outcome.unwrap();
+    assert!(outcome.is_ok(), "{outcome:?}");
     state
 }
 

@@ -295,7 +295,7 @@ fn q1_one_write_opens_each_reservation_that_fits_beside_those_before_it() {
         let open = QuotaCommand::Reservations(name(), ReservationCommand::Open(wanted.collect()));
 
         let mut draft = Draft::on(&w.stored);
-        draft.apply(&Command::Quota(open)).unwrap();
+        assert!(draft.apply(&Command::Quota(open)).is_ok());
         let (state, _) = draft.finish();
 
         assert_eq!(state.quotas().out(&name()), out, "{amounts:?}");
