@@ -129,6 +129,12 @@ pub struct Report {
     /// Whether it follows an [`Order`]. An executor of version 0.1.4 does not.
     #[serde(default)]
     pub takes_orders: bool,
+    /// Whether it has a lease. An executor of version 0.1.5 does not say.
+    #[serde(default)]
+    pub has_lease: bool,
+    /// Whether its last request to the leader has failed.
+    #[serde(default)]
+    pub misses_leader: bool,
 }
 
 /// What a unit wants of an executor that it has admitted.

@@ -16,12 +16,17 @@ pub trait Greeter: Send + Sync {
     fn greet(&self, greeting: Greeting) -> Greeting;
 }
 
-/// Returns the answer of the unit at the other end of `channel`.
+/// Returns the answer of the unit at the other end of `channel`. The `padding` travels there and back.
 ///
 /// # Errors
 /// `Unreachable` if no connection was made.
-pub async fn greet(channel: Channel, greeting: Greeting, within: Duration) -> Result<Greeting, CallError> {
-    let request = GreetUnitRequest { greeting: Some(encode::membership::greeting(greeting)) };
+pub async fn greet(
+    channel: Channel,
+    greeting: Greeting,
+    padding: Vec<u8>,
+    within: Duration,
+) -> Result<Greeting, CallError> {
+    let request = GreetUnitRequest { greeting: Some(encode::membership::greeting(greeting)), padding };
     let call = |request| async { MembershipServiceClient::new(channel.inner).greet_unit(request).await };
     decode::membership::greeting(send(request, within, call).await?.greeting).map_err(unusable)
 }

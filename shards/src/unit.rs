@@ -16,6 +16,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{ReadHalf, WriteHalf};
@@ -140,6 +141,8 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             store_fails,
             password_refused,
             takes_orders: true,
+            has_lease: !member.lease_left().is_zero(),
+            misses_leader: !member.has_leader.load(Ordering::Relaxed),
             calls_early: member.calls_early.initialized(),
         };
 

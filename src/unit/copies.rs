@@ -5,6 +5,7 @@
 use super::{Application, Children, Launch, Status};
 use crate::cli::Failure;
 use futures::future::{join_all, try_join_all};
+use leasehold_model::contact::CopyState;
 use leasehold_model::message::Owner;
 use rustix::process::Signal;
 use std::os::unix::process::ExitStatusExt;
@@ -86,9 +87,8 @@ impl Statuses {
         self.all.iter().map(code).find(|code| *code != 0).unwrap_or(0)
     }
 
-    /// For each copy, whether it runs and has listened.
-    pub(crate) fn listening(&self) -> Vec<bool> {
-        self.all.iter().map(watch::Receiver::borrow).map(|it| it.is_running && it.has_listened).collect()
+    pub(crate) fn copy_states(&self) -> Vec<CopyState> {
+        self.all.iter().map(|status| status.borrow().copy_state()).collect()
     }
 
     pub(crate) fn any(&self, holds: impl Fn(&Status) -> bool) -> bool {

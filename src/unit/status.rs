@@ -1,5 +1,6 @@
 //! What a unit knows of one application, and whether that makes it ready.
 
+use leasehold_model::contact::{CopyState, Lease};
 use leasehold_model::message::Owner;
 use leasehold_model::unit::{Heartbeat, Report};
 use rustix::process::Pid;
@@ -85,6 +86,18 @@ impl Status {
             return None;
         }
         self.report.as_ref().map(|report| report.member.clone())
+    }
+
+    /// What the unit's contact with other units needs to know of the application.
+    pub(super) fn copy_state(&self) -> CopyState {
+        let lease = match &self.report {
+            Some(_) if !self.is_running || self.is_silent => Lease::Unknown,
+            Some(report) if report.has_lease => Lease::Held,
+            Some(report) if report.misses_leader => Lease::AskedInVain,
+            Some(_) | None => Lease::Unknown,
+        };
+        let executor = self.report.as_ref().map(|report| report.member.executor);
+        CopyState { listens: self.is_running && self.has_listened, executor, lease }
     }
 
     /// Whether a process has joined without announcing its id, as the library of 0.1.3 does.

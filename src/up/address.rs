@@ -93,6 +93,11 @@ fn is_own(ip: IpAddr) -> bool {
     ip.is_loopback() || source_towards(ip) == Some(ip)
 }
 
+/// Whether this machine has lost the address `ip`, on which the unit listens. A wildcard address is never lost.
+pub(super) fn is_lost(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+}
+
 /// The IP addresses of `host`. There are none if the lookup fails or times out.
 async fn resolve(host: &str) -> Vec<IpAddr> {
     let found = timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await.ok().and_then(Result::ok);

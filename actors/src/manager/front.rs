@@ -79,6 +79,9 @@ impl LeaderStatus {
 pub trait HostingUnit: Greeter {
     /// Adds what the unit knows to a full status.
     fn add_to(&self, status: &mut ClusterStatus);
+
+    /// The leader, if the unit has learnt from the other managers that this manager's election has missed it.
+    fn missed_leader(&self) -> Option<Address>;
 }
 
 /// Passes requests to this process's leadership, or refuses them. It is cheap to clone.
@@ -114,7 +117,7 @@ impl ManagerFront {
         Self { roster: Some(roster), ..self }
     }
 
-    /// Lets the `unit` of this process add to each full status.
+    /// Lets the `unit` of this process add to each full status, and name a leader that the election has missed.
     #[must_use]
     pub fn with_unit(self, unit: Option<Arc<dyn HostingUnit>>) -> Self {
         Self { unit, ..self }
@@ -139,8 +142,12 @@ impl ManagerFront {
     /// `NOT_LEADER`, with the leader's address if it is known.
     pub fn leadership(&self) -> Result<Arc<Leadership>, CallError> {
         let leader_status = self.leader_status.borrow();
-        let not_leader = || Refusal::NotLeader { leader: leader_status.leader().cloned() }.into();
-        leader_status.leadership().cloned().ok_or_else(not_leader)
+        if let Some(leadership) = leader_status.leadership() {
+            return Ok(Arc::clone(leadership));
+        }
+
+        let missed = self.unit.as_ref().and_then(|unit| unit.missed_leader());
+        Err(Refusal::NotLeader { leader: missed.or_else(|| leader_status.leader().cloned()) }.into())
     }
 }
 

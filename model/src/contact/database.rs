@@ -3,8 +3,9 @@
 //! If only one unit has lost it, that unit must step aside. In an outage of the database no unit may step aside,
 //! because none would be left to serve. A failed query looks the same in both cases. So each greeting says when a
 //! serving group last used the database, by the database's own clock. If that is well after this unit's last reading,
-//! the fault is in this unit's link.
+//! the fault is in this unit's link. Only such spans count as failures of that link.
 
+use super::failures::Failures;
 use super::{BROKEN_AFTER, LIVE_FOR};
 use crate::time::Tick;
 use std::time::Duration;
@@ -37,6 +38,8 @@ pub(super) struct Database {
     /// When a serving group last used the database, on the database's clock, as far as this unit knows. The first
     /// [`TIME_TO_FIND`] of a session does not count as use, so that the other units have time to reconnect.
     pub used_ms: Option<i64>,
+    /// The spans in which a serving group has used the database, and this unit could not.
+    failures: Failures,
 }
 
 impl Database {
@@ -47,6 +50,10 @@ impl Database {
 
     /// Records a successful reading. `has_group` says whether the rows show a serving group.
     pub fn read(&mut self, now: Tick, reading: Reading, has_group: bool) {
+        if let Some((_, until)) = self.missed_span(now) {
+            self.failures.end(until);
+        }
+
         let unbroken_since = match self.session {
             Some((session, since)) if session == reading.session && self.is_current(now) => Some(since),
             Some(_) | None => None,
@@ -69,6 +76,7 @@ impl Database {
         self.was_away = true;
         if has_answered {
             self.answered_at = Some(now);
+            self.failures.excuse();
         }
     }
 
@@ -82,25 +90,35 @@ impl Database {
         self.was_away && self.session.is_some_and(|(_, since)| now.since(since) < TIME_TO_FIND)
     }
 
-    /// Records the time of last use from a greeting.
+    /// Records the time of last use from a greeting. Returns whether it shows that this unit's link is broken.
     ///
     /// A unit that reaches the database ignores this time, and passes on only its own readings. So after a failover,
     /// times from the former server's clock stop circulating among the units.
-    pub fn hear_of_use(&mut self, now: Tick, used_ms: Option<i64>) {
-        if !self.is_current(now) {
-            self.used_ms = self.used_ms.max(used_ms);
+    pub fn hear_of_use(&mut self, now: Tick, used_ms: Option<i64>) -> bool {
+        if self.is_current(now) {
+            return false;
         }
+        self.used_ms = self.used_ms.max(used_ms);
+
+        let Some((from, until)) = self.missed_span(now) else { return false };
+        self.failures.add(from, until);
+        self.failures.break_link(now)
+    }
+
+    /// From this unit's last answer to the last known use by a serving group, if that came later.
+    fn missed_span(&self, now: Tick) -> Option<(Tick, Tick)> {
+        let from = self.answered_at?;
+        let missed_ms = u64::try_from(self.used_ms?.saturating_sub(self.read_ms)).ok().filter(|it| *it > 0)?;
+        Some((from, now.min(from.plus(Duration::from_millis(missed_ms)))))
+    }
+
+    /// Whether this unit keeps losing the database while a serving group has it.
+    pub fn flaps(&self, now: Tick) -> bool {
+        self.failures.flaps(now)
     }
 
     /// Whether the database has answered before, but not for [`BROKEN_AFTER`].
     pub fn is_lost(&self, now: Tick) -> bool {
         self.answered_at.is_some_and(|at| now.since(at) >= BROKEN_AFTER)
-    }
-
-    /// Whether the database is lost, and a serving group has used it [`BROKEN_AFTER`] or more after this unit's last
-    /// reading.
-    pub fn is_lost_while_others_have_it(&self, now: Tick) -> bool {
-        let missed_ms = self.used_ms.and_then(|used_ms| u64::try_from(used_ms.saturating_sub(self.read_ms)).ok());
-        self.is_lost(now) && missed_ms.is_some_and(|it| Duration::from_millis(it) >= BROKEN_AFTER)
     }
 }

@@ -1,13 +1,19 @@
 //! Finds out which ports of the other units this unit can reach.
 //!
 //! The rows in the database say which units exist, and which of their ports are open. [`Links`] schedules probes of
-//! those ports, and keeps a [`Link`] for each. One answer proves a link. Only [`BROKEN_AFTER`] of failures break it,
-//! and only while its unit says that the port is open. So a crashed application is not mistaken for a broken link.
+//! those ports, and keeps a [`Port`] with the results for each.
+//!
+//! A unit also probes its own ports, and says in its row which of them are closed or slow. A failed probe counts
+//! against a link only while the target's port is open, and both ends are prompt. So neither a crashed application nor
+//! an overloaded machine is mistaken for a broken link.
 //!
 //! A unit whose row has expired is still probed for a while. It may only have lost the database, and the greetings that
 //! come with probes are then its only way to learn that the other units still have it.
 
 use super::note::{Link, LiveUnit, MANAGER, Note, UnitId};
+use super::parts::CopyState;
+use super::port::Port;
+use super::probe::{Evidence, Method, Outcome, Probe};
 use super::{BROKEN_AFTER, ROUND};
 use crate::ids::Address;
 use crate::time::Tick;
@@ -17,45 +23,11 @@ use std::time::Duration;
 
 /// In a large cluster, links that work are probed less often, so that a round has about this many probes.
 const PROBES_PER_ROUND: usize = 64;
+/// A link whose probes have begun to fail is probed this many times as often. That tells a few lost packets from an
+/// interruption.
+const HASTE_IN_DOUBT: u32 = 4;
 /// A unit that has had no row and sent no greeting for this long is forgotten, unless it is a witness.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
-
-/// One attempt to reach a port, on a new connection.
-#[derive(Debug, Clone)]
-pub struct Probe {
-    /// Whose port it is.
-    pub unit: UnitId,
-    /// [`MANAGER`], or the number of a copy.
-    pub port: usize,
-    /// What to dial.
-    pub address: Address,
-    /// Whether that unit runs 0.1.4, which does not understand greetings.
-    pub is_older: bool,
-}
-
-/// How a probe has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
-    /// The manager has answered, or the copy has accepted the connection.
-    Reached,
-    /// The connection was made, but no answer came. For a link that works, this counts as a success. For any other link
-    /// it counts as a failure, so an unproven link breaks after `BROKEN_AFTER` of such probes.
-    Slow,
-    /// Another unit has answered, such as a successor at the same address.
-    OtherUnit,
-    /// There was no connection.
-    Failed,
-}
-
-/// What the probes of one port have shown.
-#[derive(Debug, Clone, Default)]
-struct Port {
-    link: Link,
-    last: Option<Outcome>,
-    /// Since when every probe has failed while the port was known to be open.
-    failing_since: Option<Tick>,
-    probed_at: Option<Tick>,
-}
 
 /// A unit that this one knows from a row.
 #[derive(Debug, Clone)]
@@ -66,7 +38,7 @@ struct Peer {
     is_live: bool,
     /// When the unit last greeted, or was first found without a row.
     heard_at: Tick,
-    /// Since when no probe has connected to its manager. For a unit without a manager, probes of its copies count.
+    /// Since when no probe has reached its manager. For a unit without a manager, probes of its copies count.
     silent_since: Option<Tick>,
     /// The problem that its last greeting reported.
     problem: Option<String>,
@@ -90,13 +62,18 @@ impl Peer {
         self.note.manager.as_ref().is_some_and(|address| witnesses.contains(address))
     }
 
-    /// Whether no probe has connected to the unit for [`BROKEN_AFTER`].
+    /// Whether no probe has reached the unit for [`BROKEN_AFTER`].
     fn is_lost(&self, now: Tick) -> bool {
         self.silent_since.is_some_and(|since| now.since(since) >= BROKEN_AFTER)
     }
+
+    /// Whether the unit's row says that a probe of `port` should succeed.
+    fn should_answer(&self, port: usize) -> bool {
+        self.is_live && self.note.is_open(port) && !self.note.slow_ports.contains(&port)
+    }
 }
 
-/// The units that this one knows. It is among them, because it probes its own copies too.
+/// The units that this one knows. It is among them, because it probes its own ports too.
 #[derive(Debug, Clone)]
 pub(super) struct Links {
     own: UnitId,
@@ -134,11 +111,6 @@ impl Links {
             let peer = self.peers.entry(Arc::clone(id)).or_insert_with(|| Peer::new(now, note));
             peer.note = Arc::clone(note);
             peer.is_live = true;
-            for (number, port) in peer.ports.iter_mut().enumerate() {
-                if !note.is_open(number) {
-                    port.failing_since = None;
-                }
-            }
         }
         self.forget_departed(now, units);
 
@@ -166,11 +138,25 @@ impl Links {
         });
     }
 
-    /// Returns the probes that are due, and records them as sent. `listening` says which of this unit's copies run.
-    pub fn due(&mut self, now: Tick, own: &Note, listening: &[bool]) -> Vec<Probe> {
+    /// Excuses the failures so far of each port that need not have answered. Call this regularly: a probe may end long
+    /// after such a time.
+    pub fn excuse_failures(&mut self, now: Tick, are_rows_current: bool) {
+        let can_judge = are_rows_current && !self.is_own_port_slow(now, MANAGER);
+        for peer in self.peers.values_mut() {
+            for number in 0..peer.ports.len() {
+                if !can_judge || !peer.should_answer(number) {
+                    peer.ports[number].excuse(now);
+                }
+            }
+        }
+    }
+
+    /// Returns the probes that are due, and records them as sent. `copies` are this unit's.
+    pub fn due(&mut self, now: Tick, own: &Note, copies: &[CopyState]) -> Vec<Probe> {
         let port_count: usize = self.peers.values().map(|it| it.ports.len()).sum();
         let rounds = port_count.div_ceil(PROBES_PER_ROUND);
         let long_interval = ROUND.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
+        let short_interval = ROUND.min(long_interval / HASTE_IN_DOUBT);
 
         let mut probes = Vec::new();
         for (id, Peer { note, is_live, ports, .. }) in &mut self.peers {
@@ -183,21 +169,29 @@ impl Links {
                     // link that does not exist.
                     *is_live && note.manager != own.manager
                 } else if number == MANAGER {
-                    !is_own
+                    true
                 } else if is_own {
-                    listening.get(number - 1) == Some(&true)
+                    copies.get(number - 1).is_some_and(|copy| copy.listens)
                 } else {
                     *is_live && !own.is_worker && note.is_open(number)
                 };
 
-                let may_wait = port.last == Some(Outcome::Reached) && !is_own && !note.leads;
-                let interval = if may_wait { long_interval } else { ROUND };
+                let interval = if is_own {
+                    ROUND
+                } else if port.is_in_doubt() {
+                    short_interval
+                } else if port.last_outcome() == Some(Outcome::Reached) && !note.leads {
+                    long_interval
+                } else {
+                    ROUND
+                };
                 let is_due = port.probed_at.is_none_or(|at| now.since(at) >= interval);
 
                 if is_wanted && is_due {
-                    port.probed_at = Some(now);
+                    port.sent(now);
+                    let method = if is_own { own.method_of_own_probe(number) } else { note.method(number) };
                     let address = address.clone();
-                    probes.push(Probe { unit: Arc::clone(id), port: number, address, is_older: note.is_older() });
+                    probes.push(Probe { unit: Arc::clone(id), port: number, address, method, sent_at: now });
                 }
             }
         }
@@ -206,34 +200,30 @@ impl Links {
 
     /// Records how a probe has ended.
     pub fn probed(&mut self, now: Tick, probe: &Probe, outcome: Outcome, are_rows_current: bool) {
+        let is_prompt = !self.is_own_port_slow(now, MANAGER);
         let Some(peer) = self.peers.get_mut(&probe.unit) else { return };
+
+        // A copy that does not mark its answers may turn requests away by itself.
+        let may_turn_away =
+            outcome == Outcome::TurnedAway && !matches!(peer.note.method(probe.port), Method::Request(_));
+        let counts = are_rows_current && is_prompt && peer.should_answer(probe.port) && !may_turn_away;
         let Some(port) = peer.ports.get_mut(probe.port) else { return };
-        port.last = Some(outcome);
+        let evidence = port.probed(now, probe, outcome, !counts);
 
-        if probe.port == MANAGER || peer.note.manager.is_none() {
-            if outcome == Outcome::Failed {
-                peer.silent_since.get_or_insert(now);
-            } else {
-                peer.silent_since = None;
-            }
-        }
-
-        let works = outcome == Outcome::Reached || (outcome == Outcome::Slow && port.link == Link::Works);
-        if works {
-            port.link = Link::Works;
-            port.failing_since = None;
+        let stands_for_unit = probe.port == MANAGER || peer.note.manager.is_none();
+        if !stands_for_unit || evidence == Evidence::Nothing {
             return;
         }
-
-        // A failure counts against the link only if a current row says that the port is open.
-        let is_known_open = are_rows_current && peer.is_live && peer.note.is_open(probe.port);
-        if !is_known_open {
-            port.failing_since = None;
-            return;
-        }
-        let failing_since = *port.failing_since.get_or_insert(now);
-        if now.since(failing_since) >= BROKEN_AFTER {
-            port.link = Link::Broken;
+        let is_unanswered = match outcome {
+            Outcome::Failed => true,
+            Outcome::TurnedAway => !may_turn_away,
+            Outcome::Slow => probe.method == Method::LargeGreeting && is_prompt,
+            Outcome::Reached | Outcome::Unmarked | Outcome::OtherUnit => false,
+        };
+        if is_unanswered {
+            peer.silent_since.get_or_insert(probe.sent_at);
+        } else {
+            peer.silent_since = None;
         }
     }
 
@@ -244,9 +234,18 @@ impl Links {
         }
     }
 
+    fn own_port(&self, port: usize) -> Option<&Port> {
+        self.peers.get(&self.own)?.ports.get(port)
+    }
+
     /// Whether this unit's last probe of its own `port` has failed to connect.
     pub fn fails_own_probe(&self, port: usize) -> bool {
-        self.peers.get(&self.own).and_then(|it| it.ports.get(port)).is_some_and(|it| it.last == Some(Outcome::Failed))
+        self.own_port(port).is_some_and(|it| it.last_outcome() == Some(Outcome::Failed))
+    }
+
+    /// Whether this unit's probes of its own `port` have recently waited for their answers.
+    pub fn is_own_port_slow(&self, now: Tick, port: usize) -> bool {
+        self.own_port(port).is_some_and(|it| it.is_slow(now))
     }
 
     /// Checks whether this unit has lost all other members, and if so returns the address of one, for a message.
@@ -278,23 +277,22 @@ impl Links {
                 continue;
             }
 
-            match peer.ports[MANAGER].last {
-                Some(Outcome::Reached) if peer.note.is_older() => {
-                    note.reaches.insert(Arc::clone(id));
-                }
-                Some(Outcome::Slow | Outcome::OtherUnit | Outcome::Failed) => {
-                    note.misses.insert(Arc::clone(id));
-                }
-                Some(Outcome::Reached) | None => {}
+            let manager = &peer.ports[MANAGER];
+            if manager.is_overdue(now) || manager.last_outcome().is_some_and(|it| it != Outcome::Reached) {
+                note.misses.insert(Arc::clone(id));
+            } else if manager.last_outcome().is_some() && peer.note.is_older() {
+                note.reaches.insert(Arc::clone(id));
             }
 
             // Working links between established units are left out, which keeps the rows of a healthy cluster small.
-            let has_fault = peer.ports.iter().any(|it| it.last.is_some() && it.link != Link::Works);
+            let has_fault = peer.ports.iter().any(|it| it.last_outcome().is_some() && it.link != Link::Works);
             let are_established = note.is_established() && peer.note.is_established();
             if has_fault || !are_established {
                 note.links.insert(Arc::clone(id), peer.ports.iter().map(|it| it.link).collect());
             }
         }
+
+        note.slow_ports = (MANAGER..=note.copies.len()).filter(|port| self.is_own_port_slow(now, *port)).collect();
 
         let lost_witnesses = self.others().filter(|(_, it)| it.is_lost(now) && it.is_witness(&self.witnesses)).count();
         note.lacks_witnesses = 2 * lost_witnesses > self.witnesses.len();

@@ -12,7 +12,7 @@
 //! other unit *steps aside*: it is not ready, gives up its shards and stays out of the election. It returns by itself
 //! once its links work again. No unit coordinates this. Each has its own [`Contact`], and repeats these steps:
 //!
-//! 1. It probes the ports of the other units, and so learns which *links* work (`links`).
+//! 1. It probes the ports of the other units, and so learns which *links* work (`links`, `probe`, `port`, `failures`).
 //! 2. It writes the results, as a [`Note`], into its row in the database, and reads the rows of all live units.
 //! 3. It works out the serving group from those rows (`view`). `admission` says which units are eligible, and `group`
 //!    chooses among them. Units that read the same rows find the same group.
@@ -21,6 +21,9 @@
 //!
 //! A unit that has lost the database cannot read rows, so it keeps its state. It steps aside only if the [`Greeting`]s
 //! that come with probes show that the others still have the database (`database`).
+//!
+//! A unit can also find a *fault* of its own: it keeps losing the database, or its executors get no lease (`leader`).
+//! It writes that into its note, and the group is then chosen without it.
 //!
 //! A wrong verdict costs time and never correctness, because leases and epochs decide who owns a shard. Nothing here
 //! does I/O, reads a clock, logs or awaits.
@@ -38,22 +41,29 @@
 
 mod admission;
 mod database;
+mod failures;
 mod group;
+mod leader;
 mod links;
 mod note;
+mod parts;
+mod port;
+mod probe;
 mod service;
 mod view;
 
 pub use database::Reading;
-pub use links::{Outcome, Probe};
 pub use note::{CopyPort, Greeting, Link, LiveUnit, MANAGER, Note, UnitId};
+pub use parts::{CopyState, Lease, Parts};
+pub use probe::{Method, Outcome, Probe};
 
 use crate::ids::Address;
 use crate::time::Tick;
 use database::Database;
+use leader::LeaderWatch;
 use links::Links;
 use service::{Service, State};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use view::{Finding, View};
@@ -74,6 +84,9 @@ const YIELDS_AFTER: Duration = Duration::from_secs(3);
 /// How long a stranger that has begun to serve remains a stranger. Until then it yields to any new unit that has no
 /// contact with it, because that may be production coming back.
 const PROBATION: Duration = Duration::from_secs(600);
+/// How long a copy that has not marked its answer gets no more requests. Such requests reach the application's own
+/// code, and would fill its log.
+const UNMARKED_FOR: Duration = Duration::from_secs(60);
 
 /// What a unit lets its manager do in the election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,21 +106,12 @@ pub struct Verdict {
     pub mandate: Mandate,
     /// The reason for [`Mandate::Yield`].
     pub why_yield: Option<String>,
+    /// The leader to which the manager should send its callers, if its election has missed that leader.
+    pub leader: Option<Address>,
     /// Why the unit is not ready, if a broken link is the cause.
     pub not_ready: Option<String>,
     /// For each copy, why it may hold no shard. `None` for a copy that may.
     pub unfit: Vec<Option<String>>,
-}
-
-/// What a unit sees of its own parts.
-#[derive(Debug, Clone, Default)]
-pub struct Parts {
-    /// Whether its manager leads.
-    pub leads: bool,
-    /// Whether its application is ready.
-    pub is_ready: bool,
-    /// For each copy, whether it is running and has opened its port.
-    pub listening: Vec<bool>,
 }
 
 /// What one unit knows of its links and of the other units, and whether it serves.
@@ -118,8 +122,13 @@ pub struct Contact {
     id: UnitId,
     /// This unit's settings and history. [`Self::note`] adds its state and the results of its probes.
     own: Note,
+    /// How this unit's parts were doing at the last tick.
+    parts: Parts,
+    /// By port, when a copy last answered this unit's request without the mark.
+    unmarked_at: BTreeMap<usize, Tick>,
     links: Links,
     database: Database,
+    leader: LeaderWatch,
     /// Whether the unit as a whole serves.
     unit: Service,
     /// Whether each of its copies serves.
@@ -141,9 +150,12 @@ impl Contact {
         let copies = vec![Service::default(); own.copies.len()];
         Self {
             id,
-            own,
+            own: Note { takes_large_probes: true, ..own },
+            parts: Parts::default(),
+            unmarked_at: BTreeMap::new(),
             links,
             database: Database::default(),
+            leader: LeaderWatch::default(),
             unit: Service::default(),
             copies,
             may_stand: true,
@@ -154,8 +166,12 @@ impl Contact {
 
     /// Records how the unit's parts are doing, and returns the probes that are due.
     pub fn tick(&mut self, now: Tick, parts: &Parts) -> Vec<Probe> {
+        self.parts.clone_from(parts);
+        self.leader.manager_knows(parts.known_leader.as_ref());
+
         let own = &mut self.own;
         own.leads = parts.leads;
+        own.has_lease = parts.has_lease();
 
         // A unit without an application counts as ready once it leads or is a member.
         let is_ready = if own.copies.is_empty() { own.leads || own.had_contact } else { parts.is_ready };
@@ -163,14 +179,26 @@ impl Contact {
             own.was_ready = true;
         }
 
-        for ((copy, listens), port) in own.copies.iter_mut().zip(&parts.listening).zip(1..) {
-            copy.is_open = *listens && !self.links.fails_own_probe(port);
+        // A new copy is taken to mark its answers until it has failed to. Otherwise the first probes of the other units
+        // would be mere connections, which a proxy can fake.
+        for ((copy, state), port) in own.copies.iter_mut().zip(&parts.copies).zip(1..) {
+            if !state.listens {
+                self.unmarked_at.remove(&port);
+            }
+            let is_unmarked = self.unmarked_at.get(&port).is_some_and(|at| now.since(*at) < UNMARKED_FOR);
+            copy.is_open = state.listens && !self.links.fails_own_probe(port);
+            copy.marks_as = if is_unmarked { None } else { state.executor };
         }
-        self.links.due(now, own, &parts.listening)
+
+        self.links.excuse_failures(now, self.database.is_current(now));
+        self.links.due(now, own, &parts.copies)
     }
 
     /// Records how a probe has ended.
     pub fn probed(&mut self, now: Tick, probe: &Probe, outcome: Outcome) {
+        if probe.unit == self.id && matches!(outcome, Outcome::Unmarked | Outcome::TurnedAway) {
+            self.unmarked_at.insert(probe.port, now);
+        }
         self.links.probed(now, probe, outcome, self.database.is_current(now));
     }
 
@@ -198,14 +226,25 @@ impl Contact {
         }
         self.links.greeted(now, &from, problem);
 
-        self.database.hear_of_use(now, database_used_ms);
-        if self.database.is_lost_while_others_have_it(now) && !self.own.ignores_links {
+        let is_link_broken = self.database.hear_of_use(now, database_used_ms);
+        if is_link_broken && !self.own.ignores_links {
             self.unit.step_aside(now, self.broken_database_link());
         }
     }
 
     fn broken_database_link(&self) -> String {
         format!("unit {} cannot reach the database", self.own.label())
+    }
+
+    /// Why this unit should serve only if no other can, whatever its links to them are.
+    fn fault(&self, now: Tick) -> Option<String> {
+        if self.database.flaps(now) {
+            Some(self.broken_database_link())
+        } else if self.leader.gets_no_lease(now) {
+            Some(format!("unit {} gets no lease from the leader", self.own.label()))
+        } else {
+            None
+        }
     }
 
     /// What to write into the unit's row.
@@ -215,7 +254,8 @@ impl Contact {
         let mut note = Note {
             serves: self.unit.is_serving(),
             has_contact: self.own.had_contact,
-            problems: copy_problems.chain(self.unit_problem()).collect(),
+            problems: copy_problems.chain(self.unit_problem()).chain(self.address_problem()).collect(),
+            fault: self.fault(now),
             ..self.own.clone()
         };
         self.links.describe(now, &mut note);
@@ -240,12 +280,17 @@ impl Contact {
         // A finding must last without a break, so the time without the database does not count towards it.
         if !self.database.is_current(now) {
             self.outvoted = None;
+            self.leader.missed_rows();
             for service in self.services() {
                 service.follow(now, Finding::Undecided, false);
             }
         }
         self.database.read(now, reading, view.has_group());
         self.links.read(now, units);
+        self.links.excuse_failures(now, true);
+
+        let others = Vec::from_iter(self.links.rows_of_others());
+        self.leader.read(now, &others, self.parts.asks_in_vain());
 
         self.update_services(now, &view, own_index);
         self.update_rank(now, &view, own_index);
@@ -333,12 +378,12 @@ impl Contact {
             Mandate::Stand
         };
 
-        let not_ready = match self.unit.broken_link() {
-            Some(link) => Some(self.explain("this unit", link)),
-            None => self.why_isolated(now),
-        };
+        let why_aside = self.unit.broken_link().map(|link| self.explain("this unit", link));
+        let not_ready = self.address_problem().or(why_aside).or_else(|| self.why_isolated(now));
+
+        let leader = self.leader.missed_leader(now).cloned();
         let unfit = (0..self.copies.len()).map(|index| self.why_unfit(index)).collect();
-        Verdict { mandate, why_yield, not_ready, unfit }
+        Verdict { mandate, why_yield, leader, not_ready, unfit }
     }
 
     /// Why this unit's manager should give up its leadership, once current rows have said so for [`YIELDS_AFTER`].
@@ -360,6 +405,17 @@ impl Contact {
         } else {
             Some("this unit is making contact with the other units".to_owned())
         }
+    }
+
+    /// Why the unit is not ready, if its machine has lost the address of its private ports. Not even its own gateway
+    /// reaches its application then. A lone unit has no links that would show that.
+    fn address_problem(&self) -> Option<String> {
+        if self.own.ignores_links {
+            return None;
+        }
+        let address = self.parts.lost_address?;
+        let unit = self.own.label();
+        Some(format!("the machine of unit {unit} no longer has the address {address}; restore it, or restart the unit"))
     }
 
     /// Why the unit is not ready, if it has lost both the database and all other members.
@@ -410,5 +466,12 @@ impl Contact {
     pub fn problems(&self, now: Tick) -> BTreeSet<String> {
         let of_others = self.links.rows_of_others().flat_map(|it| it.problems.iter().cloned());
         of_others.chain(self.note(now).problems).collect()
+    }
+
+    /// The name of the live unit that has a copy at `address`. Older units do not list their copies.
+    #[must_use]
+    pub fn unit_of_copy(&self, address: &Address) -> Option<Address> {
+        let mut notes = self.links.rows_of_others().chain([&self.own]);
+        notes.find(|note| note.copies.iter().any(|copy| copy.address == *address))?.name.clone()
     }
 }

@@ -4,7 +4,8 @@
 //! database. A unit that has lost the database can read no notes, so each probe of a manager also carries a
 //! [`Greeting`]. The parent module explains the words *member*, *stranger*, *contact* and *older*.
 
-use crate::ids::Address;
+use super::probe::Method;
+use crate::ids::{Address, ExecutorId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub enum Link {
     Unproven,
     /// A probe has succeeded, and the link has not broken since.
     Works,
-    /// Probes have kept failing for 15 s, and none has succeeded since.
+    /// Probes have kept failing for 15 s and none has succeeded since, or they have failed for most of the last minute.
     Broken,
 }
 
@@ -35,9 +36,21 @@ pub struct CopyPort {
     pub address: Address,
     /// Whether the copy listens, and its own unit can connect to it.
     pub is_open: bool,
+    /// The executor in whose name the copy marks its answers to probes. `None` if it does not mark them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub marks_as: Option<ExecutorId>,
 }
 
-/// What a unit keeps in its row. Version 0.1.4 reads and writes the fields before `name`.
+impl CopyPort {
+    /// The port of a copy that has not started yet.
+    #[must_use]
+    pub const fn closed(address: Address) -> Self {
+        Self { address, is_open: false, marks_as: None }
+    }
+}
+
+/// What a unit keeps in its row. Version 0.1.4 reads and writes the fields before `name`, and version 0.1.5 those
+/// before `takes_large_probes`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Note {
@@ -78,6 +91,14 @@ pub struct Note {
     pub links: BTreeMap<UnitId, Vec<Link>>,
     /// For `status`: the unit's own problems, and those that units without a row have told it in greetings.
     pub problems: BTreeSet<String>,
+    /// Whether its manager answers large greetings, and the unit reports `slow_ports`.
+    pub takes_large_probes: bool,
+    /// The numbers of its ports that are slow to answer its own probes.
+    pub slow_ports: BTreeSet<usize>,
+    /// Whether one of its executors has a lease.
+    pub has_lease: bool,
+    /// Why the unit cannot serve well, whatever its links to other units are. It then serves only if no others can.
+    pub fault: Option<String>,
 }
 
 impl Note {
@@ -109,6 +130,29 @@ impl Note {
     /// the process that renews the row.
     pub(super) fn is_open(&self, port: usize) -> bool {
         if port == MANAGER { self.manager.is_some() } else { self.copies.get(port - 1).is_some_and(|it| it.is_open) }
+    }
+
+    /// How other units probe `port`.
+    ///
+    /// A slow copy only has to accept a connection. Otherwise no new unit could prove its link to an overloaded copy,
+    /// and join to relieve it.
+    pub(super) fn method(&self, port: usize) -> Method {
+        let is_slow_copy = port != MANAGER && self.slow_ports.contains(&port);
+        if is_slow_copy { Method::Connect } else { self.method_of_own_probe(port) }
+    }
+
+    /// How the unit itself probes `port`. It asks a slow copy too, to learn when that is prompt again.
+    pub(super) fn method_of_own_probe(&self, port: usize) -> Method {
+        if port != MANAGER {
+            let marks_as = self.copies.get(port - 1).and_then(|it| it.marks_as);
+            marks_as.map_or(Method::Connect, Method::Request)
+        } else if self.is_older() {
+            Method::Poll
+        } else if self.takes_large_probes {
+            Method::LargeGreeting
+        } else {
+            Method::SmallGreeting
+        }
     }
 
     pub(super) fn open_copies(&self) -> u32 {

@@ -69,8 +69,13 @@ impl<'a> View<'a> {
         }
 
         let mut view = Self { units, ranks, required, best_copies, group: None };
-        view.group = group::choose(units, &candidates, |one, other| view.gaps(one, other).next().is_none());
+        let faultless = Vec::from_iter(candidates.iter().copied().filter(|at| units[*at].note.fault.is_none()));
+        view.group = view.best_group(&faultless).or_else(|| view.best_group(&candidates));
         view
+    }
+
+    fn best_group(&self, candidates: &[usize]) -> Option<Vec<usize>> {
+        group::choose(self.units, candidates, |one, other| self.gaps(one, other).next().is_none())
     }
 
     /// The links that keep two units from being in one group. Each must reach the other's manager and best copy.
@@ -137,7 +142,7 @@ impl<'a> View<'a> {
 
         match group.iter().flat_map(|other| self.gaps(index, *other)).find(Gap::is_broken) {
             Some(gap) => gap.out(),
-            None => Finding::Undecided,
+            None => unit.note.fault.clone().map_or(Finding::Undecided, Finding::Out),
         }
     }
 

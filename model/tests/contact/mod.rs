@@ -1,5 +1,6 @@
 //! Which units serve: single rules here, and the outcome for any fault in `properties`.
 
+mod evidence;
 mod properties;
 mod world;
 
@@ -22,14 +23,14 @@ fn seconds_until_ready(world: &mut World, at: usize) -> u64 {
 }
 
 #[test]
-fn u15_a_link_that_fails_for_less_than_15_s_changes_nothing() {
+fn u15_a_link_that_fails_for_less_than_15_s_and_less_than_half_of_the_time_changes_nothing() {
     let mut world = World::plain(3);
     for _ in 0..5 {
         world.separate(&[1], &[0]);
         world.set_database(&[2], false);
         assert!(world.stays(12));
         world.heal();
-        assert!(world.stays(2));
+        assert!(world.stays(20));
     }
 }
 
@@ -39,7 +40,7 @@ fn u15_neither_overload_nor_a_crashing_application_breaks_a_link() {
     world.units[1].is_slow = true;
     for seconds in [2, 10, 60] {
         for listens in [false, true] {
-            world.units[2].parts.listening[0] = listens;
+            world.units[2].parts.copies[0].listens = listens;
             assert!(world.stays(seconds));
         }
     }
@@ -92,7 +93,8 @@ fn u15_among_equals_the_present_group_stays_or_else_the_leaders_or_else_the_olde
 fn u15_the_pause_of_a_link_that_keeps_breaking_doubles_is_capped_and_ends_when_nobody_else_serves() {
     let mut world = World::plain(2);
     let flap = |world: &mut World| {
-        world.separate(&[0], &[1]);
+        // The breaks are more than a minute apart, so the link does not count as broken between them.
+        world.run(60).separate(&[0], &[1]);
         world.run(30).heal();
     };
     for pause in [6, 12, 24, 48, 96, 192, 300, 300] {
@@ -262,7 +264,7 @@ fn rounds_are_urgent_while_a_copy_waits_to_be_admitted() {
 #[test]
 fn a_greeting_that_shows_a_changed_row_makes_one_round_urgent() {
     let mut world = World::plain(2);
-    world.units[1].parts.listening[0] = false;
+    world.units[1].parts.copies[0].listens = false;
     world.run(2);
     assert!(!world.units[0].contact.is_round_urgent(world.now), "it read the rows before the other unit wrote");
 

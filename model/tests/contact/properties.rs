@@ -1,6 +1,6 @@
 //! The outcome for any set of broken links, judged from the network and not from what the units have noted.
 
-use super::world::{Kind, PLAIN, WORKER, World, address};
+use super::world::{Breakage, Kind, PLAIN, WORKER, World, address};
 use crate::parts::{Part, in_parts};
 use leasehold_model::contact::MANAGER;
 
@@ -159,6 +159,16 @@ fn u15_holds_for_every_set_of_broken_links_among_up_to_three_units_of_any_kind()
         for set in 0..1 << kinds.len() {
             let without_database = Vec::from_iter((0..kinds.len()).filter(|at| set >> at & 1 == 1));
             every_set(&World::of(kinds, witnesses), &without_database, Part { index: 0, count: 1 });
+        }
+    }
+}
+
+#[test]
+fn u15_holds_for_every_set_of_broken_links_among_three_units_behind_sidecars() {
+    for seconds in [0, 10] {
+        let healthy = World { breakage: Breakage::Sidecar(seconds), ..World::plain(3) };
+        for without_database in [&[][..], &[1], &[0, 2]] {
+            every_set(&healthy, without_database, Part { index: 0, count: 1 });
         }
     }
 }

@@ -1,12 +1,13 @@
 //! Units that run the deciding code, with a database, an election and a network that are simulated.
 
 use leasehold_model::contact::{
-    Contact, CopyPort, LIVE_FOR, LiveUnit, MANAGER, Mandate, Note, Outcome, Parts, Probe, ROUND, Reading, UnitId,
-    Verdict,
+    Contact, CopyPort, CopyState, LIVE_FOR, Lease, LiveUnit, MANAGER, Mandate, Method, Note, Outcome, Parts, Probe,
+    ROUND, Reading, UnitId, Verdict,
 };
-use leasehold_model::{Address, Tick};
+use leasehold_model::{Address, ExecutorId, Tick};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Units are named by their index, and the oldest is first.
 pub fn address(unit: usize, port: usize) -> Address {
@@ -24,6 +25,16 @@ pub struct Kind {
 pub const PLAIN: Kind = Kind { has_manager: true, copies: 1, is_worker: false, ignores_links: false };
 pub const WORKER: Kind = Kind { copies: 0, is_worker: true, ..PLAIN };
 
+/// How the broken links of a world fail.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Breakage {
+    #[default]
+    NoConnection,
+    /// A proxy accepts the connection, and closes it after this many seconds.
+    Sidecar(u64),
+    LargePackets,
+}
+
 #[derive(Clone)]
 pub struct Unit {
     pub kind: Kind,
@@ -34,10 +45,18 @@ pub struct Unit {
     pub has_database: bool,
     /// Whether its manager accepts connections and gives no answer.
     pub is_slow: bool,
+    /// Whether its copies accept connections and give no answer.
+    pub has_slow_copies: bool,
+    /// What its copies answer to a request.
+    pub copies_answer: Outcome,
+    /// Whether its manager's election has stopped telling who leads.
+    pub misses_elections: bool,
     /// Whether it leaves out its next round.
     pub is_late: bool,
     pub row: Option<(Tick, Arc<Note>)>,
     id: UnitId,
+    /// The probes that are under way, with when and how each ends.
+    pending: Vec<(Tick, Probe, Outcome)>,
 }
 
 #[derive(Clone, Default)]
@@ -46,6 +65,7 @@ pub struct World {
     pub units: Vec<Unit>,
     /// From, to, port.
     pub broken: BTreeSet<(usize, usize, usize)>,
+    pub breakage: Breakage,
     pub leader: Option<usize>,
     pub witnesses: usize,
     pub session: i32,
@@ -74,26 +94,29 @@ impl World {
         let note = Note {
             name: Some(address(at, MANAGER)),
             manager: has_manager.then(|| address(at, MANAGER)),
-            copies: (1..=copies).map(|port| CopyPort { address: address(at, port), is_open: false }).collect(),
+            copies: (1..=copies).map(|port| CopyPort::closed(address(at, port))).collect(),
             is_worker,
             ignores_links,
             ..Note::default()
         };
         let id = UnitId::from(at.to_string());
         let contact = Contact::new(id.clone(), note, (0..self.witnesses).map(|it| address(it, MANAGER)).collect());
-        let (verdict, parts) = (contact.verdict(self.now), Parts { listening: vec![true; copies], ..Parts::default() });
-        let (is_slow, is_late, row) = Default::default();
+        let copy = CopyState { listens: true, executor: Some(ExecutorId::from_u128(1)), lease: Lease::Held };
         self.units.push(Unit {
             kind,
+            verdict: contact.verdict(self.now),
             contact,
-            verdict,
-            parts,
+            parts: Parts { copies: vec![copy; copies], ..Parts::default() },
             runs: true,
             has_database: true,
-            is_slow,
-            is_late,
-            row,
+            is_slow: false,
+            has_slow_copies: false,
+            copies_answer: Outcome::Reached,
+            misses_elections: false,
+            is_late: false,
+            row: None,
             id,
+            pending: Vec::new(),
         });
     }
 
@@ -139,10 +162,17 @@ impl World {
     fn round(&mut self, at: usize) {
         let (now, unit) = (self.now, &mut self.units[at]);
         unit.parts.leads = self.leader == Some(at);
+        if !unit.misses_elections {
+            unit.parts.known_leader = self.leader.filter(|leader| *leader != at).map(|it| address(it, MANAGER));
+        }
         unit.parts.is_ready |= unit.verdict.unfit.iter().all(Option::is_none);
         for probe in unit.contact.tick(now, &unit.parts) {
-            let outcome = self.probe(at, &probe);
-            self.units[at].contact.probed(now, &probe, outcome);
+            let (outcome, seconds) = self.probe(at, &probe);
+            self.units[at].pending.push((now.plus(Duration::from_secs(seconds)), probe, outcome));
+        }
+        let Unit { pending, contact, .. } = &mut self.units[at];
+        for (_, probe, outcome) in pending.extract_if(.., |(ends_at, ..)| *ends_at <= now) {
+            contact.probed(now, &probe, outcome);
         }
         if self.units[at].has_database {
             self.units[at].row = Some((now, Arc::new(self.units[at].contact.note(now))));
@@ -162,23 +192,37 @@ impl World {
         self.changes += pairs.filter(|(before, after)| before.is_some() != after.is_some()).count();
     }
 
-    fn probe(&mut self, from: usize, probe: &Probe) -> Outcome {
+    /// How the probe ends, and after how many seconds.
+    fn probe(&mut self, from: usize, probe: &Probe) -> (Outcome, u64) {
         let (now, to) = (self.now, probe.unit.parse::<usize>().unwrap());
-        match probe.port {
-            port if !self.works(from, to, port) => return Outcome::Failed,
-            _ if probe.is_older => {}
-            _ if !self.units[to].runs => return Outcome::Failed,
-            MANAGER if self.units[to].is_slow => return Outcome::Slow,
-            MANAGER => {
+        if !self.works(from, to, probe.port) {
+            match (self.breakage, probe.method) {
+                (Breakage::NoConnection, _) => return (Outcome::Failed, 0),
+                (Breakage::Sidecar(_), Method::Connect) => return (Outcome::Reached, 0),
+                (Breakage::Sidecar(seconds), Method::Request(_)) => return (Outcome::TurnedAway, seconds),
+                (Breakage::Sidecar(seconds), _) => return (Outcome::Slow, seconds.min(10)),
+                (Breakage::LargePackets, Method::LargeGreeting) => return (Outcome::Slow, 10),
+                (Breakage::LargePackets, _) => {}
+            }
+        }
+
+        let target = &self.units[to];
+        match probe.method {
+            Method::Poll => (Outcome::Reached, 0),
+            _ if !target.runs => (Outcome::Failed, 0),
+            Method::LargeGreeting | Method::SmallGreeting if target.is_slow => (Outcome::Slow, 10),
+            Method::LargeGreeting | Method::SmallGreeting => {
                 for (from, to) in [(from, to), (to, from)] {
                     let greeting = self.units[from].contact.greeting(now, self.units[to].id.clone());
                     self.units[to].contact.greeted(now, greeting);
                 }
+                (Outcome::Reached, 0)
             }
-            port if !self.units[to].parts.listening[port - 1] => return Outcome::Failed,
-            _ => {}
+            _ if !target.parts.copies[probe.port - 1].listens => (Outcome::Failed, 0),
+            Method::Connect => (Outcome::Reached, 0),
+            Method::Request(_) if target.has_slow_copies => (Outcome::Slow, 50),
+            Method::Request(_) => (target.copies_answer, 0),
         }
-        Outcome::Reached
     }
 
     /// The next in turn follows a leader, whoever reaches it.

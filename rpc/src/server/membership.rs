@@ -60,10 +60,13 @@ impl MembershipService for Handlers {
 
     // A greeting waits for nothing, so it takes no slot.
     async fn greet_unit(&self, request: Request<wire::GreetUnitRequest>) -> Answer<wire::GreetUnitResponse> {
-        let greeting = decode::greeting(request.into_inner().greeting).map_err(invalid)?;
+        let wire::GreetUnitRequest { greeting, padding } = request.into_inner();
+        let greeting = decode::greeting(greeting).map_err(invalid)?;
         let greeter =
             self.greeter.as_ref().ok_or_else(|| status(&unknown_method("GreetUnit, outside a unit of `up`")))?;
-        Ok(Response::new(wire::GreetUnitResponse { greeting: Some(encode::greeting(greeter.greet(greeting))) }))
+
+        let answer = encode::greeting(greeter.greet(greeting));
+        Ok(Response::new(wire::GreetUnitResponse { greeting: Some(answer), padding }))
     }
 
     async fn get_presence(&self, request: Request<wire::GetPresenceRequest>) -> Answer<wire::GetPresenceResponse> {

@@ -921,11 +921,17 @@ pub struct UnitGreeting {
 pub struct GreetUnitRequest {
     #[prost(message, optional, tag = "1")]
     pub greeting: ::core::option::Option<UnitGreeting>,
+    /// Any bytes. They make the request fill several packets, because some networks lose only large ones.
+    #[prost(bytes = "vec", tag = "2")]
+    pub padding: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GreetUnitResponse {
     #[prost(message, optional, tag = "1")]
     pub greeting: ::core::option::Option<UnitGreeting>,
+    /// The padding of the request.
+    #[prost(bytes = "vec", tag = "2")]
+    pub padding: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinGatewayRequest {

@@ -6,7 +6,7 @@
 //! and decides only for itself:
 //!
 //! 1. It *probes* the ports of the other units' managers and applications ([`probes`]). The way to one port is a *link*,
-//!    which counts as broken when its probes have failed for a while.
+//!    which counts as broken when its probes have failed for a while, or for most of a minute.
 //! 2. In each *round*, it writes a *note* with the state of its links into its own row of the table `leasehold.units`, and
 //!    reads the rows of the other live units ([`rounds`]).
 //! 3. From all notes it works out the *serving group*: as a rule, the largest set of units that reach each other and the
@@ -28,14 +28,14 @@ mod rounds;
 
 pub(super) use probes::Dialers;
 
-use super::Plan;
+use super::{Plan, only_unit};
 use crate::serve::replica::ReplicaProcess;
 use crate::unit::Statuses;
 use leasehold_actors::manager::HostingUnit;
 use leasehold_config::StandbyGrpc;
-use leasehold_model::Tick;
 use leasehold_model::contact::{self, CopyPort, Greeting, Mandate, Note, UnitId, Verdict};
 use leasehold_model::status::ClusterStatus;
+use leasehold_model::{Address, Tick};
 use leasehold_persistence::election::ClusterValues;
 use leasehold_rpc::greeting::Greeter;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -57,6 +57,15 @@ const LONGEST_STEP: Duration = Duration::from_millis(500);
 const REMOVAL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The most problems of units and copies that `status` lists.
 const MAX_PROBLEMS: usize = 16;
+/// The size of a large probe. It is more than three packets of the usual 1,500 bytes hold.
+const PADDING_BYTES: usize = 5000;
+
+/// The bytes that make a probe large. They are random, so that no tunnel compresses them into a small packet.
+fn padding() -> Vec<u8> {
+    let mut padding = vec![0; PADDING_BYTES];
+    rand::fill(padding.as_mut_slice());
+    padding
+}
 
 /// Runs this unit's probes and rounds, and publishes its verdict.
 pub(super) struct Contact {
@@ -116,7 +125,7 @@ fn first_note(plan: &Plan) -> Note {
         name: Some(first_port),
         is_worker: plan.options.worker,
         ignores_links: plan.options.ignore_broken_links,
-        copies: plan.application_ports().map(|(_, address)| CopyPort { address, is_open: false }).collect(),
+        copies: plan.application_ports().map(|(_, address)| CopyPort::closed(address)).collect(),
         ..Note::default()
     }
 }
@@ -161,7 +170,7 @@ impl Contact {
         self.tasks.spawn(rounds::run(Arc::clone(&self.shared), managers_have_other_store));
 
         let leader_status = manager.map(|manager| manager.status.clone());
-        self.tasks.spawn(probes::run(Arc::clone(&self.shared), leader_status, dialers));
+        self.tasks.spawn(probes::run(Arc::clone(&self.shared), leader_status, plan.place.ip, dialers));
     }
 
     /// From now on, this unit's note says which copies of the application listen, and whether the application has been ready.
@@ -216,6 +225,12 @@ fn log_change(before: &Verdict, after: &Verdict) {
         }
     }
 
+    if after.leader != before.leader
+        && let Some(leader) = &after.leader
+    {
+        tracing::warn!(%leader, "this unit's manager has missed the leader, and takes it from the other managers' rows");
+    }
+
     if before.why_yield.is_none()
         && let Some(why) = &after.why_yield
     {
@@ -238,6 +253,8 @@ impl HostingUnit for Shared {
     /// Adds the units' broken links to `status`. They do not affect whether `status` allows a restart. Otherwise a unit
     /// that somebody started on a laptop by mistake could halt a rollout.
     fn add_to(&self, status: &mut ClusterStatus) {
+        self.with_core(|core, _| only_unit::protect(status, |address| core.unit_of_copy(address)));
+
         if !self.has_witnesses {
             status.notes.push(NO_PEERS.to_owned());
         }
@@ -250,5 +267,9 @@ impl HostingUnit for Shared {
         // only notes, so the exit code is the same as in version 0.1.4.
         let list = if self.ignores_links { &mut status.notes } else { &mut status.troubles };
         list.extend(problems.into_iter().take(MAX_PROBLEMS));
+    }
+
+    fn missed_leader(&self) -> Option<Address> {
+        self.verdict.borrow().leader.clone()
     }
 }

@@ -2,25 +2,36 @@
 //! which probes are due. This module runs them, and reports their outcomes to it.
 //!
 //! Each probe opens a new connection, because a new firewall rule may spare the connections that are already open.
+//! Connecting has the dialer's limit of a second. The limits here are for the answer.
 
-use super::{STEP, Shared};
+use super::{STEP, Shared, padding};
+use crate::up::address;
+use axum::http::{Request, StatusCode, header};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use leasehold_actors::manager::LeaderStatus;
-use leasehold_model::Ttl;
-use leasehold_model::contact::{MANAGER, Outcome, Parts, Probe, ROUND};
+use leasehold_model::contact::{Method, Outcome, Parts, Probe, ROUND};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::witness::Poll;
-use leasehold_rpc::channel::{Dialer, open_http1};
+use leasehold_model::{Address, ExecutorId, Ttl};
+use leasehold_rpc::channel::{ChannelSettings, Dialer, open_http1};
 use leasehold_rpc::greeting;
+use leasehold_rpc::middleware::{MEMBER, PROBE_PATH};
+use leasehold_rpc::tunnel::Body;
 use leasehold_rpc::witness::{WitnessClient, Witnesses};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-/// How long a probe may take. That is shorter than a round, so each port has one probe at a time.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1800);
+/// How long a large greeting may take.
+const LARGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request to a copy may take. A sidecar proxy reports a closed port only once it has given up connecting.
+/// With four attempts of 10 s each, as HAProxy often makes, that takes 40 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(50);
+/// How long any other probe may take.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(1800);
 
 /// How to connect to the two kinds of port: those of managers, and those of the application's copies.
 pub(in crate::up) struct Dialers {
@@ -28,25 +39,47 @@ pub(in crate::up) struct Dialers {
     pub copies: Dialer,
 }
 
-/// Starts the probes that are due, every [`STEP`]. `leader_status` is that of this unit's manager, if it has one.
-pub(super) async fn run(shared: Arc<Shared>, leader_status: Option<watch::Receiver<LeaderStatus>>, dialers: Dialers) {
+/// Starts the probes that are due, every [`STEP`]. `leader_status` is that of this unit's manager, if it has one. The
+/// unit's private ports listen on `ip`.
+pub(super) async fn run(
+    shared: Arc<Shared>,
+    leader_status: Option<watch::Receiver<LeaderStatus>>,
+    ip: IpAddr,
+    mut dialers: Dialers,
+) {
+    // An unanswered HTTP/2 ping must not end a greeting before its own limit.
+    let patient = ChannelSettings { keepalive_timeout: LARGE_TIMEOUT, ..ChannelSettings::default() };
+    dialers.managers = dialers.managers.settings(patient);
+
     let mut steps = interval(STEP);
     steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut address_checks = interval(ROUND);
+    address_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut running = FuturesUnordered::new();
+    let mut parts = Parts::default();
 
     loop {
         // Drive the running probes until the next step.
         tokio::select! {
             Some(()) = running.next() => continue,
+            _ = address_checks.tick() => {
+                parts.lost_address = address::is_lost(ip).then_some(ip);
+                continue;
+            }
             _ = steps.tick() => {}
         }
 
-        let own_parts = Parts {
-            leads: leader_status.as_ref().is_some_and(|status| status.borrow().leadership().is_some()),
-            is_ready: shared.statuses.get().is_some_and(|statuses| statuses.not_ready().is_none()),
-            listening: shared.statuses.get().map(|statuses| statuses.listening()).unwrap_or_default(),
-        };
-        for probe in shared.with_core(|core, now| core.tick(now, &own_parts)) {
+        if let Some(status) = &leader_status {
+            let status = status.borrow();
+            parts.leads = status.leadership().is_some();
+            parts.known_leader = status.leader().cloned();
+        }
+        if let Some(statuses) = shared.statuses.get() {
+            parts.is_ready = statuses.not_ready().is_none();
+            parts.copies = statuses.copy_states();
+        }
+
+        for probe in shared.with_core(|core, now| core.tick(now, &parts)) {
             running.push(run_probe(&shared, &dialers, probe));
         }
     }
@@ -54,20 +87,17 @@ pub(super) async fn run(shared: Arc<Shared>, leader_status: Option<watch::Receiv
 
 /// Tries one port, and tells the core the outcome.
 async fn run_probe(shared: &Shared, dialers: &Dialers, probe: Probe) {
-    let answer = if probe.port != MANAGER {
-        // A copy of the application only has to accept the connection.
-        outcome_of(open_http1(&dialers.copies, &probe.address)).await
-    } else if probe.is_older {
-        // A manager of version 0.1.4 does not understand greetings. Send it an empty witness poll instead, which it
-        // does answer.
-        let poll = Poll::empty(probe.address.clone(), Ttl::from_duration(ROUND).expect("it is within the range"));
-        outcome_of(WitnessClient::new(dialers.managers.clone()).poll(poll)).await
-    } else {
-        greet(shared, &dialers.managers, &probe).await
+    let answer = match probe.method {
+        Method::LargeGreeting => greet(shared, &dialers.managers, &probe, padding(), LARGE_TIMEOUT).await,
+        Method::SmallGreeting => greet(shared, &dialers.managers, &probe, Vec::new(), SHORT_TIMEOUT).await,
+        Method::Poll => {
+            let poll = Poll::empty(probe.address.clone(), Ttl::from_duration(ROUND).expect("it is within the range"));
+            outcome_of(WitnessClient::new(dialers.managers.clone()).poll(poll)).await
+        }
+        Method::Request(executor) => ask_copy(&dialers.copies, &probe.address, executor).await,
+        Method::Connect => outcome_of(open_http1(&dialers.copies, &probe.address)).await,
     };
 
-    // `Slow` means that the connection was made, but no usable answer came. It keeps a working link working. On any
-    // other link it counts as a failure, so 15 s of `Slow` break a link that was never proven.
     let outcome = match answer {
         Ok(outcome) => outcome,
         // A refused token still proves the link. Tokens differ for a moment while the cluster's secret is replaced.
@@ -81,19 +111,25 @@ async fn run_probe(shared: &Shared, dialers: &Dialers, probe: Probe) {
     shared.with_core(|core, now| core.probed(now, &probe, outcome));
 }
 
-/// Waits for `call`, for at most [`PROBE_TIMEOUT`]. What the answer says does not matter.
+/// Waits for `call`, for at most [`SHORT_TIMEOUT`]. What the answer says does not matter.
 async fn outcome_of<T>(call: impl Future<Output = Result<T, CallError>>) -> Result<Outcome, CallError> {
-    match timeout(PROBE_TIMEOUT, call).await {
+    match timeout(SHORT_TIMEOUT, call).await {
         Ok(Ok(_)) => Ok(Outcome::Reached),
         Ok(Err(error)) => Err(error),
         Err(_) => Ok(Outcome::Slow),
     }
 }
 
-/// Exchanges greetings with another unit's manager.
-async fn greet(shared: &Shared, dialer: &Dialer, probe: &Probe) -> Result<Outcome, CallError> {
+/// Exchanges greetings with a unit's manager.
+async fn greet(
+    shared: &Shared,
+    dialer: &Dialer,
+    probe: &Probe,
+    padding: Vec<u8>,
+    within: Duration,
+) -> Result<Outcome, CallError> {
     let greeting = shared.with_core(|core, now| core.greeting(now, Arc::clone(&probe.unit)));
-    let answer = greeting::greet(dialer.dial(&probe.address), greeting, PROBE_TIMEOUT).await?;
+    let answer = greeting::greet(dialer.dial(&probe.address), greeting, padding, within).await?;
 
     // Another unit may have that address by now, such as the successor of the one that was probed.
     if answer.from != probe.unit {
@@ -102,4 +138,22 @@ async fn greet(shared: &Shared, dialer: &Dialer, probe: &Probe) -> Result<Outcom
 
     shared.with_core(|core, now| core.greeted(now, answer));
     Ok(Outcome::Reached)
+}
+
+/// Sends a copy the request that its middleware answers, and looks for the middleware's mark.
+async fn ask_copy(dialer: &Dialer, address: &Address, executor: ExecutorId) -> Result<Outcome, CallError> {
+    const PROXY_ERRORS: [StatusCode; 3] =
+        [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT];
+
+    let request = Request::get(PROBE_PATH).header(header::HOST, address.as_str()).header(MEMBER, executor.to_string());
+    let request = request.body(Body::empty()).expect("an address and an id are ASCII");
+    let mut connection = open_http1(dialer, address).await?;
+
+    // Any mark will do. The copy's executor may have registered again, under another id, since its row was written.
+    Ok(match timeout(REQUEST_TIMEOUT, connection.send(request)).await {
+        Ok(Ok(answer)) if answer.headers().contains_key(MEMBER) => Outcome::Reached,
+        Ok(Ok(answer)) if !PROXY_ERRORS.contains(&answer.status()) => Outcome::Unmarked,
+        Ok(_) => Outcome::TurnedAway,
+        Err(_) => Outcome::Slow,
+    })
 }

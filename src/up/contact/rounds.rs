@@ -3,8 +3,11 @@
 //! A *round* is one statement that writes this unit's note into its row and returns the rows of all live units. A unit is
 //! *live* while it keeps renewing its row. Rounds are [`ROUND`] apart. The next one comes sooner if the core calls it
 //! *urgent*: a note has changed, or this unit or one of its copies is starting and waits for a verdict.
+//!
+//! Rounds are also the probe of the link to the database. Some networks lose only large packets, so some rounds are
+//! *large*: they carry padding both ways.
 
-use super::{STEP, Shared};
+use super::{STEP, Shared, padding};
 use crate::up::secret;
 use leasehold_model::contact::{LiveUnit, ROUND, Reading};
 use leasehold_persistence::cluster::Error;
@@ -22,10 +25,13 @@ const MAX_TABLE_FAILURES: u32 = 3;
 const UNUSABLE_PAUSE: Duration = Duration::from_secs(30);
 /// Each time that this many urgent rounds have run in a row, the pause between them grows by one [`STEP`].
 const ROUNDS_PER_STEP: u32 = 10;
+/// Rounds are large once the last large one has succeeded this long ago. Padding every round would cost several
+/// gigabytes a month, which hosted databases charge for.
+const LARGE_EVERY: Duration = Duration::from_secs(10);
 
 /// Runs rounds until the task is aborted.
 pub(super) async fn run(shared: Arc<Shared>, managers_have_other_store: bool) {
-    let mut rounds = Rounds { shared, managers_have_other_store, table_failures: 0, urgent_rounds: 0, has_read: false };
+    let mut rounds = Rounds { shared, managers_have_other_store, table_failures: 0, urgent_rounds: 0, large_at: None };
     loop {
         let began = Instant::now();
         match rounds.exchange_notes().await {
@@ -46,8 +52,8 @@ struct Rounds {
     table_failures: u32,
     /// The urgent rounds in a row.
     urgent_rounds: u32,
-    /// Whether any round has succeeded.
-    has_read: bool,
+    /// When the last large round succeeded. The first round is large, so this is `None` until any has succeeded.
+    large_at: Option<Instant>,
 }
 
 impl Rounds {
@@ -57,7 +63,9 @@ impl Rounds {
 
         let own_note = self.shared.with_core(|core, now| core.note(now));
         let own_note = serde_json::to_string(&own_note).expect("its keys are strings");
-        let rows = self.shared.values.renew_unit(&self.shared.id, &own_note).await?;
+        let is_large = self.large_at.is_none_or(|at| at.elapsed() >= LARGE_EVERY);
+        let padding = if is_large { padding() } else { Vec::new() };
+        let rows = self.shared.values.renew_unit(&self.shared.id, &own_note, &padding).await?;
 
         // The row that was just written shows the database's clock, and which session has answered.
         let Some(own_row) = rows.iter().find(|row| *row.id == *self.shared.id) else {
@@ -73,7 +81,9 @@ impl Rounds {
         self.shared.with_core(|core, now| core.read(now, reading, &units));
 
         self.table_failures = 0;
-        self.has_read = true;
+        if is_large {
+            self.large_at = Some(Instant::now());
+        }
         Ok(())
     }
 
@@ -105,10 +115,10 @@ impl Rounds {
             core.is_starting()
         });
 
-        // The table is at fault if the database answers another read. Skip that read if the unit is starting and the
+        // The table is at fault if the database answers other statements. Skip those if the unit is starting and the
         // managers use another store. Such a unit can start without this database, so any failure counts.
         let can_start_without_database = is_starting && self.managers_have_other_store;
-        if can_start_without_database || self.shared.values.read(secret::VALUE).await.is_ok() {
+        if can_start_without_database || self.database_answers().await {
             self.table_failures = self.table_failures.saturating_add(1);
         } else {
             self.table_failures = 0;
@@ -124,6 +134,12 @@ impl Rounds {
 
         // Each attempt costs a new database session, so a unit that has never read the table tries seldom. A unit that has
         // read it must renew its row soon, or the others no longer count it as live.
-        if self.has_read { ROUND } else { UNUSABLE_PAUSE }
+        if self.large_at.is_some() { ROUND } else { UNUSABLE_PAUSE }
+    }
+
+    /// Whether the database answers a large statement, and a read of another table.
+    async fn database_answers(&self) -> bool {
+        let values = &self.shared.values;
+        values.echo(&padding()).await.is_ok() && values.read(secret::VALUE).await.is_ok()
     }
 }

@@ -31,18 +31,19 @@ pub struct UnitRow {
 
 impl ClusterValues {
     /// Stores the `note` of the unit `id`, and removes dead rows, in one statement. Returns the live rows, including
-    /// this unit's, with the oldest unit first.
+    /// this unit's, with the oldest unit first. The `padding` travels to the server and back, and is not stored.
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn renew_unit(&self, id: &str, note: &str) -> Result<Vec<UnitRow>, Error> {
-        // The parameters are the cluster ($1), the id ($2), the note ($3), and the seconds for which a row stays live
-        // ($4). The steps are:
+    pub async fn renew_unit(&self, id: &str, note: &str, padding: &[u8]) -> Result<Vec<UnitRow>, Error> {
+        // The parameters are the cluster ($1), the id ($2), the note ($3), the seconds for which a row stays live ($4),
+        // and the padding ($5). The steps are:
         //
         // - `dead` removes the rows that were not renewed for an hour.
         // - `own` stores this unit's row, and takes its lock.
         // - `recent` selects the other rows that were renewed in time.
-        // - The final query returns this unit's row, and the recent rows whose lock is held.
+        // - The final query returns this unit's row, and the recent rows whose lock is held. This unit's row comes
+        //   with the padding.
         const RENEW: &str = "WITH dead AS (DELETE FROM units WHERE id IN (SELECT id FROM units WHERE cluster = $1 \
              AND id <> $2 AND seen < now() - interval '1 hour' FOR UPDATE SKIP LOCKED)), \
              own AS (INSERT INTO units VALUES ($2, $1, $3, now(), now()) \
@@ -51,15 +52,25 @@ impl ClusterValues {
              pg_try_advisory_lock(hashtextextended('leasehold unit ' || id, 0))), \
              recent AS MATERIALIZED (SELECT id, note, started, seen FROM units WHERE cluster = $1 AND id <> $2 \
              AND seen > now() - make_interval(secs => $4) ORDER BY started LIMIT 1024) \
-             SELECT id, note, (extract(epoch FROM seen) * 1000)::bigint, pg_backend_pid() \
+             SELECT id, note, (extract(epoch FROM seen) * 1000)::bigint, pg_backend_pid(), \
+             CASE WHEN id = $2 THEN $5::bytea END \
              FROM (SELECT id, note, started, seen FROM own \
              UNION ALL SELECT * FROM recent \
              WHERE NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold unit ' || id, 0))) AS live \
              ORDER BY started, id";
 
         let renew = query_as(RENEW).bind(self.database.cluster.as_str()).bind(id).bind(note);
-        let rows = self.fetch_from(&self.units, renew.bind(LIVE_FOR.as_secs_f64())).await?;
-        Ok(rows.into_iter().map(|(id, note, seen_ms, read_by)| UnitRow { id, note, seen_ms, read_by }).collect())
+        let renew = renew.bind(LIVE_FOR.as_secs_f64()).bind(padding);
+        let rows: Vec<(_, _, _, _, Option<Vec<u8>>)> = self.fetch_from(&self.units, renew).await?;
+        Ok(rows.into_iter().map(|(id, note, seen_ms, read_by, _)| UnitRow { id, note, seen_ms, read_by }).collect())
+    }
+
+    /// Sends `padding` to the server and back. It needs no table.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn echo(&self, padding: &[u8]) -> Result<(), Error> {
+        self.link.fetch(query_as::<_, (Vec<u8>,)>("SELECT $1::bytea").bind(padding)).await.map(drop)
     }
 
     /// Removes the row of the unit `id`.

@@ -1,0 +1,106 @@
+//! Keeps what the probes of one port have shown, and concludes whether the link to it works.
+//!
+//! Probes overlap, because an answer may take longer than the pause between them. So an outcome is dated by when its
+//! probe was sent, and a failure is ignored if a later probe has succeeded.
+
+use super::ROUND;
+use super::failures::Failures;
+use super::note::Link;
+use super::probe::{Evidence, Outcome, Probe};
+use crate::time::Tick;
+use std::time::Duration;
+
+/// A probe that ends within this time is *prompt*. That is longer than the limit for connecting.
+const PROMPT: Duration = ROUND;
+/// A port counts as slow for this long after a probe was not prompt, so that every other unit reads that in the row.
+const SLOW_FOR: Duration = Duration::from_secs(6);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Port {
+    pub link: Link,
+    /// When the last probe was sent.
+    pub probed_at: Option<Tick>,
+    /// Of the probes that have ended, when the latest one was sent, and its outcome.
+    last: Option<(Tick, Outcome)>,
+    /// When the latest successful probe was sent.
+    worked_at: Option<Tick>,
+    /// Since when probes have been sent without any of them ending.
+    waiting_since: Option<Tick>,
+    /// When a probe was last found not to be prompt.
+    slow_at: Option<Tick>,
+    failures: Failures,
+    /// Failures before this time are not the link's fault.
+    excused_until: Tick,
+}
+
+impl Port {
+    pub fn last_outcome(&self) -> Option<Outcome> {
+        self.last.map(|(_, outcome)| outcome)
+    }
+
+    /// Whether probes fail, but have not broken the link yet.
+    pub fn is_in_doubt(&self) -> bool {
+        self.failures.is_interrupted() && self.link != Link::Broken
+    }
+
+    /// Whether an answer is overdue now.
+    pub fn is_overdue(&self, now: Tick) -> bool {
+        self.waiting_since.is_some_and(|since| now.since(since) >= PROMPT)
+    }
+
+    /// Whether an answer is overdue, or one was recently.
+    pub fn is_slow(&self, now: Tick) -> bool {
+        self.is_overdue(now) || self.slow_at.is_some_and(|at| now.since(at) < SLOW_FOR)
+    }
+
+    pub fn sent(&mut self, now: Tick) {
+        self.probed_at = Some(now);
+        self.waiting_since.get_or_insert(now);
+    }
+
+    /// Records that no failure up to `now` counts against the link.
+    pub const fn excuse(&mut self, now: Tick) {
+        self.failures.excuse();
+        self.excused_until = now;
+    }
+
+    /// Records how `probe` has ended, and returns what that says about the link. With `is_excused`, a failure does not
+    /// count against the link.
+    pub fn probed(&mut self, now: Tick, probe: &Probe, outcome: Outcome, is_excused: bool) -> Evidence {
+        let sent_at = probe.sent_at;
+        self.waiting_since.take_if(|since| *since <= sent_at);
+        if outcome == Outcome::Slow || now.since(sent_at) >= PROMPT {
+            self.slow_at = Some(now);
+        }
+        if self.last.is_none_or(|(latest, _)| latest <= sent_at) {
+            self.last = Some((sent_at, outcome));
+        }
+
+        let is_outdated = self.worked_at.is_some_and(|worked_at| sent_at < worked_at);
+        if is_outdated {
+            return Evidence::Nothing;
+        }
+
+        let evidence = probe.method.evidence(outcome, self.link == Link::Works);
+        match evidence {
+            Evidence::Works => self.worked(now, sent_at),
+            Evidence::Fails if is_excused => self.excuse(now),
+            Evidence::Fails => self.failed(now, sent_at),
+            Evidence::Nothing => {}
+        }
+        evidence
+    }
+
+    fn worked(&mut self, now: Tick, sent_at: Tick) {
+        self.worked_at = Some(sent_at);
+        self.failures.end(sent_at);
+        self.link = if self.failures.flaps(now) { Link::Broken } else { Link::Works };
+    }
+
+    fn failed(&mut self, now: Tick, sent_at: Tick) {
+        self.failures.add(sent_at.max(self.excused_until), now);
+        if self.failures.break_link(now) {
+            self.link = Link::Broken;
+        }
+    }
+}
