@@ -4,7 +4,7 @@
 //! holds its tunnel. A request that takes the third way is *relayed*. It crosses a gRPC channel, so some of its headers
 //! are renamed for that hop.
 
-use super::services::Services;
+use super::services::{Reuse, Services};
 use crate::router::tunnels::Link;
 use crate::router::{Host, Router, gateway_refused};
 use http::{HeaderMap, HeaderName, Request, Response, StatusCode, Version};
@@ -68,7 +68,7 @@ enum Head {
 /// How a request reaches its executor.
 pub(crate) enum Way<'a> {
     /// Over this connection to the executor's address.
-    Direct(&'a Services, Connection),
+    Direct(&'a Services, Connection, Reuse<'a>),
     /// Down the executor's tunnel, at this gateway or at another.
     Tunnel,
 }
@@ -101,10 +101,10 @@ impl Hops {
         self.services.is_some()
     }
 
-    /// Finds a way to the executor, and sends nothing of the request. With `may_reuse`, an idle connection will do.
-    pub(crate) async fn open(&self, to: &Destination, may_reuse: bool) -> Result<Way<'_>, CallError> {
+    /// Finds a way to the executor, and sends nothing of the request.
+    pub(crate) async fn open<'a>(&'a self, to: &Destination, reuse: Reuse<'a>) -> Result<Way<'a>, CallError> {
         match &self.services {
-            Some(services) if !to.has_tunnel => Ok(Way::Direct(services, services.connect(to, may_reuse).await?)),
+            Some(services) if !to.has_tunnel => Ok(Way::Direct(services, services.connect(to, reuse).await?, reuse)),
             Some(_) | None => Ok(Way::Tunnel),
         }
     }
@@ -116,11 +116,11 @@ impl Hops {
         way: Way<'_>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, CallError> {
-        let Way::Direct(services, connection) = way else {
+        let Way::Direct(services, connection, reuse) = way else {
             return Box::pin(self.send_to_tunnel(&to.owner, request)).await;
         };
         self.callers.remove_credentials(request.headers_mut());
-        let mut response = services.send(to, connection, request).await?;
+        let mut response = services.send(to, connection, reuse, request).await?;
         response.headers_mut().remove(FAILURE);
         Ok(response)
     }

@@ -9,6 +9,8 @@ mod probe;
 pub(crate) mod services;
 pub(crate) mod verdict;
 
+pub use services::{KeptConnection, Reuse};
+
 use crate::retry::{Deadline, Target};
 use crate::router::policy::Outcome;
 use crate::router::{Router, RouterSettings};
@@ -77,21 +79,23 @@ impl Direct {
 
     /// Sends one attempt, and returns the executor's answer whatever its status. It has no deadline.
     ///
-    /// `request` builds the request. It is not called if connecting to the executor fails. With `may_reuse`, an idle
-    /// connection may be used instead of a new one.
+    /// `request` builds the request. It is not called if connecting to the executor fails.
     ///
     /// # Errors
     /// The outcome of an attempt that the chosen executor did not answer.
     pub async fn send(
         &self,
         Chosen(to): &Chosen,
-        may_reuse: bool,
-        request: impl FnOnce() -> Result<Request<Body>, Outcome>,
+        reuse: Reuse<'_>,
+        request: impl Fn() -> Result<Request<Body>, Outcome>,
     ) -> Result<Response<Body>, Outcome> {
-        let way = self.hops.open(to, may_reuse).await?;
-        let mut request = request()?;
-        request.headers_mut().insert(MEMBER, to.host.member.clone());
-        let response = self.hops.send(to, way, request).await?;
+        let is_kept = matches!(reuse, Reuse::Kept(kept) if kept.leads_to(to.owner.executor));
+        let mut answer = self.exchange(to, reuse, &request).await;
+        // A server may close a connection at any time, so the loss of a kept one says nothing about the executor.
+        if is_kept && answer.is_err() {
+            answer = self.exchange(to, reuse, &request).await;
+        }
+        let response = answer?;
 
         if response.headers().contains_key(FAILURE) {
             return Err(Outcome::Unreachable(format!(
@@ -105,6 +109,18 @@ impl Direct {
             return Err(Outcome::Unreachable(format!("another process than {name} answers at {address}")));
         }
         Ok(response)
+    }
+
+    async fn exchange(
+        &self,
+        to: &Destination,
+        reuse: Reuse<'_>,
+        request: impl Fn() -> Result<Request<Body>, Outcome>,
+    ) -> Result<Response<Body>, Outcome> {
+        let way = self.hops.open(to, reuse).await?;
+        let mut request = request()?;
+        request.headers_mut().insert(MEMBER, to.host.member.clone());
+        Ok(self.hops.send(to, way, request).await?)
     }
 
     /// Begins a request for `key`. During a hand-over of the key's shard, `takes_leaving` sends the request to the old

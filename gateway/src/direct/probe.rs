@@ -7,6 +7,7 @@
 
 use super::hop::Destination;
 use crate::reachability::{PROBE_TIMEOUT, identify, stranger};
+use crate::router::Host;
 use leasehold_model::error::CallError;
 use leasehold_model::message::Owner;
 use leasehold_model::reachability::Finding;
@@ -15,7 +16,7 @@ use leasehold_rpc::http1::Connection;
 use leasehold_rpc::middleware::PROBE_PATH;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long a request waits for the vetting of an executor that gives no id.
 const VETTING: Duration = Duration::from_secs(1);
@@ -40,24 +41,36 @@ pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Co
         return Ok(connection);
     }
 
-    // If the host is known to answer probes, only the request's own deadline limits the wait.
-    let within = if identifies { Duration::MAX } else { PROBE_TIMEOUT };
-    match timeout(within, identify(&mut connection, owner, host)).await {
-        Ok(Ok(Finding::Identified)) => {
+    let answer = tokio::select! {
+        biased;
+        answer = identify(&mut connection, owner, host) => Some(answer),
+        () = give_up_on_id(host) => None,
+    };
+    match answer {
+        Some(Ok(Finding::Identified)) => {
             // A server without keep-alive closes the connection after the probe, so the request needs a new one.
             if connection.idle().await {
                 return Ok(connection);
             }
         }
-        Ok(Err(CallError::Unknown(why))) if identifies => return Err(CallError::Unreachable(why)),
-        Ok(Err(error @ CallError::Unreachable(_))) => return Err(error),
-        Ok(_) | Err(_) => {
+        Some(Err(CallError::Unknown(why))) if identifies => return Err(CallError::Unreachable(why)),
+        Some(Err(error @ CallError::Unreachable(_))) => return Err(error),
+        Some(_) | None => {
             // A server that takes one connection at a time must be free for the next probe.
             drop(connection);
             vet(to).await?;
         }
     }
     open(dialer, owner).await
+}
+
+/// Resolves when a probe's answer is no longer worth waiting for. If the host has given its id by then, perhaps on
+/// another connection, it is only slow. Then only the request's own deadline limits the wait.
+async fn give_up_on_id(host: &Host) {
+    sleep(PROBE_TIMEOUT).await;
+    if host.identifies.load(Ordering::Relaxed) {
+        std::future::pending::<()>().await;
+    }
 }
 
 /// Waits for the vetting of a host that gave no id. Fails if the host has given its id to any gateway, because then a

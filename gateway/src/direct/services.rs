@@ -1,6 +1,9 @@
 //! Connections to the services that have no tunnel.
 //!
 //! An idle connection is kept briefly for the next request. Each lane (see [`crate::cores`]) has its own pool.
+//!
+//! A new connection waits behind all others that a busy service has not accepted yet. So a sender that cannot afford
+//! that wait keeps its connection out of the pool, in a [`KeptConnection`].
 
 use super::hop::Destination;
 use super::probe;
@@ -28,6 +31,34 @@ const MAX_IDLE: usize = 1024;
 /// They are not kept by address, because addresses are reused.
 type Idle = BTreeMap<ExecutorId, Vec<(Connection, Instant)>>;
 
+/// Which open connection a request may take, instead of a new one.
+#[derive(Clone, Copy)]
+pub enum Reuse<'a> {
+    /// None. Its new connection goes to the pool afterwards.
+    Never,
+    /// An idle one from the pool.
+    Pooled,
+    /// This one, or else one from the pool. The connection is kept here afterwards. The request must be safe to repeat,
+    /// because it is sent again if the kept connection breaks.
+    Kept(&'a KeptConnection),
+}
+
+/// Holds the connection of a series of requests between two of them. It closes when this is dropped.
+#[derive(Default)]
+pub struct KeptConnection(Mutex<Option<(ExecutorId, Connection)>>);
+
+impl KeptConnection {
+    pub(super) fn leads_to(&self, executor: ExecutorId) -> bool {
+        lock(&self.0).as_ref().is_some_and(|(peer, _)| *peer == executor)
+    }
+
+    /// Takes the connection once its last answer has ended, unless it is closed or leads to another executor.
+    async fn take(&self, executor: ExecutorId) -> Option<Connection> {
+        let (peer, mut connection) = lock(&self.0).take()?;
+        if peer == executor && connection.idle().await { Some(connection) } else { None }
+    }
+}
+
 pub(crate) struct Services {
     dialer: Dialer,
     /// Whether new connections are probed first (`route.check_hosts`).
@@ -44,9 +75,15 @@ impl Services {
         Self { dialer, checks_hosts, idle }
     }
 
-    /// A connection to the executor: an idle one if `may_reuse` and there is one, or else a new one.
-    pub(crate) async fn connect(&self, to: &Destination, may_reuse: bool) -> Result<Connection, CallError> {
-        if may_reuse && let Some(connection) = self.take(to.owner.executor) {
+    /// A connection to the executor: an open one if `reuse` allows it and there is one, or else a new one.
+    pub(crate) async fn connect(&self, to: &Destination, reuse: Reuse<'_>) -> Result<Connection, CallError> {
+        let executor = to.owner.executor;
+        let open = match reuse {
+            Reuse::Never => None,
+            Reuse::Pooled => self.take(executor),
+            Reuse::Kept(kept) => kept.take(executor).await.or_else(|| self.take(executor)),
+        };
+        if let Some(connection) = open {
             return Ok(connection);
         }
 
@@ -62,6 +99,7 @@ impl Services {
         &self,
         to: &Destination,
         mut connection: Connection,
+        reuse: Reuse<'_>,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, CallError> {
         let member = to.owner.executor;
@@ -85,7 +123,9 @@ impl Services {
         if response.status() == StatusCode::INTERNAL_SERVER_ERROR {
             return Ok(response);
         }
-        if connection.is_idle() {
+        if let Reuse::Kept(kept) = reuse {
+            *lock(&kept.0) = Some((member, connection));
+        } else if connection.is_idle() {
             keep(&self.idle[lane()], member, connection);
         } else {
             let idle = Arc::clone(&self.idle[lane()]);
@@ -136,6 +176,6 @@ async fn close_old(idle: Weak<Mutex<Idle>>) {
     }
 }
 
-fn lock(idle: &Mutex<Idle>) -> MutexGuard<'_, Idle> {
-    idle.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

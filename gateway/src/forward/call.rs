@@ -6,6 +6,7 @@
 use super::access_log::Visit;
 use super::replay::Replay;
 use super::{Forwarder, Port};
+use crate::direct::Reuse;
 use crate::direct::hop::{Destination, Way};
 use crate::direct::owners::Owners;
 use crate::direct::verdict::{self, Verdict};
@@ -135,10 +136,10 @@ impl<'a> Forwarded<'a> {
     async fn open(&self, to: &Destination) -> Result<Way<'a>, CallError> {
         // A request is repeated only once after an unknown outcome. That repeat must not risk an idle connection that
         // the service is just closing.
-        let may_reuse = !self.may_have_run;
+        let reuse = if self.may_have_run { Reuse::Never } else { Reuse::Pooled };
         tokio::select! {
             biased;
-            way = self.forwarder.hops.open(to, may_reuse) => way,
+            way = self.forwarder.hops.open(to, reuse) => way,
             () = async { Box::pin(self.rerouted()).await } => {
                 Err(CallError::Unreachable(format!("{} lost the shard before it was reached", to.owner.name)))
             }
@@ -195,7 +196,12 @@ impl<'a> Forwarded<'a> {
             (Some(Ok(answer)), shard) if verdict::of(answer, to, shard) == Some(Verdict::Stranger) => {
                 calls.not_connected("another member answers at its address");
             }
-            (Some(Ok(_)), _) => calls.answered(),
+            (Some(Ok(answer)), _) => {
+                calls.clear();
+                if to.host.is_author_of(answer.headers()) {
+                    to.host.note_activity();
+                }
+            }
             (None, Some(shard)) => calls.timed_out(shard, began.elapsed()),
             // A broken tunnel needs no report, because the leader knows of it already.
             _ if to.has_tunnel => {}

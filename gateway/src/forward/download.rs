@@ -5,6 +5,7 @@
 
 use super::access_log::Visit;
 use crate::direct::hop::Destination;
+use crate::router::Host;
 use axum::BoxError;
 use axum::body::{Bytes, HttpBody};
 use futures::FutureExt;
@@ -13,6 +14,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, SizeHint};
 use leasehold_rpc::tunnel::Body;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -31,6 +33,8 @@ pub(super) struct Download {
     body: Body,
     /// The owner that sends the body. `None` for a relayed request, because the first gateway watches its owner.
     from: Option<Destination>,
+    /// The host whose application writes the body. Each frame shows that this application is active.
+    author: Option<Arc<Host>>,
     /// Resolves when the owner fails. It is made only when the body first has to wait, which most bodies never do.
     failed: Option<BoxFuture<'static, ()>>,
     has_ended: bool,
@@ -38,8 +42,8 @@ pub(super) struct Download {
 }
 
 impl Download {
-    pub(super) fn new(body: Body, from: Option<Destination>, visit: Visit) -> Self {
-        Self { body, from, failed: None, has_ended: false, visit }
+    pub(super) fn new(body: Body, from: Option<Destination>, author: Option<Arc<Host>>, visit: Visit) -> Self {
+        Self { body, from, author, failed: None, has_ended: false, visit }
     }
 
     /// The next frame, or an error once the owner has failed.
@@ -123,7 +127,12 @@ impl HttpBody for Download {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let frame = ready!(self.poll_body(cx));
         match &frame {
-            Some(Ok(frame)) => self.visit.passed_on(frame.data_ref().map_or(0, Bytes::len)),
+            Some(Ok(frame)) => {
+                self.visit.passed_on(frame.data_ref().map_or(0, Bytes::len));
+                if let Some(author) = &self.author {
+                    author.note_activity();
+                }
+            }
             Some(Err(_)) => self.visit.failed("BROKEN"),
             None => self.has_ended = true,
         }

@@ -33,7 +33,7 @@ use crate::http::{text, unauthorized, within};
 use crate::problem::{EXECUTOR, Problem};
 use crate::reachability::{self, Prober};
 use crate::retry::{Deadline, Retrier, Target, Unanswered};
-use crate::router::{Router, RouterSettings};
+use crate::router::{Host, Router, RouterSettings};
 use access_log::{Description, Visit};
 use axum::http::request::Parts as Head;
 use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, header};
@@ -159,6 +159,8 @@ struct Answer {
     response: Response<Body>,
     /// The owner that has answered. `None` unless this gateway has chosen that owner.
     from: Option<Destination>,
+    /// The host whose application has written the answer. `None` if something in front of it may have.
+    author: Option<Arc<Host>>,
     /// How long the caller may pause its reading. `None` if the request was relayed, since the
     /// first gateway limits that.
     patience: Option<Duration>,
@@ -319,13 +321,13 @@ impl Forwarder {
         let origin = Origin { port, peer, is_websocket: handshake.is_some() };
         let outcome = |outcome| self.outcomes.get_or_create(&[("outcome", outcome)]).clone();
         match self.forward(origin, &mut head, body, &mut visit).await {
-            Ok(Answer { response, from, patience }) => {
+            Ok(Answer { response, from, author, patience }) => {
                 self.answered.get_or_init(|| outcome("answered")).inc();
                 let upgrades = response.headers().contains_key(UPGRADE);
                 visit.answered(if upgrades { StatusCode::SWITCHING_PROTOCOLS } else { response.status() });
 
                 let response = response.map(|body| {
-                    let download = Download::new(body, from, visit);
+                    let download = Download::new(body, from, author, visit);
                     match patience {
                         Some(patience) => held.guard(download.cut_when_unread(patience)),
                         None => held.guard(Body::new(download)),
@@ -393,6 +395,7 @@ impl Forwarder {
             return Ok(Answer {
                 response: StatusCode::NO_CONTENT.into_response().map(Body::new),
                 from: None,
+                author: None,
                 patience: None,
             });
         }
@@ -413,25 +416,26 @@ impl Forwarder {
         let answer_time = given.as_ref().map_or(self.answer_time, Deadline::within);
         let (deadline, body) = self.deadline(given, body);
         let answer_deadline = deadline.with_time(answer_time);
-        let (mut response, from) = if let Some(executor) = relayed_for {
+        let mut answer = if let Some(executor) = relayed_for {
             let request = Request::from_parts(head.clone(), body);
-            (Box::pin(self.pass_on(executor, request, &answer_deadline)).await?, None)
+            Box::pin(self.pass_on(executor, request, &answer_deadline)).await?
         } else {
             let request = Replay::new(head, body, expects_continue);
             let order = Order { port, key: key.as_deref(), request, answer_deadline: &answer_deadline };
             let mut call = Forwarded::new(self, order, visit);
             let answer = self.retrier.run(&mut call, &deadline).await;
             let (mut response, from) = answer.map_err(|ended| self.problem(port, &ended))?;
+            let author = from.host.is_author_of(response.headers()).then(|| Arc::clone(&from.host));
             response.headers_mut().remove(MEMBER);
             if !is_websocket {
                 response.headers_mut().remove(UPGRADE);
             }
-            (response, Some(from))
+            Answer { response, from: Some(from), author, patience: None }
         };
 
-        head::clean(&mut response);
-        let patience = (sender != Sender::Gateway).then(|| deadline.within().max(download::MIN_PATIENCE));
-        Ok(Answer { response, from, patience })
+        head::clean(&mut answer.response);
+        answer.patience = (sender != Sender::Gateway).then(|| deadline.within().max(download::MIN_PATIENCE));
+        Ok(answer)
     }
 
     /// The request's deadline, and its body. The default deadline restarts with each part of the upload. A deadline
@@ -482,7 +486,7 @@ impl Forwarder {
         executor: ExecutorId,
         request: Request<Body>,
         deadline: &Deadline,
-    ) -> Result<Response<Body>, CallError> {
+    ) -> Result<Answer, CallError> {
         let table = self.router.routing().map(|(routing, _)| routing.table);
         let owners = table.as_ref().map_or(&[][..], |table| &table.owners);
         let owner = owners.binary_search_by_key(&executor, |it| it.executor).ok().map(|at| owners[at].clone());
@@ -491,7 +495,14 @@ impl Forwarder {
         let late = || CallError::Unknown(format!("no answer within {:?}", deadline.within()));
         let response = deadline.limit(Box::pin(self.hops.pass_on(executor, request))).await.ok_or_else(late)??;
         place.answered();
-        Ok(response)
+
+        // This gateway holds the executor's tunnel, so it is the one that probes the executor.
+        let host = self.router.host(executor);
+        let author = host.is_author_of(response.headers()).then_some(host);
+        if let Some(author) = &author {
+            author.note_activity();
+        }
+        Ok(Answer { response, from: None, author, patience: None })
     }
 
     /// The error for a request whose attempts are over, with advice if the likely cause is known.

@@ -21,8 +21,6 @@ pub(crate) struct FailedCalls {
     /// Whether there is a streak. With this flag, a successful call usually need not lock `streak`.
     any: AtomicBool,
     streak: Mutex<Option<Streak>>,
-    /// Whether a call was answered since [`Self::take_answered`].
-    answered: AtomicBool,
 }
 
 struct Streak {
@@ -37,13 +35,6 @@ struct Streak {
 }
 
 impl FailedCalls {
-    pub(crate) fn answered(&self) {
-        if !self.answered.load(Ordering::Relaxed) {
-            self.answered.store(true, Ordering::Relaxed);
-        }
-        self.clear();
-    }
-
     pub(crate) fn not_connected(&self, why: &str) {
         self.add(why, None);
     }
@@ -59,16 +50,12 @@ impl FailedCalls {
         }
     }
 
-    /// Whether a call was answered since this was last asked.
-    pub(super) fn take_answered(&self) -> bool {
-        self.answered.swap(false, Ordering::Relaxed)
-    }
-
     pub(super) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 
-    pub(super) fn clear(&self) {
+    /// Ends the streak, because the host has answered a call or passed a probe.
+    pub(crate) fn clear(&self) {
         if self.any() {
             let mut streak = self.lock();
             *streak = None;

@@ -2,6 +2,9 @@
 //!
 //! A probe involves no shard, so a slow shard cannot make it fail. A *stranger* is another process that answers at the
 //! host's address.
+//!
+//! A busy application may take long to accept a new connection. So a probe that has connected and then timed out is
+//! *excused*, and passes, if the application has sent bytes on another connection meanwhile.
 
 use crate::router::{Host, Router};
 use http::{Request, StatusCode, header};
@@ -71,23 +74,34 @@ impl Prober {
     /// Probes a host. The error says why it is unreachable.
     pub(super) async fn run(&self, probe: &Probe) -> Result<Finding, String> {
         let host = &probe.host;
-        // Reset the flag, so that only calls that are answered during this probe count below.
-        host.calls.take_answered();
+        // Only what the application sends during this probe can excuse it.
+        host.take_activity();
         let alive = || if host.identifies.load(Ordering::Relaxed) { Finding::Identified } else { Finding::Answered };
 
-        match timeout(PROBE_TIMEOUT, self.ask(probe)).await {
+        let mut is_connecting = false;
+        let answer = timeout(PROBE_TIMEOUT, self.ask(probe, &mut is_connecting)).await;
+        match answer {
             Ok(Ok(finding)) => Ok(finding),
             Ok(Err(CallError::Unreachable(why) | CallError::Unknown(why))) => Err(why),
-            // The host is busy and not unreachable if its tunnel is full, or if it has answered a caller meanwhile.
+            // A host whose tunnel is full is busy, and not unreachable.
             Ok(Err(CallError::Refused(_))) => Ok(alive()),
-            Err(_) if host.calls.take_answered() => Ok(alive()),
+            Err(_) if is_connecting => Err(format!("no connection within {PROBE_TIMEOUT:?}")),
+            Err(_) if host.take_activity() => Ok(alive()),
             Err(_) => Err(format!("no answer to a probe within {PROBE_TIMEOUT:?}")),
         }
     }
 
-    async fn ask(&self, Probe { owner, way, host, .. }: &Probe) -> Result<Finding, CallError> {
+    /// Sends the probe. `is_connecting` is set while its HTTP connection is being made. That can outlast the connect
+    /// timeout, which does not cover the look-up of a name.
+    async fn ask(&self, probe: &Probe, is_connecting: &mut bool) -> Result<Finding, CallError> {
+        let Probe { owner, way, host, .. } = probe;
         match (way, &self.services, self.router.tunnels()) {
-            (Way::Http, Some(dialer), _) => identify(&mut open_http1(dialer, &owner.address).await?, owner, host).await,
+            (Way::Http, Some(dialer), _) => {
+                *is_connecting = true;
+                let mut connection = open_http1(dialer, &owner.address).await?;
+                *is_connecting = false;
+                identify(&mut connection, owner, host).await
+            }
             (Way::Grpc, ..) => {
                 let found = ExecutorClient::new(self.executors.dial(&owner.address)).inspect().await?;
                 if found.executor == owner.executor { Ok(Finding::Identified) } else { Err(stranger(owner)) }
@@ -128,6 +142,7 @@ pub(crate) async fn identify(connection: &mut Connection, owner: &Owner, host: &
     let has_right_id = answer.headers().get(MEMBER).map(|member| *member == host.member);
     if answer.status() == StatusCode::NO_CONTENT && has_right_id == Some(true) {
         host.identifies.store(true, Ordering::Relaxed);
+        host.note_activity();
         Ok(Finding::Identified)
     } else if has_right_id == Some(false) || host.identifies.load(Ordering::Relaxed) {
         Err(stranger(owner))

@@ -56,6 +56,8 @@ struct Failures {
     since: Instant,
     why: String,
     strikes: u32,
+    /// Whether the probe before these had reached the host.
+    was_reached: bool,
     /// The value of [`Schedule::passes`] at the latest of these probes. If that counter has risen by the next probe,
     /// some other host was reached in between. A failure of that probe is then a strike.
     passes: u64,
@@ -88,6 +90,17 @@ impl Entry {
 
     fn is_reached(&self) -> bool {
         self.finding().is_some_and(|finding| finding != Finding::Skipped)
+    }
+
+    /// Whether the host is reached, or was until failures that have not lasted long enough to be reported.
+    ///
+    /// The leader ignores a gateway that reaches no host. If all hosts are busy, this gateway may be the only one that
+    /// gets bytes from this host, so a single failed probe must not make the leader ignore it.
+    fn counts_as_reached(&self) -> bool {
+        match &self.last {
+            Some((at, Err(failures))) => failures.was_reached && *at - failures.since < PATIENCE,
+            Some(_) | None => self.is_reached(),
+        }
     }
 
     /// The priority of the host's next probe, or `None` if none is due. `interval` applies to a healthy host.
@@ -193,11 +206,11 @@ impl Schedule {
         let now = Instant::now();
 
         let outcome = outcome.map_err(|why| match entry.failures() {
-            None => Failures { since: now, why, strikes: 0, passes: self.passes },
+            None => Failures { since: now, why, strikes: 0, was_reached: entry.is_reached(), passes: self.passes },
             Some(earlier) => {
                 let is_strike = probe.passes > earlier.passes;
                 let strikes = earlier.strikes.saturating_add(u32::from(is_strike));
-                Failures { since: earlier.since, why, strikes, passes: probe.passes }
+                Failures { since: earlier.since, why, strikes, was_reached: earlier.was_reached, passes: probe.passes }
             }
         });
         if outcome.is_ok() {
@@ -224,7 +237,7 @@ impl Schedule {
             cluster,
             gateway,
             from: None,
-            reaches_some: self.entries.values().any(Entry::is_reached),
+            reaches_some: self.entries.values().any(Entry::counts_as_reached),
             unreachable: faults.take(MAX_HOSTS).collect(),
             findings: untold.filter_map(|(id, entry)| Some((*id, entry.finding()?))).take(MAX_HOSTS).collect(),
         }

@@ -36,3 +36,20 @@ async fn c3_probes_and_reports_stay_bounded_with_ten_thousand_hosts_and_a_newcom
     }
     assert_eq!(report(&schedule).unreachable.len(), MAX_HOSTS);
 }
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_gateway_keeps_its_vote_until_the_last_host_that_it_reached_has_failed_for_five_seconds() {
+    let owner =
+        Owner { executor: ExecutorId::from_u128(1), name: "h".parse().unwrap(), address: "h:1".parse().unwrap() };
+    let mut schedule = Schedule::default();
+    schedule.follow([(&owner, Some(Way::Http))].into_iter(), |id| Arc::new(Host::new(id)));
+
+    for (pause, passes, votes) in
+        [(0, false, false), (1, true, true), (10, false, true), (4, false, true), (1, false, false)]
+    {
+        sleep(Duration::from_secs(pause)).await;
+        let probe = schedule.begin(1).pop().unwrap();
+        schedule.note(&probe, if passes { Ok(Finding::Identified) } else { Err("no answer".to_owned()) });
+        assert_eq!(schedule.report("test".parse().unwrap(), GatewayId::from_u128(1)).reaches_some, votes);
+    }
+}

@@ -198,7 +198,11 @@ impl Call for AgentCall<'_> {
         // Nor does a missing tunnel, of which the leader knows already.
         match &ended {
             _ if self.tunnelled => {}
-            Ok(Ok(_) | Err(CallError::Refused(_))) => self.router.tables.hosts.get(asked).calls.answered(),
+            Ok(Ok(_) | Err(CallError::Refused(_))) => {
+                let host = self.router.tables.hosts.get(asked);
+                host.calls.clear();
+                host.note_activity();
+            }
             Ok(Err(CallError::Unreachable(why))) => self.router.tables.hosts.get(asked).calls.not_connected(why),
             Ok(Err(CallError::Unknown(_))) | Err(_) => {}
         }

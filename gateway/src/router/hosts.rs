@@ -4,10 +4,11 @@
 //! that its lease lapsed. The requests that wait for it then end at once.
 
 use crate::reachability::FailedCalls;
-use http::HeaderValue;
+use http::{HeaderMap, HeaderValue};
 use leasehold_model::message::RoutingTable;
 use leasehold_model::routing::Failure;
 use leasehold_model::{ExecutorId, Revision};
+use leasehold_rpc::middleware::MEMBER;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -28,6 +29,8 @@ pub(crate) struct Host {
     pub(crate) calls: FailedCalls,
     /// Whether something in front of the host's Leasehold middleware answers the probes.
     pub(crate) hides_probes: AtomicBool,
+    /// Whether the host's application has sent anything since [`Self::take_activity`].
+    is_active: AtomicBool,
     /// The revision at which the host last failed, or 0.
     failed_at: AtomicU64,
     /// Notified at each failure.
@@ -44,9 +47,32 @@ impl Host {
             is_awaited: AtomicBool::new(false),
             calls: FailedCalls::default(),
             hides_probes: AtomicBool::new(false),
+            is_active: AtomicBool::new(false),
             failed_at: AtomicU64::new(0),
             failing: Notify::new(),
         }
+    }
+
+    /// Whether an answer with these headers counts as the application's own. If the application is known to mark its
+    /// answers, an unmarked one may come from a proxy in front of it.
+    pub(crate) fn is_author_of(&self, answer: &HeaderMap) -> bool {
+        match answer.get(MEMBER) {
+            Some(member) => *member == self.member,
+            None => !self.identifies.load(Ordering::Relaxed) && !self.hides_probes.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Records that the application has sent bytes. This runs for each chunk of each answer, on all cores, so it
+    /// writes only if the flag changes.
+    pub(crate) fn note_activity(&self) {
+        if !self.is_active.load(Ordering::Relaxed) {
+            self.is_active.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the application has sent bytes since this was last asked.
+    pub(crate) fn take_activity(&self) -> bool {
+        self.is_active.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn has_failed_since(&self, revision: Revision) -> bool {

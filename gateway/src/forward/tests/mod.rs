@@ -1,5 +1,6 @@
 //! The forwarder in virtual time, judged by what scripted services saw.
 
+mod kept_connections;
 mod lengths;
 mod limits;
 mod members;

@@ -2,6 +2,7 @@
 
 use super::world::{Act, LIMIT, SECOND, Server, World, owned_by, owner, request};
 use futures::future::join_all;
+use http_body_util::BodyExt;
 use leasehold_model::reachability::{Finding, Report};
 use tokio::time::{sleep, timeout};
 
@@ -61,6 +62,75 @@ async fn c3_a_busy_moment_and_a_slow_shard_are_no_failed_probe() {
         world.ask(request("POST", 1).header("leasehold-timeout", "3s")).await;
     }
     assert!(world.leader().reports.iter().all(|it| it.unreachable.is_empty()));
+}
+
+/// Has host 0 begin an answer that never ends, and reads it in the background.
+async fn read_stream(world: &World, act: Act) {
+    world.host(0).script = vec![act];
+    let response = world.send(request("GET", 0), ().into()).await;
+    assert_eq!(response.status(), 200);
+    tokio::spawn(response.into_body().collect());
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_probe_that_times_out_is_excused_while_a_stream_flows() {
+    let world = probing(Server::Member).await;
+    read_stream(&world, Act::Drip).await;
+    world.host(0).server = Server::Busy(60);
+    sleep(60 * SECOND).await;
+    assert!(world.leader().reports.iter().all(|it| it.unreachable.is_empty()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_stream_that_is_open_and_silent_excuses_no_probe() {
+    let world = probing(Server::Member).await;
+    read_stream(&world, Act::Stream(1)).await;
+    world.host(0).server = Server::Busy(60);
+    sleep(25 * SECOND).await;
+    assert_eq!(faults(&world), [(0, false, true)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_unmarked_bytes_excuse_a_probe_only_of_a_host_that_marks_nothing() {
+    for (server, is_blamed) in [(Server::Member, true), (Server::Guarded, false)] {
+        let world = probing(server).await;
+        read_stream(&world, Act::DripUnmarked).await;
+        world.host(0).server = Server::Frozen;
+        sleep(25 * SECOND).await;
+        assert_eq!(world.leader().reports.iter().any(blames_somebody), is_blamed, "{server:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_failed_connect_or_a_stranger_fails_a_probe_although_a_stream_flows() {
+    for server in [Server::Nobody, Server::Unresolved, Server::Stranger, Server::AnotherMember] {
+        let world = probing(Server::Member).await;
+        read_stream(&world, Act::Drip).await;
+        world.host(0).server = server;
+        sleep(25 * SECOND).await;
+        assert_eq!(faults(&world), [(0, false, true)], "{server:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_probe_is_excused_while_the_host_identifies_itself_on_the_connections_of_callers() {
+    let world = probing(Server::Member).await;
+    world.host(0).server = Server::Busy(5);
+    world.host(0).script = vec![Act::Hang];
+    for _ in 0..28 {
+        drop(world.ask(request("POST", 0)));
+        sleep(SECOND).await;
+    }
+    assert!(!world.leader().reports.iter().any(blames_somebody));
+}
+
+#[tokio::test(start_paused = true)]
+async fn f7_a_request_keeps_its_place_at_a_busy_host_that_gives_its_id_on_another_connection() {
+    let world = World::start(|settings| settings.check_hosts = true);
+    world.host(0).server = Server::Busy(2);
+    sleep(SECOND).await;
+    world.host(0).server = Server::Busy(5);
+    assert_eq!(timeout(6 * SECOND, world.ask(request("POST", 0))).await.unwrap().0, 200);
 }
 
 #[tokio::test(start_paused = true)]

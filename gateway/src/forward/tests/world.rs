@@ -1,5 +1,6 @@
 //! Three hosts with one shard each, on an in-memory network.
 
+use crate::direct::Direct;
 use crate::forward::{Forwarder, Parts, Unit};
 use crate::router::{Router, RouterSettings};
 use async_trait::async_trait;
@@ -15,7 +16,7 @@ use leasehold_model::message::{Owner, Route, RoutingTable};
 use leasehold_model::reachability::{Finding, Report, ReportAnswer};
 use leasehold_model::routing::{Failure, Pace, Update, shard_of_key};
 use leasehold_model::{Address, ExecutorId, ManagerId, Revision, ShardCount, ShardEpoch};
-use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::channel::{ChannelSettings, Dialer};
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::middleware::{MEMBER, OUTCOME, PROBE_PATH, SHARD};
 use leasehold_rpc::routing::Updates;
@@ -40,6 +41,10 @@ pub enum Act {
     Answer(u32),
     /// Sends the head, and so many MiB of a body that does not end.
     Stream(usize),
+    /// Sends the head, and then a byte each second for ever.
+    Drip,
+    /// As `Drip`, without the member's mark, as a proxy in front of it would.
+    DripUnmarked,
     ManyHeaders,
     /// Refuses the key's shard for this reason, after so many seconds.
     Refuse(&'static str, u32),
@@ -72,6 +77,10 @@ pub enum Server {
     Nobody,
     /// It takes connections, and reads nothing.
     Frozen,
+    /// The member, which accepts each connection only after so many seconds.
+    Busy(u32),
+    /// Connecting never ends, as when the look-up of its name hangs.
+    Unresolved,
 }
 
 #[derive(Default)]
@@ -82,6 +91,7 @@ pub struct Host {
     /// How often application code ran.
     pub runs: usize,
     pub probes: usize,
+    pub connections: usize,
 }
 
 /// The manager's side of reports.
@@ -176,14 +186,12 @@ impl World {
         let table = RoutingTable { cluster, manager, revision: Revision(1), owners, routes };
         let (manager, hosts) =
             (Manager(watch::Sender::new((table, Vec::new(), true)), Arc::default()), Hosts::default());
-        let (asked, reached) = (manager.clone(), Arc::clone(&hosts));
-        let managers = Managers::over(&["m:1".parse().unwrap()], move |_| Arc::new(asked.clone()));
         let no_agents = |_: &Address| Err(CallError::Unreachable("no agents".into()));
-        let dialer = Dialer::with_connector(move |to| future::ready(connect(Arc::clone(&reached), &to)));
+        let dialer = dialer(&hosts);
         let mut settings = Settings::default();
         change(&mut settings);
         let forwarder = Forwarder::new(Parts {
-            router: Router::new(managers, Arc::new(no_agents), RouterSettings::default()),
+            router: Router::new(managers(&manager), Arc::new(no_agents), RouterSettings::default()),
             services: Some(dialer.clone()),
             dialer,
             access: Access::default(),
@@ -201,6 +209,14 @@ impl World {
         let world = Self::new(|_| ()).await;
         world.host(0).script = script.to_vec();
         world
+    }
+
+    /// A process that reaches the hosts without the gateway.
+    pub async fn direct(&self) -> Direct {
+        let dialer = dialer(&self.hosts);
+        let direct = Direct::new("test".parse().unwrap(), managers(&self.manager), dialer.clone(), dialer);
+        sleep(SECOND).await;
+        direct
     }
 
     pub fn host(&self, number: usize) -> MutexGuard<'_, Host> {
@@ -250,12 +266,28 @@ impl World {
     }
 }
 
-fn connect(hosts: Hosts, to: &Address) -> io::Result<tokio::io::DuplexStream> {
-    let number = (0..3).find(|number| owner(*number).address == *to).unwrap();
+fn managers(manager: &Manager) -> Managers {
+    let manager = manager.clone();
+    Managers::over(&["m:1".parse().unwrap()], move |_| Arc::new(manager.clone()))
+}
+
+fn dialer(hosts: &Hosts) -> Dialer {
+    let hosts = Arc::clone(hosts);
+    // The connect timeout is longer than a probe's, so that it does not end the wait for an unresolved host.
+    let settings = ChannelSettings { connect_timeout: 10 * SECOND, ..ChannelSettings::default() };
+    Dialer::with_connector(move |to| connect(Arc::clone(&hosts), to)).settings(settings)
+}
+
+async fn connect(hosts: Hosts, to: Address) -> io::Result<tokio::io::DuplexStream> {
+    let number = (0..3).find(|number| owner(*number).address == to).unwrap();
     let server = hosts[number].lock().unwrap().server;
     if server == Server::Nobody {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
+    if server == Server::Unresolved {
+        return future::pending().await;
+    }
+    hosts[number].lock().unwrap().connections += 1;
     let ((near, far), used) = (tokio::io::duplex(1 << 20), Mutex::new(false));
     let has_raised = Arc::new(AtomicBool::new(false));
     let service = hyper::service::service_fn(move |request| {
@@ -270,9 +302,12 @@ fn connect(hosts: Hosts, to: &Address) -> io::Result<tokio::io::DuplexStream> {
             io::Result::Ok(answer)
         }
     });
-    tokio::spawn(
-        hyper::server::conn::http1::Builder::new().serve_connection(hyper_util::rt::TokioIo::new(far), service),
-    );
+    tokio::spawn(async move {
+        if let Server::Busy(seconds) = server {
+            sleep(seconds * SECOND).await;
+        }
+        hyper::server::conn::http1::Builder::new().serve_connection(hyper_util::rt::TokioIo::new(far), service).await
+    });
     Ok(near)
 }
 
@@ -299,7 +334,8 @@ async fn answer(
                 return Ok((StatusCode::MISDIRECTED_REQUEST, [(MEMBER, id)]).into_response());
             }
             _ if is_probe => return Ok((StatusCode::NO_CONTENT, [(MEMBER, id)]).into_response()),
-            Server::Member | Server::Guarded | Server::AnotherMember | Server::Nobody | Server::Frozen => {}
+            Server::Member | Server::Guarded | Server::AnotherMember | Server::Busy(_) => {}
+            Server::Nobody | Server::Frozen | Server::Unresolved => unreachable!("it reads no request"),
         }
         let act =
             if host.script.len() > 1 { host.script.remove(0) } else { *host.script.first().unwrap_or(&Act::Answer(0)) };
@@ -311,7 +347,8 @@ async fn answer(
         host.runs += usize::from(!matches!(act, Act::Refuse(..) | Act::NoShard));
         act
     };
-    Ok(([(MEMBER, id)], perform(act, request).await?).into_response())
+    let mark = (act != Act::DripUnmarked).then_some([(MEMBER, id)]);
+    Ok((mark, perform(act, request).await?).into_response())
 }
 
 async fn perform(act: Act, request: Request<Incoming>) -> io::Result<axum::response::Response> {
@@ -336,6 +373,10 @@ async fn perform(act: Act, request: Request<Incoming>) -> io::Result<axum::respo
         Act::Stream(mib) => {
             let chunks = stream::iter([io::Result::Ok(vec![0; mib << 20])]).chain(stream::pending());
             axum::body::Body::from_stream(chunks).into_response()
+        }
+        Act::Drip | Act::DripUnmarked => {
+            let bytes = stream::repeat(()).then(|()| sleep(SECOND).map(|()| io::Result::Ok(".")));
+            axum::body::Body::from_stream(bytes).into_response()
         }
         Act::ManyHeaders => {
             axum::response::AppendHeaders(vec![(HeaderName::from_static("set-cookie"), "a=b"); 1000]).into_response()

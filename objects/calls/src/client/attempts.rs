@@ -8,7 +8,7 @@ use super::Shared;
 use super::post::{Destination, Part};
 use crate::wire::{Answer, Query, Request, Response, Wants};
 use futures::FutureExt;
-use leasehold_gateway::direct::Course;
+use leasehold_gateway::direct::{Course, KeptConnection, Reuse};
 use leasehold_gateway::retry::{Call, Deadline, Repeat, Target, Unanswered};
 use leasehold_gateway::router::Attempts as History;
 use leasehold_gateway::router::policy::Outcome;
@@ -39,6 +39,8 @@ pub(super) struct Attempts<'a> {
     request: Request,
     /// The route to other executors. It is set by the first attempt that cannot stay in this process.
     course: Option<Course<'a>>,
+    /// The connection that the sender keeps for such requests. Without one, the pool is used.
+    pub connection: Option<&'a KeptConnection>,
     /// The lease of this process, if the last attempt stayed here.
     lease: Option<Lease>,
     /// The executor that the last attempt of a delivery went to.
@@ -64,6 +66,7 @@ impl<'a> Attempts<'a> {
             key,
             request,
             course: None,
+            connection: None,
             lease: None,
             receiver: None,
             refusal: None,
@@ -83,7 +86,15 @@ impl<'a> Attempts<'a> {
         }
 
         // If an attempt may have changed something, a later refusal does not prove that the request has not run.
-        let only_reads = matches!(wants, Wants::Query(_) | Wants::Turn | Wants::WouldMigrate(_) | Wants::Statistics);
+        let only_reads = matches!(
+            wants,
+            Wants::Query(_)
+                | Wants::Turn
+                | Wants::WouldMigrate(_)
+                | Wants::Statistics
+                | Wants::Ends
+                | Wants::LastErrors(_)
+        );
         if self.may_have_run && !only_reads {
             if matches!(wants, Wants::Operation(_) | Wants::Retry { .. }) {
                 return Error::OutcomeUnknown(cause);
@@ -163,22 +174,26 @@ impl<'a> Attempts<'a> {
         let request = &self.request;
         let part = Part::of(request);
         let may_bundle = !self.may_have_run && self.proof_refused_at.is_none();
-        // A call is repeated only once after a break. That repeat must not get a pooled connection that is just being
-        // closed.
-        let may_reuse_connection = !self.may_have_run;
+        let reuse = match self.connection {
+            Some(connection) => Reuse::Kept(connection),
+            // A call is repeated only once after a break. That repeat must not get a pooled connection that is just
+            // being closed.
+            None if self.may_have_run => Reuse::Never,
+            None => Reuse::Pooled,
+        };
 
         let exchange = async {
             let bundled = if may_bundle { client.bundle(&to, &key, request, &part) } else { None };
             let response = match bundled {
                 Some(response) => response.await?,
-                None => client.post(&to, &key, may_reuse_connection, &[&part]).await.remove(0)?,
+                None => client.post(&to, &key, reuse, &[&part]).await.remove(0)?,
             };
 
             // In a bundle, the owner replaces a slow or large response with a placeholder, whose outcome is "unknown".
             // In that case, fetch the real response.
             let Some(number) = response.later else { return Ok(response) };
             let collect = Part::of(&Request { wants: Wants::Collect(number), ..request.clone() });
-            match client.post(&to, &key, true, &[&collect]).await.remove(0) {
+            match client.post(&to, &key, Reuse::Pooled, &[&collect]).await.remove(0) {
                 Ok(collected) if collected.answers.is_some() => Ok(collected),
                 // Only the fetch was refused. The request itself has arrived, so its outcome stays unknown.
                 Ok(_) => Ok(response),
@@ -213,7 +228,7 @@ impl Call for Attempts<'_> {
     /// which crashes its owner cannot crash every executor in turn.
     fn repeats_after_unknown(&self) -> u32 {
         match self.request.wants {
-            Wants::Call { .. } | Wants::WouldMigrate(_) | Wants::Statistics => 1,
+            Wants::Call { .. } | Wants::WouldMigrate(_) | Wants::Statistics | Wants::Ends | Wants::LastErrors(_) => 1,
             // These are never repeated. A second deletion, for example, could remove what a turn has stored after the
             // first.
             Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,

@@ -8,6 +8,7 @@ use super::Shared;
 use super::post::{Destination, Part};
 use crate::wire::{MAX_BUNDLED, Request, Response, Wants};
 use hashlink::LruCache;
+use leasehold_gateway::direct::Reuse;
 use leasehold_gateway::router::policy::Outcome;
 use leasehold_model::ExecutorId;
 use leasehold_objects_storage::lock;
@@ -92,6 +93,8 @@ impl Shared {
             | Wants::WouldMigrate(_)
             | Wants::Turn
             | Wants::Statistics
+            | Wants::Ends
+            | Wants::LastErrors(_)
             | Wants::Retry { .. }
             | Wants::Heartbeat(_) => false,
         };
@@ -140,7 +143,7 @@ impl Shared {
         let responses = tokio::select! {
             biased;
             () = abandoned => return,
-            responses = self.post(&to, &key, true, &parts) => responses,
+            responses = self.post(&to, &key, Reuse::Pooled, &parts) => responses,
         };
 
         for (reply, response) in replies.into_iter().zip(responses) {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
-use leasehold_gateway::direct::Chosen;
+use leasehold_gateway::direct::{Chosen, Reuse};
 use leasehold_gateway::router::policy::Outcome;
 use leasehold_objects_storage::Error;
 use leasehold_rpc::middleware::{CALL_PATH, PROOF};
@@ -61,18 +61,17 @@ fn body_of(parts: &[&Part]) -> Result<Bytes, Outcome> {
 }
 
 impl Shared {
-    /// Posts `parts` in one body, and returns how each has ended. `may_reuse` allows a pooled connection. The future
-    /// has no deadline of its own.
+    /// Posts `parts` in one body, and returns how each has ended. The future has no deadline of its own.
     pub(super) fn post<'a>(
         &'a self,
         to: &'a Destination,
         key: &'a Key,
-        may_reuse: bool,
+        reuse: Reuse<'a>,
         parts: &'a [&Part],
     ) -> BoxFuture<'a, Vec<Result<Response, Outcome>>> {
         Box::pin(async move {
             let exchange = async {
-                let response = self.send(to, key, may_reuse, parts).await?;
+                let response = self.send(to, key, reuse, parts).await?;
                 read(response, &Vec::from_iter(parts.iter().filter(|it| it.goes_out()).map(|it| &*it.id))).await
             };
             let mut responses = match exchange.await {
@@ -95,7 +94,7 @@ impl Shared {
         &self,
         to: &Destination,
         key: &Key,
-        may_reuse: bool,
+        reuse: Reuse<'_>,
         parts: &[&Part],
     ) -> Result<http::Response<Body>, Outcome> {
         let request = || {
@@ -109,7 +108,7 @@ impl Shared {
 
         match to {
             Destination::Executor(chosen) => {
-                self.direct().expect("it has chosen the executor").send(chosen, may_reuse, request).await
+                self.direct().expect("it has chosen the executor").send(chosen, reuse, request).await
             }
             Destination::Test(network, object) => {
                 let body = body_of(parts)?;

@@ -10,6 +10,7 @@ use super::{Client, outcome_in};
 use crate::wire::{Answer, AttemptId, CLOCK_MARGIN, Emit, Remainder, Request, Wants};
 use futures::future::BoxFuture;
 use leasehold_actors::stopwatch::Stopwatch;
+use leasehold_gateway::direct::KeptConnection;
 use leasehold_gateway::retry::Deadline;
 use leasehold_model::backoff::jittered;
 use leasehold_objects_storage::{Error, ObjectId, limits};
@@ -94,13 +95,21 @@ impl Client {
 
     /// Tells the owner that the attempt is running. The owner delays its answer for a while, but fails at once with
     /// [`Error::AttemptEnded`] if the attempt is cancelled or replaced.
-    pub(crate) async fn heartbeat(
-        &self,
-        object: &ObjectId,
+    pub(crate) fn heartbeat<'a>(
+        &'a self,
+        object: &'a ObjectId,
         attempt: AttemptId,
+        connection: &'a KeptConnection,
         timeout: Duration,
-    ) -> Result<(), Error> {
-        self.send(&self.0.heartbeats, object.clone(), Wants::Heartbeat(attempt), timeout).await.map(drop)
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let request = Request::new(object.clone(), Wants::Heartbeat(attempt), timeout);
+            let mut attempts = Attempts::new(&self.0, &object.key, request);
+            attempts.connection = Some(connection);
+
+            let answer = self.0.heartbeats.run(&mut attempts, &Deadline::after(timeout)).await;
+            answer.map(drop).map_err(|unanswered| attempts.error(&unanswered, timeout))
+        })
     }
 
     /// Tells the owner that the attempt has ended, and that its end is stored. Does nothing if no executor is left.

@@ -10,6 +10,7 @@ use super::suspects::note_company;
 use super::{Attempt, StopReason};
 use crate::wire::Remainder;
 use futures::FutureExt;
+use leasehold_gateway::direct::KeptConnection;
 use leasehold_objects_storage::{Ending, Error, Trial};
 use leasehold_persistence::objects::tasks::{TaskChange, TaskRecord, TaskSwap};
 use leasehold_shards::{Lease, Over};
@@ -206,6 +207,9 @@ impl Slot {
             return Ok(Some(Remainder::unknown(0)));
         }
 
+        if let Some(end) = recorded.final_end(end, &swap.change, storage.now_ms()) {
+            self.tasks.metrics.count_task_end(&self.progress.series, end);
+        }
         if let Some(why) = error {
             tracing::warn!(
                 kind = &*object.kind,
@@ -221,30 +225,68 @@ impl Slot {
     }
 
     /// Sends heartbeats to the key's current owner, and interrupts the attempt once it is cancelled or replaced.
+    ///
+    /// The heartbeats keep one connection, because a busy owner may not accept a new one within a lease.
     async fn keep_in_touch(&self) -> Infallible {
-        let Self { tasks, progress, .. } = self;
-        loop {
-            // No heartbeats are sent while the application hangs, so that the owner replaces the attempt.
-            if !tasks.shards.health().has_failed {
-                match tasks.client.heartbeat(&progress.object, progress.id, tasks.watches.lease_length() / 2).await {
-                    Ok(()) => continue,
-                    Err(Error::AttemptEnded(_)) => break,
-                    Err(error) => tracing::debug!(id = progress.id.task, %error, "no owner has heard an attempt"),
-                }
-            }
+        let connection = KeptConnection::default();
+        while self.is_current(&connection).await {}
 
-            // No owner has answered, so ask the database whether this is still the current attempt.
-            let read = timeout(HEARTBEAT_PAUSE, tasks.storage.task(self.shard, progress.id.task, false));
-            let (read, ()) = tokio::join!(read, sleep(HEARTBEAT_PAUSE));
-            let Ok(Ok(task)) = read else { continue };
-            let running = task.and_then(|it| TaskRecord::read(it.record.as_deref()).running);
-            if running.is_none_or(|it| it.token != progress.id.token) {
-                break;
+        self.progress.interrupt(StopReason::Replaced);
+        std::future::pending().await
+    }
+
+    /// Asks the owner by a heartbeat whether this is still the current attempt. If no owner answers, asks the database.
+    async fn is_current(&self, connection: &KeptConnection) -> bool {
+        let lease = self.tasks.watches.lease_length();
+
+        // If an answer is overdue, the owner may be slow, or the connection may be dead. So a second heartbeat tries
+        // another connection. The first keeps waiting, because giving up would close a connection that may still work.
+        let second = async {
+            sleep(lease / 2).await;
+            if !self.is_current_in_database().await {
+                return Some(false);
             }
+            self.heartbeat(connection, lease / 2).await
+        };
+        let answer = tokio::select! {
+            biased;
+            answer = self.heartbeat(connection, lease) => answer,
+            Some(is_current) = second => Some(is_current),
+        };
+
+        match answer {
+            Some(is_current) => is_current,
+            None => self.is_current_in_database().await,
+        }
+    }
+
+    /// Sends one heartbeat. Returns whether this is still the current attempt, or `None` if no owner has answered.
+    async fn heartbeat(&self, connection: &KeptConnection, within: Duration) -> Option<bool> {
+        let Self { tasks, progress, .. } = self;
+        // No heartbeats are sent while the application hangs, so that the owner replaces the attempt.
+        if tasks.shards.health().has_failed {
+            return None;
         }
 
-        progress.interrupt(StopReason::Replaced);
-        std::future::pending().await
+        match tasks.client.heartbeat(&progress.object, progress.id, connection, within).await {
+            Ok(()) => Some(true),
+            Err(Error::AttemptEnded(_)) => Some(false),
+            Err(error) => {
+                tracing::debug!(id = progress.id.task, %error, "no owner has heard an attempt");
+                None
+            }
+        }
+    }
+
+    /// Whether the task's record still names this attempt, or cannot be read. It always takes [`HEARTBEAT_PAUSE`].
+    async fn is_current_in_database(&self) -> bool {
+        let Self { tasks, progress, .. } = self;
+        let read = timeout(HEARTBEAT_PAUSE, tasks.storage.task(self.shard, progress.id.task, false));
+        let (read, ()) = tokio::join!(read, sleep(HEARTBEAT_PAUSE));
+        let Ok(Ok(task)) = read else { return true };
+
+        let running = task.and_then(|it| TaskRecord::read(it.record.as_deref()).running);
+        running.is_some_and(|it| it.token == progress.id.token)
     }
 
     /// Tells the circuit breaker how its trial has ended. A *trial* is a run that the breaker has recorded, to see
