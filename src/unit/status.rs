@@ -97,7 +97,8 @@ impl Status {
             Some(_) | None => Lease::Unknown,
         };
         let executor = self.report.as_ref().map(|report| report.member.executor);
-        CopyState { listens: self.is_running && self.has_listened, executor, lease }
+        let store_fails = self.report.as_ref().is_some_and(|report| report.store_fails);
+        CopyState { listens: self.is_running && self.has_listened, executor, lease, store_fails }
     }
 
     /// Whether a process has joined without announcing its id, as the library of 0.1.3 does.

@@ -1,6 +1,6 @@
 //! Decides from the history of one link whether it is broken.
 //!
-//! An *interruption* is a span of time in which every use of the link has failed. One long interruption breaks a link.
+//! An *interruption* is the time from one success to the next, if there were failures between them. A long one breaks a link.
 //! So do several short ones that fill most of a minute. Such a link *flaps*: it answers now and then, while most calls
 //! over it fail.
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// A link flaps if it has failed for more than half of this time.
 const WINDOW: Duration = Duration::from_secs(60);
 /// A shorter interruption is put down to lost packets, which TCP sends again. It does not count towards flapping.
-const SHORTEST_COUNTED: Duration = Duration::from_secs(3);
+const SHORTEST_COUNTED: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy)]
 struct Interruption {

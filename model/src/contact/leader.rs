@@ -42,7 +42,7 @@ impl LeaderWatch {
             self.in_rows = unknown_leader.map(|leader| (now, leader.clone()));
         }
 
-        if asks_in_vain && others.iter().any(|it| it.has_lease) {
+        if asks_in_vain && others.iter().any(|it| it.can_work) {
             self.in_vain_since.get_or_insert(now);
         } else {
             self.in_vain_since = None;

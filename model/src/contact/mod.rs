@@ -22,8 +22,8 @@
 //! A unit that has lost the database cannot read rows, so it keeps its state. It steps aside only if the [`Greeting`]s
 //! that come with probes show that the others still have the database (`database`).
 //!
-//! A unit can also find a *fault* of its own: it keeps losing the database, or its executors get no lease (`leader`).
-//! It writes that into its note, and the group is then chosen without it.
+//! A unit can also find a *fault* of its own: it keeps losing the database, it can open no new session (`logins`), or
+//! its executors get no lease (`leader`). It writes that into its note, and the group is then chosen without it.
 //!
 //! A wrong verdict costs time and never correctness, because leases and epochs decide who owns a shard. Nothing here
 //! does I/O, reads a clock, logs or awaits.
@@ -45,6 +45,7 @@ mod failures;
 mod group;
 mod leader;
 mod links;
+mod logins;
 mod note;
 mod parts;
 mod port;
@@ -62,6 +63,7 @@ use crate::time::Tick;
 use database::Database;
 use leader::LeaderWatch;
 use links::Links;
+use logins::Logins;
 use service::{Service, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -128,6 +130,7 @@ pub struct Contact {
     unmarked_at: BTreeMap<usize, Tick>,
     links: Links,
     database: Database,
+    logins: Logins,
     leader: LeaderWatch,
     /// Whether the unit as a whole serves.
     unit: Service,
@@ -155,6 +158,7 @@ impl Contact {
             unmarked_at: BTreeMap::new(),
             links,
             database: Database::default(),
+            logins: Logins::default(),
             leader: LeaderWatch::default(),
             unit: Service::default(),
             copies,
@@ -171,7 +175,7 @@ impl Contact {
 
         let own = &mut self.own;
         own.leads = parts.leads;
-        own.has_lease = parts.has_lease();
+        own.can_work = parts.can_work();
 
         // A unit without an application counts as ready once it leads or is a member.
         let is_ready = if own.copies.is_empty() { own.leads || own.had_contact } else { parts.is_ready };
@@ -200,6 +204,24 @@ impl Contact {
             self.unmarked_at.insert(probe.port, now);
         }
         self.links.probed(now, probe, outcome, self.database.is_current(now));
+    }
+
+    /// Whether to try to open a new session with the database, and to call [`Self::tried_login`].
+    #[must_use]
+    pub fn wants_login(&self, now: Tick) -> bool {
+        // After an outage, the executors need time to reconnect.
+        let is_newly_in_doubt = self.parts.store_fails() && !self.database.has_just_returned(now);
+        let others_work = self.database.is_current(now) && self.links.rows_of_others().any(|it| it.can_work);
+        others_work && (is_newly_in_doubt || self.logins.are_in_doubt())
+    }
+
+    /// Records whether the database has answered a login.
+    pub fn tried_login(&mut self, now: Tick, is_answered: bool) {
+        if is_answered {
+            self.logins.reset();
+        } else if self.wants_login(now) && !self.links.is_own_port_slow(now, MANAGER) {
+            self.logins.failed(now);
+        }
     }
 
     /// The greeting to send to the unit `to`, as a probe or as the answer to one.
@@ -238,7 +260,7 @@ impl Contact {
 
     /// Why this unit should serve only if no other can, whatever its links to them are.
     fn fault(&self, now: Tick) -> Option<String> {
-        if self.database.flaps(now) {
+        if self.database.flaps(now) || self.logins.keep_failing() {
             Some(self.broken_database_link())
         } else if self.leader.gets_no_lease(now) {
             Some(format!("unit {} gets no lease from the leader", self.own.label()))
@@ -291,6 +313,9 @@ impl Contact {
 
         let others = Vec::from_iter(self.links.rows_of_others());
         self.leader.read(now, &others, self.parts.asks_in_vain());
+        if !others.iter().any(|it| it.can_work) {
+            self.logins.reset();
+        }
 
         self.update_services(now, &view, own_index);
         self.update_rank(now, &view, own_index);
@@ -307,8 +332,12 @@ impl Contact {
         // must not take its place.
         let is_aside = self.unit.broken_link().is_some();
         let waits_for_others = is_aside && self.database.has_just_returned(now) && self.links.misses_serving_unit();
+        let was_serving = self.unit.is_serving();
         if !waits_for_others {
             self.unit.follow(now, view.unit_finding(own_index), view.is_served());
+        }
+        if was_serving && !self.unit.is_serving() {
+            self.logins.doubt();
         }
 
         let a_copy_serves =

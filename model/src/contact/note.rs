@@ -95,8 +95,8 @@ pub struct Note {
     pub takes_large_probes: bool,
     /// The numbers of its ports that are slow to answer its own probes.
     pub slow_ports: BTreeSet<usize>,
-    /// Whether one of its executors has a lease.
-    pub has_lease: bool,
+    /// Whether one of its executors has a lease, and a database that works.
+    pub can_work: bool,
     /// Why the unit cannot serve well, whatever its links to other units are. It then serves only if no others can.
     pub fault: Option<String>,
 }

@@ -27,6 +27,8 @@ pub struct CopyState {
     pub executor: Option<ExecutorId>,
     /// Whether that executor gets a lease.
     pub lease: Lease,
+    /// Whether that executor can neither load nor store objects.
+    pub store_fails: bool,
 }
 
 /// Whether an executor gets a lease.
@@ -42,12 +44,18 @@ pub enum Lease {
 }
 
 impl Parts {
-    pub(super) fn has_lease(&self) -> bool {
-        self.copies.iter().any(|it| it.lease == Lease::Held)
+    /// Whether an executor has a lease, and a database that works.
+    pub(super) fn can_work(&self) -> bool {
+        self.copies.iter().any(|it| it.lease == Lease::Held && !it.store_fails)
+    }
+
+    pub(super) fn store_fails(&self) -> bool {
+        self.copies.iter().any(|it| it.store_fails)
     }
 
     /// Whether an executor asks for a lease in vain, and none has one.
     pub(super) fn asks_in_vain(&self) -> bool {
-        !self.has_lease() && self.copies.iter().any(|it| it.lease == Lease::AskedInVain)
+        let any = |lease| self.copies.iter().any(|it| it.lease == lease);
+        any(Lease::AskedInVain) && !any(Lease::Held)
     }
 }

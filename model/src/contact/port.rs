@@ -98,7 +98,9 @@ impl Port {
     }
 
     fn failed(&mut self, now: Tick, sent_at: Tick) {
-        self.failures.add(sent_at.max(self.excused_until), now);
+        // The interruption counts from the last probe that has succeeded, but from at most one round before this one.
+        let began = self.worked_at.map_or(sent_at, |worked_at| worked_at.max(sent_at.minus(ROUND)));
+        self.failures.add(began.max(self.excused_until), now);
         if self.failures.break_link(now) {
             self.link = Link::Broken;
         }

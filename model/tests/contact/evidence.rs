@@ -178,6 +178,45 @@ fn u15_no_unit_steps_aside_if_none_gets_a_lease_or_if_its_executor_does_not_ask(
 }
 
 #[test]
+fn u15_a_unit_whose_application_gets_no_session_stays_aside_until_it_can_log_in() {
+    let mut world = World::plain(3);
+    world.units[2].can_log_in = false;
+    assert!(world.stays(120), "the sessions that are open still work");
+
+    world.units[2].parts.copies[0].store_fails = true;
+    assert_eq!(world.run(18).ready(), [0, 1]);
+    assert!(world.status().contains("unit u2:7470 cannot reach the database"));
+
+    // An executor without shards does not use the database.
+    world.units[2].parts.copies[0].store_fails = false;
+    assert!(world.stays(120));
+    world.units[2].can_log_in = true;
+    assert_eq!(world.run(12).ready(), [0, 1, 2]);
+}
+
+#[test]
+fn u15_a_unit_that_is_aside_does_not_return_while_it_cannot_log_in() {
+    let mut world = World::plain(3);
+    world.units[2].can_log_in = false;
+    world.separate(&[0, 1], &[2]);
+    world.run(40).heal();
+    assert_eq!(world.run(120).ready(), [0, 1]);
+}
+
+#[test]
+fn u15_no_unit_steps_aside_if_only_a_partition_is_away_or_if_no_application_gets_a_session() {
+    let mut world = World::plain(3);
+    world.units[2].parts.copies[0].store_fails = true;
+    assert!(world.stays(120));
+
+    for unit in &mut world.units {
+        unit.can_log_in = false;
+        unit.parts.copies[0].store_fails = true;
+    }
+    assert!(world.stays(120));
+}
+
+#[test]
 fn u15_a_lone_unit_is_unready_while_its_machine_lacks_its_address() {
     let mut world = World::plain(1);
     world.units[0].parts.lost_address = Some([10, 0, 0, 7].into());

@@ -43,6 +43,8 @@ pub struct Unit {
     pub parts: Parts,
     pub runs: bool,
     pub has_database: bool,
+    /// Whether it can open a new session.
+    pub can_log_in: bool,
     /// Whether its manager accepts connections and gives no answer.
     pub is_slow: bool,
     /// Whether its copies accept connections and give no answer.
@@ -101,7 +103,8 @@ impl World {
         };
         let id = UnitId::from(at.to_string());
         let contact = Contact::new(id.clone(), note, (0..self.witnesses).map(|it| address(it, MANAGER)).collect());
-        let copy = CopyState { listens: true, executor: Some(ExecutorId::from_u128(1)), lease: Lease::Held };
+        let executor = Some(ExecutorId::from_u128(1));
+        let copy = CopyState { listens: true, executor, lease: Lease::Held, store_fails: false };
         self.units.push(Unit {
             kind,
             verdict: contact.verdict(self.now),
@@ -109,6 +112,7 @@ impl World {
             parts: Parts { copies: vec![copy; copies], ..Parts::default() },
             runs: true,
             has_database: true,
+            can_log_in: true,
             is_slow: false,
             has_slow_copies: false,
             copies_answer: Outcome::Reached,
@@ -187,6 +191,9 @@ impl World {
             self.units[at].contact.failed(now);
         }
         let unit = &mut self.units[at];
+        if unit.contact.wants_login(now) {
+            unit.contact.tried_login(now, unit.can_log_in);
+        }
         let before = std::mem::replace(&mut unit.verdict, unit.contact.verdict(now));
         let pairs = before.unfit.iter().zip(&unit.verdict.unfit).chain([(&before.not_ready, &unit.verdict.not_ready)]);
         self.changes += pairs.filter(|(before, after)| before.is_some() != after.is_some()).count();

@@ -19,10 +19,11 @@
 //! database. So a unit that cannot reach the database learns whether the others still can. If they can, it steps aside.
 //! If the outage hits all units, each keeps its last verdict.
 //!
-//! The decisions are made by the *core*, [`leasehold_model::contact::Contact`]. This module does its I/O, in one task for
-//! probes and one for rounds, so that neither waits for the other. A wrong verdict costs time and never correctness,
+//! The decisions are made by the *core*, [`leasehold_model::contact::Contact`]. This module does its I/O, in separate
+//! tasks for probes, rounds and [`logins`], so that none waits for another. A wrong verdict costs time and never correctness,
 //! because leases and epochs decide who owns a shard.
 
+mod logins;
 mod probes;
 mod rounds;
 
@@ -168,6 +169,7 @@ impl Contact {
     pub fn start(&mut self, plan: &Plan, manager: Option<&ReplicaProcess>, dialers: Dialers) {
         let managers_have_other_store = !plan.has_one_store();
         self.tasks.spawn(rounds::run(Arc::clone(&self.shared), managers_have_other_store));
+        self.tasks.spawn(logins::run(Arc::clone(&self.shared)));
 
         let leader_status = manager.map(|manager| manager.status.clone());
         self.tasks.spawn(probes::run(Arc::clone(&self.shared), leader_status, plan.place.ip, dialers));

@@ -166,13 +166,18 @@ class Breakage:
         trial.expect_none("flaws of the service after that", list(self.flaws_of_group(allowed)))
 
     def expect_no_change(self) -> None:
-        trial, printed = self.trial, self.site.printed
-        before = printed(STEPS_ASIDE), printed(RETURNS)
+        trial = self.trial
+
+        def logged_changes() -> list[int]:
+            """A unit that is aside may log that again, with another of its broken links."""
+            return [it.output().count(STEPS_ASIDE if it.name in self.group else RETURNS) for it in units_of(trial)]
+
+        before = logged_changes()
         with trial.no_call_fails(), health_answers(trial) as answers:
             trial.wait(STAYS_S)
         changes = [(name, text) for name, text in answers if (text == "ready") != (name in self.group)]
         trial.expect_none(f"changes of readiness in {STAYS_S} s", changes)
-        trial.expect("no unit steps aside or returns meanwhile", (printed(STEPS_ASIDE), printed(RETURNS)) == before)
+        trial.expect("no unit steps aside or returns meanwhile", logged_changes() == before)
         trial.expect_none("flaws of the service after that", list(flaws_of_service(trial, self.group)))
 
 

@@ -11,6 +11,7 @@ use super::presence::ManagerProof;
 use super::units::UNITS;
 use crate::cluster::Error;
 use crate::postgres::causes::{cause_of, find_lock};
+use crate::postgres::error::code;
 use crate::postgres::schema::Table;
 use leasehold_model::{Address, ClusterName};
 use sqlx::postgres::{PgConnection, PgRow};
@@ -84,6 +85,22 @@ impl ClusterValues {
     /// Whether the password is refused. This logs in to find out, unless a refusal is too recent for a retry.
     pub async fn refuses_password(&self) -> bool {
         self.database.server.refuses_password().await
+    }
+
+    /// Whether the server answers a new login in time. A refusal is an answer too, since it shows that the way to the
+    /// server works.
+    pub async fn answers_login(&self) -> bool {
+        let server = &self.database.server;
+        match server.connect_briefly().await {
+            Ok(session) => {
+                server.close(session).await;
+                true
+            }
+            Err(failed) => {
+                tracing::debug!(%failed, "a login has failed");
+                code(&failed).is_some() || self.was_password_refused()
+            }
+        }
     }
 
     /// Runs a query on a table, which it first makes if that is not known to exist.
