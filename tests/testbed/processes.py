@@ -7,7 +7,7 @@ import select
 import signal
 import subprocess
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, Self
 
@@ -223,3 +223,15 @@ class Group:
 
     def __exit__(self, *_: object) -> None:
         self.end()
+
+
+@contextlib.contextmanager
+def frozen(process: Process) -> Iterator[None]:
+    """Stops the process and all its descendants during the block."""
+    process.freeze()
+    children = descendants(process.pid)
+    signal_each(children, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        signal_each([*children, process.pid], signal.SIGCONT)

@@ -4,7 +4,6 @@ import contextlib
 import itertools
 import json
 import re
-import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +13,6 @@ from xxhash import xxh3_64_intdigest
 
 from testbed.clusters.units import SHARDS, LocalUnits
 from testbed.paths import PYTHON
-from testbed.processes import descendants, signal_each
 from testbed.stores.postgres import postgres_url
 from testbed.stores.sql import Postgres
 from testbed.waiting import wait_for
@@ -94,16 +92,6 @@ class Shop(LocalUnits):
     def kill_and_restart(self, name):
         self.kill_with_children(unit := self.units[name])
         self.await_start(self.up(name, *SERVICE, **unit.variables))
-
-
-@contextlib.contextmanager
-def frozen(process):
-    process.freeze()
-    signal_each(children := descendants(process.pid), signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        signal_each([*children, process.pid], signal.SIGCONT)
 
 
 @contextlib.contextmanager

@@ -6,11 +6,12 @@ import time
 
 import pytest
 
-from system.partitions.bank_units import SERVICE, frozen
+from system.partitions.bank_units import SERVICE
 from testbed.calls import call
 from testbed.clusters.units import LocalUnits
 from testbed.commands import attempt, run
 from testbed.paths import ROOT
+from testbed.processes import frozen
 from testbed.stores.partitions import DISTRIBUTE, distribute
 from testbed.stores.postgres import PROGRAMS, ROLE, postgres_url
 from testbed.waiting import wait_for

@@ -11,13 +11,12 @@ from threading import Event
 
 import pytest
 
-from system.partitions.bank_units import frozen
 from system.up.programs import APP, JOB, KEY, VISITS, key_of, visit
 from testbed.calls import call, succeeds
 from testbed.clusters.units import LocalUnits, Unit, Variables
 from testbed.commands import attempt, run
 from testbed.marks import slow
-from testbed.processes import Child
+from testbed.processes import Child, frozen
 from testbed.stores.pgbouncer import PgBouncer
 from testbed.stores.postgres import PROGRAMS, PostgresServer
 from testbed.waiting import poll, wait_for
