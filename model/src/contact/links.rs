@@ -141,7 +141,7 @@ impl Links {
     /// Excuses the failures so far of each port that need not have answered. Call this regularly: a probe may end long
     /// after such a time.
     pub fn excuse_failures(&mut self, now: Tick, are_rows_current: bool) {
-        let can_judge = are_rows_current && !self.is_own_port_slow(now, MANAGER);
+        let can_judge = are_rows_current && self.is_prompt(now);
         for peer in self.peers.values_mut() {
             for number in 0..peer.ports.len() {
                 if !can_judge || !peer.should_answer(number) {
@@ -190,6 +190,7 @@ impl Links {
                 if is_wanted && is_due {
                     port.sent(now);
                     let method = if is_own { own.method_of_own_probe(number) } else { note.method(number) };
+                    let method = port.method_that_broke_it().unwrap_or(method);
                     let address = address.clone();
                     probes.push(Probe { unit: Arc::clone(id), port: number, address, method, sent_at: now });
                 }
@@ -200,7 +201,7 @@ impl Links {
 
     /// Records how a probe has ended.
     pub fn probed(&mut self, now: Tick, probe: &Probe, outcome: Outcome, are_rows_current: bool) {
-        let is_prompt = !self.is_own_port_slow(now, MANAGER);
+        let is_prompt = self.is_prompt(now);
         let Some(peer) = self.peers.get_mut(&probe.unit) else { return };
 
         // A copy that does not mark its answers may turn requests away by itself.
@@ -244,8 +245,16 @@ impl Links {
     }
 
     /// Whether this unit's probes of its own `port` have recently waited for their answers.
-    pub fn is_own_port_slow(&self, now: Tick, port: usize) -> bool {
+    fn is_own_port_slow(&self, now: Tick, port: usize) -> bool {
         self.own_port(port).is_some_and(|it| it.is_slow(now))
+    }
+
+    /// Whether this unit is not overloaded. Its manager shows that best, because it runs in the process that probes. A
+    /// unit without a manager goes by its copies.
+    pub fn is_prompt(&self, now: Tick) -> bool {
+        let Some(own) = self.peers.get(&self.own) else { return true };
+        let ports = if own.note.manager.is_some() { &own.ports[..=MANAGER] } else { &own.ports[..] };
+        !ports.iter().any(|it| it.is_slow(now))
     }
 
     /// Checks whether this unit has lost all other members, and if so returns the address of one, for a message.

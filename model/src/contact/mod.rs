@@ -219,7 +219,7 @@ impl Contact {
     pub fn tried_login(&mut self, now: Tick, is_answered: bool) {
         if is_answered {
             self.logins.reset();
-        } else if self.wants_login(now) && !self.links.is_own_port_slow(now, MANAGER) {
+        } else if self.wants_login(now) && self.links.is_prompt(now) {
             self.logins.failed(now);
         }
     }
@@ -410,7 +410,7 @@ impl Contact {
         let why_aside = self.unit.broken_link().map(|link| self.explain("this unit", link));
         let not_ready = self.address_problem().or(why_aside).or_else(|| self.why_isolated(now));
 
-        let leader = self.leader.missed_leader(now).cloned();
+        let leader = if self.database.is_current(now) { self.leader.missed_leader(now).cloned() } else { None };
         let unfit = (0..self.copies.len()).map(|index| self.why_unfit(index)).collect();
         Verdict { mandate, why_yield, leader, not_ready, unfit }
     }

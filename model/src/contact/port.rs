@@ -6,7 +6,7 @@
 use super::ROUND;
 use super::failures::Failures;
 use super::note::Link;
-use super::probe::{Evidence, Outcome, Probe};
+use super::probe::{Evidence, Method, Outcome, Probe};
 use crate::time::Tick;
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ pub(super) struct Port {
     /// When a probe was last found not to be prompt.
     slow_at: Option<Tick>,
     failures: Failures,
+    /// The request that a proxy has turned away, if no probe has succeeded since.
+    turned_away: Option<Method>,
     /// Failures before this time are not the link's fault.
     excused_until: Tick,
 }
@@ -41,6 +43,12 @@ impl Port {
     /// Whether probes fail, but have not broken the link yet.
     pub fn is_in_doubt(&self) -> bool {
         self.failures.is_interrupted() && self.link != Link::Broken
+    }
+
+    /// The method by which the link must be tried, if it is broken behind a proxy. That proxy accepts every connection,
+    /// so nothing less can show a repair.
+    pub fn method_that_broke_it(&self) -> Option<Method> {
+        if self.link == Link::Broken { self.turned_away } else { None }
     }
 
     /// Whether an answer is overdue now.
@@ -69,7 +77,7 @@ impl Port {
     pub fn probed(&mut self, now: Tick, probe: &Probe, outcome: Outcome, is_excused: bool) -> Evidence {
         let sent_at = probe.sent_at;
         self.waiting_since.take_if(|since| *since <= sent_at);
-        if outcome == Outcome::Slow || now.since(sent_at) >= PROMPT {
+        if now.since(sent_at) >= PROMPT {
             self.slow_at = Some(now);
         }
         if self.last.is_none_or(|(latest, _)| latest <= sent_at) {
@@ -85,7 +93,12 @@ impl Port {
         match evidence {
             Evidence::Works => self.worked(now, sent_at),
             Evidence::Fails if is_excused => self.excuse(now),
-            Evidence::Fails => self.failed(now, sent_at),
+            Evidence::Fails => {
+                if outcome == Outcome::TurnedAway {
+                    self.turned_away = Some(probe.method);
+                }
+                self.failed(now, sent_at);
+            }
             Evidence::Nothing => {}
         }
         evidence
@@ -93,6 +106,7 @@ impl Port {
 
     fn worked(&mut self, now: Tick, sent_at: Tick) {
         self.worked_at = Some(sent_at);
+        self.turned_away = None;
         self.failures.end(sent_at);
         self.link = if self.failures.flaps(now) { Link::Broken } else { Link::Works };
     }

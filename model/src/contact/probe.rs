@@ -43,12 +43,12 @@ pub enum Method {
 pub enum Outcome {
     /// The target has done all that the method asks for.
     Reached,
-    /// A request got an answer without the mark, which is not an error of a proxy.
+    /// A request got an answer without the mark, and with another status than 502, 503 or 504.
     Unmarked,
     /// The connection of a request was closed, or the answer was 502, 503 or 504 without the mark. A proxy does that
     /// when it cannot reach the copy.
     TurnedAway,
-    /// The connection was made, but no usable answer came in time.
+    /// The connection was made, but no usable answer came: none in time, a reset or a refusal.
     Slow,
     /// Another unit has answered, such as a successor at the same address.
     OtherUnit,

@@ -36,6 +36,10 @@ fn u15_a_closed_port_of_the_application_is_found_behind_a_sidecar_that_takes_40_
     world.broken.extend([(0, 2, 1), (1, 2, 1)]);
     assert_eq!(world.run(52).ready(), [0, 1]);
     assert!(world.status().contains("cannot reach u2:7472"));
+
+    // A slow copy usually only has to accept connections, which the sidecar does for it.
+    world.units[2].has_slow_copies = true;
+    assert!(world.stays(120));
 }
 
 #[test]
@@ -149,6 +153,17 @@ fn u15_a_manager_that_misses_an_election_learns_the_leader_from_the_other_manage
         world.units[missing].misses_elections = false;
         assert!(world.run(2).units.iter().all(|it| it.verdict.leader.is_none()));
     }
+}
+
+#[test]
+fn u15_rows_that_cannot_be_read_any_more_do_not_overrule_the_election() {
+    let mut world = World::plain(3);
+    world.units[2].misses_elections = true;
+    world.leader = Some(1);
+    assert!(world.run(10).units[2].verdict.leader.is_some());
+
+    world.set_database(&[2], false);
+    assert_eq!(world.run(2).units[2].verdict.leader, None);
 }
 
 #[test]

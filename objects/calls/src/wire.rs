@@ -102,7 +102,7 @@ pub(crate) enum Wants {
     Turn,
     /// Asks for the statistics of each method. The request's object only selects an executor.
     Statistics,
-    /// Asks how each method and task has ended lately. The request's object only selects an executor. Owners before
+    /// Asks how each method and task has ended lately. The request's object only selects an executor. Owners up to
     /// 0.1.6 do not know it.
     Ends,
     /// Asks for the last errors of a method or a task. Otherwise it is like `Ends`.

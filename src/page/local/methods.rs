@@ -64,7 +64,7 @@ impl<T> Merged<T> {
         for answer in answers.into_values() {
             match answer {
                 Ok(items) => merged.items.extend(items),
-                Err(CallError::UnknownMethod(_)) => merged.unknown.push("its release is older than 0.1.6".to_owned()),
+                Err(CallError::UnknownMethod(_)) => merged.unknown.push("its release does not report them".to_owned()),
                 Err(why) => merged.unknown.push(why.to_string()),
             }
         }

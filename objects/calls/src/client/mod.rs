@@ -293,7 +293,7 @@ impl Client {
         self.ask_each_owner(table, Wants::Statistics, timeout, read).await
     }
 
-    /// Asks each owner in `table` how its methods and tasks have ended in the last ten minutes. An owner of 0.1.5 or
+    /// Asks each owner in `table` how its methods and tasks have ended in the last ten minutes. An owner of 0.1.6 or
     /// earlier gives [`Error::UnknownMethod`].
     pub async fn recent_ends(
         &self,
@@ -304,7 +304,7 @@ impl Client {
         self.ask_each_owner(table, Wants::Ends, timeout, read).await
     }
 
-    /// Asks each owner in `table` for its last errors of `subject`. An owner of 0.1.5 or earlier gives
+    /// Asks each owner in `table` for its last errors of `subject`. An owner of 0.1.6 or earlier gives
     /// [`Error::UnknownMethod`].
     pub async fn last_errors(
         &self,

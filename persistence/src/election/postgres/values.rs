@@ -11,7 +11,7 @@ use super::presence::ManagerProof;
 use super::units::UNITS;
 use crate::cluster::Error;
 use crate::postgres::causes::{cause_of, find_lock};
-use crate::postgres::error::code;
+use crate::postgres::error::{code, is_full};
 use crate::postgres::schema::Table;
 use leasehold_model::{Address, ClusterName};
 use sqlx::postgres::{PgConnection, PgRow};
@@ -98,7 +98,7 @@ impl ClusterValues {
             }
             Err(failed) => {
                 tracing::debug!(%failed, "a login has failed");
-                code(&failed).is_some() || self.was_password_refused()
+                code(&failed).is_some() || is_full(&failed) || self.was_password_refused()
             }
         }
     }
