@@ -200,7 +200,7 @@ fn u15_a_unit_whose_application_gets_no_session_stays_aside_until_it_can_log_in(
 
     world.units[2].parts.copies[0].store_fails = true;
     assert_eq!(world.run(18).ready(), [0, 1]);
-    assert!(world.status().contains("unit u2:7470 cannot reach the database"));
+    assert!(world.run(4).status().contains("unit u2:7470 cannot reach the database"));
 
     // An executor without shards does not use the database.
     world.units[2].parts.copies[0].store_fails = false;

@@ -116,7 +116,7 @@ function Method({ method: it, seconds, ends }) {
 
 function Methods({ figures }) {
   const about = ({ methods, seconds }) => methods.length > 0 && html`
-    <span class="faint">ends in the last 10 min${seconds.length > 0 && `, rates and times in the last ${Math.round(total(seconds))} s`}</span>
+    <span class="faint">ends at the running processes in the last 10 min${seconds.length > 0 && `, rates and times in the last ${Math.round(total(seconds))} s`}</span>
     ${methods.some((it) => !it.recent?.count) && html`<span class="end faint">Grey rows have the times since the processes started.</span>`}`;
   const show = ({ methods, seconds, unknown, ends }) => html`
     <${LeftOut} reasons=${unknown.length ? unknown : ends.unknown} />
@@ -152,7 +152,7 @@ function Tasks({ counts }) {
 // A task that has ended is usually gone from the database, so only the executors know of it.
 function EndedTasks({ figures }) {
   const tasks = figures.data?.ends.items.map((it) => it.of).filter((it) => it.is_task) ?? [];
-  const about = () => html`<span class="faint">in the last 10 min</span>`;
+  const about = () => html`<span class="faint">at the running processes, in the last 10 min</span>`;
   const show = ({ ends }) => html`
     <${LeftOut} reasons=${ends.unknown} />
     <div class="rows"><table class="figures">

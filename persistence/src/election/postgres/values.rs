@@ -97,7 +97,7 @@ impl ClusterValues {
                 true
             }
             Err(failed) => {
-                tracing::debug!(%failed, "a login has failed");
+                tracing::debug!(error = %failed, "a login has failed");
                 code(&failed).is_some() || is_full(&failed) || self.was_password_refused()
             }
         }
