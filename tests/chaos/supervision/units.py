@@ -181,15 +181,16 @@ class Units(Trial):
         database.start()
 
     def lost_leaderships(self, unit: Unit) -> int:
+        """A manager that has never led lacks this counter."""
         return self.counter(unit, "leadership_changes").get("lost", 0)
 
     def counted_restarts(self, unit: Unit) -> list[str]:
         counts = self.counter(unit, "actor_restarts")
+        expect(counts, f"{unit.name} has no counter of restarts")
         return [f"{unit.name}: {count} of the {kind}" for kind, count in counts.items() if count > 0]
 
     def counter(self, unit: Unit, metric: str) -> dict[str, int]:
-        """A counter of its manager, by the value of its only label. Fails if there is no such counter."""
+        """A counter of its manager, by the value of its only label."""
         page = calls.page(unit.address("manager_http"), "/metrics")
         found = re.findall(rf'(?m)^leasehold_{metric}_total{{\w+="(\w+)"}} (\d+)', page)
-        expect(found, f"{unit.name} has no counter {metric}")
         return {value: int(count) for value, count in found}
