@@ -76,7 +76,8 @@ impl Inspector {
 
             // A status stays for a while after its items were removed, as when the object was deleted.
             let is_removed = is_gone && last.is_none();
-            let Some(status) = status.filter(|_| !is_removed) else {
+            let status = if is_removed { None } else { status };
+            let Some(status) = status else {
                 count = count.saturating_sub(1);
                 continue;
             };
