@@ -62,4 +62,4 @@ mod tests;
 
 /// The descriptors of package `leasehold.v1` as an encoded `google.protobuf.FileDescriptorSet`.
 #[cfg(feature = "server")]
-pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/leasehold.v1.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!("wire/leasehold.v1.binpb");

@@ -1,13 +1,26 @@
-//! Keeps `rpc/src/wire/leasehold.v1.rs` current. That file is checked in so that users of the client build no code generator.
+//! Keeps the files in `rpc/src/wire` current. They are checked in so that no user builds a code generator.
 //!
-//! `make protos` rewrites it. This crate does not depend on `rpc`, so that works while `rpc` does not compile.
+//! `make protos` rewrites them. This crate does not depend on `rpc`, so that works while `rpc` does not compile.
+
+#[cfg(test)]
+fn assert_is_current(name: &str) {
+    use std::fs;
+    use std::path::Path;
+
+    let generated = fs::read(Path::new(env!("OUT_DIR")).join(name)).unwrap();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src/wire").join(name);
+    if std::env::var_os("WRITE_GENERATED").is_some() {
+        fs::write(&path, &generated).unwrap();
+    }
+    assert!(fs::read(&path).unwrap() == generated, "rpc/src/wire/{name} is out of date; run `make protos`");
+}
 
 #[test]
 fn the_checked_in_code_matches_the_protos() {
-    let generated = include_str!(concat!(env!("OUT_DIR"), "/leasehold.v1.rs"));
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/wire/leasehold.v1.rs");
-    if std::env::var_os("WRITE_GENERATED").is_some() {
-        std::fs::write(path, generated).unwrap();
-    }
-    assert!(std::fs::read_to_string(path).unwrap() == generated, "{path} is out of date; run `make protos`");
+    assert_is_current("leasehold.v1.rs");
+}
+
+#[test]
+fn the_checked_in_descriptors_match_the_protos() {
+    assert_is_current("leasehold.v1.binpb");
 }
