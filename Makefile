@@ -4,8 +4,12 @@ include scripts/make/settings.mk
 
 EVERYDAY = example dev check fix test test-root test-all setup site wheel npm
 
-example: $(COMPILER) ## run the README's service in two processes, and print what to try
-	nice -n 15 scripts/python-env.sh & $(if $(BIN),true,$(COMPILE) build --locked --profile quick --bins); built=$$?; wait $$! && exit $$built
+# It leaves etcd out and installs no system package, so it needs neither protoc nor root.
+BUILD_EXAMPLE = $(COMPILE) build --locked --profile quick --bins --no-default-features
+example: ## run the README's service in two processes, and print what to try
+	@python3 -c 'import ensurepip' 2>/dev/null || \
+	  { echo "make example needs python3 with venv and pip; on Debian, install python3-venv" >&2; exit 69; }
+	nice -n 15 scripts/python-env.sh & $(if $(BIN),true,$(BUILD_EXAMPLE)); built=$$?; wait $$! && exit $$built
 	@exec $(PYTHON) scripts/example.py "$(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/quick)" target/example
 
 dev: protoc ## build both binaries and run a whole cluster in this terminal, until Ctrl-C

@@ -11,8 +11,8 @@ ALL_TESTS = test test-root test-clients test-objects test-up test-partitions tes
   test-upgrade test-upgrade-objects \
   demo demo-ha demo-secure demo-quota demo-edge demo-library demo-day demo-bank demo-outage demo-up demo-links \
   demo-links-intact demo-tasks demo-supervision test-split faults zombie soak model model-bugs sim-many sim-bugs \
-  test-calls calls-bugs test-crowd test-crates library-outside test-wheel test-npm test-package test-image test-manual \
-  release test-release
+  test-calls calls-bugs test-crowd test-crates library-outside test-first-run test-wheel test-npm test-package test-image \
+  test-manual release test-release
 
 # Three suites run at once, because each often waits. nextest comes last, so that its summary closes the output.
 verify: lint build-tests ## `make test` without its first step, which installs the servers
@@ -68,7 +68,7 @@ api: protoc ## rewrite the lists of the public API in api/
 test-api: protoc ## fail if those lists are out of date, or if the API breaks against the last release
 	CARGO="$(CARGO)" scripts/api.sh test $(LAST_RELEASE)
 
-protos: ## regenerate rpc/src/wire/leasehold.v1.rs after a change to rpc/proto
+protos: ## regenerate the code and the descriptors in rpc/src/wire after a change to rpc/proto
 	WRITE_GENERATED=1 $(CARGO) test --package leasehold-codegen
 
 test-site: ## see the site's checks find planted faults, and search it in Chromium

@@ -25,6 +25,10 @@ manifests: ## render deploy/kubernetes from the Helm chart
 test-workflows: ## check the hosted workflows with actionlint
 	tests/release/workflows.sh
 
+test-first-run: python-env ## `make example` in a clone of the last commit, without root, sudo or protoc; its binaries must refuse etcd
+	@scripts/install.sh python3-venv:/usr/share/doc/python3-venv
+	$(PYTHON) tests/release/first_run.py
+
 UPGRADE_FROM = $(LAST_RELEASE)
 test-upgrade: tools python-env ## build an earlier release from git, upgrade its running clusters and switch witnesses on and off, under load; no caller may see an error
 	tests/release/upgrade/build-release.sh $(UPGRADE_FROM)
@@ -81,4 +85,4 @@ test-alerts: python-env ## check and test the alert rules, and parse the dashboa
 	$(ISOLATED) tests/release/alerts.py
 
 .PHONY: release test-release package image manifests test-workflows test-upgrade test-kubernetes test-package
-.PHONY: test-manual test-image test-chart test-crates test-alerts
+.PHONY: test-first-run test-manual test-image test-chart test-crates test-alerts

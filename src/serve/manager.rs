@@ -2,6 +2,7 @@
 //!
 //! A manager that has standbys is in [`super::replica`].
 
+use super::election_store::check_built_in;
 use super::executor::make_folder;
 use super::servers::Servers;
 use super::{bind, certificate, limits, load_security, on_worker_thread, store_url};
@@ -96,6 +97,7 @@ pub(super) fn store_failure(config: &ManagerConfig, error: &StoreError) -> Failu
 /// # Errors
 /// Exit code 78, naming the key.
 pub(crate) fn configured(config: &ManagerConfig) -> Result<(), Failure> {
+    check_built_in(config)?;
     cluster::check(&store_url(&config.store, None)).map_err(|error| store_failure(config, &error))
 }
 

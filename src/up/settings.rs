@@ -7,6 +7,7 @@ use super::address::{self, Place};
 use super::database_url;
 use super::secret::{self, Local};
 use crate::cli::{Exit, Failure, key_source, number};
+use crate::serve::election_store::check_built_in;
 use crate::unit::{GATEWAY_DEFAULTS, HungAfter, Settings, StopTimes, find_program};
 use clap::builder::BoolishValueParser;
 use leasehold_config::{GatewayConfig, Loaded, ManagerConfig, Sources, StorageUrl, show_duration, typed};
@@ -246,7 +247,9 @@ impl Plan {
         // to the database and then to find the unit's address (`Place`). That load leaves `demotion_time` out: the key
         // is valid only with witnesses, and those are set only once the place is known.
         let without_witnesses = [("leadership.demotion_time", String::new())];
-        let ManagerConfig { cluster, store: managers_store, .. } = settings.load(&without_witnesses)?.config;
+        let first_load = settings.load(&without_witnesses)?.config;
+        check_built_in(&first_load)?;
+        let ManagerConfig { cluster, store: managers_store, .. } = first_load;
         let values = secret::values(&store, &cluster)?;
 
         let peers = address::peers(&options.peers, options.cluster_port)?;
