@@ -133,6 +133,43 @@ async def outputs(room: Turn[Room]) -> None:
             assert_type(event.attempt, int)
 
 
+@dataclass
+class Full:
+    seats: int
+
+
+@rooms.method(refusal=Full)
+def enter(room: Turn[Room], user: str) -> int:
+    room.send(enter, "annex", user)
+    room.send(enter, "annex", 1)  # type: ignore[misc]
+    raise leasehold.Rejected("the room is full", code="FULL", data=Full(8))
+
+
+@rooms.method(refusal=Full | str, must_exist=True)
+async def knock(room: Turn[Room], summary: str) -> list[tuple[str, float]]:
+    async for entry in room.log("chat", Line).items(after=3, reverse=True):
+        assert_type(entry, tuple[int, Line])
+    await room.map("here", float).all(after=3)  # type: ignore[arg-type]
+    return await room.map("here", float).all()
+
+
+@rooms.task(then=knock)
+async def with_a_then_that_refuses(task: Task) -> str:
+    assert_type(await task.call(enter, "bot"), int)
+    return ""
+
+
+async def refusals(error: leasehold.ObjectError) -> None:
+    assert_type(enter, leasehold.MethodWithRefusal[Full, str, int])
+    assert_type(await enter.call("lobby", "ann"), int)
+    assert_type(await knock.call("lobby", "hi"), list[tuple[str, float]])
+    await enter.call("lobby", 1)  # type: ignore[arg-type]
+    assert_type(enter.refusal_of(error), Full | None)
+    assert_type(knock.refusal_of(error), Any | None)
+    say.refusal_of(error)  # type: ignore[attr-defined]
+    assert_type(error.too_large, bool)
+
+
 async def calls() -> None:
     assert_type(await say.call("lobby", "ann", Line("hi"), idempotency_key="1"), int)
     assert_type(await tidy.call("lobby"), list[Line])
@@ -155,6 +192,12 @@ async def reads() -> None:
     async for entry in lobby.log("chat", Line).follow():
         assert_type(entry, tuple[Cursor, Line])
     assert_type(lobby.map("here").page_blocking(), list[tuple[str, Any]])
+    assert_type(await anext(lobby.map("here", float).items()), tuple[str, float])
+    assert_type(await lobby.log("chat", Line).all(before=9), list[tuple[int, Line]])
+    assert_type(lobby.map("here", float).all_blocking(), list[tuple[str, float]])
+    async for page in await lobby.log("chat", Line).follow_pages(last=5):
+        assert_type(page, leasehold.LogPage[Line])
+        assert_type(page.entries, list[tuple[Cursor, Line]])
 
 
 def kinds_of_different_states_make_one_list() -> None:
@@ -163,3 +206,10 @@ def kinds_of_different_states_make_one_list() -> None:
     assert_type(leasehold.join(), leasehold.Shards[None])
     assert_type(leasehold.connect(kinds=[rooms]), leasehold.Worker)
     assert_type(TestShards(kinds=[rooms, users]), TestShards[None])
+
+
+def one_option_makes_everything_strict() -> None:
+    leasehold.join(kinds=[rooms], strict=True)
+    leasehold.connect(kinds=[rooms], strict=True)
+    TestShards(kinds=[rooms], strict=True)
+    leasehold.join(strict="yes")  # type: ignore[call-overload]

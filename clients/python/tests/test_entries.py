@@ -1,5 +1,6 @@
 """Logs and maps within a turn."""
 
+import asyncio
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -58,3 +59,64 @@ async def m6_bad_input_or_too_much_in_a_turn_is_named_and_stores_nothing(mistake
         with raises(NotRun, code, text):
             await run(lambda room: [room.state.append("lost"), mistake(room)])
         assert (await notes(), shop.sent("commit")) == ([], [])
+
+
+async def fill(count, text="x"):
+    await run(lambda room: [room.log("l").append(text) for _ in range(count)])
+
+
+@pytest.mark.parametrize(
+    ("options", "numbers"),
+    [
+        ({}, range(1, 2501)),
+        ({"reverse": True}, range(2500, 0, -1)),
+        ({"after": 100, "before": 2400}, range(101, 2400)),
+        ({"after": 100, "before": 2400, "reverse": True}, range(2399, 100, -1)),
+        ({"after": 2500}, []),
+    ],
+)
+async def m6_all_entries_of_a_range_come_without_paging_by_hand(options, numbers):
+    expected = [(number, "x") for number in numbers]
+    async with opened():
+        await fill(2500)
+        remote = rooms.at("a").log("l")
+        assert await remote.all(**options) == expected
+        assert await asyncio.to_thread(remote.all_blocking, **options) == expected
+        async with rooms.open("a") as room:
+            assert await room.log("l").all(**options) == expected
+
+
+async def m6_iterating_goes_on_after_a_page_that_its_size_has_cut_short():
+    async with opened():
+        for _ in range(2):
+            await fill(3, "x" * (MIB - 2))
+        remote = rooms.at("a").log("l")
+        assert len(await remote.page()) < 6
+        assert [number async for number, _ in remote.items()] == [1, 2, 3, 4, 5, 6]
+        async with rooms.open("a") as room:
+            assert [number async for number, _ in room.log("l").items()] == [1, 2, 3, 4, 5, 6]
+
+
+async def m6_a_turn_may_change_a_map_while_it_iterates_and_sees_its_own_changes():
+    async with opened():
+        await run(lambda room: [room.map("m", Line).put(key, Line("old")) for key in "abcd"])
+        async with rooms.open("a") as room:
+            lines = room.map("m", Line)
+            lines.put("e", Line("own"))
+            seen = []
+            async for key, line in lines.items():
+                seen.append((key, line.text))
+                lines.delete(key)
+                lines.put(f"z{key}", line)
+                if key == "a":
+                    lines.delete("b")
+                    lines.put("c", Line("new"))
+
+        assert seen == [("a", "old"), ("c", "new"), ("d", "old"), ("e", "own")]
+        assert [key for key, _ in await rooms.at("a").map("m").all()] == ["za", "zc", "zd", "ze"]
+
+
+async def m6_a_bad_bound_of_an_iteration_is_named():
+    async with opened():
+        with raises(NotRun, "INVALID_FIELD", "after"):
+            await rooms.at("a").map("m").all(after=1)

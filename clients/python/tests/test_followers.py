@@ -7,6 +7,7 @@ import pytest
 from carts import idle, started
 from leasehold import CursorLost, NotRun, ObjectError
 from leasehold._objects.caller import feeds
+from leasehold._testkit.tables import FOLLOW_PAGE
 from leasehold.asgi import ShardMiddleware
 from rooms import note, opened, raises, rooms, run, say
 from support import until
@@ -201,3 +202,77 @@ async def m7_a_loop_that_breaks_ends_its_follower():
             break
         await idle()
         assert not shop.test.shards._objects.requests.feeds
+
+
+def following_pages(of=object, **options):
+    return aclosing(rooms.at("a").log("chat", of).follow_pages(**options))
+
+
+async def next_page(follower):
+    page = await anext(follower)
+    return [text for _, text in page.entries], page.cursor.number, page.caught_up
+
+
+async def m7_a_follower_knows_when_it_has_caught_up_though_the_log_keeps_growing():
+    async with opened(), following_pages() as follower:
+        await say(*range(FOLLOW_PAGE + 1))
+        assert await next_page(follower) == (list(range(FOLLOW_PAGE)), FOLLOW_PAGE, False)
+
+        await say(*range(2 * FOLLOW_PAGE))
+        assert (await next_page(follower))[1:] == (2 * FOLLOW_PAGE, True)
+        assert (await next_page(follower))[1:] == (3 * FOLLOW_PAGE, True)
+
+
+async def m7_the_first_page_comes_at_once_and_later_ones_are_never_empty():
+    async with opened(), following_pages() as follower:
+        assert await next_page(follower) == ([], 0, True)
+        coming = await started(next_page(follower))
+        await note.call("a", "this creates the object, and so changes the cursor")
+        await idle()
+        await say("a")
+        assert await coming == (["a"], 1, True)
+
+
+async def m7_a_follower_of_pages_begins_where_follow_would():
+    async with opened():
+        await say(*"abcd")
+        await run(lambda room: room.log("chat").delete(4))
+        async with following_pages(last=2) as tail, following_pages(last=0) as news:
+            first = await anext(tail)
+            assert [(cursor.number, text) for cursor, text in first.entries] == [(2, "b"), (3, "c")]
+            assert first.caught_up
+            assert await next_page(news) == ([], 4, True)
+        async with following_pages(after=first.cursor) as resumed:
+            assert await next_page(resumed) == ([], 3, True)
+
+
+async def m7_followers_of_pages_share_their_first_read_but_not_a_newest_number_from_before_they_began():
+    async with opened() as shop, following_pages() as one, following_pages() as other, following_pages() as late:
+        await say("a")
+        shop.holding.add("page")
+        early = await started(asyncio.gather(next_page(one), next_page(other)))
+        asked = await shop.held()
+        assert (len(shop.sent("follow")), len(shop.sent("page"))) == (1, 1)
+
+        shop.holding.clear()
+        await say("b")
+        assert await next_page(late) == (["a", "b"], 2, True)
+        shop.pass_on(asked)
+        assert await early == [(["a"], 1, False)] * 2
+
+
+async def m7_awaiting_a_follower_of_pages_raises_if_the_newest_number_cannot_be_read():
+    async with opened() as shop, following_pages() as follower:
+        shop.holding.add("page")
+        checking = asyncio.ensure_future(follower)
+        shop.fail(await shop.held(), "STORE_UNAVAILABLE")
+        with raises(NotRun, "STORE_UNAVAILABLE"):
+            await checking
+
+
+async def m7_a_page_ends_before_an_entry_that_cannot_be_decoded():
+    async with opened(), following_pages(int) as follower:
+        await say(1, "two", 3)
+        assert await next_page(follower) == ([1], 1, False)
+        with raises(ObjectError, "INVALID_STATE", "chat[2]"):
+            await anext(follower)

@@ -30,13 +30,13 @@ from ._core.quotas import Quotas, Reservation
 from ._entry import Entry
 from ._handler import Handler
 from ._lease import Lease
-from ._objects.caller.feeds import Cursor, Follower
+from ._objects.caller.feeds import Cursor, Follower, LogPage, PageFollower
 from ._objects.caller.output import OutputEnd, OutputEvent, OutputItem, OutputReader, OutputRestart
 from ._objects.caller.remote import RemoteLog, RemoteMap, RemoteObject
 from ._objects.caller.task import Task
 from ._objects.definitions.handle import Objects
 from ._objects.definitions.kind import Kind
-from ._objects.definitions.method import Method
+from ._objects.definitions.method import Method, MethodWithRefusal
 from ._objects.definitions.task import TaskDefinition, TaskFailure
 from ._objects.definitions.task_with_output import TaskWithOutput
 from ._objects.errors import (
@@ -72,10 +72,12 @@ __all__ = [
     "LeaseOver",
     "LeaseholdError",
     "Log",
+    "LogPage",
     "Lost",
     "Map",
     "Method",
     "MethodError",
+    "MethodWithRefusal",
     "NotFound",
     "NotMine",
     "NotRun",
@@ -90,6 +92,7 @@ __all__ = [
     "OutputRestart",
     "Over",
     "Owner",
+    "PageFollower",
     "QuotaError",
     "Quotas",
     "Rejected",

@@ -23,7 +23,7 @@ FilePath = str | os.PathLike[str]
 
 DEFAULT_MAX_PREPARING = 8
 # Only the package uses these options, so they are not sent to the holder.
-PACKAGE_OPTIONS = ("socket", "cache_objects", "cache_bytes", "cache_idle_ms")
+PACKAGE_OPTIONS = ("socket", "strict", "cache_objects", "cache_bytes", "cache_idle_ms")
 # `shard-manager up` and `dev` set this variable to a JSON object of options, in the holder's form.
 JOIN_VARIABLE = "LEASEHOLD_JOIN"
 NO_CLUSTER = (
@@ -143,10 +143,15 @@ class Options(TypedDict, total=False):
     """How long a load or a commit may take: 0.1 to 3,600, by default 10."""
     calls_over_https: bool | None
     """Whether executors serve HTTPS at their addresses. Calls of methods then use the TLS options. Default: `False`."""
+    strict: bool | None
+    """Turns on `strict_idempotency`, and the options `strict` and `strict_values` of every kind.
+
+    Each of them turns a logged warning into an error. One that you set yourself keeps your value. Default: `False`.
+    """
     strict_idempotency: bool | None
     """Refuses a call that reuses an idempotency key with other arguments.
 
-    Otherwise it gets the first outcome, and the owner logs a warning. Default: `False`.
+    Otherwise it gets the first outcome, and the owner logs a warning. Default: the value of `strict`.
     """
     cache_objects: int | None
     """The most objects in memory, by default 100,000. Objects in use always stay."""
@@ -183,6 +188,8 @@ class WorkerOptions(TypedDict, total=False):
     """The name in the managers' certificates, if it is not the one dialled."""
     calls_over_https: bool | None
     """Whether executors serve HTTPS at their addresses. Default: `False`."""
+    strict: bool | None
+    """Turns on `strict_values` of every kind that does not set it, for the arguments of calls. Default: `False`."""
 
 
 _EXECUTOR_TYPES = {"managers": Addresses | None, **get_type_hints(Options)}
@@ -194,6 +201,9 @@ _DURATIONS = [name for name, kind in _TYPES.items() if kind == float | None]
 def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
     """Checks the options' names and types, and fills in the package's defaults. The holder checks the ranges."""
     checked = _checked(given, _EXECUTOR_TYPES)
+    if checked.get("strict"):
+        checked.setdefault("strict_idempotency", True)
+
     if checked.keys().isdisjoint(("managers", "via", "address", "name")) and not os.environ.get(JOIN_VARIABLE):
         # No cluster is known, as when a test imports a program that is meant for `up`. The program may still declare
         # objects, and only joining fails.

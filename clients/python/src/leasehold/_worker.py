@@ -27,7 +27,7 @@ from ._objects.channel import StoreChannel
 from ._objects.definitions.kind import Kind, checked_kinds
 from ._objects.link import Connection
 from ._objects.pacer import Pacer
-from ._options import Addresses, WorkerOptions, for_worker, in_our_names
+from ._options import PACKAGE_OPTIONS, Addresses, WorkerOptions, for_worker, in_our_names
 
 log = logging.getLogger("leasehold")
 
@@ -71,7 +71,7 @@ class Session:
             "application": uuid.uuid4().hex,
             "channel": "calls",
             "pid": self.pid,
-            "options": options,
+            "options": {name: value for name, value in options.items() if name not in PACKAGE_OPTIONS},
         }
         self._channel = StoreChannel(DEFAULT_TIMEOUT_S, lambda _: False, lambda: self.ended)
         self.requests = Requests(self, self._channel, Pacer())
@@ -214,6 +214,7 @@ class Worker:
         self._session = session
         for kind in self._kinds:
             kind._runtime = WorkerBinding(self)
+            kind._kind.rules.is_strict_by_default = self._options.get("strict", False)
 
     def _start_thread(self) -> None:
         def run() -> None:

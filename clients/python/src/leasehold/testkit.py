@@ -66,7 +66,8 @@ class TestShards(Generic[S]):
         kinds: Iterable[Kind[Any]] = (),
         grace: float = 10,
         timeout: float = 30,
-        strict_idempotency: bool = False,
+        strict: bool = False,
+        strict_idempotency: bool | None = None,
         exact_time: bool = False,
     ) -> None: ...
     @overload
@@ -78,7 +79,8 @@ class TestShards(Generic[S]):
         kinds: Iterable[Kind[Any]] = (),
         grace: float = 10,
         timeout: float = 30,
-        strict_idempotency: bool = False,
+        strict: bool = False,
+        strict_idempotency: bool | None = None,
         exact_time: bool = False,
     ) -> None: ...
     def __init__(
@@ -89,7 +91,8 @@ class TestShards(Generic[S]):
         kinds: Iterable[Kind[Any]] = (),
         grace: float = 10,
         timeout: float = 30,
-        strict_idempotency: bool = False,
+        strict: bool = False,
+        strict_idempotency: bool | None = None,
         exact_time: bool = False,
     ) -> None:
         """Makes a process without shards, which joins in an `async with`.
@@ -100,7 +103,9 @@ class TestShards(Generic[S]):
             kinds: The kinds of object that it serves and calls, as in `join`.
             grace: How many seconds a hand-over waits for calls, tasks and `on_revoked`.
             timeout: How many seconds a step may take.
+            strict: Turns on `strict_idempotency`, and `strict` and `strict_values` of every kind, as in `join`.
             strict_idempotency: Refuses a call that reuses an idempotency key with other arguments, as in `join`.
+                Default: the value of `strict`.
             exact_time: Uses the same timing as production. `advance` then also stops at each alarm. A message whose
                 commit had an unknown outcome is repeated after a pause, and not at once.
         """
@@ -108,10 +113,10 @@ class TestShards(Generic[S]):
         if not 1 <= shard_count <= 65_536:
             raise ValueError(f"shard_count must be 1 to 65536, not {shard_count}")
 
-        options = {"name": "test", "store": "memory", "grace_ms": grace * 1000}
+        options = {"name": "test", "store": "memory", "grace_ms": grace * 1000, "strict": strict}
         flushes = callback(handler, "on_revoked") is not None
         self._holder = PretendHolder(shard_count, holders_grace_ms(options, flushes=flushes))
-        self._holder.database.strict_idempotency = strict_idempotency
+        self._holder.database.strict_idempotency = strict if strict_idempotency is None else strict_idempotency
         self._holder.database.exact_time = exact_time
 
         self.shards: Shards[S] = Shards(handler, options, self._holder.attach)

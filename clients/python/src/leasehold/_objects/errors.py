@@ -1,6 +1,14 @@
 """Why a turn, a call or a read failed, and the HTTP response that says so."""
 
+import logging
+from typing import Any
+
 from .._core.responses import PROBLEM_HEADERS, ErrorWithResponse, problem_body
+from .values.binary import from_json_with_bytes, tagged, to_json_with_bytes
+from .values.codec import codec_for
+from .values.records import record_of
+
+log = logging.getLogger("leasehold")
 
 RETRY_AFTER_MS = 200
 # The status and the detail of the HTTP response for each code. An error's own message is not sent, because it may quote
@@ -29,6 +37,17 @@ RESPONSES = {
 NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND"
 LOST_CURSOR = ("OBJECT_DELETED", "LOG_TRIMMED", "LOG_REWOUND")
 OTHER_RESPONSE = (500, "the object cannot be served; see the service's log")
+# Ends the message of each error about a value or a turn that is beyond its limit. Only an error's code and message
+# travel between processes, and the codes are shared with other causes. So add text before such a message, never after.
+TOO_LARGE_MARK = " [TOO_LARGE]"
+
+
+def mark_too_large(message: str) -> str:
+    return message + TOO_LARGE_MARK
+
+
+def is_marked_too_large(message: str) -> bool:
+    return message.endswith(TOO_LARGE_MARK)
 
 
 class ObjectError(ErrorWithResponse):
@@ -47,6 +66,15 @@ class ObjectError(ErrorWithResponse):
         super().__init__(code, message)
         self._status, general = RESPONSES.get(code, OTHER_RESPONSE)
         self._detail = detail or general
+
+    @property
+    def too_large(self) -> bool:
+        """Whether the cause is a size limit, and not a bug, so that less data would succeed.
+
+        It is set for a state, an entry, arguments, a result, a refusal's data or an emitted item, and for a turn with
+        too many changes, sends or bytes. It is not set for a key or a name.
+        """
+        return is_marked_too_large(self.message)
 
     @property
     def status(self) -> int:
@@ -106,23 +134,55 @@ class Rejected(ObjectError):
     """Raise it in a method to refuse on purpose. Nothing is stored, and the caller gets the same error.
 
     If a message ran the method, the rejection is logged, and that message is not delivered again. The HTTP response is
-    a 422 with the error's `code` and text.
+    a 422 with the error's `code`, text and `data`.
     """
 
-    def __init__(self, message: str, code: str = "REJECTED") -> None:
+    def __init__(self, message: str, code: str = "REJECTED", *, data: object = None) -> None:
         """Makes a refusal.
 
         Args:
             message: For people. Callers of your routes may see it.
             code: Your own name for the reason, such as `OUT_OF_STOCK`.
+            data: A value for the caller: JSON and bytes, or the type that the method declares as `refusal`. It is
+                checked as a result is, and its JSON may have 512 KiB. Callers of your routes may see it.
         """
         super().__init__("REJECTED", str(message), str(message))
         self.args, self.code = (self.message, code), str(code)
+        self._data = data
+        # The data as JSON and bytes, if it came with the outcome of a call.
+        self._received: object = None
+
+    @property
+    def data(self) -> Any:
+        """The refusal's value, or `None`.
+
+        A caller gets the type that the method declares as `refusal`. If it declares none, or if the value does not fit
+        that type, the caller gets JSON and bytes.
+        """
+        return self._data
+
+    @data.setter
+    def data(self, data: object) -> None:
+        self._data = data
+        self._received = None
+
+    def _plain_data(self) -> object:
+        """The data as JSON and bytes. It raises if the data has no such form."""
+        if self._received is not None:
+            return self._received
+        hint = type(self._data) if record_of(self._data) else Any
+        return from_json_with_bytes(to_json_with_bytes(codec_for(hint, is_state=False).encode(self._data)))
 
     @property
     def body(self) -> bytes:
         """The body of the HTTP response, as `application/problem+json`."""
-        return problem_body(self.status, "REJECTED", self.message, {"code": self.code})
+        fields: dict[str, object] = {"code": self.code}
+        if self._data is not None:
+            try:
+                fields["data"] = tagged(self._plain_data(), "")
+            except Exception:  # A user's class may raise anything.
+                log.exception("the response to the refusal %s lacks its data, which cannot be encoded", self.code)
+        return problem_body(self.status, "REJECTED", self.message, fields)
 
 
 class CursorLost(ObjectError):

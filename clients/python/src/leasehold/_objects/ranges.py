@@ -59,6 +59,10 @@ class Named:
                 fields[field] = _not_negative(bound)
         return fields
 
+    def whole_range(self, after: Position | None, before: Position | None, reverse: bool) -> Message:
+        """The fields of the first request for all entries of a range. `rest_of_range` gives the further ones."""
+        return self.range(after, before, MAX_PAGE) | {"reverse": bool(reverse)}
+
     def encode(self, position: Position, value: object, rules: Rules, key: str, unknown: Node | None) -> str:
         """The JSON text of an entry.
 
@@ -89,6 +93,11 @@ class Named:
         """The error for a bad entry. `rest` continues the message after `name[`, so it begins with the position."""
         detail = "an entry of the object is too large or invalid; see the service's log"
         return ObjectError("INVALID_STATE", f"{self.owner}: {self.form} {self.name}[{rest}", detail)
+
+
+def rest_of_range(fields: Message, last: Position) -> Message:
+    """The request for the page that follows the one which `fields` asked for, and which ended at `last`."""
+    return fields | {"before" if fields["reverse"] else "after": last}
 
 
 def _not_negative(position: Position) -> Position:

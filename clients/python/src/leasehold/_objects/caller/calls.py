@@ -5,7 +5,8 @@ code here checks and encodes the line, and turns the outcome into a result or an
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from copy import deepcopy
 from typing import Any
 
 from ..._core.caller import noted
@@ -54,12 +55,13 @@ def bad_argument(why: str) -> NotRun:
 
 
 class Call:
-    __slots__ = ("_exchange", "_line", "_requests", "_results")
+    __slots__ = ("_exchange", "_line", "_refusals", "_requests", "_results")
 
-    def __init__(self, requests: Requests, line: Message, results: Values) -> None:
+    def __init__(self, requests: Requests, line: Message, results: Values, refusals: Values) -> None:
         self._requests = requests
         self._line = line
         self._results = results
+        self._refusals = refusals
         self._exchange: Exchange | None = None
         refuse_inside_turn("call", "use send, or call it after the turn")
 
@@ -90,11 +92,7 @@ class Call:
     def _result(self, answer: Message) -> Any:
         outcome = from_json_with_bytes(answer["outcome"])
         if "rejected" in outcome:
-            code = outcome["rejected"]["code"]
-            message = outcome["rejected"]["message"]
-            if code == NOT_FOUND_CODE:
-                raise noted(NotFound("NOT_FOUND", message))
-            raise noted(Rejected(message, code))
+            raise noted(self._rejection(outcome["rejected"]))
         if "error" in outcome:
             raise noted(MethodError(outcome["error"]["name"], outcome["error"]["message"]))
 
@@ -104,3 +102,19 @@ class Call:
             what = "{kind}.{method}".format_map(self._line)
             why = f"{what} has run, but its result{error.path} does not fit this definition of it: {error}"
             raise noted(ObjectError("INVALID_RESULT", why)) from error
+
+    def _rejection(self, fields: Message) -> ObjectError:
+        if fields["code"] == NOT_FOUND_CODE:
+            return NotFound("NOT_FOUND", fields["message"])
+
+        received = fields.get("data")
+        data = received
+        if received is not None:
+            # Another release may refuse with another type. The call was refused all the same, so keep the plain JSON.
+            # Decode a copy, because a user's validator may change its input.
+            with suppress(BadValue):
+                data = self._refusals.from_plain(deepcopy(received))
+
+        rejected = Rejected(fields["message"], fields["code"], data=data)
+        rejected._received = received
+        return rejected

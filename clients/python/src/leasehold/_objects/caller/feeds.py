@@ -12,10 +12,10 @@ import logging
 from base64 import b64decode
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, aclosing, contextmanager
 from contextvars import Context
 from dataclasses import dataclass
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Generic, Protocol, Self, TypeVar
 
 from ..._core.caller import noted
 from ..._core.channel import Message
@@ -127,6 +127,8 @@ class Page:
     failure: ObjectError | None
     bytes: int
     is_last: bool = False
+    # The number of the log's newest entry, read after this page. Only a first read that asks for it has it.
+    newest: int = 0
 
     @classmethod
     def of(cls, answer: Message, source: Source) -> Self:
@@ -139,6 +141,18 @@ class Page:
             page.failure = error
         page.is_last = bool(page.entries) and source.ends_with(page.entries[-1])
         return page
+
+
+@dataclass(frozen=True)
+class LogPage(Generic[V]):
+    """What `RemoteLog.follow_pages` yields: the next entries of a log."""
+
+    entries: list[tuple[Cursor, V]]
+    """The entries with their cursors, as `follow` yields them. Only the first page may have none."""
+    cursor: Cursor
+    """Where to go on after this page."""
+    caught_up: bool
+    """Whether the follower now has every entry that was committed before it began. Once true, it stays true."""
 
 
 class SharedRequest:
@@ -175,27 +189,47 @@ class LogFeed:
         self._requests = requests
         self._source = source
         self.users = 0
-        # The first reads that are under way, by where they start.
+        # The first reads that a further follower may join, by what they ask for.
         self._first: dict[object, SharedRequest] = {}
+        # The tasks of all first reads that are under way.
+        self._first_tasks: set[asyncio.Task[Page]] = set()
         # The requests for the entries after each cursor.
         self._next: dict[str, SharedRequest] = {}
         # The cursors in `_next` whose answer has come, each with the answer's size. The oldest is first.
         self._kept: dict[str, int] = {}
 
-    def first(self, after: str | None, last: int | None) -> SharedRequest:
+    def first(self, after: str | None, last: int | None, *, with_newest: bool) -> SharedRequest:
         source = self._source
-        start = (after, last) if source.shares_first_read else object()
+        start = (after, last, with_newest) if source.shares_first_read else object()
 
         async def read() -> Page:
             try:
                 answer = await self._requests.exchange(source.line | {"cursor": after, "last": last})
-                return Page.of(answer, source)
             finally:
                 del self._first[start]
 
+            # No follower can join this read any more. So the newest entry is read after each of them has begun.
+            page = Page.of(answer, source)
+            if with_newest and answer["type"] == "appended":
+                return await self._with_newest(page)
+            return page
+
         if start not in self._first:
-            self._first[start] = SharedRequest(read(), self._requests.pacer)
+            shared = self._first[start] = SharedRequest(read(), self._requests.pacer)
+            self._first_tasks.add(shared.task)
+            shared.task.add_done_callback(self._first_tasks.discard)
         return self._first[start]
+
+    async def _with_newest(self, page: Page) -> Page:
+        """Adds the number of the log's newest entry to `page`. If that read fails, the result has its error instead."""
+        line = self._source.line | {"type": "page", "limit": 1, "reverse": True, "keys_only": True}
+        answer = await self._requests.exchange(line)
+        if answer["type"] != "entries":
+            return Page.of(answer, self._source)
+
+        if answer["entries"]:
+            page.newest, _ = answer["entries"][0]
+        return page
 
     def next(self, cursor: str) -> SharedRequest:
         if cursor not in self._next:
@@ -223,7 +257,9 @@ class LogFeed:
         return page
 
     def close(self) -> None:
-        for shared in (*self._first.values(), *self._next.values()):
+        for task in self._first_tasks:
+            task.cancel()
+        for shared in self._next.values():
             shared.task.cancel()
 
 
@@ -231,14 +267,23 @@ class Following:
     """The state of one `Reader`. It uses a feed only while it reads, so a reader that is never iterated keeps none."""
 
     def __init__(
-        self, requests: Requests, source: Source, *, after: str | None, last: int | None, raise_on_stop: bool
+        self,
+        requests: Requests,
+        source: Source,
+        *,
+        after: str | None,
+        last: int | None,
+        raise_on_stop: bool,
+        by_page: bool = False,
     ) -> None:
+        """With `by_page`, the reader gets a `LogPage` at a time, and otherwise an entry."""
         self._requests = requests
         self._source = source
         self._after = after
         self._last = last
         self._raise_on_stop = raise_on_stop
-        # The first request, if `check` has had its answer and `entries` has not begun.
+        self._by_page = by_page
+        # The first request, if `check` has had its answer and `read` has not begun.
         self._first: SharedRequest | None = None
         self._has_begun = False
 
@@ -254,14 +299,43 @@ class Following:
         """Makes the first read early, so that a bad cursor raises an error before the iteration begins."""
         if self._first is None and not self._has_begun:
             with self._feed() as feed:
-                shared = feed.first(self._after, self._last)
+                shared = feed.first(self._after, self._last, with_newest=self._by_page)
                 await shared.wait()
             self._checked(shared.task.result().answer)
             self._first = shared
 
-    async def entries(self) -> AsyncGenerator[Any, None]:
+    def read(self) -> AsyncGenerator[Any, None]:
+        return self._log_pages() if self._by_page else self._entries()
+
+    async def _entries(self) -> AsyncGenerator[Any, None]:
+        async with aclosing(self._pages()) as pages:
+            async for page in pages:
+                for at, entry in enumerate(page.entries):
+                    if at > 0:
+                        await self._requests.pacer.wait()
+                    yield entry
+
+    async def _log_pages(self) -> AsyncGenerator[LogPage[Any], None]:
+        newest: int | None = None
+        async with aclosing(self._pages()) as pages:
+            async for page in pages:
+                is_first = newest is None
+                if newest is None:
+                    newest = page.newest
+
+                # Go by the last entry. If a later one could not be decoded, the answer's cursor lies beyond that one.
+                if page.entries:
+                    cursor, _ = page.entries[-1]
+                elif is_first and page.failure is None:
+                    cursor = Cursor(page.answer["cursor"])
+                else:
+                    continue
+                yield LogPage(list(page.entries), cursor, caught_up=cursor.number >= newest)
+
+    async def _pages(self) -> AsyncGenerator[Page, None]:
+        """Yields each answer. If a page has a `failure`, that is raised after it."""
         with self._feed() as feed:
-            shared = self._first or feed.first(self._after, self._last)
+            shared = self._first or feed.first(self._after, self._last, with_newest=self._by_page)
             self._first = None
             self._has_begun = True
 
@@ -271,10 +345,7 @@ class Following:
                 if self._checked(page.answer) is ENDED:
                     return
 
-                for at, entry in enumerate(page.entries):
-                    if at > 0:
-                        await self._requests.pacer.wait()
-                    yield entry
+                yield page
 
                 if page.failure is not None:
                     raise noted(ObjectError(page.failure.code, page.failure.message))
@@ -288,7 +359,7 @@ class Reader(AsyncGenerator[E, None]):
 
     def __init__(self, following: Following) -> None:
         self._following = following
-        self._entries: AsyncGenerator[E, None] = following.entries()
+        self._entries: AsyncGenerator[E, None] = following.read()
 
     def __await__(self) -> Generator[Any, None, Self]:
         yield from self._following.check().__await__()
@@ -324,6 +395,10 @@ class Follower(Reader[tuple[Cursor, V]]):
     You may `await` it before you iterate, which returns the same generator. Awaiting makes the first read, so a bad or
     lost cursor raises an error before you have begun a response. It does not wait for an entry.
     """
+
+
+class PageFollower(Reader[LogPage[V]]):
+    """What `RemoteLog.follow_pages` returns: an asynchronous generator of pages. You may `await` it as a `Follower`."""
 
 
 def checked_cursor(after: str | None) -> str | None:

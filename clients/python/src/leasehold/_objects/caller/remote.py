@@ -8,13 +8,13 @@ from typing import Any, Generic, TypeVar, overload
 from ..._core.channel import Message
 from ..definitions.definition import MAX_KEY_BYTES, Definition, Encoded, check_name
 from ..errors import ObjectError
-from ..ranges import MAX_NUMBER, MAX_PAGE, Named, check_number
+from ..ranges import MAX_NUMBER, MAX_PAGE, Named, check_number, rest_of_range
 from ..scheduler import note_activity
 from ..values.json import BadValue
 from ..values.typed import bounded_json, values_of
 from . import feeds
 from .calls import Call, bad_argument, before_sending, check_argument, method_line
-from .feeds import Follower, Following, Source, checked_cursor
+from .feeds import Follower, Following, PageFollower, Source, checked_cursor
 from .requests import DEFAULT_TIMEOUT_S, Requests, timeout_ms
 
 T = TypeVar("T")
@@ -152,7 +152,8 @@ class RemoteObject(Generic[T]):
                 texts.append(bounded_json(argument))
             except BadValue as error:
                 raise bad_argument(f"{self._kind.name}.{method}: arguments[{index}]{error.path}: {error}") from error
-        return Call(self._requests(), method_line(self._kind.name, self._key, method, texts), values_of(Any))
+        line = method_line(self._kind.name, self._key, method, texts)
+        return Call(self._requests(), line, results=values_of(Any), refusals=values_of(Any))
 
     def _line(self, request: str, timeout: float) -> Message:
         return {"type": request, "kind": self._kind.name, "key": self._key, "timeout_ms": timeout_ms(timeout)}
@@ -216,6 +217,75 @@ class RemoteEntries(Generic[P, V]):
         line = self._line(self._range(after, before, limit) | {"reverse": bool(reverse)}, timeout)
         return self._decoded(self._object._requests().ask_blocking(line))
 
+    async def items(
+        self,
+        *,
+        after: P | None = None,
+        before: P | None = None,
+        reverse: bool = False,
+        timeout: float = DEFAULT_TIMEOUT_S,
+    ) -> AsyncGenerator[tuple[P, V], None]:
+        """Yields all entries of a range in order, each with its number or key.
+
+        It reads a page at a time, so it is no snapshot: a commit can fall between two pages.
+
+        Args:
+            after: Only entries above this number or key.
+            before: Only entries below it.
+            reverse: Begins with the last.
+            timeout: For how many seconds it waits for each page.
+        """
+        fields = self._whole_range(after, before, reverse)
+        while page := self._decoded(await self._object._requests().ask(self._line(fields, timeout))):
+            for entry in page:
+                yield entry
+            fields = rest_of_range(fields, page[-1][0])
+
+    async def all(
+        self,
+        *,
+        after: P | None = None,
+        before: P | None = None,
+        reverse: bool = False,
+        timeout: float = DEFAULT_TIMEOUT_S,
+    ) -> list[tuple[P, V]]:
+        """What `items` yields, as one list. Use it only if the range fits in memory.
+
+        Args:
+            after: Only entries above this number or key.
+            before: Only entries below it.
+            reverse: Begins with the last.
+            timeout: For how many seconds it waits for each page.
+        """
+        return [entry async for entry in self.items(after=after, before=before, reverse=reverse, timeout=timeout)]
+
+    def all_blocking(
+        self,
+        *,
+        after: P | None = None,
+        before: P | None = None,
+        reverse: bool = False,
+        timeout: float = DEFAULT_TIMEOUT_S,
+    ) -> list[tuple[P, V]]:
+        """Like `all`.
+
+        Args:
+            after: Only entries above this number or key.
+            before: Only entries below it.
+            reverse: Begins with the last.
+            timeout: For how many seconds it waits for each page.
+        """
+        entries: list[tuple[P, V]] = []
+        fields = self._whole_range(after, before, reverse)
+        while page := self._decoded(self._object._requests().ask_blocking(self._line(fields, timeout))):
+            entries += page
+            fields = rest_of_range(fields, page[-1][0])
+        return entries
+
+    def _whole_range(self, after: P | None, before: P | None, reverse: bool) -> Message:
+        with before_sending():
+            return self._named.whole_range(after, before, reverse)
+
     def _only(self, position: P) -> Message:
         with before_sending():
             return self._named.only(position)
@@ -257,6 +327,24 @@ class RemoteLog(RemoteEntries[int, V]):
                 oldest entry.
             raise_on_stop: When this process stops, it raises `NotRun` with the code `UNREACHABLE` instead of ending.
         """
+        return Follower(self._following(after, last, raise_on_stop=raise_on_stop, by_page=False))
+
+    def follow_pages(
+        self, *, after: str | int | None = None, last: int | None = None, raise_on_stop: bool = False
+    ) -> PageFollower[V]:
+        """Like `follow`, but it yields the entries in pages, which tell when the follower has caught up.
+
+        The first page comes at once, even if it is empty. Later pages are never empty.
+
+        Args:
+            after: A cursor of an earlier follower, or an entry's number. It goes on with the next entry.
+            last: Without `after`, begin with this many of the newest entries, 0 to 1,000. By default it begins with the
+                oldest entry.
+            raise_on_stop: When this process stops, it raises `NotRun` with the code `UNREACHABLE` instead of ending.
+        """
+        return PageFollower(self._following(after, last, raise_on_stop=raise_on_stop, by_page=True))
+
+    def _following(self, after: str | int | None, last: int | None, *, raise_on_stop: bool, by_page: bool) -> Following:
         with before_sending():
             if isinstance(after, int):
                 check_number("after", after, 0, MAX_NUMBER)
@@ -267,6 +355,5 @@ class RemoteLog(RemoteEntries[int, V]):
 
         source = Source(self._object._line("follow", DEFAULT_TIMEOUT_S) | {"log": self._named.name}, self._named)
         cursor = checked_cursor(after)
-        return Follower(
-            Following(self._object._requests(), source, after=cursor, last=last, raise_on_stop=raise_on_stop)
-        )
+        requests = self._object._requests()
+        return Following(requests, source, after=cursor, last=last, raise_on_stop=raise_on_stop, by_page=by_page)

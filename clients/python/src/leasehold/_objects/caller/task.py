@@ -140,7 +140,8 @@ class Task:
             raise TypeError(f"task.call takes a method of the kind {self._kind}, not {method!r:.128}")
         self._check_running()
         signature = method._signature
-        return Call(self._requests, signature.line(self.key, arguments), signature.result).of_attempt(self._exchange)
+        call = Call(self._requests, signature.line(self.key, arguments), signature.result, signature.refusal)
+        return call.of_attempt(self._exchange)
 
     async def _exchange(self, call: Message) -> Message:
         # The attempt may have ended since a thread last checked. On a new connection, its number may then belong to

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..._core.errors import InvalidOption
-from ..errors import ObjectError
+from ..errors import ObjectError, mark_too_large
 from ..values.codec import Codec, RecordCodec, codec_of
 from ..values.json import SURROGATE, BadValue, from_json, is_same_json, size_of, to_json
 from ..values.outline import Node, unknown_fields
@@ -56,9 +56,9 @@ class Definition:
         max_alarms: int,
         *,
         migrate: Callable[[Any], object] | None,
-        strict: bool,
+        strict: bool | None,
         store_initial: bool,
-        strict_values: bool,
+        strict_values: bool | None,
     ) -> None:
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise InvalidOption(f"kind must be 1 to 128 letters, digits, '.', '_' or '-', not {name!r}")
@@ -71,8 +71,10 @@ class Definition:
         if type(max_alarms) is not int or not 1 <= max_alarms <= MAX_ALARMS:
             raise InvalidOption(f"max_alarms must be a whole number from 1 to {MAX_ALARMS}, not {max_alarms!r}")
         self._parse = parser(migrate)
-        for option, value in (("strict", strict), ("store_initial", store_initial), ("strict_values", strict_values)):
-            if not isinstance(value, bool):
+        if not isinstance(store_initial, bool):
+            raise InvalidOption(f"store_initial must be True or False, not {store_initial!r}")
+        for option, value in (("strict", strict), ("strict_values", strict_values)):
+            if not isinstance(value, bool | None):
                 raise InvalidOption(f"{option} must be True or False, not {value!r}")
 
         self.name = name
@@ -224,7 +226,7 @@ class Definition:
 
     def _check_size(self, key: str, field: str, data: Encoded, limit: int) -> None:
         if (size := size_of(data)) > limit:
-            raise self.invalid(key, field, f" has {size} bytes; the limit is {limit}")
+            raise self.invalid(key, field, mark_too_large(f" has {size} bytes; the limit is {limit}"))
 
     def _failed(self, key: str, field: str, verb: str, error: Exception) -> ObjectError:
         if isinstance(error, BadValue):

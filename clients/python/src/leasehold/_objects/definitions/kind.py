@@ -12,13 +12,14 @@ from ..owner.turn import Turn
 from ..values.codec import Codec
 from .definition import Definition
 from .handle import Objects
-from .method import Method
+from .method import Method, MethodWithRefusal
 from .task import TaskDefinition, TaskFailure, TaskOptions
 from .task_with_output import TaskWithOutput
 
 T = TypeVar("T")
 R = TypeVar("R")
 V = TypeVar("V")
+E = TypeVar("E")
 R_contra = TypeVar("R_contra", contravariant=True)
 Arguments = TypeVarTuple("Arguments")
 
@@ -32,6 +33,17 @@ class MethodDecorator(Protocol[T]):
     ) -> Method[*Arguments, R]: ...
     @overload
     def __call__(self, function: Callable[[Turn[T], *Arguments], R], /) -> Method[*Arguments, R]: ...
+
+
+class RefusalMethodDecorator(Protocol[T, E]):
+    """What `Kind.method` returns if it is given `refusal`."""
+
+    @overload
+    def __call__(
+        self, function: Callable[[Turn[T], *Arguments], Coroutine[Any, Any, R]], /
+    ) -> MethodWithRefusal[E, *Arguments, R]: ...
+    @overload
+    def __call__(self, function: Callable[[Turn[T], *Arguments], R], /) -> MethodWithRefusal[E, *Arguments, R]: ...
 
 
 class TaskDecorator(Protocol[R_contra]):
@@ -87,9 +99,9 @@ class Kind(Objects[T]):
         on_alarm: Callable[[str], object] | None = None,
         max_alarms: int = 256,
         migrate: Callable[[Any], object] | None = None,
-        strict: bool = False,
+        strict: bool | None = None,
         store_initial: bool = False,
-        strict_values: bool = False,
+        strict_values: bool | None = None,
     ) -> None:
         """Takes the options of [`Shards.objects`][leasehold.Shards.objects]. Raises `InvalidOption`.
 
@@ -101,12 +113,13 @@ class Kind(Objects[T]):
             max_alarms: How many calls of `on_alarm` run at a time.
             migrate: Gets each row as JSON before it is decoded, to rename or remove fields.
             strict: Stored JSON may have fields that the state's type lacks. If this is set, a turn that would drop such
-                a field fails.
+                a field fails. Default: the option `strict` of `join`.
             store_initial: Whether a new object's first turn stores its state even if the turn changes nothing. Set it
                 if `initial` generates an id or reads the clock.
             strict_values: Refuses to write two sorts of value: one that would read back differently as its declared
                 type, and one that breaks a constraint in a dataclass, a `TypedDict` or a parameter's default. Without
-                this option, such a value is written, and that is logged once.
+                this option, such a value is written, and that is logged once. Default: the option `strict` of `join` or
+                `connect`.
         """
         definition = Definition(
             name,
@@ -127,8 +140,27 @@ class Kind(Objects[T]):
     def method(self, function: Callable[[Turn[T], *Arguments], R], /) -> Method[*Arguments, R]: ...
     @overload
     def method(self, /, *, name: str | None = None, must_exist: bool = False) -> MethodDecorator[T]: ...
+    @overload
     def method(
-        self, function: Callable[..., Any] | None = None, /, *, name: str | None = None, must_exist: bool = False
+        self, /, *, name: str | None = None, must_exist: bool = False, refusal: type[E]
+    ) -> RefusalMethodDecorator[T, E]: ...
+    @overload
+    def method(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        must_exist: bool = False,
+        refusal: object,  # A union, or another type that is no class.
+    ) -> RefusalMethodDecorator[T, Any]: ...
+    def method(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        must_exist: bool = False,
+        refusal: object = None,
     ) -> Any:
         """A decorator that makes a function a method. Its annotations are checked on each call.
 
@@ -140,12 +172,17 @@ class Kind(Objects[T]):
             name: Names the method in calls and in stored messages. Default: the function's name.
             must_exist: It does not run on an object without a row. A call then raises `NotFound`, and a message is
                 consumed and logged.
+            refusal: The type of the `data` of its `Rejected`, such as a dataclass. The data is then checked and decoded
+                as a result is. Default: any JSON value.
         """
 
         def add(function: Callable[..., Any]) -> object:
-            method: Method[*tuple[Any, ...], Any] = Method(
-                self._kind, _name_of(function, name), function, lambda: self._runtime.requests, must_exist=must_exist
-            )
+            parts = (self._kind, _name_of(function, name), function, lambda: self._runtime.requests)
+            method: Method[*tuple[Any, ...], Any]
+            if refusal is None:
+                method = Method(*parts, must_exist=must_exist)
+            else:
+                method = MethodWithRefusal(*parts, must_exist=must_exist, refusal=refusal)
             if self._kind.methods.setdefault(method.name, method) is not method:
                 raise InvalidOption(f"{method} is defined already")
             return method

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from copy import deepcopy
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple
 
 from ..._core.errors import InvalidOption
 from ..caller.calls import Call
 from ..caller.requests import DEFAULT_TIMEOUT_S, Requests
+from ..errors import Rejected
+from ..values.json import BadValue
+from ..values.typed import converted
 from .definition import Definition
 from .signature import Signature
 
 Arguments = TypeVarTuple("Arguments")
 R = TypeVar("R")
+E = TypeVar("E")
 
 
 class Method(Generic[*Arguments, R]):
@@ -27,15 +32,17 @@ class Method(Generic[*Arguments, R]):
         requests: Callable[[], Requests],
         *,
         must_exist: bool = False,
+        refusal: object = Any,
     ) -> None:
         """`Kind.method` makes it.
 
         Args:
             must_exist: It does not run on an object without a row.
+            refusal: The type of the data of its `Rejected`.
         """
         self._kind = kind
         self._requests = requests
-        self._signature = Signature(kind, "method", name, function)
+        self._signature = Signature(kind, "method", name, function, refusal)
         if not isinstance(must_exist, bool):
             raise InvalidOption(f"{self}: must_exist must be True or False, not {must_exist!r:.64}")
         self.name = name
@@ -88,12 +95,14 @@ class Method(Generic[*Arguments, R]):
         return result
 
     def _call(self, key: str, arguments: tuple[object, ...]) -> Call:
-        return Call(self._requests(), self._signature.line(key, arguments), self._signature.result)
+        signature = self._signature
+        return Call(self._requests(), signature.line(key, arguments), signature.result, signature.refusal)
 
     def _check_types(self) -> None:
         """Reads the method's annotations now. Raises `InvalidOption` for a bad one."""
         _ = self._signature.parameters
         _ = self._signature.result
+        _ = self._signature.refusal
 
     if not TYPE_CHECKING:  # This is hidden from type checkers, so that they report such a call too.
 
@@ -105,3 +114,18 @@ class Method(Generic[*Arguments, R]):
 
     def __repr__(self) -> str:
         return f"<Method {self}>"
+
+
+class MethodWithRefusal(Method[*Arguments, R], Generic[E, *Arguments, R]):
+    """A method that declares the type of its refusals' data. `Kind.method` makes it if it is given `refusal`."""
+
+    def refusal_of(self, error: BaseException, /) -> E | None:
+        """The data of `error` as the declared type, or `None` unless it is a `Rejected` whose data fits that type."""
+        if not isinstance(error, Rejected) or error.data is None:
+            return None
+
+        try:
+            refusal: E = self._signature.refusal.from_plain(deepcopy(converted(error._plain_data)))
+        except BadValue:
+            return None
+        return refusal

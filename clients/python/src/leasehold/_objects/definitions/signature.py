@@ -1,4 +1,4 @@
-"""The parameters and the result of a method or a task, and the checks on their values."""
+"""The parameters, the result and the refusal of a method or a task, and the checks on their values."""
 
 import inspect
 from collections.abc import Callable
@@ -12,11 +12,12 @@ from ..values.binary import from_json_with_bytes
 from ..values.constraints import is_field
 from ..values.hints import annotations_of, parameters_of, resolved
 from ..values.json import BadValue
-from ..values.typed import Values, converted
+from ..values.typed import MAX_VALUE_BYTES, Values, converted
 from .definition import NAME, Definition
 
 POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 FIRST_PARAMETER = {"method": "a turn", "task": "a leasehold.Task"}
+MAX_REFUSAL_BYTES = 512 * 1024
 
 
 def _default(default: Any) -> Any:
@@ -33,8 +34,10 @@ class Signature:
     `InvalidOption`.
     """
 
-    def __init__(self, kind: Definition, form: str, name: str, function: Callable[..., Any]) -> None:
-        """`form` is "method" or "task"."""
+    def __init__(
+        self, kind: Definition, form: str, name: str, function: Callable[..., Any], refusal: object = Any
+    ) -> None:
+        """`form` is "method" or "task". `refusal` is the type of the data of a `Rejected`."""
         if not callable(function):
             raise InvalidOption(f"{form} takes a function, not {function!r:.128}; give a name as name=")
         if not isinstance(name, str) or not NAME.fullmatch(name):
@@ -42,6 +45,7 @@ class Signature:
 
         self._kind = kind
         self._name = name
+        self._refusal = refusal
         self._function = inspect.unwrap(function)
         parameters = parameters_of(function)
         if not parameters or any(it.kind not in POSITIONAL for it in parameters):
@@ -61,6 +65,10 @@ class Signature:
     def result(self) -> Values:
         return self._values("return")
 
+    @cached_property
+    def refusal(self) -> Values:
+        return self._values_of(self._refusal, "refusal", max_bytes=MAX_REFUSAL_BYTES)
+
     def declares_result(self) -> bool:
         return "return" in annotations_of(self._function)
 
@@ -68,10 +76,12 @@ class Signature:
         return self._required <= 1 <= len(self._names)
 
     def _values(self, name: str, default: object = None) -> Values:
-        hint = annotations_of(self._function).get(name, Any)
+        return self._values_of(annotations_of(self._function).get(name, Any), name, default)
+
+    def _values_of(self, hint: object, name: str, default: object = None, max_bytes: int = MAX_VALUE_BYTES) -> Values:
         scope = getattr(self._function, "__globals__", {})
         try:
-            return Values(resolved(hint, scope, extras=True), default)
+            return Values(resolved(hint, scope, extras=True), default, max_bytes=max_bytes)
         except (TypeError, NameError) as error:
             raise InvalidOption(f"{self}: the type of {name}: {error}") from error
 
@@ -112,6 +122,12 @@ class Signature:
             return values.encode(result, self._kind.rules, key, f"{self._name}()")
         except BadValue as error:
             raise self._kind.invalid(key, "result", f"{error.path} of {self} cannot be encoded: {error}") from error
+
+    def encode_refusal(self, key: str, data: object) -> str:
+        try:
+            return self.refusal.encode(data, self._kind.rules, key, f"{self._name}(refusal)")
+        except BadValue as error:
+            raise self._kind.invalid(key, "refusal", f"{error.path} of {self} cannot be encoded: {error}") from error
 
     def _converted(self, convert: Callable[[Values, object, str], Any], arguments: Any) -> list[Any]:
         names = self._names

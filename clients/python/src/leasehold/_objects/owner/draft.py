@@ -5,6 +5,7 @@ send.
 """
 
 from ..._core.channel import Message
+from ..errors import mark_too_large
 from ..values.json import size_of
 
 MAX_CHANGES = 10_000
@@ -133,10 +134,11 @@ class Draft:
         Raises `OverflowError` if `changes`, `sends` or `size` would exceed a limit.
         """
         if self.changes + changes > MAX_CHANGES:
-            raise OverflowError(f"a turn may put or delete {MAX_CHANGES} entries at most")
+            raise OverflowError(mark_too_large(f"a turn may put or delete {MAX_CHANGES} entries at most"))
         if len(self.sends) + len(self.timers) + sends > MAX_SENDS:
-            raise OverflowError(f"a turn may have {MAX_SENDS} sends and cancels at most")
+            raise OverflowError(mark_too_large(f"a turn may have {MAX_SENDS} sends and cancels at most"))
         if self.bytes + size > MAX_BYTES:
-            raise OverflowError(f"the entries and arguments of a turn may have {MAX_BYTES} bytes at most")
+            why = f"the entries and arguments of a turn may have {MAX_BYTES} bytes at most"
+            raise OverflowError(mark_too_large(why))
         self.changes += changes
         self.bytes += size

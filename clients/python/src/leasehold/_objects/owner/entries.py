@@ -4,10 +4,11 @@ Entries are not cached, so each read asks the holder. Changes collect in the tur
 read takes them into account.
 """
 
+from collections.abc import AsyncGenerator
 from typing import Any, Generic, TypeVar, overload
 
 from ..._core.channel import Message
-from ..ranges import Named, check_number
+from ..ranges import Named, check_number, rest_of_range
 from ..values.rules import Migrate
 from .block import Block
 from .draft import MAX_CHANGES
@@ -64,6 +65,38 @@ class Entries(Generic[P, V]):
         """
         found = await self._read(self._named.range(after, before, limit) | {"reverse": bool(reverse)})
         return [(position, self._decode(position, text)) for position, text in found]
+
+    async def items(
+        self, *, after: P | None = None, before: P | None = None, reverse: bool = False
+    ) -> AsyncGenerator[tuple[P, V], None]:
+        """Yields all entries of a range in order, each with its number or key. It reads a page at a time.
+
+        The loop may put and delete entries. It gets each entry with its latest value, and skips one that was
+        deleted. It does not get the entries that were added after it began, so it always ends.
+
+        Args:
+            after: Only entries above this number or key.
+            before: Only entries below it.
+            reverse: Begins with the last.
+        """
+        # Each page is read with the changes that the turn had at the start, which leaves out entries that are added.
+        fields = self._named.whole_range(after, before, reverse) | {"changes": list(self._own_changes().items())}
+        while found := await self._block.access.entries(fields):
+            for position, listed in found:
+                text = self._own_changes().get(position, listed)
+                if text is not None:
+                    yield position, self._decode(position, text)
+            fields = rest_of_range(fields, found[-1][0])
+
+    async def all(self, *, after: P | None = None, before: P | None = None, reverse: bool = False) -> list[tuple[P, V]]:
+        """What `items` yields, as one list. Use it only if the range fits in memory.
+
+        Args:
+            after: Only entries above this number or key.
+            before: Only entries below it.
+            reverse: Begins with the last.
+        """
+        return [entry async for entry in self.items(after=after, before=before, reverse=reverse)]
 
     def delete(self, position: P, /) -> None:
         """Removes the entry with this number or key, if there is one."""

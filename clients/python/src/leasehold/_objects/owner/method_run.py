@@ -26,7 +26,7 @@ from .block import Base, Block, TurnAccess
 from .change import Change
 from .evidence import evidence_fields
 from .migration import MIGRATION_METHODS
-from .outcomes import error_outcome, result_outcome
+from .outcomes import error_outcome, rejected_outcome, result_outcome
 from .turn import Turn, begin_turn, change_of
 
 if TYPE_CHECKING:
@@ -156,7 +156,7 @@ class Run:
         self.is_error = False
         self.began = now()
         if self.method._must_exist and base.data is None:
-            self.outcome = error_outcome(Rejected(f"{access.cached} does not exist", NOT_FOUND_CODE))
+            self.outcome = rejected_outcome(Rejected(f"{access.cached} does not exist", NOT_FOUND_CODE))
             yield None
             return
 
@@ -194,7 +194,7 @@ class Run:
 
     def _raised(self, access: TurnAccess, error: Exception) -> None:
         if isinstance(error, Rejected):
-            self.outcome = error_outcome(error)
+            self._rejected(access, error)
         elif refusal := _refusal_for(error):
             self.failure = refusal
         else:
@@ -202,6 +202,18 @@ class Run:
                 log.error("%s failed on %s", self.method, access.cached, exc_info=error)
             self.outcome = error_outcome(error, evidence_fields if self.consumes_message else None)
             self.is_error = True
+
+    def _rejected(self, access: TurnAccess, rejected: Rejected) -> None:
+        if rejected.data is None or self.consumes_message:
+            self.outcome = rejected_outcome(rejected)
+            return
+
+        try:
+            data = self.method._signature.encode_refusal(access.cached.key, rejected.data)
+        except ObjectError as error:
+            self.failure = error
+        else:
+            self.outcome = rejected_outcome(rejected, data)
 
 
 def _refusal_for(error: Exception) -> ObjectError | None:

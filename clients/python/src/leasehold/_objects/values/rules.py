@@ -1,4 +1,4 @@
-"""The checks of a kind on each typed value that is written: a state, an argument, a result or an entry.
+"""The checks of a kind on each typed value that is written: a state, an argument, a result, a refusal or an entry.
 
 Some problems always refuse the value. Others are refused only with the kind's `strict` or `strict_values`, and are
 otherwise logged once.
@@ -37,11 +37,22 @@ class Rules:
     The parameters `key` and `what` only name the object and the value in warnings.
     """
 
-    def __init__(self, kind: str, *, strict: bool, strict_values: bool) -> None:
+    def __init__(self, kind: str, *, strict: bool | None, strict_values: bool | None) -> None:
+        """An option that is `None` follows `is_strict_by_default`."""
         self._kind = kind
-        self._strict = strict
-        self._strict_values = strict_values
+        self._own_strict = strict
+        self._own_strict_values = strict_values
+        # The option `strict` of the `join` or `connect` that got the kind last.
+        self.is_strict_by_default = False
         self._warned: dict[str, set[str]] = {}
+
+    @property
+    def _strict(self) -> bool:
+        return self.is_strict_by_default if self._own_strict is None else self._own_strict
+
+    @property
+    def _strict_values(self) -> bool:
+        return self.is_strict_by_default if self._own_strict_values is None else self._own_strict_values
 
     def check_read_back(self, key: str, value: object, read: object) -> None:
         """Refuses `value` unless it is the same as `read`, which is what a reader would get."""

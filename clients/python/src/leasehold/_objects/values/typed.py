@@ -1,4 +1,4 @@
-"""Arguments, results and entries: JSON and bytes that are checked against the user's types."""
+"""Arguments, results, refusals and entries: JSON and bytes that are checked against the user's types."""
 
 import sys
 from collections.abc import Callable
@@ -6,6 +6,7 @@ from contextlib import suppress
 from functools import cached_property, lru_cache
 from typing import Any, TypeVar
 
+from ..errors import mark_too_large
 from .binary import escapes_to_marks, from_json_with_bytes, tagged, to_json_with_bytes
 from .codec import codec_for
 from .constraints import with_field
@@ -25,7 +26,7 @@ Parse = Callable[[str], Any]
 class Values:
     """Encodes and decodes the values of one type. Each method raises `BadValue` for a value that does not fit."""
 
-    def __init__(self, hint: Any, default: object = None) -> None:
+    def __init__(self, hint: Any, default: object = None, *, max_bytes: int = MAX_VALUE_BYTES) -> None:
         """`default` is the parameter's default. Raises `TypeError` or `NameError` if the type has no JSON form."""
         # Pydantic need not be imported here. Code that uses constraints such as `Annotated[int, Field(gt=0)]` has
         # imported it already.
@@ -34,6 +35,7 @@ class Values:
 
         rest = with_field(resolved(hint, extras=not pydantic), default)
         self._codec = codec_for(rest, is_state=False)
+        self._max_bytes = max_bytes
         self.has_records = self._codec.has_records
         # For JSON values and scalars, `to_json` checks all that a reader would, so `encode` need not read them back.
         self._is_plain = not pydantic and rest in (Any, *SCALARS)
@@ -57,7 +59,7 @@ class Values:
 
     def encode(self, value: object, rules: Rules, key: str, what: str, parse: Parse = from_json_with_bytes) -> str:
         """The JSON text of `value`. It raises if a reader would refuse the value, or would read something else."""
-        text = bounded_json(converted(self._codec.encode, value))
+        text = bounded_json(converted(self._codec.encode, value), self._max_bytes)
         if not self._is_plain:
             read = self._decode(converted(parse, text))
             converted(rules.check_arrival, key, what, value, read)
@@ -94,13 +96,13 @@ class Values:
         return value if self._constraints is None else converted(self._constraints.validate_python, value)
 
 
-def bounded_json(plain: object) -> str:
-    return bounded(converted(to_json_with_bytes, plain))
+def bounded_json(plain: object, limit: int = MAX_VALUE_BYTES) -> str:
+    return bounded(converted(to_json_with_bytes, plain), limit)
 
 
-def bounded(text: str) -> str:
-    if (size := size_of(text)) > MAX_VALUE_BYTES:
-        raise BadValue(f"it has {size} bytes; the limit is {MAX_VALUE_BYTES}")
+def bounded(text: str, limit: int = MAX_VALUE_BYTES) -> str:
+    if (size := size_of(text)) > limit:
+        raise BadValue(mark_too_large(f"it has {size} bytes; the limit is {limit}"))
     return text
 
 
