@@ -71,7 +71,7 @@ class Visitors:
 def check_units(check):
     start_podman(check)
     project = shutil.copytree(ROOT / "deploy/up", check.folder / "visits")
-    (project / "visits.py").write_text(block("README.md", "leasehold.join()"))
+    (project / "visits.py").write_text(block("README.md", "leasehold.join("))
     shutil.copy(wheel(), project)
     build_stand_ins(check, project)
     shell, visitors = compose_shell(check, project), Visitors()

@@ -135,7 +135,7 @@ def units_under_systemd(machines):
 
     first.shell("systemctl start postgresql")
     machines.follow(SEPARATE, "1. PostgreSQL")
-    (first.shared / "visits.py").write_text(block("README.md", "leasehold.join()"))
+    (first.shared / "visits.py").write_text(block("README.md", "leasehold.join("))
     shutil.copy(ROOT / "deploy/up/visits.service", first.shared)
     for machine in machines.all:
         machine.variables += "DATABASE_URL=postgres://leasehold:change-me@10.0.0.1/leasehold\n"

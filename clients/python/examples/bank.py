@@ -35,7 +35,7 @@ class Entry:
     transfer: int  # The number of the entry in the sender's ledger.
 
 
-accounts = leasehold.Kind("account", initial=Account, strict=True, strict_values=True)
+accounts = leasehold.Kind("account", initial=Account)
 
 
 def book(account: Turn[Account], entry: Entry) -> None:
@@ -47,7 +47,9 @@ def book(account: Turn[Account], entry: Entry) -> None:
 def transfer(account: Turn[Account], to: str, amount: int) -> int:
     """The withdrawal and the message are stored together, or not at all."""
     if account.state.balance < amount:
-        raise leasehold.Rejected("the balance is too low", code="INSUFFICIENT_FUNDS")
+        # The Rust bank's enum of refusals has this form in JSON.
+        shortfall = {"InsufficientFunds": {"balance": account.state.balance}}
+        raise leasehold.Rejected("the balance is too low", code="INSUFFICIENT_FUNDS", data=shortfall)
     number = account.state.last + 1
     book(account, Entry(to, -amount, number))
     account.send(deposit, to, account.key, amount, number)
@@ -87,9 +89,7 @@ def routes(shards: leasehold.Shards[None]) -> FastAPI:
 
 
 def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
-    shards = leasehold.join(
-        managers, address=address, store=store, service="bank", kinds=[accounts], strict_idempotency=True
-    )
+    shards = leasehold.join(managers, address=address, store=store, service="bank", kinds=[accounts], strict=True)
 
     # The port opens before the first shard comes, so that no caller is sent to a closed one.
     if address:

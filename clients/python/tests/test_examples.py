@@ -14,12 +14,14 @@ async def the_bank_moves_money_once_though_the_answer_of_a_commit_is_lost():
             lines = stream.aiter_lines()
             return (await anext(lines)).removeprefix("id: "), await anext(lines)
 
-    async with TestShards(shard_count=1, kinds=[bank.accounts]) as test, calling(bank.routes(test.shards)) as client:
+    test = TestShards(shard_count=1, kinds=[bank.accounts], strict=True)
+    async with test, calling(bank.routes(test.shards)) as client:
         await test.assign(0)
         test.fail_next_commit(stored=True)
         for key, amount, number in (("1", 5, 1), ("1", 5, 1), ("2", 7, 2)):
             assert (await send(key, amount=amount)).json() == {"number": number}
-        assert (await send("3", amount=989)).json()["code"] == "INSUFFICIENT_FUNDS"
+        refusal = (await send("3", amount=989)).json()
+        assert (refusal["code"], refusal["data"]) == ("INSUFFICIENT_FUNDS", {"InsufficientFunds": {"balance": 988}})
         for bad in ({"amount": 0}, {"amount": "5"}, {"amount": 1, "to": "b/c"}):
             assert (await send("4", **bad)).status_code == 422
         await test.deliver()

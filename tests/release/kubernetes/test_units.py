@@ -25,7 +25,7 @@ FOR_CALLERS = {"@app.get(": "@app.post(", '"pid": os.getpid()': '"pod": os.uname
 
 def build(tag: str, changes: dict[str, str] | None = None) -> str:
     """Pushes a release of the README's program, and returns its image."""
-    program, image = block("README.md", "leasehold.join()"), f"{os.environ['REGISTRY']}/units:{tag}"
+    program, image = block("README.md", "leasehold.join("), f"{os.environ['REGISTRY']}/units:{tag}"
     for old, new in (FOR_CALLERS | (changes or {})).items():
         assert old in program
         program = program.replace(old, new)

@@ -35,7 +35,7 @@ class Event:
     status: Status
 
 
-conversations = Kind("conversation", initial=Account, strict=True, strict_values=True)
+conversations = Kind("conversation", initial=Account)
 
 
 def publish(account: Turn[Account], event: Event) -> int:

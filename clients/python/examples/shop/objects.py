@@ -21,11 +21,11 @@ class Order:
     shipped: bool = False
 
 
-stock = Kind("stock", initial=int, strict=True, strict_values=True)  # by item
-carts = Kind("cart", initial=Items, strict=True, strict_values=True)  # by user
-orders = Kind("order", initial=Order, strict=True, strict_values=True)  # by id
+stock = Kind("stock", initial=int)  # by item
+carts = Kind("cart", initial=Items)  # by user
+orders = Kind("order", initial=Order)  # by id
 # A warehouse's log has the ids of the orders to ship.
-warehouses = Kind("warehouse", initial=lambda: None, strict=True, strict_values=True)
+warehouses = Kind("warehouse", initial=lambda: None)
 KINDS: list[Kind[Any]] = [stock, carts, orders, warehouses]
 
 
