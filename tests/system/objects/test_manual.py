@@ -58,11 +58,13 @@ CHECKS = {
     ("calls", "python"): """
 with leasehold.connect("m1:7470", kinds=[stock], store="postgres://app@db/shop"):
     assert (left, buy(), await stock.at("tea").call("take", 2)) == (7, 4, 2)
+    assert shortfall == Shortfall(2)
 """,
     ("calls", "node"): """
 await connect("m1:7470", { kinds: [stock], store: "postgres://app@db/shop" });
 assert.deepEqual([left, await restock.call("tea", 4), await stock.at("tea").call("take", 2)], [7, 10, 8]);
 await assert.rejects(restock.call("tea", -1), { code: "INVALID_ARGUMENT" });
+assert.deepEqual(shortfall, { missing: 2 });
 """,
     ("entries", "python"): """
 assert (state, newest, number) == ({}, [], None)
@@ -76,6 +78,13 @@ streaming = asyncio.create_task(stream(socket, None))
 first, second = await sent.get(), await sent.get()
 resuming = asyncio.create_task(stream(socket, first["cursor"]))
 assert (first["text"], await sent.get()) == ("b", second)
+lines, ready = [], asyncio.Event()
+loading = asyncio.create_task(load(lines, ready))
+await ready.wait()
+assert [line.text for line in lines] == ["b", "c"]
+await say.call("lobby", "bob", "d")
+await forget.call("lobby", 4)
+assert await lobby.map("latest").all() == [("bob", 4)]
 """,
     ("entries", "node"): """
 assert.deepEqual([state, newest, number], [{}, [], undefined]);
@@ -85,6 +94,12 @@ const next = (seen: string | null) =>
   new Promise<string>((send) => stream({ send } as WebSocket, seen, new AbortController().signal)).then(JSON.parse);
 const first = await next(null);
 assert.deepEqual([first.text, (await next(first.cursor)).text], ["b", "c"]);
+const lines: Line[] = [];
+await new Promise<void>((ready) => load(lines, ready));
+assert.deepEqual(lines.map((line) => line.text), ["b", "c"]);
+await say.call("lobby", "bob", "d");
+await forget.call("lobby", 4);
+assert.deepEqual(await lobby.map("latest").all(), [["bob", 4]]);
 """,
     ("messages", "python"): """
 await transfer.call("ann", "bob", 30)
