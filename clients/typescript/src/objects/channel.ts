@@ -22,6 +22,7 @@ const NOTICES = new Set<Outgoing["type"]>([
   "abandon",
   "long_turns",
   "task",
+  "time_used",
   "emit",
   "attempt_done",
 ]);
