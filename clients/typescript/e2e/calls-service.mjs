@@ -9,7 +9,7 @@ export const rooms = new Kind("room", { initial: () => ({ rung: false }) });
 export const users = new Kind("user", { initial: () => ({ points: 0 }) });
 
 export const say = rooms.method("say", (room, text) => {
-  if (!text) throw new Rejected("say something", { code: "EMPTY" });
+  if (!text) throw new Rejected("say something", { code: "EMPTY", data: { got: Uint8Array.of(0) } });
   room.send(award, "ann");
   room.schedule({ afterMs: 200, name: "ring" }, ring, room.key);
   room.map("said").put(text, true);
@@ -17,6 +17,10 @@ export const say = rooms.method("say", (room, text) => {
 });
 export const trim = rooms.method("trim", async (room, before) => room.log("chat").deleteRange({ before }));
 export const fail = rooms.method("fail", () => null.length);
+export const fill = rooms.method("fill", (room, count) => {
+  for (let at = 0; at < count; at++) room.log("chat").append(at);
+});
+export const flood = rooms.method("flood", (room) => room.log("chat").append("x".repeat(2 ** 20)));
 const ring = rooms.method("ring", (room) => {
   room.state.rung = room.due <= room.now();
 });

@@ -5,7 +5,21 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { connect } from "leasehold";
-import { begin, fail, jobs, note, owner, release, remove, rooms, say, trim, users } from "./calls-service.mjs";
+import {
+  begin,
+  fail,
+  fill,
+  flood,
+  jobs,
+  note,
+  owner,
+  release,
+  remove,
+  rooms,
+  say,
+  trim,
+  users,
+} from "./calls-service.mjs";
 import { BIN, freePort, Processes } from "./processes.mjs";
 
 const SERVICE = fileURLToPath(new URL("calls-service.mjs", import.meta.url));
@@ -69,12 +83,31 @@ test("M1, M7, M8: a worker calls and follows through a move, a kill and a new ho
   assert.deepEqual(await lobby.map("said").page({ reverse: true, limit: 1 }), [["zoë 9", true]]);
   assert.deepEqual([await trim.call("lobby", -1), await trim.call("lobby", 11)], [0, 10]);
   await assert.rejects(lobby.log("chat").follow({ after: followed[0].cursor }).next(), { code: "LOG_TRIMMED" });
-  await assert.rejects(say.call("lobby", ""), { name: "Rejected", code: "EMPTY" });
+  await assert.rejects(say.call("lobby", ""), { name: "Rejected", code: "EMPTY", data: { got: Uint8Array.of(0) } });
+  await assert.rejects(flood.call("lobby"), { code: "INVALID_STATE", tooLarge: true });
   await assert.rejects(fail.call("lobby"), { name: "MethodError", errorName: "TypeError" });
   await assert.rejects(lobby.call("shout"), { name: "NotRun", code: "UNKNOWN_METHOD" });
   await assert.rejects(rooms.read("lobby"), /a worker holds no/);
   await client.close();
   await following;
+});
+
+test("M7: a worker reads a log of several pages whole, and follows it until it has caught up", async (t) => {
+  await cluster(t);
+  const chat = rooms.at("archive").log("chat");
+  const pages = chat.followPages();
+  const { value: empty } = await pages.next();
+  assert.deepEqual([empty.entries, empty.caughtUp], [[], true]);
+  await pages.return();
+
+  await fill.call("archive", 2500);
+  assert.equal((await chat.all({ reverse: true })).length, 2500);
+  let count = 0;
+  for await (const { entries, caughtUp } of chat.followPages()) {
+    count += entries.length;
+    if (caughtUp) break;
+  }
+  assert.equal(count, 2500);
 });
 
 test("J2-J5, J9-J11: a task ends in a process that is stopping, and a deletion stops one", {

@@ -32,10 +32,10 @@ export function connect(managers: string | readonly string[] | null, options: Co
 export async function connect(first?: unknown, second?: unknown): Promise<Client> {
   const { options, wire } = workerOptions(first, second);
   const definitions = definitionsIn(options.kinds);
-  const { logger = console, kinds } = options;
+  const { logger = console, kinds, strict } = options;
 
   if (pretending.join) {
-    const shards = await pretending.join({ kinds, logger });
+    const shards = await pretending.join({ kinds, logger, strict });
     return clientOf(() => shards.leave());
   }
 
@@ -43,7 +43,7 @@ export async function connect(first?: unknown, second?: unknown): Promise<Client
   const caller = new Caller(store, new Pacer());
   const link = new WorkerLink(store, logger, wire, options.joinTimeoutMs);
   for (const kind of definitions) {
-    kind.bind({ caller, encoding: new Encoding(kind.options, new Warnings(logger, kind.name)) });
+    kind.bind({ caller, encoding: new Encoding(kind.options, new Warnings(logger, kind.name), strict) });
   }
 
   await link.start();

@@ -17,6 +17,7 @@ export { type RequestEntry, ShardMiddleware } from "./middleware.js";
 export type { RemoteLog, RemoteObject } from "./objects/caller/remote.js";
 export type {
   Appended,
+  AppendedPage,
   CacheOptions,
   CallOptions,
   Codec,
@@ -53,6 +54,7 @@ export type {
 export type {
   AnyEntries,
   Entries,
+  EntriesOptions,
   EntryReader,
   Log,
   PageOptions,

@@ -30,8 +30,13 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   /** How long a load or a commit of an object may take, 100 to 3,600,000. Default: 10,000. */
   storeTimeoutMs?: number;
   /**
-   * Refuses a call that reuses an idempotency key with other arguments, as `INVALID_ARGUMENT`. Default: it gets the
-   * first outcome, and the owner logs one warning for the method.
+   * Turns on `strictIdempotency`, and `strict` and `strictValues` of every kind. Where one of those is set, it wins.
+   * Default: `false`.
+   */
+  strict?: boolean;
+  /**
+   * Refuses a call that reuses an idempotency key with other arguments, as `INVALID_ARGUMENT`. Otherwise it gets the
+   * first outcome, and the owner logs one warning for the method. Default: the option `strict`.
    */
   strictIdempotency?: boolean;
   /**
@@ -152,6 +157,8 @@ export interface ConnectOptions
   > {
   /** The kinds that this worker calls or reads. */
   kinds: readonly AnyKind[];
+  /** Turns on `strictValues` for the arguments that this worker sends, unless their kind sets it. Default: `false`. */
+  strict?: boolean;
   /** The executors' database. The worker only reads the secret from it. */
   store?: string;
   /** A file with the secret, as `shard-manager objects secret` prints it. The worker then needs no database. */
@@ -191,6 +198,7 @@ const SHARED_OPTIONS: Record<Exclude<keyof ConnectOptions, "secretFile"> | "mana
   callTimeoutMs: COUNT,
   proxyFromEnv: FLAG,
   callsOverHttps: FLAG,
+  strict: FLAG,
   joinTokenFile: TEXT,
   tlsCaFile: TEXT,
   tlsCertFile: TEXT,
@@ -225,7 +233,7 @@ const JOIN_OPTIONS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "man
 };
 const CACHE_OPTIONS = ["cacheObjects", "cacheBytes", "cacheIdleMs"] as const;
 /** The options that the holder does not get. */
-const LOCAL_OPTIONS = ["socket", "logger", "kinds", ...CACHE_OPTIONS];
+const LOCAL_OPTIONS = ["socket", "logger", "kinds", "strict", ...CACHE_OPTIONS];
 
 const wireName = (name: string): string => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 const invalid = (message: string): LeaseholdError => new LeaseholdError("INVALID_OPTION", message);
@@ -257,6 +265,7 @@ export function joinOptions<S>(first: unknown, second: unknown): Resolved<JoinOp
     ...inherited,
     ...own,
   };
+  if (wire.store) wire.strict_idempotency ??= given.strict;
   // An older holder does not know this option, so send it only if it is on.
   if (!wire.strict_idempotency) delete wire.strict_idempotency;
 

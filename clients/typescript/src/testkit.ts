@@ -45,6 +45,8 @@ export interface TestOptions extends CacheOptions {
   timeoutMs?: number;
   /** Where the package reports problems. Default: `console`. */
   logger?: Logger;
+  /** Turns on `strictIdempotency`, and `strict` and `strictValues` of every kind, as the option of `join` does. */
+  strict?: boolean;
   /** Refuses a call that reuses an idempotency key with other arguments, as the option of `join` does. */
   strictIdempotency?: boolean;
   /**
@@ -99,8 +101,9 @@ export class TestShards<State = undefined> {
    * @param shardCount How many shards the cluster has.
    */
   constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
-    const { graceMs = 10_000, timeoutMs = 60_000, logger = console, strictIdempotency = false } = options;
-    const { exactTime = false } = options;
+    const { graceMs = 10_000, timeoutMs = 60_000, logger = console, exactTime = false } = options;
+    const { strict = false, strictIdempotency = strict } = options;
+    if (typeof strict !== "boolean") throw new TypeError("strict: expected true or false");
     if (typeof exactTime !== "boolean") throw new TypeError("exactTime: expected true or false");
     checkHandler(handler);
     checkCacheOptions(options);

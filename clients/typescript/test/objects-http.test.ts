@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { Kind, ObjectError, type ObjectErrorCode, Rejected } from "leasehold";
 import { TestShards } from "leasehold/testkit";
+import { z } from "zod";
 import { FRAMEWORKS, POST } from "./frameworks.js";
 import { add, type Counter, slowTurn } from "./objects.js";
 import { assertFailed, assertRefused, SHORT_GRACE, serving } from "./serving.js";
@@ -46,6 +47,26 @@ for (const [name, mount] of Object.entries(FRAMEWORKS)) {
     await mount(server, () => Promise.reject(new Rejected("not enough", { code: "SOLD_OUT" })));
     const { status, body } = await call("/", POST, "{}");
     assert.deepEqual([status, JSON.parse(body).code, JSON.parse(body).detail], [422, "SOLD_OUT", "not enough"]);
+  });
+
+  test(`${name}, M16: a 422 has the data of a rejection as JSON, also if a schema has decoded it`, async (t) => {
+    const { server, call } = await servingObjects(t);
+    const seats = new Kind("seat", { initial: () => 0 });
+    const book = seats.method("book", { refusal: z.object({ free: z.int().transform(BigInt) }) }, () => {
+      throw new Rejected("sold out", { data: { free: 3 } });
+    });
+    await new TestShards(undefined, 1, { kinds: [seats] }).assignAll();
+    await mount(server, () => book.call("a"));
+    const { status, body } = await call("/", POST, "{}");
+    assert.deepEqual([status, JSON.parse(body).data], [422, { free: 3 }]);
+  });
+
+  test(`${name}, M16: a route's own Rejected whose data is not JSON becomes a 500 that says so`, async (t) => {
+    const { server, call } = await servingObjects(t);
+    await mount(server, () => Promise.reject(new Rejected("sold out", { data: { free: 3n } })));
+    const { status, body } = await call("/", POST, "{}");
+    assert.deepEqual([status, JSON.parse(body).reason], [500, "INVALID_STATE"]);
+    assert.match(JSON.parse(body).detail, /data\.free is a bigint/);
   });
 
   test(`${name}, J10: a call to an object that must exist, and does not, becomes a 404`, async (t) => {

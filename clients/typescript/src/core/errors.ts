@@ -123,12 +123,35 @@ export function shareWithCopies(classes: Record<string, { prototype: object }>):
 
 shareWithCopies({ LeaseholdError, QuotaError, LeaseOver, Fenced });
 
+/**
+ * Ends the message of each error about a value that is beyond a limit. Only an error's code and message travel between
+ * processes, and those errors share their codes with others. So add text to such a message only at its beginning.
+ */
+const TOO_LARGE_MARK = " [TOO_LARGE]";
+
+/** @internal */
+export function markTooLarge(message: string): string {
+  return message + TOO_LARGE_MARK;
+}
+
+/** @internal */
+export function saysTooLarge(message: string): boolean {
+  return message.endsWith(TOO_LARGE_MARK);
+}
+
+/** @internal Cuts a message to `maxLength`. One that says "too large" still does afterwards. */
+export function cutMessage(message: string, maxLength: number): string {
+  if (message.length <= maxLength) return message;
+  if (!saysTooLarge(message)) return message.slice(0, maxLength);
+  return markTooLarge(message.slice(0, maxLength - TOO_LARGE_MARK.length));
+}
+
 const MAX_REASON_LENGTH = 500;
 
 /** @internal Turns whatever was thrown into a short text, for a log or for the manager. */
 export function describe(error: unknown): string {
   const text = error instanceof Error ? error.message || String(error) : error;
-  return (typeof text === "string" && text ? text : inspect(text)).slice(0, MAX_REASON_LENGTH);
+  return cutMessage(typeof text === "string" && text ? text : inspect(text), MAX_REASON_LENGTH);
 }
 
 /** @internal */

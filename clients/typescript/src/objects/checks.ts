@@ -103,10 +103,11 @@ export function taskTime(when: TimerOptions, now: number): number | undefined {
 }
 
 export function checkMethod(name: string, settings: MethodSettings, body: unknown): void {
-  const { args = [], result, mustExist = false, ...others } = settings ?? {};
+  const { args = [], result, refusal, mustExist = false, ...others } = settings ?? {};
   checkSignature("method", name, args, body);
-  if (!settings || Object.keys(others).length > 0) refuse("schemas", settings, "{ args, result, mustExist }");
+  if (!settings || Object.keys(others).length > 0) refuse("schemas", settings, "{ args, result, refusal, mustExist }");
   if (result !== undefined && !isSchema(result)) refuse("result", result, "a Standard Schema");
+  if (refusal !== undefined && !isSchema(refusal)) refuse("refusal", refusal, "a Standard Schema");
   if (typeof mustExist !== "boolean") refuse("mustExist", mustExist, "true or false");
 }
 

@@ -2,10 +2,11 @@
 
 import type { ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
-import { LeaseholdError, shareWithCopies } from "../core/errors.js";
+import { describe, LeaseholdError, saysTooLarge, shareWithCopies } from "../core/errors.js";
 import { currentScope } from "../core/scope.js";
 import { ERROR_HEADER, FAILURE } from "../responses/failure.js";
 import { outcomeUnknown, type Problem, problem, refuseUpgrade, respond } from "../responses/problem.js";
+import { toJsonWithBytes } from "./values/json.js";
 
 const RETRY_AFTER_MS = 1000;
 /** A message about bad input begins with the name of its field. */
@@ -74,6 +75,14 @@ export class ObjectError extends LeaseholdError {
   constructor(code: ObjectErrorCode, message: string, options?: { cause: unknown }) {
     super(code, message, [429, 503].includes(RESPONSES[code]?.[0]) ? RETRY_AFTER_MS : undefined);
     if (options) this.cause = options.cause;
+  }
+
+  /**
+   * Whether a state, an entry, arguments, a result, a refusal's data or an item was beyond its size, or a turn was
+   * beyond its limits of changes, messages or bytes. It is also set if that happened in the method, in another process.
+   */
+  get tooLarge(): boolean {
+    return saysTooLarge(this.message);
   }
 
   /** The HTTP status. */
@@ -156,16 +165,46 @@ export class Rejected extends ObjectError {
   /** The method's own code, a string. */
   // biome-ignore lint/suspicious/noExplicitAny: A subclass cannot widen the code to `string`.
   declare readonly code: any;
+  /**
+   * The value that the method has refused with, if any. A caller gets it as JSON, or as the method's schema `refusal`
+   * decodes it. {@link Method.refusalOf} gives it with its type.
+   */
+  declare readonly data: unknown;
+  /** The data as it has arrived, if a schema has decoded it since. */
+  #arrived: unknown;
 
   /**
    * @param message What is wrong. The HTTP response sends it to the caller.
    * @param options.code Lets callers tell rejections apart. Default: `REJECTED`.
+   * @param options.data A JSON value for the caller, which may contain `Uint8Array`s. Its JSON has at most 512 KiB. The
+   * HTTP response sends it too.
    */
-  constructor(message: string, options: { code?: string } = {}) {
+  constructor(message: string, options: { code?: string; data?: unknown } = {}) {
     super("REJECTED", message);
-    const { code = "REJECTED" } = options;
-    if (typeof options !== "object" || typeof code !== "string") throw new TypeError("options: expected { code }");
+    const { code = "REJECTED", data } = options;
+    if (typeof options !== "object" || typeof code !== "string") {
+      throw new TypeError("options: expected { code, data }");
+    }
+
     this.code = code.toWellFormed();
+    if (data !== undefined) this.data = data;
+  }
+
+  /** @internal The same rejection, with what a schema has made of its data. */
+  withDecodedData(data: unknown): Rejected {
+    const decoded = new Rejected(this.message, { code: this.code, data });
+    decoded.#arrived = this.data;
+    return decoded;
+  }
+
+  /** @internal The data before any schema has decoded it. */
+  get plainData(): unknown {
+    return this.#arrived === undefined ? this.data : this.#arrived;
+  }
+
+  /** The HTTP status: 422, or 500 if `data` is not JSON. */
+  override get status(): number {
+    return "fault" in this.#dataToSend() ? RESPONSES.INVALID_STATE[0] : super.status;
   }
 
   /** @internal */
@@ -175,7 +214,19 @@ export class Rejected extends ObjectError {
 
   /** @internal */
   override get problem(): Problem {
-    return problem(this.status, this.reason, this.message, { code: this.code });
+    const toSend = this.#dataToSend();
+    if ("fault" in toSend) return problem(this.status, "INVALID_STATE", `a rejection cannot be sent: ${toSend.fault}`);
+    return problem(this.status, this.reason, this.message, { code: this.code, data: toSend.data });
+  }
+
+  /** The data for the HTTP response. Nothing has checked it yet if a route or a block of `open` has made this error. */
+  #dataToSend(): { data?: unknown } | { fault: string } {
+    if (this.plainData === undefined) return {};
+    try {
+      return { data: JSON.parse(toJsonWithBytes("data", this.plainData)) };
+    } catch (error) {
+      return { fault: describe(error) };
+    }
   }
 }
 

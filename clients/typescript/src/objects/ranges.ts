@@ -3,7 +3,7 @@
 import { inspect } from "node:util";
 import { checkKey, checkOptionNames } from "./checks.js";
 import type { KeysOptions } from "./definitions/api.js";
-import type { PageOptions, RangeOptions } from "./definitions/turn.js";
+import type { EntriesOptions, PageOptions, RangeOptions } from "./definitions/turn.js";
 import { ObjectError } from "./errors.js";
 import { MAX_ENTRY_CHANGES } from "./owner/writes.js";
 import type { Collection, Keys, Position, Range } from "./wire.js";
@@ -34,6 +34,32 @@ export function pageRange(collection: Collection, name: string, options: PageOpt
   const { limit = 100, reverse } = options;
   checkWhole("limit", limit, 1, MAX_PAGE_ENTRIES);
   return { ...bounds(collection, name, options), limit, reverse: reverse ? true : undefined };
+}
+
+/** Yields the entries of a range, for which it asks `page` until a page is empty. */
+export async function* pageThrough<P extends Position, V>(
+  page: (options: PageOptions<P>) => Promise<[P, V][]>,
+  options: EntriesOptions<P>,
+): AsyncGenerator<[P, V], void, undefined> {
+  checkOptionNames(options, ["after", "before", "reverse"]);
+  const rest: PageOptions<P> = { ...options, limit: MAX_PAGE_ENTRIES };
+
+  for (;;) {
+    const entries = await page(rest);
+    const last = entries.at(-1);
+    if (!last) return;
+
+    if (rest.reverse) rest.before = last[0];
+    else rest.after = last[0];
+    yield* entries;
+  }
+}
+
+/** `Array.fromAsync`, which Node.js 20 lacks. */
+export async function collect<T>(values: AsyncIterable<T>): Promise<T[]> {
+  const all: T[] = [];
+  for await (const value of values) all.push(value);
+  return all;
 }
 
 export function rangeToDelete(collection: Collection, name: string, options: RangeOptions<Position>): Range {

@@ -166,8 +166,9 @@ export interface Evidence {
 }
 export type WireError = { name: string; message: string } & Evidence;
 
+export type Rejection = { code: string; message: string; data?: unknown };
 /** What the text of an outcome holds. */
-export type Outcome = { result: unknown } | { rejected: { code: string; message: string } } | { error: WireError };
+export type Outcome = { result: unknown } | { rejected: Rejection } | { error: WireError };
 export type Refusal = { code: string; message: string };
 export type Verdict = { outcome: string } | Refusal;
 

@@ -14,8 +14,16 @@ import type { Pacer } from "../pacer.js";
 import { keysRange } from "../ranges.js";
 import type { Store } from "../store.js";
 import { traceCall } from "../traces.js";
-import { fromJsonWithBytes } from "../values/json.js";
-import { type Answers, type Call, type Keys, NOT_FOUND_CODE, type Outcome, type Reading } from "../wire.js";
+import { fromJsonKeepingDigits, fromJsonWithBytes } from "../values/json.js";
+import {
+  type Answers,
+  type Call,
+  type Keys,
+  NOT_FOUND_CODE,
+  type Outcome,
+  type Reading,
+  type Rejection,
+} from "../wire.js";
 import { Feeds } from "./feed.js";
 import { RemoteStates } from "./states.js";
 
@@ -45,7 +53,7 @@ export class Caller {
       const name = definition?.name ?? checkName("method", method);
       checkKey("key", key);
       const text =
-        definition?.encodeArguments(args, definition.kind.binding.encoding.warnings) ??
+        definition?.encodeArguments(args, definition.kind.binding.encoding.defaultPolicy) ??
         encodeArguments(`${kind}.${name}`, args);
 
       const line: Call = { type: "call", kind, key, method: name, args: text, timeout_ms: timeoutMs };
@@ -124,7 +132,7 @@ export function resultOf(
 ): unknown {
   let outcome: Outcome;
   try {
-    outcome = fromJsonWithBytes(answer.outcome) as Outcome;
+    outcome = outcomeIn(answer.outcome);
     if ("result" in outcome) return method ? method.checkResult(outcome.result) : outcome.result;
   } catch (cause) {
     const message = `${kind}.${name} has run, but its result is not accepted here: ${describe(cause)}`;
@@ -132,6 +140,24 @@ export function resultOf(
   }
 
   if ("error" in outcome) throw new MethodError(outcome.error.name, outcome.error.message);
-  const { code, message } = outcome.rejected;
-  throw code === NOT_FOUND_CODE ? new NotFound(message) : new Rejected(message, { code });
+  throw errorFor(outcome.rejected, method);
+}
+
+function outcomeIn(text: string): Outcome {
+  try {
+    return fromJsonWithBytes(text) as Outcome;
+  } catch (error) {
+    // A result with too long an integer is not accepted. A rejection must stay one, since the call has stored nothing.
+    const outcome = fromJsonKeepingDigits(text) as Outcome;
+    if ("rejected" in outcome) return outcome;
+    throw error;
+  }
+}
+
+function errorFor({ code, message, data }: Rejection, method: MethodDefinition | undefined): ObjectError {
+  if (code === NOT_FOUND_CODE) return new NotFound(message);
+
+  const error = new Rejected(message, { code, data });
+  const decoded = method?.decodeRefusal(data);
+  return decoded === undefined ? error : error.withDecodedData(decoded);
 }

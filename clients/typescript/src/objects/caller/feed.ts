@@ -7,15 +7,13 @@
 
 import { unscoped } from "../../core/scope.js";
 import { NotRun } from "../errors.js";
-import type { Answers, Follow, FollowedEntry } from "../wire.js";
+import type { Answers, Follow, FollowedEntry, FollowLog } from "../wire.js";
 import type { Caller } from "./caller.js";
 import { poll, Subscriber } from "./polling.js";
 
 /** A feed keeps its latest answers for followers that are a little behind. */
 const MAX_KEPT_PAGES = 32;
 const MAX_KEPT_LENGTH = 4 * 1024 * 1024;
-/** A follower lets other work run after this many entries of one page. */
-const ENTRIES_PER_SLICE = 64;
 /**
  * A cursor has three parts: an entry's number, the object's life (from its creation to its deletion), and a commit. A
  * cursor that ends with this suffix matches any life and any commit.
@@ -34,15 +32,19 @@ interface Source<Event = unknown> {
 
 /** What one follower asks for. */
 export interface Subscription<Event = unknown> extends Source<Event> {
-  readonly feeds: Feeds;
+  readonly caller: Caller;
   readonly signal: AbortSignal | undefined;
   readonly throwOnStop: boolean;
+  /** Whether the first page of a log must have `newest`. */
+  readonly needsNewest?: boolean;
 }
 
-interface Page {
+interface Page<Event = unknown> {
   /** Where the next page begins. */
   readonly cursor: string;
-  readonly entries: readonly unknown[];
+  readonly entries: readonly Event[];
+  /** The number of the log's newest entry just after this page was read, or 0 if it had none. */
+  readonly newest?: number;
   readonly isLast: boolean;
   /** The length of the entries' text. */
   readonly length: number;
@@ -56,7 +58,7 @@ export class Feeds {
     this.#caller = caller;
   }
 
-  /** Makes a follower's first request, and throws if that fails. Pass the result to `follow`, or just drop it. */
+  /** Makes a follower's first request, and throws if that fails. Pass the result to `pages`, or just drop it. */
   async askFirst({ signal, ...source }: Subscription): Promise<SharedRequest | undefined> {
     if (signal?.aborted) return undefined;
     const request = (this.#feeds.get(source.id) ?? new Feed(this.#caller, source)).first(source.start);
@@ -70,10 +72,11 @@ export class Feeds {
     return request;
   }
 
-  async *follow<Event>(
-    { signal, throwOnStop, ...source }: Subscription<Event>,
+  /** Yields each answer to one follower. An answer may have no entries. */
+  async *pages<Event>(
+    { signal, throwOnStop, needsNewest, ...source }: Subscription<Event>,
     first?: SharedRequest,
-  ): AsyncGenerator<Event, void, undefined> {
+  ): AsyncGenerator<Page<Event>, void, undefined> {
     if (signal?.aborted) return;
 
     const { id, start } = source;
@@ -81,7 +84,7 @@ export class Feeds {
     this.#feeds.set(id, feed);
     feed.followers++;
 
-    let request = first ?? feed.first(start);
+    let request = first ?? feed.first(start, needsNewest);
     const follower = new Subscriber(signal, () => {
       request.leave(follower);
       if (--feed.followers === 0) this.#feeds.delete(id);
@@ -95,12 +98,7 @@ export class Feeds {
         if (!page && throwOnStop) throw new NotRun("UNREACHABLE", "this process is stopping; go on at another one");
         if (!page) return;
 
-        for (const [at, entry] of page.entries.entries()) {
-          if (at % ENTRIES_PER_SLICE === 0) await this.#caller.pacer.wait();
-          if (follower.stopped) return;
-          yield entry as Event;
-        }
-
+        yield page as Page<Event>;
         if (follower.stopped || page.isLast) return;
         request = feed.after(page.cursor);
       }
@@ -132,16 +130,26 @@ class Feed {
   }
 
   /** A follower's first request. It does not wait for an entry and is not repeated, so that an error shows at once. */
-  first(start: Follow): SharedRequest {
-    const id = `${start.timeout_ms} ${start.last} ${start.cursor}`;
+  first(start: Follow, needsNewest = false): SharedRequest {
+    const id = `${needsNewest} ${start.timeout_ms} ${start.last} ${start.cursor}`;
     let request = this.#starting.get(id);
     if (request && !request.abandoned) return request;
 
     if (this.#starting.size === 0) setImmediate(() => this.#starting.clear());
-    request = new SharedRequest(async (abandon) => pageOf(await this.#caller.read(start, abandon), this.#source));
+    request = new SharedRequest(async (abandon) => {
+      const page = pageOf(await this.#caller.read(start, abandon), this.#source);
+      if (!needsNewest || !("log" in start)) return page;
+      return { ...page, newest: await this.#newest(start, abandon) };
+    });
     // Only logs share a first request. The name of an output may mean a newer task by the next read.
     if ("log" in start) this.#starting.set(id, request);
     return request;
+  }
+
+  async #newest({ kind, key, log, timeout_ms }: FollowLog, abandon: AbortSignal): Promise<number> {
+    const question = { type: "page", kind, key, log, timeout_ms, reverse: true, limit: 1 } as const;
+    const { entries } = await this.#caller.read(question, abandon);
+    return Number(entries[0]?.[0] ?? 0);
   }
 
   /** The request for the entries after `cursor`. It waits until there are some. */
@@ -225,6 +233,11 @@ export class SharedRequest {
 /** Makes a cursor from an entry's number alone. */
 export function cursorAfter(number: number): string {
   return `${number}${ANY_LIFE}`;
+}
+
+/** The number of the entry that a log's cursor comes after. */
+export function numberIn(cursor: string): number {
+  return Number.parseInt(cursor, 10);
 }
 
 /** Whether a later request for `cursor` may get `page` too. */

@@ -24,7 +24,7 @@ export function outputSubscription(
 
   noteCaller();
   return {
-    feeds: task.kind.binding.caller.feeds,
+    caller: task.kind.binding.caller,
     id: JSON.stringify([task.kind.name, task.name, key, output]),
     start: { type: "follow", kind: task.kind.name, key, timeout_ms: timeoutMs, task: task.name, output, cursor },
     decode: (entry) => eventOf(task, entry),

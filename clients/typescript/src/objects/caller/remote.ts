@@ -3,17 +3,24 @@
 import { noteCaller } from "../../core/scope.js";
 import { MAX_U32 } from "../../core/wire.js";
 import { checkKey, checkName, checkOptionNames, checkSignal } from "../checks.js";
-import type { Appended, CallOptions, FollowNumberOptions, FollowOptions, WatchOptions } from "../definitions/api.js";
+import type {
+  Appended,
+  AppendedPage,
+  CallOptions,
+  FollowNumberOptions,
+  FollowOptions,
+  WatchOptions,
+} from "../definitions/api.js";
 import type { KindDefinition } from "../definitions/definition.js";
 import type { AnyEntries, EntryReader, PageOptions } from "../definitions/turn.js";
 import { asNotRun, hasCode, noted } from "../errors.js";
 import { peek } from "../owner/peeks.js";
-import { checkWhole, oneEntry, pageRange } from "../ranges.js";
+import { checkWhole, collect, oneEntry, pageRange, pageThrough } from "../ranges.js";
 import { encoded, stateIn } from "../values/encoding.js";
 import type { Collection, Follow, Position, Range, Target } from "../wire.js";
 import { DEFAULT_TIMEOUT_MS } from "./caller.js";
 import { cursorAfter, type Subscription } from "./feed.js";
-import { follow, startFollowing } from "./subscription.js";
+import { follow, followPages, startFollowing } from "./subscription.js";
 
 /** A log, read through its object's owner. */
 export interface RemoteLog<V> extends EntryReader<number, V> {
@@ -23,6 +30,11 @@ export interface RemoteLog<V> extends EntryReader<number, V> {
    * @throws CursorLost if it cannot go on without a gap.
    */
   follow(options?: FollowOptions | FollowNumberOptions): AsyncGenerator<Appended<V>, void, undefined>;
+  /**
+   * Like `follow`, but yields pages, which say whether the follower has caught up. The first page comes at once, even
+   * if it is empty.
+   */
+  followPages(options?: FollowOptions | FollowNumberOptions): AsyncGenerator<AppendedPage<V>, void, undefined>;
   /**
    * Like `follow`, but makes the first read at once, and does not wait for an entry. Await it before you send the
    * status of an event stream, so that a bad or lost cursor can still become the response.
@@ -85,6 +97,7 @@ export class RemoteObject<T, E = AnyEntries> {
     return {
       ...this.#entries("log", name),
       follow: (options = {}) => follow(() => this.#subscription<E[Name]>(name, options)),
+      followPages: (options = {}) => followPages(() => this.#subscription<E[Name]>(name, options)),
       startFollowing: (options = {}) => startFollowing(() => this.#subscription<E[Name]>(name, options)),
     };
   }
@@ -109,9 +122,12 @@ export class RemoteObject<T, E = AnyEntries> {
         return entries.map(([position, text]) => [position as P, values.decode(encoded("json", text ?? "null")) as V]);
       });
 
+    const page = (options: PageOptions<P> = {}) => read(() => pageRange(collection, name, options));
     return {
       get: async (position) => (await read(() => oneEntry(collection, name, position)))[0]?.[1],
-      page: (options: PageOptions<P> = {}) => read(() => pageRange(collection, name, options)),
+      page,
+      entries: (options = {}) => pageThrough(page, options),
+      all: (options = {}) => collect(pageThrough(page, options)),
     };
   }
 
@@ -123,7 +139,7 @@ export class RemoteObject<T, E = AnyEntries> {
     const { caller, encoding } = this.#kind.binding;
     const values = encoding.entries(log);
     return {
-      feeds: caller.feeds,
+      caller,
       id: `${start.kind} ${log} ${start.key}`,
       start,
       decode: ([cursor, number, text]) => ({ cursor, number, value: values.decode(encoded("json", text)) as V }),

@@ -49,13 +49,13 @@ export interface KindOptions<T, Stored = unknown> {
   migrate?: (stored: any) => unknown;
   /**
    * Stored JSON may have keys that `parse` strips, and those normally stay in the row. If this is set, a turn that
-   * would drop such a key fails. Default: the loss is logged once.
+   * would drop such a key fails. Otherwise the loss is logged once. Default: the option `strict` of `join`.
    */
   strict?: boolean;
   /**
-   * Refuses to write a state, entry, argument or result if its schema would strip one of its fields. Also decodes each
-   * new state with the codec, and refuses it if that fails. Default: a stripped field is logged once, and the codec is
-   * not tested.
+   * Refuses to write a state, entry, argument, result or refusal if its schema would strip one of its fields. Also
+   * decodes each new state with the codec, and refuses it if that fails. Without it, a stripped field is logged once,
+   * and the codec is not tested. Default: the option `strict` of `join` or `connect`.
    */
   strictValues?: boolean;
   /**
@@ -212,4 +212,14 @@ export interface Appended<V> {
   readonly number: number;
   /** The entry's value. */
   readonly value: V;
+}
+
+/** The entries that a follower gets at one time. */
+export interface AppendedPage<V> {
+  /** What `follow` would yield. Only a follower's first page can be empty. */
+  readonly entries: readonly Appended<V>[];
+  /** Pass it as `after` to continue after this page, from any process. */
+  readonly cursor: string;
+  /** Whether the follower now has every entry that was committed before it began. It then stays `true`. */
+  readonly caughtUp: boolean;
 }

@@ -6,17 +6,16 @@
  */
 
 import { types } from "node:util";
-import { describe, LeaseholdError } from "../../core/errors.js";
+import { describe, LeaseholdError, markTooLarge } from "../../core/errors.js";
 import type { Caller } from "../caller/caller.js";
 import { checkKind, checkMethod, checkTask, refuse } from "../checks.js";
 import { NotRun, ObjectError } from "../errors.js";
 import type { LocalKind } from "../owner/local.js";
 import { parseWithBytes } from "../values/bytes.js";
-import { type Encoding, encodeValue } from "../values/encoding.js";
+import { type Encoding, encodeValue, type ValueName } from "../values/encoding.js";
 import { fromJsonWithBytes, toJsonWithBytes } from "../values/json.js";
 import { type Schema, validate } from "../values/schema.js";
-import { checkReadBack } from "../values/stripped.js";
-import type { Warnings } from "../values/warnings.js";
+import { checkReadBack, type LossPolicy } from "../values/stripped.js";
 import { MIGRATE_METHOD, type TaskLine } from "../wire.js";
 import type { KindOptions } from "./api.js";
 import { Method } from "./method.js";
@@ -100,6 +99,7 @@ export type Body = (...args: unknown[]) => unknown;
 export interface MethodSettings {
   readonly args?: readonly Schema[];
   readonly result?: Schema;
+  readonly refusal?: Schema;
   readonly mustExist?: boolean;
 }
 
@@ -140,14 +140,14 @@ export abstract class Signature {
    * Encodes the arguments, and checks them as their receiver will. A message that its receiver refuses would hold up
    * all later messages between the same two objects for ever.
    */
-  encodeArguments(args: readonly unknown[], warnings: Warnings): string {
+  encodeArguments(args: readonly unknown[], defaults: LossPolicy): string {
     const text = encodeArguments(this.fullName, args);
     if (!this.argumentSchemas) return text;
 
     const read = this.decodeArguments(text);
     try {
       for (const [at, written] of (parseWithBytes(text) as unknown[]).entries()) {
-        this.#checkReadBack(`argument ${at + 1}`, written, read[at], warnings);
+        this.#checkReadBack(`argument ${at + 1}`, written, read[at], defaults);
       }
     } catch (cause) {
       throw invalidArgument(this.fullName, cause);
@@ -156,28 +156,24 @@ export abstract class Signature {
   }
 
   /**
-   * Encodes a result or an item. The schema checks it as it will arrive, so nothing is stored that its reader refuses.
+   * Encodes a result, a refusal or an item. The schema checks it as it will arrive, so nothing is stored that its
+   * reader refuses.
    */
-  protected encodeChecked(
-    name: "result" | "item",
-    value: unknown,
-    schema: Schema | undefined,
-    warnings: Warnings,
-  ): string {
+  protected encodeChecked(name: ValueName, value: unknown, schema: Schema | undefined, defaults: LossPolicy): string {
     const text = encodeValue(name, value);
     if (!schema) return text;
 
     try {
-      this.#checkReadBack(`the ${name}`, parseWithBytes(text), validate(name, schema, parseWithBytes(text)), warnings);
+      this.#checkReadBack(`the ${name}`, parseWithBytes(text), validate(name, schema, parseWithBytes(text)), defaults);
     } catch (cause) {
       throw new ObjectError("INVALID_STATE", `${this.fullName}: ${describe(cause)}`, { cause });
     }
     return text;
   }
 
-  #checkReadBack(what: string, written: unknown, read: unknown, warnings: Warnings): void {
-    const { strictValues } = this.kind.options;
-    checkReadBack(`${what} of ${this.fullName}`, written, read, { strictValues, warnings });
+  #checkReadBack(what: string, written: unknown, read: unknown, defaults: LossPolicy): void {
+    const { strictValues = defaults.strictValues } = this.kind.options;
+    checkReadBack(`${what} of ${this.fullName}`, written, read, { ...defaults, strictValues });
   }
 }
 
@@ -185,21 +181,38 @@ export class MethodDefinition extends Signature {
   readonly isAsync: boolean;
   readonly mustExist: boolean;
   readonly #result: Schema | undefined;
+  readonly #refusal: Schema | undefined;
 
   constructor(kind: KindDefinition, name: string, settings: MethodSettings, body: Body) {
     super(kind, name, settings.args, body);
     this.isAsync = types.isAsyncFunction(body);
     this.mustExist = settings.mustExist ?? false;
     this.#result = settings.result;
+    this.#refusal = settings.refusal;
   }
 
-  encodeResult(value: unknown, warnings: Warnings): string {
-    return this.encodeChecked("result", value ?? null, this.#result, warnings);
+  encodeResult(value: unknown, defaults: LossPolicy): string {
+    return this.encodeChecked("result", value ?? null, this.#result, defaults);
   }
 
   /** The result as the caller gets it. */
   checkResult(value: unknown): unknown {
     return this.#result ? validate("result", this.#result, value) : value;
+  }
+
+  encodeRefusal(data: unknown, defaults: LossPolicy): string {
+    return this.encodeChecked("refusal", data, this.#refusal, defaults);
+  }
+
+  /** The data of a rejection as the method declares it. It returns nothing if there is none, or if it does not fit. */
+  decodeRefusal(data: unknown): unknown {
+    if (!this.#refusal || data === undefined) return data;
+    try {
+      return validate("refusal", this.#refusal, data);
+    } catch {
+      // The owner may be of another release. Its caller must still learn that the call was rejected.
+      return undefined;
+    }
   }
 }
 
@@ -234,9 +247,9 @@ export class TaskFunction extends Signature {
     throw new NotRun("INVALID_FIELD", `output: the task ${this.fullName} has none; define it with the option output`);
   }
 
-  encodeItem(value: unknown, warnings: Warnings): string {
+  encodeItem(value: unknown, defaults: LossPolicy): string {
     this.checkHasOutput();
-    return this.encodeChecked("item", value, this.#item, warnings);
+    return this.encodeChecked("item", value, this.#item, defaults);
   }
 
   decodeItem(text: string): unknown {
@@ -252,10 +265,10 @@ export class TaskFunction extends Signature {
    * Encodes the task's result as the argument of `then`, and checks it now. If `then` refused the argument later, its
    * delivery would fail for ever. Without `then`, nobody reads the result.
    */
-  encodeResult(value: unknown, warnings: Warnings): string {
+  encodeResult(value: unknown, defaults: LossPolicy): string {
     try {
       // `slice` removes the brackets of the list of arguments.
-      return this.#then?.encodeArguments([value ?? null], warnings).slice(1, -1) ?? "null";
+      return this.#then?.encodeArguments([value ?? null], defaults).slice(1, -1) ?? "null";
     } catch (cause) {
       throw new ObjectError("INVALID_STATE", `result: it cannot be sent to ${describe(cause)}`, { cause });
     }
@@ -279,7 +292,7 @@ export function encodeArguments(method: string, args: readonly unknown[]): strin
     const text = `[${given.map((value, at) => toJsonWithBytes(`argument ${at + 1}`, value)).join(",")}]`;
     const size = Buffer.byteLength(text);
     if (size <= MAX_ARGUMENT_BYTES) return text;
-    throw new RangeError(`the arguments have ${size} bytes; expected at most ${MAX_ARGUMENT_BYTES}`);
+    throw new RangeError(markTooLarge(`the arguments have ${size} bytes; expected at most ${MAX_ARGUMENT_BYTES}`));
   } catch (cause) {
     throw invalidArgument(method, cause);
   }

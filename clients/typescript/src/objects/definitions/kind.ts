@@ -43,29 +43,29 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
     body: (turn: Turn<T, E>, ...args: Args) => R,
   ): Method<Args, ResultOf<R>>;
   /** Defines a method whose arguments and result are checked by schemas. */
-  method<const Args extends readonly Schema[], Result extends Schema>(
+  method<const Args extends readonly Schema[], Result extends Schema, Refusal = unknown>(
     name: string,
-    schemas: { args: Args; result: Result } & MethodOptions,
+    schemas: { args: Args; result: Result } & MethodOptions<Refusal>,
     body: (turn: Turn<T, E>, ...args: OutputsOf<Args>) => Awaitable<InputOf<Result>>,
-  ): Method<InputsOf<Args>, OutputOf<Result>>;
+  ): Method<InputsOf<Args>, OutputOf<Result>, Refusal>;
   /** Defines a method whose arguments are checked by schemas. */
-  method<const Args extends readonly Schema[], R>(
+  method<const Args extends readonly Schema[], R, Refusal = unknown>(
     name: string,
-    schemas: { args: Args; result?: undefined } & MethodOptions,
+    schemas: { args: Args; result?: undefined } & MethodOptions<Refusal>,
     body: (turn: Turn<T, E>, ...args: OutputsOf<Args>) => R,
-  ): Method<InputsOf<Args>, ResultOf<R>>;
-  /** Defines a method with options, and without schemas. */
-  method<Args extends unknown[], R>(
+  ): Method<InputsOf<Args>, ResultOf<R>, Refusal>;
+  /** Defines a method with options, and without schemas for its arguments and its result. */
+  method<Args extends unknown[], R, Refusal = unknown>(
     name: string,
-    options: { args?: undefined; result?: undefined } & MethodOptions,
+    options: { args?: undefined; result?: undefined } & MethodOptions<Refusal>,
     body: (turn: Turn<T, E>, ...args: Args) => R,
-  ): Method<Args, ResultOf<R>>;
+  ): Method<Args, ResultOf<R>, Refusal>;
   /** Defines a method whose result is checked by a schema. */
-  method<Args extends unknown[], Result extends Schema>(
+  method<Args extends unknown[], Result extends Schema, Refusal = unknown>(
     name: string,
-    schemas: { args?: undefined; result: Result } & MethodOptions,
+    schemas: { args?: undefined; result: Result } & MethodOptions<Refusal>,
     body: (turn: Turn<T, E>, ...args: Args) => Awaitable<InputOf<Result>>,
-  ): Method<Args, OutputOf<Result>>;
+  ): Method<Args, OutputOf<Result>, Refusal>;
   method(name: string, ...rest: unknown[]): Method {
     return new Method(this.definition.addMethod(name, ...settingsAndBody(rest)), {});
   }

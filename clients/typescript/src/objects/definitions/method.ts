@@ -1,6 +1,8 @@
 /** A method of a kind, as callers and senders see it. */
 
 import { callOptionsIn } from "../checks.js";
+import { Rejected } from "../errors.js";
+import type { Schema } from "../values/schema.js";
 import type { CallOptions } from "./api.js";
 import type { MethodDefinition } from "./definition.js";
 
@@ -10,15 +12,20 @@ export type ArgumentsOf<M> = M extends Method<infer Args, unknown> ? Args : neve
 /** What a caller gets for a method's return value. JSON has `null` for `undefined`. */
 export type ResultOf<R> = R extends PromiseLike<infer Value> ? ResultOf<Value> : R extends void ? null : R;
 
-/** The options of {@link Kind.method} beside its schemas. */
-export interface MethodOptions {
+/** The options of {@link Kind.method} beside the schemas of its arguments and its result. */
+export interface MethodOptions<Refusal = unknown> {
+  /**
+   * The schema of the `data` of a `Rejected` that the method throws. The data is checked and decoded as a result is.
+   * Default: any JSON value.
+   */
+  refusal?: Schema<unknown, Refusal>;
   /** If the object is not stored, a call throws `NotFound`, and a message is logged and dropped. Default: `false`. */
   mustExist?: boolean;
 }
 
 /** One turn of an object, which any process can call. {@link Kind.method} defines it. */
 // biome-ignore lint/suspicious/noExplicitAny: Only `any` lets a plain `Method` stand for all methods.
-export class Method<Args extends unknown[] = any, Result = unknown> {
+export class Method<Args extends unknown[] = any, Result = unknown, Refusal = unknown> {
   /** The method's name. */
   readonly name: string;
   /** The name of its kind. */
@@ -51,8 +58,14 @@ export class Method<Args extends unknown[] = any, Result = unknown> {
     return (await definition.kind.binding.caller.call(this.kind, key, definition, args, this.#options)) as Result;
   }
 
+  /** The data of `error`, if it is a `Rejected` whose data fits the method's `refusal`. Otherwise `undefined`. */
+  refusalOf(error: unknown): Refusal | undefined {
+    if (!(error instanceof Rejected)) return undefined;
+    return this.definition.decodeRefusal(error.plainData) as Refusal | undefined;
+  }
+
   /** The same method, with options for `call`. */
-  with(options: CallOptions): Method<Args, Result> {
+  with(options: CallOptions): Method<Args, Result, Refusal> {
     return new Method(this.definition, { ...this.#options, ...callOptionsIn(options) });
   }
 }

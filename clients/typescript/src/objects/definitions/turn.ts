@@ -19,6 +19,9 @@ export interface PageOptions<Position> extends RangeOptions<Position> {
   reverse?: boolean;
 }
 
+/** The options of {@link EntryReader.entries} and {@link EntryReader.all}. */
+export type EntriesOptions<Position> = Omit<PageOptions<Position>, "limit">;
+
 /** Reads a log by numbers, or a map by keys. */
 export interface EntryReader<Position, V> {
   /** The entry's value, or `undefined` if there is none. */
@@ -28,6 +31,13 @@ export interface EntryReader<Position, V> {
    * range has no more.
    */
   page(options?: PageOptions<Position>): Promise<[Position, V][]>;
+  /**
+   * Yields all entries of the range in order, and reads them page by page. From outside a turn they are no snapshot. A
+   * turn may put and delete entries meanwhile; one that it adds may be left out.
+   */
+  entries(options?: EntriesOptions<Position>): AsyncGenerator<[Position, V], void, undefined>;
+  /** What `entries` yields, as one list. */
+  all(options?: EntriesOptions<Position>): Promise<[Position, V][]>;
 }
 
 /** A map or a log during a turn. Reads see the turn's own changes, and need an `async` method. */

@@ -97,7 +97,7 @@ export class Attempt {
       stopwatch.pausedFor(this.#call(method, values))) as Task["call"];
     const emitter = new Emitter(this.#kind.context, { number: this.#line.attempt, signal }, stopwatch, (item) => {
       this.#checkRunning();
-      return this.#function.encodeItem(item, this.#kind.encoding.warnings);
+      return this.#function.encodeItem(item, this.#kind.encoding.defaultPolicy);
     });
     const task: OutputTask = {
       id,
@@ -117,7 +117,7 @@ export class Attempt {
       signal.throwIfAborted();
 
       emitter.throwIfFailed();
-      return { verdict: returned(this.#function.encodeResult(value, this.#kind.encoding.warnings)) };
+      return { verdict: returned(this.#function.encodeResult(value, this.#kind.encoding.defaultPolicy)) };
     } catch (error) {
       if (signal.aborted) return { verdict: thrown(signal.reason) };
       const isFailure = !(error instanceof Rejected || error instanceof AttemptEnded);
@@ -134,7 +134,7 @@ export class Attempt {
       checkOwnMethod(method, kind);
       const target = { kind, key, method: method.name };
 
-      const args = method.definition.encodeArguments(values, this.#kind.encoding.warnings);
+      const args = method.definition.encodeArguments(values, this.#kind.encoding.defaultPolicy);
       this.#checkRunning();
       enterCall();
 

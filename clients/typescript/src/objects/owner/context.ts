@@ -14,6 +14,7 @@ import { Stopwatches } from "./stopwatches.js";
 
 export interface ObjectsSetup extends CacheOptions {
   readonly storeTimeoutMs?: number;
+  readonly strict?: boolean;
   /** Unix milliseconds, for alarms. */
   readonly wallClock: () => number;
   /** Measures how long an object is idle, or a turn runs. */
@@ -24,6 +25,8 @@ export class OwnerContext {
   readonly membership: Membership;
   readonly stall: StallWait;
   readonly logger: Logger;
+  /** The default of each kind's `strict` and `strictValues`. */
+  readonly isStrictByDefault: boolean;
   readonly store: Store;
   readonly cache: Cache;
   readonly metrics: Metrics;
@@ -39,6 +42,7 @@ export class OwnerContext {
     this.membership = membership;
     this.stall = membership.stall;
     this.logger = membership.logger;
+    this.isStrictByDefault = setup.strict ?? false;
     this.store = new Store(this.logger, setup.storeTimeoutMs);
     this.cache = new Cache(setup, setup.steadyClock);
     this.metrics = new Metrics(this.cache);

@@ -255,7 +255,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
       kind: receiver.kind.name,
       key,
       method: receiver.name,
-      args: receiver.encodeArguments(args, this.#encoding.warnings),
+      args: receiver.encodeArguments(args, this.#encoding.defaultPolicy),
       trace: this.#cause ? this.#cause.traceparent : currentTraceparent(),
       spare: this.#cause?.isMessage || undefined,
     };

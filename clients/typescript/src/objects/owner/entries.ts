@@ -6,8 +6,8 @@
  */
 
 import { checkName } from "../checks.js";
-import type { Entries, Log, PageOptions, RangeOptions } from "../definitions/turn.js";
-import { checkPosition, checkWhole, oneEntry, pageRange, rangeToDelete } from "../ranges.js";
+import type { Entries, EntriesOptions, Log, PageOptions, RangeOptions } from "../definitions/turn.js";
+import { checkPosition, checkWhole, collect, oneEntry, pageRange, pageThrough, rangeToDelete } from "../ranges.js";
 import type { EntryValues } from "../values/entry-values.js";
 import type { Answers, Collection, EntriesQuery, Position } from "../wire.js";
 import type { Writes } from "./writes.js";
@@ -68,6 +68,15 @@ export class TurnEntries<P extends Position, V> implements Entries<P, V> {
     return this.#readMerged(pageRange(this.#collection, this.name, options)).then((answer) => this.#decode(answer));
   }
 
+  entries(options: EntriesOptions<P> = {}): AsyncGenerator<[P, V], void, undefined> {
+    this.source.checkReadable();
+    return this.#withLaterChanges(pageThrough((range) => this.page(range), options));
+  }
+
+  all(options: EntriesOptions<P> = {}): Promise<[P, V][]> {
+    return collect(this.entries(options));
+  }
+
   deleteRange(options: RangeOptions<P> = {}): Promise<number> {
     const query = { ...rangeToDelete(this.#collection, this.name, options), keys_only: true } as const;
     return this.#readMerged(query).then(({ entries }) => {
@@ -76,6 +85,15 @@ export class TurnEntries<P extends Position, V> implements Entries<P, V> {
       for (const position of positions) this.values.forget(position);
       return positions.length;
     });
+  }
+
+  /** Yields each entry as it is by then. The turn may have changed or deleted it since its page was read. */
+  async *#withLaterChanges(entries: AsyncIterable<[P, V]>): AsyncGenerator<[P, V], void, undefined> {
+    for await (const [position, value] of entries) {
+      const own = this.source.writes.changesOf(this.#collection, this.name)?.get(position);
+      if (own === undefined) yield [position, value];
+      else if (own !== null) yield [position, this.values.decode(position, own) as V];
+    }
   }
 
   #decode({ entries }: Answers["entries"]): [P, V][] {
@@ -101,6 +119,12 @@ export class TurnLog<V> extends TurnEntries<number, V> implements Log<V> {
   append(value: V): number {
     this.source.checkKept("entry");
     return this.source.writes.append(this.name, this.values.encode(value));
+  }
+
+  override entries(options: EntriesOptions<number> = {}): AsyncGenerator<[number, V], void, undefined> {
+    // Stop at the present end of the log, or a loop that appends would never finish.
+    const { before = this.last + 1 } = options;
+    return super.entries({ ...options, before });
   }
 
   override put(number: number, value: V): void {

@@ -38,7 +38,7 @@ export class LocalKind<T> implements Objects<T> {
     this.#stall = context.stall;
     this.#name = name;
     this.#hasOnAlarm = options.onAlarm !== undefined;
-    this.encoding = new Encoding(options, new Warnings(context.logger, name));
+    this.encoding = new Encoding(options, new Warnings(context.logger, name), context.isStrictByDefault);
     this.turns = context.metrics.addKind(name);
   }
 

@@ -27,7 +27,7 @@ import type { LocalKind } from "./local.js";
 import type { TurnCounts } from "./metrics.js";
 import type { Row } from "./object.js";
 import type { Job } from "./scheduler.js";
-import { refusalFor, returned, thrown } from "./verdicts.js";
+import { refusalFor, rejected, returned, thrown } from "./verdicts.js";
 
 /** Errors with these codes come from Leasehold's own checks during the turn. They are refusals, not outcomes. */
 const NOT_RUN = ["INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED"] as const;
@@ -180,7 +180,7 @@ export class MethodRun {
       throw new TypeError(`${method.fullName} returned a promise; declare it async`);
     } catch (error) {
       draft?.close();
-      return failed(error, this.consumesMessage);
+      return this.#threw(error);
     }
   }
 
@@ -189,14 +189,26 @@ export class MethodRun {
       return this.#returned(draft, await access.wait(running));
     } catch (error) {
       draft.close();
-      return failed(error, this.consumesMessage);
+      return this.#threw(error);
     }
   }
 
   #returned(draft: Draft<unknown>, value: unknown): Execution {
     const effect = draft.finish();
-    const result = this.consumesMessage ? "null" : this.method.encodeResult(value, this.kind.encoding.warnings);
+    const result = this.consumesMessage ? "null" : this.method.encodeResult(value, this.kind.encoding.defaultPolicy);
     return { effect, verdict: returned(result) };
+  }
+
+  #threw(error: unknown): Execution {
+    if (!(error instanceof Rejected)) return failed(error, this.consumesMessage);
+    if (this.consumesMessage || error.plainData === undefined) return { verdict: rejected(error) };
+
+    try {
+      const data = this.method.encodeRefusal(error.plainData, this.kind.encoding.defaultPolicy);
+      return { verdict: rejected(error, data) };
+    } catch (fault) {
+      return failed(fault, false);
+    }
   }
 }
 
@@ -222,7 +234,7 @@ function refusalCodeOf(error: unknown): Reason | undefined {
 function failed(error: unknown, withEvidence: boolean): Execution {
   const code = refusalCodeOf(error);
   if (code) return { verdict: { ...refusalFor(error), code }, failure: { error } };
-  return { verdict: thrown(error, { withEvidence }), failure: error instanceof Rejected ? undefined : { error } };
+  return { verdict: thrown(error, { withEvidence }), failure: { error } };
 }
 
 function notFound({ kind, key }: RunLine): Rejected {

@@ -1,6 +1,6 @@
 /** Builds verdicts, which tell the holder how a method or a task has ended: with an outcome, or with a refusal. */
 
-import { describe } from "../../core/errors.js";
+import { cutMessage, describe } from "../../core/errors.js";
 import { ObjectError, Rejected } from "../errors.js";
 import type { Refusal, Verdict } from "../wire.js";
 import { evidenceOf } from "./evidence.js";
@@ -12,10 +12,17 @@ export function returned(result: string): Verdict {
   return { outcome: `{"result":${result}}` };
 }
 
+/** The verdict for a function that has refused on purpose. `data` is JSON text, given only if it has a reader. */
+export function rejected(error: Rejected, data?: string): Verdict {
+  const fields = [`"code":${JSON.stringify(shortened(error.code))}`, `"message":${JSON.stringify(messageOf(error))}`];
+  if (data !== undefined) fields.push(`"data":${data}`);
+  return { outcome: `{"rejected":{${fields.join(",")}}}` };
+}
+
 export function thrown(error: unknown, { withEvidence = false } = {}): Verdict {
+  if (error instanceof Rejected) return rejected(error);
+
   const message = messageOf(error);
-  if (error instanceof Rejected)
-    return { outcome: JSON.stringify({ rejected: { code: shortened(error.code), message } }) };
   const name = shortened(error instanceof Error ? String(error.name) : "Error");
   return { outcome: JSON.stringify({ error: { name, message, ...(withEvidence && evidenceOf(error)) } }) };
 }
@@ -29,5 +36,5 @@ function messageOf(error: unknown): string {
 }
 
 function shortened(text: string): string {
-  return text.slice(0, MAX_MESSAGE_LENGTH).toWellFormed();
+  return cutMessage(text, MAX_MESSAGE_LENGTH).toWellFormed();
 }

@@ -4,6 +4,7 @@
  * It enforces the limits of one commit as each write is made. The writes of turns that share a commit are merged.
  */
 
+import { markTooLarge } from "../../core/errors.js";
 import { ObjectError } from "../errors.js";
 import type { Change, Collection, EntryChanges, NewOutput, Position, Send } from "../wire.js";
 
@@ -207,7 +208,9 @@ export class Writes {
 
   #check(more: Amount): void {
     const limit = this.#exceededLimit(more);
-    if (limit) throw new ObjectError("INVALID_STATE", `a turn may have at most ${limit}; do the rest in another turn`);
+    if (!limit) return;
+    const message = `a turn may have at most ${limit}; do the rest in another turn`;
+    throw new ObjectError("INVALID_STATE", markTooLarge(message));
   }
 
   /** Describes the limit that this much more would exceed, if there is one. */

@@ -6,7 +6,7 @@
  */
 
 import { inspect, types } from "node:util";
-import { describe } from "../../core/errors.js";
+import { describe, markTooLarge } from "../../core/errors.js";
 import type { Codec, KindOptions } from "../definitions/api.js";
 import { ObjectError } from "../errors.js";
 import type { WireState } from "../wire.js";
@@ -19,6 +19,7 @@ import type { Warnings } from "./warnings.js";
 
 const MAX_STATE_BYTES = 4 * 1024 * 1024;
 const MAX_VALUE_BYTES = 1024 * 1024;
+const MAX_REFUSAL_BYTES = 512 * 1024;
 const YEAR_10000_MS = Date.UTC(10_000, 0);
 const MAX_NAMED_FIELDS = 8;
 
@@ -164,7 +165,7 @@ export class ValueEncoding<T = unknown> {
 
   #checkSize({ size }: Encoded): void {
     const max = this.#name === "state" ? MAX_STATE_BYTES : MAX_VALUE_BYTES;
-    if (size > max) throw invalid(`${this.#name}: it has ${size} bytes; expected at most ${max}`);
+    if (size > max) throw invalid(`${this.#name}: ${tooManyBytes(size, max)}`);
   }
 
   /**
@@ -232,14 +233,20 @@ export class ValueEncoding<T = unknown> {
 /** The encoding of one kind's states. It also has the encodings of the kind's logs and maps. */
 export class Encoding<T> extends ValueEncoding<T> {
   readonly storeInitial: boolean;
+  /** For the arguments and results that this process writes, unless their kind sets `strictValues` itself. */
+  readonly defaultPolicy: LossPolicy;
   readonly #initial: () => T;
   readonly #entries = new Map<string, ValueEncoding>();
   readonly #plainEntries: ValueEncoding;
   #firstInitial: Encoded | undefined;
 
-  constructor(options: KindOptions<T>, warnings: Warnings) {
-    super(options, warnings);
-    const { strict, strictValues, entries = {} } = options;
+  /** `isStrictByDefault` is the option `strict` of `join` or `connect`. */
+  constructor(options: KindOptions<T>, warnings: Warnings, isStrictByDefault = false) {
+    const { codec, parse, migrate, entries = {} } = options;
+    const { strict = isStrictByDefault, strictValues = isStrictByDefault } = options;
+    super({ codec, parse, migrate, strict, strictValues }, warnings);
+
+    this.defaultPolicy = { strictValues: isStrictByDefault, warnings };
     this.storeInitial = options.storeInitial ?? false;
     this.#initial = options.initial;
     this.#plainEntries = new ValueEncoding({}, warnings, "entries");
@@ -279,11 +286,15 @@ export function encodeResult(value: unknown): string {
   return encodeValue("result", value ?? null);
 }
 
-export function encodeValue(name: "result" | "item", value: unknown): string {
+/** A value that a method or a task gives to its readers. A "refusal" is the data of a `Rejected`. */
+export type ValueName = "result" | "item" | "refusal";
+
+export function encodeValue(name: ValueName, value: unknown): string {
+  const max = name === "refusal" ? MAX_REFUSAL_BYTES : MAX_VALUE_BYTES;
   try {
     const text = toJsonWithBytes(name, value);
     const size = Buffer.byteLength(text);
-    if (size > MAX_VALUE_BYTES) throw new RangeError(`it has ${size} bytes; expected at most ${MAX_VALUE_BYTES}`);
+    if (size > max) throw new RangeError(tooManyBytes(size, max));
     return text;
   } catch (cause) {
     throw invalid(`${name}: it cannot be stored`, cause);
@@ -310,6 +321,10 @@ export function encodeAlarm(alarm: Date | null): number | null {
 
 export function encoded(format: Encoded["format"], text: string, stable = false): Encoded {
   return { format, text, size: Buffer.byteLength(text, format === "json" ? "utf8" : "base64"), stable };
+}
+
+function tooManyBytes(size: number, max: number): string {
+  return markTooLarge(`it has ${size} bytes; expected at most ${max}`);
 }
 
 function invalid(message: string, cause?: unknown): ObjectError {

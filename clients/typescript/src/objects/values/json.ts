@@ -41,8 +41,17 @@ export function fromJsonWithBytes(text: string): unknown {
   return parseWithBytes(replaceLongIntegers(text, refuseIfRounded));
 }
 
+/** Like `fromJsonWithBytes`, but gives an integer that a `number` would round as a string of its digits. */
+export function fromJsonKeepingDigits(text: string): unknown {
+  return parseWithBytes(replaceLongIntegers(text, (digits) => (isExact(digits) ? digits : `"${digits}"`)));
+}
+
+function isExact(digits: string): boolean {
+  return String(Number(digits)) === digits;
+}
+
 function refuseIfRounded(digits: string): string {
-  if (String(Number(digits)) === digits) return digits;
+  if (isExact(digits)) return digits;
   throw new RangeError("it has an integer beyond 2^53, which JavaScript would change; store that as a string");
 }
 
