@@ -64,7 +64,11 @@ test("bank: a transfer is accepted once, and its deposit is made once, through a
   await start();
   await processes.until("the deposit", async () => (await call("b")).balance === 1005);
   assert.deepEqual(await transfer("1", "b", 5), { status: 200, number: 1 });
-  assert.equal((await transfer("2", "b", 996)).code, "INSUFFICIENT_FUNDS");
+  // The second answer comes from the stored outcome.
+  for (const { code, data } of [await transfer("2", "b", 996), await transfer("2", "b", 996)]) {
+    assert.deepEqual([code, data], ["INSUFFICIENT_FUNDS", { InsufficientFunds: { balance: 995 } }]);
+  }
+  assert.equal((await transfer("1", "b", 6)).reason, "INVALID_ARGUMENT");
   for (const amount of [0, 1.5, "5", true]) assert.equal((await transfer("3", "b", amount)).status, 400);
   assert.equal((await transfer("3", "../b", 1)).status, 400);
   assert.deepEqual(await call("a"), { status: 200, balance: 995, last: 1 });

@@ -28,12 +28,9 @@ interface Entry {
 
 const Name = z.string().regex(/^[\w-]{1,64}$/);
 const Amount = z.uint32().positive();
+const Refusal = z.object({ InsufficientFunds: z.object({ balance: z.int() }) });
 
-const accounts = new Kind<Account, { ledger: Entry }>("account", {
-  initial: () => ({ balance: 1000, last: 0 }),
-  strict: true,
-  strictValues: true,
-});
+const accounts = new Kind<Account, { ledger: Entry }>("account", { initial: () => ({ balance: 1000, last: 0 }) });
 
 function book(account: Turn<Account, { ledger: Entry }>, entry: Entry): void {
   account.state.balance += entry.amount;
@@ -41,8 +38,13 @@ function book(account: Turn<Account, { ledger: Entry }>, entry: Entry): void {
 }
 
 /** The withdrawal and the message are stored together, or not at all. */
-const transfer = accounts.method("transfer", { args: [Name, Amount] }, (account, to, amount) => {
-  if (account.state.balance < amount) throw new Rejected("the balance is too low", { code: "INSUFFICIENT_FUNDS" });
+const transfer = accounts.method("transfer", { args: [Name, Amount], refusal: Refusal }, (account, to, amount) => {
+  const { balance } = account.state;
+  if (balance < amount) {
+    const data = { InsufficientFunds: { balance } };
+    throw new Rejected("the balance is too low", { code: "INSUFFICIENT_FUNDS", data });
+  }
+
   const number = account.state.last + 1;
   book(account, { other: to, amount: -amount, transfer: number });
   account.send(deposit, to, account.key, amount, number);
@@ -59,7 +61,7 @@ if (args.length !== 0 && args.length !== 3) {
   process.exit(1);
 }
 const [managers = null, address, store] = args;
-const shards = await join(managers, { address, store, service: "bank", kinds: [accounts], strictIdempotency: true });
+const shards = await join(managers, { address, store, service: "bank", kinds: [accounts], strict: true });
 const app = Fastify();
 new ShardMiddleware(shards).attach(app.server);
 

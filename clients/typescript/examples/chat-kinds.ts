@@ -14,10 +14,8 @@ export interface Line {
   text: string;
 }
 
-const STRICT = { strict: true, strictValues: true };
-
-export const rooms = new Kind<object, { lines: Line; here: true }>("room", { initial: () => ({}), ...STRICT });
-export const users = new Kind("user", { initial: () => ({ postedAt: [] as number[] }), ...STRICT });
+export const rooms = new Kind<object, { lines: Line; here: true }>("room", { initial: () => ({}) });
+export const users = new Kind("user", { initial: () => ({ postedAt: [] as number[] }) });
 
 /**
  * A line is posted through its user's object, so it counts against the rate limit if and only if it reaches the room.
@@ -40,13 +38,8 @@ export const visit = rooms.method("visit", { args: [Name] }, (room, user) => {
 
 const expire = rooms.method("expire", (room, user: string) => room.map("here").delete(user));
 
-/** Lists everybody in a room. It reads page after page, because one page may not have them all. */
+/** Lists everybody in a room. */
 export async function present(room: string): Promise<string[]> {
-  const here = rooms.at(room).map("here");
-  const names: string[] = [];
-  for (;;) {
-    const page = await here.page({ after: names.at(-1), limit: 1000 });
-    if (page.length === 0) return names;
-    names.push(...page.map(([name]) => name));
-  }
+  const here = await rooms.at(room).map("here").all();
+  return here.map(([name]) => name);
 }

@@ -6,7 +6,7 @@ import { TestShards } from "leasehold/testkit";
 import { post, present, rooms, users, visit } from "../examples/chat-kinds.js";
 
 async function start(t: TestContext) {
-  const cluster = new TestShards(undefined, 1, { kinds: [rooms, users] });
+  const cluster = new TestShards(undefined, 1, { kinds: [rooms, users], strict: true });
   t.after(() => cluster.shards.leave());
   await cluster.assignAll();
   return cluster;
