@@ -21,6 +21,9 @@ pub enum Outcome<R> {
         code: String,
         /// The reason, for people to read.
         message: String,
+        /// The reason, as a value for programs to read. Callers before 0.1.6 ignore it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        data: Option<R>,
     },
     /// It has failed.
     Error {
@@ -50,8 +53,8 @@ impl<R> Outcome<R> {
     pub fn into_result(self) -> Result<R, Error> {
         match self {
             Self::Result(result) => Ok(result),
-            Self::Rejected { code, message } if code == NOT_FOUND_CODE => Err(Error::NotFound(message)),
-            Self::Rejected { code, message } => Err(Error::Rejected { code, message }),
+            Self::Rejected { code, message, .. } if code == NOT_FOUND_CODE => Err(Error::NotFound(message)),
+            Self::Rejected { code, message, .. } => Err(Error::Rejected { code, message }),
             Self::Error { name, message, .. } => Err(Error::MethodError { name, message }),
         }
     }

@@ -1,5 +1,6 @@
 //! Collects what turns do beside changing their state, and checks it before it is committed.
 
+use crate::error::too_large;
 use crate::limits::{self, MAX_BACKLOG, MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS, MAX_SPARE_BACKLOG};
 use crate::{Error, ObjectId};
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
@@ -195,10 +196,10 @@ impl Draft {
         let changes = self.entries.iter().map(|it| it.changes.len()).sum::<usize>() + 2 * self.outputs.len();
         let sends = self.sends.len() + self.only_cancelled().count();
         if changes > MAX_ENTRY_CHANGES {
-            return Err(format!("entries: a turn changes {changes}; the limit is {MAX_ENTRY_CHANGES}"));
+            return Err(too_large(format!("entries: a turn changes {changes}; the limit is {MAX_ENTRY_CHANGES}")));
         }
         if sends > MAX_SENDS {
-            return Err(format!("sends: a turn has {sends} sends and cancels; the limit is {MAX_SENDS}"));
+            return Err(too_large(format!("sends: a turn has {sends} sends and cancels; the limit is {MAX_SENDS}")));
         }
 
         let args: usize = self.sends.iter().map(|it| it.args.len()).sum();

@@ -6,6 +6,10 @@ use leasehold_rpc::problem::{response as problem_response, unknown as unknown_re
 use leasehold_shards::{Lease, NotMine};
 use std::fmt::Display;
 
+/// Ends the text of each error about a value that is beyond a limit. It is a part of the text, because the released
+/// variants and older processes carry only a code and a text.
+const TOO_LARGE_MARK: &str = " [TOO_LARGE]";
+
 /// Why a call failed. Nothing was stored, unless it is [`OutcomeUnknown`](Self::OutcomeUnknown) or
 /// [`InvalidResult`](Self::InvalidResult).
 ///
@@ -137,6 +141,16 @@ impl Error {
         self.code_and_status().1
     }
 
+    /// Whether a value or a turn was beyond one of the limits on size. A route may want to answer that with 413.
+    #[must_use]
+    pub fn is_too_large(&self) -> bool {
+        let (Self::InvalidState(text) | Self::InvalidArgument(text) | Self::MethodError { message: text, .. }) = self
+        else {
+            return false;
+        };
+        text.ends_with(TOO_LARGE_MARK)
+    }
+
     fn code_and_status(&self) -> (&'static str, StatusCode) {
         match self {
             Self::NotMine(not_mine) => (not_mine.reason(), not_mine.status()),
@@ -168,6 +182,11 @@ impl Error {
 /// The text of an error that concerns one object.
 pub fn about(id: &ObjectId, lease: &Lease, what: impl Display) -> String {
     format!("{} {:?} in {lease}: {what}", id.kind, id.key)
+}
+
+/// The text of an error that [is too large](Error::is_too_large). Other text may be put before it, but not after it.
+pub fn too_large(why: impl Display) -> String {
+    format!("{why}{TOO_LARGE_MARK}")
 }
 
 /// Shortens `why` and replaces its NUL characters, so that the database column `error` can hold it.

@@ -2,6 +2,7 @@
 //! index.
 
 use crate::Error;
+use crate::error::too_large;
 use leasehold_persistence::objects::effects::Effects;
 use leasehold_persistence::objects::tasks::task_of;
 use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId};
@@ -10,6 +11,8 @@ use serde::de::IgnoredAny;
 pub(crate) const MAX_STATE_BYTES: usize = 4 << 20;
 /// The size of a result, of the arguments of a call, and of an entry.
 pub const MAX_VALUE_BYTES: usize = 1 << 20;
+/// The size of the value that a refusal carries.
+pub const MAX_REFUSAL_BYTES: usize = 512 << 10;
 /// The size of a call's outcome: its result, and the JSON around that.
 const MAX_OUTCOME_BYTES: usize = MAX_VALUE_BYTES + 64;
 /// The entries that one commit puts or deletes.
@@ -155,7 +158,7 @@ pub fn check_json(field: &str, text: &str, most: usize) -> Result<(), String> {
 /// Checks the size of a value whose limit is some MiB.
 pub fn check_size(field: &str, bytes: usize, most: usize) -> Result<(), String> {
     if bytes > most {
-        return Err(format!("{field}: it has {bytes} bytes; the limit is {} MiB", most >> 20));
+        return Err(too_large(format!("{field}: it has {bytes} bytes; the limit is {} MiB", most >> 20)));
     }
     Ok(())
 }

@@ -72,7 +72,7 @@ impl Admitted {
         let to = &self.message.pair.to;
         match serde_json::from_str::<Outcome<IgnoredAny>>(outcome) {
             Ok(Outcome::Result(_)) => Ok(()),
-            Ok(Outcome::Rejected { code, message: why }) => {
+            Ok(Outcome::Rejected { code, message: why, .. }) => {
                 tracing::warn!(
                     kind = &*to.kind,
                     key = &*to.key,
@@ -105,10 +105,8 @@ impl Admitted {
 
 /// The arguments of a stored message. Fails if they were too large to be read.
 pub(crate) fn arguments_of(message: &Message) -> Result<Arc<str>, Error> {
-    message
-        .args
-        .clone()
-        .map_err(|bytes| Error::InvalidArgument(format!("args: they have {bytes} bytes; the limit is 1 MiB")))
+    let too_large = |bytes| error::too_large(format!("args: they have {bytes} bytes; the limit is 1 MiB"));
+    message.args.clone().map_err(|bytes| Error::InvalidArgument(too_large(bytes)))
 }
 
 async fn unmark_all(lease: &Lease, messages: impl IntoIterator<Item = Admitted>) {

@@ -90,7 +90,7 @@ impl End {
                 Ok(()) => Self::Finished(Ok(result.get().to_owned())),
                 Err(why) => Self::invalid(&why),
             },
-            Ok(Outcome::Rejected { code, message }) => {
+            Ok(Outcome::Rejected { code, message, .. }) => {
                 Self::Finished(Err(Failure::new("Rejected", &message, Some(&code))))
             }
             Ok(Outcome::Error { name, message, causes, context, traceback }) => {
