@@ -10,16 +10,10 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Result};
 use axum::{Json, Router, routing::get, routing::post};
 use futures::StreamExt;
-use leasehold_objects::{
-    Client, Error, Kind, KindOptions, Method, MethodError, MethodResult, Methods, Start, Turn, connect,
-    connect_from_env,
-};
-use leasehold_shards::{join, join_from_env};
+use leasehold_objects::{Client, Effects, Error, Failure, MethodResult, Service, ServiceError, Start, connect, object};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::env::{args, var};
 use std::num::NonZeroU32;
-use tokio::net::TcpListener;
 
 #[derive(Serialize, Deserialize)]
 struct Account {
@@ -43,30 +37,38 @@ struct Entry {
     transfer: u64,
 }
 
-const ACCOUNTS: Kind<Account> = Kind::new("account").options(|| KindOptions::default().strict(true));
-const TRANSFER: Method<Account, (String, u32), u64> = ACCOUNTS.method("transfer");
-const DEPOSIT: Method<Account, (String, u32, u64)> = ACCOUNTS.method("deposit");
-
-fn book(account: &mut Turn<Account>, entry: &Entry) -> MethodResult {
-    account.state.balance += entry.amount;
-    account.state.last = account.log("ledger").append(entry)?;
-    Ok(())
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+enum Refusal {
+    #[error("the balance is too low")]
+    InsufficientFunds { balance: i64 },
 }
 
-/// The withdrawal and the message are stored together, or not at all.
-fn transfer(account: &mut Turn<Account>, to: String, amount: u32) -> MethodResult<u64> {
-    if account.state.balance < amount.into() {
-        return Err(MethodError::rejected("INSUFFICIENT_FUNDS", "the balance is too low"));
+#[object]
+impl Account {
+    /// The withdrawal and the message are stored together, or not at all.
+    #[method]
+    fn transfer(&mut self, turn: &mut Effects<Self>, to: String, amount: u32) -> Result<u64, Failure<Refusal>> {
+        if self.balance < amount.into() {
+            return Err(Refusal::InsufficientFunds { balance: self.balance }.into());
+        }
+
+        let number = self.last + 1;
+        let sender = turn.key().to_string();
+        turn.to::<Account>(&to).deposit(sender, amount, number)?;
+        self.book(turn, &Entry { other: to, amount: -i64::from(amount), transfer: number })?;
+        Ok(number)
     }
 
-    let number = account.state.last + 1;
-    account.send(DEPOSIT, &to, (account.key().to_string(), amount, number))?;
-    book(account, &Entry { other: to, amount: -i64::from(amount), transfer: number })?;
-    Ok(number)
-}
+    #[method]
+    fn deposit(&mut self, turn: &mut Effects<Self>, sender: String, amount: u32, number: u64) -> MethodResult {
+        self.book(turn, &Entry { other: sender, amount: amount.into(), transfer: number })
+    }
 
-fn deposit(account: &mut Turn<Account>, sender: String, amount: u32, number: u64) -> MethodResult {
-    book(account, &Entry { other: sender, amount: amount.into(), transfer: number })
+    fn book(&mut self, turn: &mut Effects<Self>, entry: &Entry) -> MethodResult {
+        self.balance += entry.amount;
+        self.last = turn.log("ledger").append(entry)?;
+        Ok(())
+    }
 }
 
 #[derive(Deserialize)]
@@ -90,12 +92,13 @@ async fn send(
         return Err((StatusCode::BAD_REQUEST, "to: expected 1 to 64 letters, digits, - or _\n").into());
     }
 
-    let call = client.call(TRANSFER, &key, (to, amount.get())).idempotency_key(header(&headers, "Idempotency-Key")?);
-    Ok(Json(json!({ "number": call.await? })))
+    let request_id = header(&headers, "Idempotency-Key")?;
+    let number = client.to::<Account>(&key).transfer(to, amount.get()).idempotency_key(request_id).await?;
+    Ok(Json(json!({ "number": number })))
 }
 
 async fn show(State(client): State<Client>, Path(key): Path<String>) -> Result<Json<Account>, Error> {
-    client.at(ACCOUNTS, &key).read().await.map(Json)
+    client.to::<Account>(&key).read().await.map(Json)
 }
 
 async fn follow(
@@ -105,7 +108,7 @@ async fn follow(
 ) -> Result<impl IntoResponse> {
     let cursor = header(&headers, "Last-Event-ID")?.filter(|it| !it.is_empty());
     let start = cursor.map_or(Start::Oldest, |cursor| Start::After(cursor.into()));
-    let entries = client.at(ACCOUNTS, &key).log::<Entry>("ledger").follow(start).await?;
+    let entries = client.to::<Account>(&key).log::<Entry>("ledger").follow(start).await?;
     let events = entries.filter_map(async |entry| {
         let entry = entry.inspect_err(|error| tracing::warn!(%error, "a follower of a ledger ends")).ok()?;
         Some(Event::default().id(&entry.cursor).json_data(&entry.value))
@@ -115,32 +118,25 @@ async fn follow(
     Ok(([("x-accel-buffering", "no")], Sse::new(events)))
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr).init();
-    let (cluster, database, listener) = match &args().skip(1).collect::<Vec<_>>()[..] {
-        [] => (
-            join_from_env(),
-            connect_from_env().await?,
-            TcpListener::bind((var("HOST")?, var("PORT")?.parse()?)).await?,
-        ),
+/// Without arguments, `up` or `dev` says where the cluster and the database are.
+fn service() -> Result<Service, Error> {
+    let service = Service::new("bank").object::<Account>();
+    match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
+        [] => Ok(service),
         [managers, address, store] => {
             let identity = std::env::temp_dir().join(format!("bank-{address}.identity"));
-            let cluster = join(managers).address(address).identity_file(identity);
-            (cluster, connect(store).await?, TcpListener::bind(address).await?)
+            let cluster = leasehold_shards::join(managers).address(address).identity_file(identity);
+            Ok(service.cluster(cluster).database(connect(store)).listen(address))
         }
-        _ => return Err("usage: bank [MANAGERS ADDRESS STORE]".into()),
-    };
+        _ => Err(Error::InvalidField("usage: bank [MANAGERS ADDRESS STORE]".to_owned())),
+    }
+}
 
-    let shards = cluster.service("bank").start(()).await?;
-    let store = database.start(&shards).await?;
-    store.strict_idempotency(true);
-    store.serve(Methods::new().method(TRANSFER, transfer).method(DEPOSIT, deposit))?;
-
+#[tokio::main]
+async fn main() -> Result<(), ServiceError> {
     let routes = Router::new()
         .route("/accounts/{key}", get(show))
         .route("/accounts/{key}/transfers", post(send))
         .route("/accounts/{key}/ledger", get(follow));
-    let routes = routes.layer(store.layer()).layer(shards.layer()).with_state(store.client());
-    Ok(shards.serve_until_signal(listener, routes).await?)
+    service()?.serve(|client| routes.with_state(client)).await
 }

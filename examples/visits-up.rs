@@ -1,10 +1,10 @@
-//! The README's service in Rust. Run it with `shard-manager dev --key 'path:/{key}' -- visits-up`, or with `up`.
+//! Counts visits in `open` blocks. Run it with `shard-manager dev --key 'path:/{key}' -- visits-up`, or with `up`.
 //!
 //! `GET /alice?sleep_ms=500` waits within its turn, as a slow call would.
 
 use axum::extract::{Path, Query, State};
 use axum::{Json, Router, routing::get};
-use leasehold_objects::{Error, Objects};
+use leasehold_objects::{Error, Objects, Service, ServiceError};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -29,11 +29,8 @@ async fn visit(
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let database = leasehold_objects::connect_from_env().await?;
-    let shards = leasehold_shards::join_from_env().start(()).await?;
-    let store = database.start(&shards).await?;
-    let routes = Router::new().route("/{name}", get(visit)).with_state(store.objects("visits")?);
-    let listener = tokio::net::TcpListener::bind((std::env::var("HOST")?, std::env::var("PORT")?.parse()?)).await?;
-    Ok(shards.serve_until_signal(listener, routes.layer(store.layer()).layer(shards.layer())).await?)
+async fn main() -> Result<(), ServiceError> {
+    let service = Service::new("visits-up").start().await?;
+    let visits = service.store().objects("visits")?;
+    service.serve(Router::new().route("/{name}", get(visit)).with_state(visits)).await
 }

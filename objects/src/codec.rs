@@ -95,7 +95,7 @@ impl Codec {
         let unreported = lost.iter().filter(|(_, pattern)| !warned.contains(pattern));
         let unreported = Vec::from_iter(unreported.take(MAX_NAMED_FIELDS));
         let fields = Vec::from_iter(unreported.iter().map(|(path, _)| path.as_str())).join(", ");
-        if self.options.strict {
+        if self.options.is_strict() {
             return Err(format!("it would lose a field that this code does not know ({fields}): {WHY_LOST}").into());
         }
 

@@ -20,7 +20,8 @@ use std::sync::Arc;
 #[derive(Clone, Default)]
 #[must_use]
 pub struct KindOptions {
-    pub(crate) strict: bool,
+    /// `None` leaves the choice to the store.
+    pub(crate) strict: Option<bool>,
     pub(crate) store_initial: bool,
     pub(crate) migrate: Migration,
     migrate_entries: BTreeMap<Collection, Migration>,
@@ -51,9 +52,11 @@ impl fmt::Debug for Migration {
 
 impl KindOptions {
     /// Stored JSON may have fields that the Rust type of the state or entry lacks. If `strict` is set, a turn that
-    /// would drop such a field fails. By default, the field is dropped and a warning is logged once.
+    /// would drop such a field fails. Otherwise the field is dropped and a warning is logged once.
+    ///
+    /// It is set by default for an [`object`](crate::object), and for every kind of a [`Service`](crate::Service).
     pub const fn strict(mut self, strict: bool) -> Self {
-        self.strict = strict;
+        self.strict = Some(strict);
         self
     }
 
@@ -89,6 +92,10 @@ impl KindOptions {
         self
     }
 
+    pub(crate) fn is_strict(&self) -> bool {
+        self.strict.unwrap_or(false)
+    }
+
     pub(crate) fn migration(&self, of: &Collection) -> Migration {
         self.migrate_entries.get(of).cloned().unwrap_or_default()
     }
@@ -97,6 +104,6 @@ impl KindOptions {
 impl fmt::Debug for KindOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut options = f.debug_struct("KindOptions");
-        options.field("strict", &self.strict).field("store_initial", &self.store_initial).finish_non_exhaustive()
+        options.field("strict", &self.is_strict()).field("store_initial", &self.store_initial).finish_non_exhaustive()
     }
 }

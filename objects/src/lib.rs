@@ -1,27 +1,45 @@
-//! Durable state for each key of a service that holds shards, without fencing code. docs/build/objects.md is the guide.
+//! Durable state for each key of a service that holds shards, without fencing code. docs/build/rust-objects.md is the guide.
 //!
 //! ```no_run
-//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! let database = leasehold_objects::connect("sqlite:visits.db").await?;
-//! let shards = leasehold_shards::join("m1:7470").address("10.0.0.7:8080").start(()).await?;
-//! let visits = database.start(&shards).await?.objects::<u64>("visits")?;
+//! use axum::extract::{Path, State};
+//! use axum::{Json, Router, routing::get};
+//! use leasehold_objects::{Client, Error, Service, ServiceError, object};
 //!
-//! let count = visits.open("alice", async |visits| {
-//!     visits.state += 1;
-//!     Ok::<_, leasehold_objects::Error>(visits.state)
-//! });
-//! println!("visit {} is stored", count.await?);
-//! # Ok(()) }
+//! #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! struct Visits(u64);
+//!
+//! #[object]
+//! impl Visits {
+//!     #[method]
+//!     fn add(&mut self) -> u64 {
+//!         self.0 += 1;
+//!         self.0
+//!     }
+//! }
+//!
+//! async fn visit(State(client): State<Client>, Path(name): Path<String>) -> Result<Json<u64>, Error> {
+//!     client.to::<Visits>(&name).add().await.map(Json)
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), ServiceError> {
+//!     let routes = Router::new().route("/{name}", get(visit));
+//!     Service::new("visits").object::<Visits>().serve(|client| routes.with_state(client)).await
+//! }
 //! ```
 //!
 //! | To | Use |
 //! | --- | --- |
-//! | reach the database | [`connect_from_env`], [`connect`], [`Database::start`] |
+//! | declare a kind with its methods and tasks | [`object`], [`Effects`] |
+//! | run the service | [`Service`] |
+//! | call a method by its name | [`Client::to`] |
+//! | refuse a call with a value | [`Failure`], [`CallError`] |
+//! | reach the database without a [`Service`] | [`connect_from_env`], [`connect`], [`Database::start`] |
 //! | change an object | [`Objects::open`], [`Turn`] |
 //! | apply a request once | [`Objects::once`] |
 //! | read it, or follow its changes | [`Objects::read`], [`Objects::watch`] |
 //! | be called at a time | [`Turn::set_alarm`], [`Objects::on_alarm`] |
-//! | define methods, and serve them | [`Kind`], [`Method`], [`Methods`], [`Store::serve`], [`Store::layer`] |
+//! | define methods without the attribute | [`Kind`], [`Method`], [`Methods`], [`Store::serve`], [`Store::layer`] |
 //! | call a method from any process | [`Client::call`], [`Client::for_worker`] |
 //! | keep a history, or many small values | [`Turn::log`], [`Turn::map`] |
 //! | read, watch or follow from any process | [`Client::at`] |
@@ -42,6 +60,7 @@ mod client;
 mod codec;
 mod commit_flag;
 mod database;
+mod declared;
 mod format;
 mod kind_options;
 mod layer;
@@ -52,6 +71,7 @@ mod objects;
 mod page;
 mod records;
 mod runs;
+mod service;
 mod state;
 mod store;
 mod tasks;
@@ -68,20 +88,29 @@ mod tests;
 
 pub use binary::Bytes;
 pub use client::{
-    Appended, Call, Client, Output, OutputEvent, Remote, RemoteLog, RemoteMap, Secret, Start, TaskEnd, TaskRef,
+    Appended, Call, Client, FollowedPage, Output, OutputEvent, RefusableCall, Remote, RemoteLog, RemoteMap, Secret,
+    Start, TaskEnd, TaskRef,
 };
 pub use database::{Database, Options, connect, connect_from_env};
+#[doc(hidden)]
+pub use declared::generated as __generated;
+pub use declared::{Message, Object, Scheduled, TaskStart};
 pub use kind_options::KindOptions;
 pub use layer::{CallLayer, CallService};
+pub use leasehold_objects_macros::object;
 #[doc(inline)]
 pub use leasehold_objects_storage::{Encoded, Error, error::CursorLoss};
-pub use methods::{Args, AsyncHandler, Handler, Kind, Method, MethodError, MethodResult, Methods, OrFail, TaskHandler};
+pub use methods::{
+    Args, AsyncHandler, CallError, Failure, Handler, Kind, Method, MethodError, MethodResult, Methods, OrFail, Refusal,
+    TaskHandler,
+};
 pub use objects::Objects;
 pub use page::Page;
 pub use records::Outline;
+pub use service::{Running, Service, ServiceError};
 pub use state::{CodecError, State};
 pub use store::Store;
 pub use tasks::{Task, TaskDefinition, TaskFailure};
-pub use turn::{Log, Map, Timer, Turn};
+pub use turn::{Effects, Log, Map, Timer, Turn};
 
 use leasehold_objects_storage::{error, limits, lock};

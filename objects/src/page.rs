@@ -2,7 +2,9 @@
 //! module.
 
 use crate::kind_options::Migration;
+use crate::limits::MAX_PAGE_ENTRIES;
 use crate::{Error, KindOptions};
+use futures::{Stream, TryFutureExt, TryStreamExt, stream};
 use leasehold_objects_storage::ObjectId;
 use leasehold_objects_storage::entries::{Collection, Listing, Position, Range};
 use serde::de::DeserializeOwned;
@@ -29,6 +31,8 @@ pub struct Page<P> {
 }
 
 impl<P> Page<P> {
+    pub(crate) const LARGEST: Self = Self::first(MAX_PAGE_ENTRIES);
+
     /// Up to `limit` entries from the start. The limit is 1 to 1,000, or up to 10,000 for `delete_range`.
     pub const fn first(limit: u32) -> Self {
         Self { after: None, before: None, limit, reverse: false }
@@ -72,6 +76,27 @@ impl Page<&str> {
 /// The range of one entry.
 pub(crate) fn only(position: Position) -> Range {
     Range { only: Some(position), limit: 1, ..Range::default() }
+}
+
+/// Streams the entries of `first` and of each range after it, until a listing is empty. A short listing does not show
+/// the end, because a page is also limited in bytes.
+pub(crate) fn entries<E, Reading>(
+    first: Range,
+    read: impl Fn(Range) -> Reading,
+    decode: impl Fn(&Listing) -> Result<Vec<E>, Error>,
+) -> impl Stream<Item = Result<E, Error>> + Unpin
+where
+    Reading: Future<Output = Result<Listing, Error>>,
+{
+    let listings = stream::try_unfold(first, move |range| {
+        read(range.clone()).map_ok(move |listing| {
+            let last = Some(listing.last()?.0.clone());
+            let next = if range.reverse { Range { before: last, ..range } } else { Range { after: last, ..range } };
+            Some((listing, next))
+        })
+    });
+    let pages = listings.and_then(move |listing| std::future::ready(decode(&listing)));
+    Box::pin(pages.map_ok(|page| stream::iter(page.into_iter().map(Ok))).try_flatten())
 }
 
 /// One log or map of one object.

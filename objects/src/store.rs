@@ -32,6 +32,8 @@ pub struct Store {
     pub(crate) on_failure: Option<OnFailure>,
     pub(crate) is_serving: AtomicBool,
     pub(crate) kinds: Kinds,
+    /// Whether a kind is strict if its options do not say.
+    is_strict: bool,
     /// The running attempts of tasks, for the testkit. The runner owns them.
     pub(crate) attempts: Mutex<Weak<Attempts>>,
     client: Client,
@@ -80,6 +82,7 @@ impl Store {
             is_serving: false.into(),
             client,
             kinds: Kinds::default(),
+            is_strict: false,
             attempts: Mutex::default(),
         };
         store.set_runner(Turns::new(&store, Table::new(), None));
@@ -124,6 +127,17 @@ impl Store {
         self.cache.calls.set_strict_idempotency(strict);
     }
 
+    /// Makes idempotency keys strict, and also each kind that is declared from now on, unless its options say otherwise.
+    pub(crate) fn make_strict(&mut self) {
+        self.is_strict = true;
+        self.strict_idempotency(true);
+    }
+
+    fn new_kind<T: State>(&self, name: &str, mut options: KindOptions) -> Arc<Declared> {
+        options.strict.get_or_insert(self.is_strict);
+        Arc::new(Declared::new::<T>(&self.cache, name, options))
+    }
+
     /// The middleware through which other processes, and `shard-manager objects`, reach the objects of this one.
     pub fn layer(&self) -> CallLayer {
         CallLayer(Arc::clone(&self.cache.calls))
@@ -149,7 +163,7 @@ impl Store {
         limits::check_name("kind", name)?;
         self.shards.declare(name);
 
-        let new = || Arc::new(Declared::new::<T>(&self.cache, name, options));
+        let new = || self.new_kind::<T>(name, options);
         let declared = Arc::clone(lock(&self.kinds).entry(name.to_owned()).or_insert_with(new));
         if declared.state != TypeId::of::<T>() {
             return Err(Error::InvalidField(format!("kind: {name} is declared already, with another type of state")));
@@ -177,7 +191,7 @@ impl Store {
         if kinds.contains_key(kind) {
             return Err(Error::InvalidField(format!("kind: {kind} is declared already; clone its Objects")));
         }
-        let declared = Arc::new(Declared::new::<T>(&self.cache, kind, options));
+        let declared = self.new_kind::<T>(kind, options);
         kinds.insert(kind.to_owned(), Arc::clone(&declared));
         Ok(Objects::new(&self.shards, declared))
     }

@@ -29,13 +29,15 @@
 
 use crate::cache::Bounds;
 use crate::tasks::Attempts;
-use crate::{Database, Kind, Store, lock};
+use crate::{Client, Database, Error, Kind, Methods, Object, Remote, Store, lock};
 use leasehold_persistence::objects::messages::{MessageId, Waiting};
 use leasehold_persistence::objects::tasks::task_of;
 use leasehold_persistence::objects::{Fault, MemoryObjectStore};
+use leasehold_shards::testkit::TestShards;
 use leasehold_shards::{Handler, Shards};
 use std::collections::HashSet;
 use std::fmt;
+use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -64,7 +66,7 @@ pub struct TestStore {
 }
 
 impl TestStore {
-    /// An empty store for the shards of a [`TestShards`](leasehold_shards::testkit::TestShards).
+    /// An empty store for the shards of a [`TestShards`].
     pub async fn start<H: Handler>(shards: &Shards<H>) -> Self {
         let rows = Arc::new(MemoryObjectStore::default());
         let reached = leasehold_objects_storage::Database::for_test(rows.clone());
@@ -218,6 +220,58 @@ impl TestStore {
     pub fn fail_next_commit(&self, stored: bool) {
         self.has_failed_commits.store(true, Ordering::Relaxed);
         self.rows.fail_next_write(if stored { Fault::AnswerLost } else { Fault::Delayed }, true);
+    }
+}
+
+/// A [`Service`](crate::Service) in memory, with one shard and a stopped clock. It has all functions of a [`TestStore`].
+/// [`Service::test`](crate::Service::test) makes it.
+#[derive(Debug)]
+pub struct TestService {
+    // The store is dropped first, while its shard is still served.
+    test: TestStore,
+    cluster: TestShards<()>,
+}
+
+impl TestService {
+    pub(crate) async fn start(methods: Methods) -> Result<Self, Error> {
+        let cluster = TestShards::new((), 1);
+        cluster.assign(0).await.expect("without a handler, no shard is refused");
+
+        let mut test = TestStore::start(&cluster.shards()).await.exact_time();
+        test.store.make_strict();
+        test.store.serve(methods)?;
+        Ok(Self { test, cluster })
+    }
+
+    /// What to give to the routes under test.
+    #[must_use]
+    pub fn client(&self) -> Client {
+        self.test.store.client()
+    }
+
+    /// The object `key` of the kind `T`, as [`Client::to`] gives it.
+    pub fn to<T: Object>(&self, key: &str) -> T::Handle<Remote<T>> {
+        self.client().to::<T>(key)
+    }
+
+    /// Hands the shard over and takes it again, as a rollout does. Only what is stored outlasts that.
+    pub async fn move_shard(&self) {
+        self.cluster.revoke(0).await;
+        self.cluster.assign(0).await.expect("without a handler, no shard is refused");
+    }
+
+    /// The cluster, to lose its shard or to freeze its process.
+    #[must_use]
+    pub const fn cluster(&self) -> &TestShards<()> {
+        &self.cluster
+    }
+}
+
+impl Deref for TestService {
+    type Target = TestStore;
+
+    fn deref(&self) -> &TestStore {
+        &self.test
     }
 }
 

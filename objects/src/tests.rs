@@ -4,6 +4,7 @@ mod calls;
 mod cluster;
 mod contract;
 mod crashes;
+mod declared;
 mod faults;
 mod inbox;
 #[path = "../../tests/system/objects/manual.rs"]

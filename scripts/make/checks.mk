@@ -19,7 +19,10 @@ verify: lint build-tests ## `make test` without its first step, which installs t
 	$(MAKE) --no-print-directory --jobs=3 --output-sync test-services test-packages
 	$(CARGO) nextest run --locked --workspace --tests $(if $(WITH_ROOT),,-E 'not ($(ROOT_TESTS))')
 
-test-packages: test-node test-python test-rustdoc
+test-packages: test-node test-python test-rustdoc test-mistakes
+
+test-mistakes: protoc ## each usual mistake with the attribute `object` gets an error that names the cure; part of `make test`
+	CARGO="$(CARGO)" python3 -B tests/mistakes/check.py
 
 test-rustdoc: protoc
 	$(COMPILE) test --locked --workspace --doc --quiet
@@ -75,4 +78,4 @@ test-site: ## see the site's checks find planted faults, and search it in Chromi
 	scripts/site.sh --test
 
 .PHONY: verify test-packages test-rustdoc build-tests test-retries test-quota-examples lint lint-rust check-shipped
-.PHONY: check-library doc licenses notices api test-api protos test-site
+.PHONY: test-mistakes check-library doc licenses notices api test-api protos test-site

@@ -32,13 +32,23 @@ fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
     let pages = ["calls", "entries", "messages", "tasks", "outputs"].map(|page| read(&format!("docs/build/{page}.md")));
     let testing = read("docs/build/testing.md");
     let testing = testing.split("\n## ").find(|part| part.starts_with("Calls")).unwrap();
-    for page in pages.iter().map(String::as_str).chain([testing]) {
+    let rust = read("docs/build/rust-objects.md");
+    for page in pages.iter().map(String::as_str).chain([testing, &rust]) {
         let samples: Vec<_> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
         assert!(!samples.is_empty(), "{page}");
         for sample in samples {
+            // The `impl` that a sample ends may go on in a later sample.
+            let sample = sample.trim_end().trim_end_matches('}');
             assert!(compiled.contains(&bare(sample)), "tests/system/objects/manual.rs lacks:\n{sample}");
         }
     }
+}
+
+#[test]
+fn the_first_service_in_rust_is_the_example() {
+    let page = read("docs/library.md");
+    let sample = page.split("```rust\n").nth(1).unwrap().split("```").next().unwrap();
+    assert!(read("examples/first-service.rs").ends_with(sample));
 }
 
 /// `tests/system/nginx/test_event_streams.py` runs the examples, and one sample, behind nginx.

@@ -8,7 +8,8 @@ use super::feeds::{Asker, Feeds, spawn, unexpected};
 use crate::page::Named;
 use crate::{Error, lock};
 use futures::future::{RemoteHandle, Shared, WeakShared};
-use futures::{FutureExt, Stream, stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, future, stream};
 use leasehold_objects_calls::{Answer, Follow, Query};
 use leasehold_objects_storage::entries::Position;
 use serde::de::DeserializeOwned;
@@ -92,6 +93,18 @@ impl<V> Clone for Appended<V> {
     }
 }
 
+/// The next entries of a log that is followed. See [`RemoteLog::follow_pages`](crate::RemoteLog::follow_pages).
+#[derive(Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FollowedPage<V> {
+    /// The entries, the oldest first.
+    pub entries: Vec<Appended<V>>,
+    /// [`Start::After`] goes on behind this page from there.
+    pub cursor: Arc<str>,
+    /// Whether the follower now has every entry that was committed before it began. It stays true for later pages.
+    pub caught_up: bool,
+}
+
 /// One page of entries, decoded from the owner's answer.
 struct Answered<V> {
     entries: Vec<Appended<V>>,
@@ -120,6 +133,17 @@ impl<V> Answered<V> {
 
         let is_last = entries.last().is_some_and(|it| S::is_last(&it.value));
         Ok(Arc::new(Self { entries, next, bytes, is_last }))
+    }
+
+    /// This page for a follower, which has caught up once it has passed the entry `newest`.
+    fn followed(&self, newest: u64) -> Result<FollowedPage<V>, Error> {
+        let cursor = match self.entries.last() {
+            Some(last) => Arc::clone(&last.cursor),
+            None => self.next.clone()?,
+        };
+        // The text of a cursor begins with the number of its entry.
+        let number: u64 = cursor.split('-').next().and_then(|it| it.parse().ok()).ok_or_else(unexpected)?;
+        Ok(FollowedPage { entries: self.entries.clone(), cursor, caught_up: number >= newest })
     }
 }
 
@@ -233,6 +257,42 @@ pub(super) async fn follow<S: Source<V>, V: Send + Sync + 'static>(
     source: S,
     start: Start,
 ) -> Result<impl Stream<Item = Result<Appended<V>, Error>> + use<S, V>, Error> {
+    let entries_of = |page: Arc<Answered<V>>| {
+        let indexes = 0..page.entries.len();
+        stream::iter(indexes.map(move |at| Ok(page.entries[at].clone())))
+    };
+    Ok(pages(feeds, asker, source, start).await?.map_ok(entries_of).try_flatten())
+}
+
+/// The pages of a log from `start` on. `newest` reads the number of the log's newest entry.
+pub(super) async fn follow_pages<V, Reading>(
+    feeds: &Arc<Feeds>,
+    asker: &Asker,
+    log: Named,
+    start: Start,
+    newest: Reading,
+) -> Result<BoxStream<'static, Result<FollowedPage<V>, Error>>, Error>
+where
+    V: DeserializeOwned + Send + Sync + 'static,
+    Reading: Future<Output = Result<u64, Error>>,
+{
+    // The first page comes before `newest`, because its cursor notices if the object is deleted after that. In the
+    // other order, the follower could wait for a number that the next object of this key never reaches.
+    let pages = pages(feeds, asker, log, start).await?;
+    let newest = newest.await?;
+
+    let mut is_first = true;
+    let shown = pages.try_filter(move |page| future::ready(std::mem::take(&mut is_first) || !page.entries.is_empty()));
+    Ok(shown.and_then(move |page| future::ready(page.followed(newest))).boxed())
+}
+
+/// The owner's answers from `start` on. The first does not wait for an entry, and has been read when this returns.
+async fn pages<S: Source<V>, V: Send + Sync + 'static>(
+    feeds: &Arc<Feeds>,
+    asker: &Asker,
+    source: S,
+    start: Start,
+) -> Result<BoxStream<'static, Result<Arc<Answered<V>>, Error>>, Error> {
     let name = source.name();
     let new = || {
         let pages = Pages { asked: HashMap::new(), kept: VecDeque::new() };
@@ -241,16 +301,14 @@ pub(super) async fn follow<S: Source<V>, V: Send + Sync + 'static>(
     let feed = feeds.join(&asker.object, Some(&name), |_| true, new);
     let first = feed.page(Wanted { start, waits: false }).await?;
 
-    Ok(stream::try_unfold((feed, first, 0), |(feed, mut page, mut at)| async move {
-        while at == page.entries.len() {
-            if page.is_last {
-                return Ok(None);
-            }
-            let start = Start::After(page.next.clone()?);
-            page = feed.page(Wanted { start, waits: true }).await?;
-            at = 0;
-            feed.pace().await;
+    let later = stream::try_unfold((feed, Arc::clone(&first)), |(feed, before)| async move {
+        if before.is_last {
+            return Ok(None);
         }
-        Ok(Some((page.entries[at].clone(), (feed, page, at + 1))))
-    }))
+        let start = Start::After(before.next.clone()?);
+        let page = feed.page(Wanted { start, waits: true }).await?;
+        feed.pace().await;
+        Ok(Some((Arc::clone(&page), (feed, page))))
+    });
+    Ok(stream::iter([Ok(first)]).chain(later).boxed())
 }

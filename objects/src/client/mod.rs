@@ -11,13 +11,13 @@ mod output;
 mod remote;
 mod watch;
 
-pub use call::Call;
-pub(crate) use call::result_of;
-pub use follow::{Appended, Start};
+pub use call::{Call, RefusableCall};
+pub(crate) use call::{Unsuccessful, result_of};
+pub use follow::{Appended, FollowedPage, Start};
 pub use output::{Output, OutputEvent, TaskEnd, TaskRef};
 pub use remote::{Remote, RemoteLog, RemoteMap};
 
-use crate::{Args, Error, Kind, Method, Options};
+use crate::{Args, Error, Kind, Method, Object, Options};
 use feeds::Feeds;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -100,6 +100,12 @@ impl Client {
     /// Await the result.
     pub fn call<T, A: Args, R>(&self, method: Method<T, A, R>, key: &str, args: A) -> Call<R> {
         Call::new(self, method.kind().object(key), method.name(), method.encode_args(&args))
+    }
+
+    /// The object `key` of the kind `T`. Call its methods by their names, as in `client.to::<Account>("ann").deposit(5)`,
+    /// and await the result. It also has all functions of a [`Remote`], such as `read` and `log`.
+    pub fn to<T: Object>(&self, key: &str) -> T::Handle<Remote<T>> {
+        T::handle(self.at(T::KIND, key))
     }
 
     /// A handle to read, watch or follow one object through its owner. These reads do not wait for a turn of the

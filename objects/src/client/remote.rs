@@ -1,12 +1,12 @@
 //! One object, as any process sees it through its owner.
 
 use super::feeds::{Asker, unexpected};
-use super::{Appended, Call, Client, DEFAULT_TIMEOUT, Output, Start, TaskRef, follow, output, watch};
+use super::{Appended, Call, Client, DEFAULT_TIMEOUT, FollowedPage, Output, Start, TaskRef, follow, output, watch};
 use crate::codec::Codec;
-use crate::page::{Named, only};
-use crate::{Encoded, Error, Kind, Page, State, TaskDefinition, limits};
+use crate::page::{self, Named, only};
+use crate::{Args, Encoded, Error, Kind, Method, Page, State, TaskDefinition, limits};
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use leasehold_objects_calls::{Answer, Query};
 use leasehold_objects_storage::ObjectId;
 use leasehold_objects_storage::entries::{Listing, Position, Range};
@@ -94,6 +94,10 @@ impl<T> Remote<T> {
         Call::new(&self.client, self.asker.object.clone(), method, args.map(Into::into)).timeout(self.asker.timeout)
     }
 
+    pub(crate) fn call_method<A: Args, R>(&self, method: Method<T, A, R>, args: A) -> Call<R> {
+        self.client.call(method, &self.asker.object.key, args)
+    }
+
     fn entries(&self, is_log: bool, name: &str) -> Entries {
         let named = Named::new(&self.asker.object, &(self.kind.options)(), is_log, name);
         Entries { client: self.client.clone(), asker: self.asker.clone(), named }
@@ -153,6 +157,16 @@ impl Entries {
         let Answer::Entries(listing) = self.asker.ask(Query::Page(range)).await? else { return Err(unexpected()) };
         Ok(listing)
     }
+
+    /// The number of a log's newest entry, or 0 if it has none.
+    async fn newest_number(&self) -> Result<u64, Error> {
+        let newest = self.read(Range { keys_only: true, ..Page::<u64>::last(1).range() }).await?;
+        match newest.first() {
+            Some((Position::Number(number), _)) => Ok(*number),
+            Some((Position::Key(_), _)) => Err(unexpected()),
+            None => Ok(0),
+        }
+    }
 }
 
 /// A log of a [`Remote`] object.
@@ -172,6 +186,17 @@ impl<V: DeserializeOwned> RemoteLog<V> {
     /// Some entries, each with its number.
     pub async fn page(&self, page: Page<u64>) -> Result<Vec<(u64, V)>, Error> {
         self.entries.named.numbered(&self.entries.read(page.range()).await?)
+    }
+
+    /// Streams the entries of `page` and of all pages after it, in its direction and within its bounds. This is no
+    /// snapshot: the log may change between two pages.
+    pub fn entries(&self, page: Page<u64>) -> impl Stream<Item = Result<(u64, V), Error>> + Unpin + use<'_, V> {
+        page::entries(page.range(), |range| self.entries.read(range), |listing| self.entries.named.numbered(listing))
+    }
+
+    /// All [entries](Self::entries), the oldest first. They must fit into memory.
+    pub async fn all(&self) -> Result<Vec<(u64, V)>, Error> {
+        self.entries(Page::LARGEST).try_collect().await
     }
 
     /// Makes the streams of `follow` fail with [`Error::Unreachable`] when this executor leaves the cluster. By
@@ -198,7 +223,34 @@ impl<V: DeserializeOwned> RemoteLog<V> {
         let Entries { client, asker, named } = &self.entries;
         limits::check_name("log", &named.of.name)?;
         let entries = follow::follow(&client.feeds, asker, named.clone(), start).await?;
-        Ok(if self.fails_on_stop { client.fail_on_stop(entries) } else { entries.take_until(client.left()).boxed() })
+        Ok(self.until_stop(entries))
+    }
+
+    /// Like [`follow`](Self::follow), but streams pages, each of which says whether the follower has
+    /// [caught up](FollowedPage::caught_up). The first page comes at once, even if it is empty. No later one is empty.
+    ///
+    /// # Errors
+    /// As [`follow`](Self::follow).
+    pub async fn follow_pages(
+        &self,
+        start: Start,
+    ) -> Result<impl Stream<Item = Result<FollowedPage<V>, Error>> + Send + Unpin + use<V>, Error>
+    where
+        V: Send + Sync + 'static,
+    {
+        let Entries { client, asker, named } = &self.entries;
+        limits::check_name("log", &named.of.name)?;
+        let newest = self.entries.newest_number();
+        let pages = follow::follow_pages(&client.feeds, asker, named.clone(), start, newest).await?;
+        Ok(self.until_stop(pages))
+    }
+
+    fn until_stop<I: 'static>(
+        &self,
+        items: impl Stream<Item = Result<I, Error>> + Send + 'static,
+    ) -> BoxStream<'static, Result<I, Error>> {
+        let client = &self.entries.client;
+        if self.fails_on_stop { client.fail_on_stop(items) } else { items.take_until(client.left()).boxed() }
     }
 }
 
@@ -215,6 +267,17 @@ impl<V: DeserializeOwned> RemoteMap<V> {
     /// Some entries, each with its key.
     pub async fn page(&self, page: Page<&str>) -> Result<Vec<(String, V)>, Error> {
         self.0.named.keyed(&self.0.read(page.range()).await?)
+    }
+
+    /// Streams the entries of `page` and of all pages after it, in its direction and within its bounds. This is no
+    /// snapshot: the map may change between two pages.
+    pub fn entries(&self, page: Page<&str>) -> impl Stream<Item = Result<(String, V), Error>> + Unpin + use<'_, V> {
+        page::entries(page.range(), |range| self.0.read(range), |listing| self.0.named.keyed(listing))
+    }
+
+    /// All [entries](Self::entries), in the order of their keys. They must fit into memory.
+    pub async fn all(&self) -> Result<Vec<(String, V)>, Error> {
+        self.entries(Page::LARGEST).try_collect().await
     }
 }
 

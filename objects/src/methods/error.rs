@@ -3,12 +3,16 @@
 //! A method's own error is its outcome, which a retry under the same idempotency key gets again. A transient error of
 //! Leasehold is passed on as a refusal instead, so that a retry runs the method.
 
+use super::refusal::{code_of, encode_refusal, is_call_error};
 use crate::Error;
 use leasehold_shards::{NotMine, QuotaError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::any::{Any, type_name};
 use std::fmt::{self, Display};
 use std::ops::Deref;
 use std::panic::Location;
+use std::sync::Arc;
 
 const MAX_TEXT_CHARS: usize = 2000;
 
@@ -34,6 +38,8 @@ pub(super) struct Raised {
     pub causes: Vec<String>,
     /// Where the user's code has made it.
     pub location: Option<&'static Location<'static>>,
+    /// The value of a refusal as JSON text, or why it cannot be sent.
+    pub data: Option<Result<Arc<str>, String>>,
 }
 
 impl MethodError {
@@ -50,13 +56,21 @@ impl MethodError {
         Self::of(Error::Rejected { code: cut(code), message: cut(message) })
     }
 
+    /// Like [`rejected`](Self::rejected), with a value that tells the caller more. Its JSON may have 512 KiB. A caller
+    /// gets it through [`Call::refusable`](crate::Call::refusable).
+    pub fn rejected_with<V: Serialize + DeserializeOwned>(code: impl Display, message: impl Display, data: &V) -> Self {
+        let mut rejected = Self::rejected(code, message);
+        rejected.0.data = Some(encode_refusal(data));
+        rejected
+    }
+
     pub(crate) fn panic(payload: &(dyn Any + Send)) -> Self {
         let message = cut(panic_text(payload).unwrap_or("the method panicked"));
         Self::of(Error::MethodError { name: "panic".to_owned(), message })
     }
 
     fn of(error: Error) -> Self {
-        Self(Box::new(Raised { error, causes: Vec::new(), location: None }))
+        Self(Box::new(Raised { error, causes: Vec::new(), location: None, data: None }))
     }
 
     fn at(mut self, location: &'static Location<'static>) -> Self {
@@ -116,6 +130,14 @@ impl MethodError {
 impl<E: std::error::Error + 'static> From<E> for MethodError {
     #[track_caller]
     fn from(error: E) -> Self {
+        // A `CallError` means what its cause means: an error of Leasehold, or else a refusal.
+        if is_call_error::<E>()
+            && let Some(cause) = error.source()
+        {
+            let failure = Self::of_known(cause).unwrap_or_else(|| Self::rejected(code_of(&cause), cause));
+            return failure.at(Location::caller());
+        }
+
         // The error is named by its type, without the path and the generic arguments.
         let name = type_name::<E>().split('<').next().and_then(|path| path.rsplit("::").next());
         let failure = Self::of_known(&error).unwrap_or_else(|| Self::with_causes(name.unwrap_or_default(), &error));

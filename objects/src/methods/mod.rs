@@ -9,18 +9,22 @@ mod error;
 mod handler;
 pub(crate) mod migration;
 pub(crate) mod outcome;
+mod refusal;
 
 pub use args::Args;
 pub use definition::{Kind, Method};
 pub(crate) use error::panic_text;
 pub use error::{MethodError, MethodResult, OrFail};
 pub use handler::{AsyncHandler, Handler, TaskHandler};
+pub(crate) use refusal::code_of;
+pub use refusal::{CallError, Failure, Refusal};
 
+use crate::declared::Shared;
 use crate::format::Encoding;
 use crate::objects::Declared;
 use crate::tasks::{Attempts, ServedTask};
 use crate::turn::{Base, Changes, IN_TURN};
-use crate::{Error, State, Store, TaskDefinition, Turn, limits};
+use crate::{Error, Object, State, Store, TaskDefinition, Turn, limits};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -53,6 +57,8 @@ type Bind = Box<dyn Fn(&str) -> Result<Bound, Error> + Send + Sync>;
 /// Makes a method ready to serve, which declares its kind in the store. [`ServeTask`] does that for a task.
 type ServeMethod = Box<dyn FnOnce(&Store) -> Result<Served, Error> + Send>;
 type ServeTask = Box<dyn FnOnce(&Store, &Table) -> Result<ServedTask, Error> + Send>;
+/// Declares the kind of an [`Object`] in the store, and returns its methods and tasks.
+type ServeObject = fn(&Store, &Shared) -> Result<Methods, Error>;
 
 /// A method that is served.
 pub(crate) struct Served {
@@ -88,12 +94,27 @@ pub(crate) type Table = BTreeMap<&'static str, BTreeMap<&'static str, Arc<Served
 pub struct Methods {
     methods: Vec<((&'static str, &'static str), ServeMethod)>,
     tasks: Vec<ServeTask>,
+    objects: Vec<ServeObject>,
+    shared: Shared,
 }
 
 impl Methods {
     /// An empty list.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Adds the kind `T`, with all that its [`object`](crate::object) attribute declares.
+    pub fn object<T: Object>(mut self) -> Self {
+        self.objects.push(T::serve);
+        self
+    }
+
+    /// Gives `value` to each function of an [`object`](crate::object) that has a parameter `#[shared] name: &V`. There
+    /// is one value for each type, so a second value of the same type replaces the first.
+    pub fn with<V: Send + Sync + 'static>(mut self, value: V) -> Self {
+        self.shared.insert(value);
+        self
     }
 
     /// Adds a plain handler: `fn(&mut Turn<T>, arguments...) -> MethodResult<R>`. It must not block.
@@ -162,6 +183,8 @@ impl Methods {
     pub fn merge(mut self, other: Self) -> Self {
         self.methods.extend(other.methods);
         self.tasks.extend(other.tasks);
+        self.objects.extend(other.objects);
+        self.shared.merge(other.shared);
         self
     }
 
@@ -201,7 +224,13 @@ impl Methods {
     }
 
     /// Checks the methods and tasks, and declares their kinds in `store`.
-    pub(crate) fn into_served(self, store: &Store) -> Result<(Table, Attempts), Error> {
+    pub(crate) fn into_served(mut self, store: &Store) -> Result<(Table, Attempts), Error> {
+        self.shared.insert(store.client());
+        for serve in std::mem::take(&mut self.objects) {
+            let of_object = serve(store, &self.shared)?;
+            self = self.merge(of_object);
+        }
+
         let mut table = Table::new();
         for ((kind, name), serve) in self.methods {
             limits::check_name("method", name)?;

@@ -132,7 +132,7 @@ impl Pending {
 
         let error = raised.to_error();
         let ended = if let Error::Rejected { .. } = error {
-            Ended { outcome: Ok(outcome::text(Err(&error))), failure: None }
+            self.rejected(&raised)
         } else if let Error::MethodError { name, message } = &error {
             let kind = &*self.run.object.kind;
             let key = &*self.run.object.key;
@@ -145,6 +145,21 @@ impl Pending {
             Ended::refused(error)
         };
         (ended, None)
+    }
+
+    fn rejected(&self, refusal: &MethodError) -> Ended {
+        // Nobody reads the value of a message's refusal, so it is not checked.
+        if self.run.is_message {
+            return Ended { outcome: Ok(outcome::text(Err(&refusal.to_error()))), failure: None };
+        }
+
+        match outcome::of_refusal(refusal) {
+            Ok(outcome) => Ended { outcome: Ok(outcome), failure: None },
+            Err(why) => {
+                let Run { object, method, .. } = &self.run;
+                Ended::refused(Error::InvalidState(format!("{}.{method}: refusal: {why}", object.kind)))
+            }
+        }
     }
 
     /// The run's number and outcome, if its commit must store them.

@@ -1,8 +1,8 @@
 //! What the function of a task knows of its attempt, and may do through it.
 
-use crate::client::result_of;
+use crate::client::{Unsuccessful, result_of};
 use crate::turn::check_not_nested;
-use crate::{Args, Error, Method, format, trace};
+use crate::{Args, Error, Method, Object, format, trace};
 use leasehold_objects_calls::{Attempt, Calls};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -62,6 +62,24 @@ impl<T> Task<T> {
     /// [`Error::AttemptEnded`] once the attempt is over, cancelled or replaced. A call that was under way may have
     /// taken effect before that. Otherwise as a [`Call`](crate::Call).
     pub async fn call<A: Args, R: DeserializeOwned>(&self, method: Method<T, A, R>, args: A) -> Result<R, Error> {
+        self.run(method, args).await.map_err(|ended| ended.error)
+    }
+
+    /// The task's own object. Call its methods by their names, as in `task.to_self().append(text).await`. Each such
+    /// call is a [`call`](Self::call).
+    #[must_use]
+    pub fn to_self(&self) -> T::Handle<&Self>
+    where
+        T: Object,
+    {
+        T::handle(self)
+    }
+
+    pub(crate) async fn run<A: Args, R: DeserializeOwned>(
+        &self,
+        method: Method<T, A, R>,
+        args: A,
+    ) -> Result<R, Unsuccessful> {
         let number = self.attempt.number;
         let object = &self.attempt.object;
         let name = method.name();
@@ -72,9 +90,9 @@ impl<T> Task<T> {
         let span = trace::call(object, name);
         let call = async {
             let outcome = self.calls.tasks().call(number, name.into(), args, trace::current()).await?;
-            result_of(&object.kind, name, &outcome)
+            result_of(&object.kind, name, outcome)
         };
-        call.instrument(span.clone()).await.inspect_err(|error| trace::fail(&span, error))
+        call.instrument(span.clone()).await.inspect_err(|ended| trace::fail(&span, &ended.error))
     }
 
     /// Adds `item` to the task's [output](crate::Remote::output_of). It waits only while the buffer is full. All items are stored

@@ -2,21 +2,33 @@
 //!
 //! Each addition is checked against the limits of one commit, so the call that exceeds a limit is the one that fails.
 
+use crate::error::too_large;
 use crate::limits::{MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS};
 use leasehold_objects_storage::entries::{Collection, EntryChanges, Place};
 use leasehold_objects_storage::{self as storage, NewOutput, Outgoing};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 
 /// The limit that an addition would exceed. The draft stays unchanged.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug)]
 pub(crate) enum TooMuch {
-    #[error("a turn may put or delete {MAX_ENTRY_CHANGES} entries at most")]
     Changes,
-    #[error("a turn may have {MAX_SENDS} sends and cancels at most")]
     Sends,
-    #[error("the entries and arguments of a turn may have {} MiB at most", MAX_DRAFT_BYTES >> 20)]
     Bytes,
+}
+
+impl fmt::Display for TooMuch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let limit = match self {
+            Self::Changes => format!("a turn may put or delete {MAX_ENTRY_CHANGES} entries at most"),
+            Self::Sends => format!("a turn may have {MAX_SENDS} sends and cancels at most"),
+            Self::Bytes => {
+                format!("the entries and arguments of a turn may have {} MiB at most", MAX_DRAFT_BYTES >> 20)
+            }
+        };
+        f.write_str(&too_large(limit))
+    }
 }
 
 #[derive(Default)]

@@ -4,10 +4,11 @@
 
 use super::draft::Draft;
 use super::origins::Origins;
-use super::{Base, DELETED, Turn};
+use super::{Base, DELETED, Effects};
 use crate::limits::{self, MAX_LOGS};
-use crate::page::{Named, only};
+use crate::page::{self, Named, only};
 use crate::{Error, Page, format, lock};
+use futures::{Stream, TryStreamExt};
 use leasehold_objects_storage::entries::{Changes, Listing, Place, Position, Range};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -25,8 +26,8 @@ struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    fn new<T>(turn: &'a mut Turn<T>, is_log: bool, name: &str) -> Self {
-        let Turn { base, draft, origins, is_deleted, .. } = turn;
+    fn new<T>(turn: &'a mut Effects<T>, is_log: bool, name: &str) -> Self {
+        let Effects { base, draft, origins, is_deleted, .. } = turn;
         let named = Named::new(&base.object.id, &base.kind.codec.options, is_log, name);
         Self { base, draft, origins, is_deleted: *is_deleted, named }
     }
@@ -128,18 +129,18 @@ impl<'a> Entries<'a> {
     }
 }
 
-/// Entries that are numbered from 1. No number is used twice while the object lives. See [`Turn::log`](crate::Turn::log).
+/// Entries that are numbered from 1. No number is used twice while the object lives. See [`Effects::log`].
 ///
 /// Changes are committed with the turn, and its own reads see them. A read waits for the database. An entry that the
 /// turn reads and puts back in its place keeps the fields that `V` does not know.
 ///
 /// # Errors
 /// [`Error::InvalidField`] for a bad name, number, key or limit. [`Error::InvalidState`] for an entry that is over 1 MiB or
-/// does not fit `V`, for a turn that would change over 10,000 entries or 4 MiB, and for a write after [`Turn::delete`].
+/// does not fit `V`, for a turn that would change over 10,000 entries or 4 MiB, and for a write after [`Effects::delete`].
 pub struct Log<'a, V>(Entries<'a>, PhantomData<fn(V) -> V>);
 
 impl<'a, V> Log<'a, V> {
-    pub(super) fn new<T>(turn: &'a mut Turn<T>, name: &str) -> Self {
+    pub(super) fn new<T>(turn: &'a mut Effects<T>, name: &str) -> Self {
         Self(Entries::new(turn, true, name), PhantomData)
     }
 
@@ -160,7 +161,7 @@ impl<'a, V> Log<'a, V> {
     }
 }
 
-impl<V: Serialize + DeserializeOwned> Log<'_, V> {
+impl<'a, V: Serialize + DeserializeOwned> Log<'a, V> {
     /// Adds `value`, and returns its number. An object may have 100 logs.
     pub fn append(&mut self, value: &V) -> Result<u64, Error> {
         let number = self.last() + 1;
@@ -193,9 +194,22 @@ impl<V: Serialize + DeserializeOwned> Log<'_, V> {
 
     /// Some entries, each with its number.
     pub async fn page(&self, page: Page<u64>) -> Result<Vec<(u64, V)>, Error> {
-        let listing = self.0.read(page.range()).await?;
-        let entries = self.0.named.numbered(&listing)?;
-        self.0.note(&listing, entries.iter().map(|(_, value)| value))?;
+        self.decode(&self.0.read(page.range()).await?)
+    }
+
+    /// Streams the entries of `page` and of all pages after it, in its direction and within its bounds.
+    pub fn entries(&self, page: Page<u64>) -> impl Stream<Item = Result<(u64, V), Error>> + Unpin + use<'_, 'a, V> {
+        page::entries(page.range(), |range| self.0.read(range), |listing| self.decode(listing))
+    }
+
+    /// All entries, the oldest first. They must fit into memory.
+    pub async fn all(&self) -> Result<Vec<(u64, V)>, Error> {
+        self.entries(Page::LARGEST).try_collect().await
+    }
+
+    fn decode(&self, listing: &Listing) -> Result<Vec<(u64, V)>, Error> {
+        let entries = self.0.named.numbered(listing)?;
+        self.0.note(listing, entries.iter().map(|(_, value)| value))?;
         Ok(entries)
     }
 }
@@ -204,7 +218,7 @@ impl<V: Serialize + DeserializeOwned> Log<'_, V> {
 pub struct Map<'a, V>(Entries<'a>, PhantomData<fn(V) -> V>);
 
 impl<'a, V> Map<'a, V> {
-    pub(super) fn new<T>(turn: &'a mut Turn<T>, name: &str) -> Self {
+    pub(super) fn new<T>(turn: &'a mut Effects<T>, name: &str) -> Self {
         Self(Entries::new(turn, false, name), PhantomData)
     }
 
@@ -219,7 +233,7 @@ impl<'a, V> Map<'a, V> {
     }
 }
 
-impl<V: Serialize + DeserializeOwned> Map<'_, V> {
+impl<'a, V: Serialize + DeserializeOwned> Map<'a, V> {
     /// Stores `value` under `key`.
     pub fn put(&mut self, key: &str, value: &V) -> Result<(), Error> {
         self.0.put(&Position::Key(key.into()), value)
@@ -232,9 +246,22 @@ impl<V: Serialize + DeserializeOwned> Map<'_, V> {
 
     /// Some entries, each with its key.
     pub async fn page(&self, page: Page<&str>) -> Result<Vec<(String, V)>, Error> {
-        let listing = self.0.read(page.range()).await?;
-        let entries = self.0.named.keyed(&listing)?;
-        self.0.note(&listing, entries.iter().map(|(_, value)| value))?;
+        self.decode(&self.0.read(page.range()).await?)
+    }
+
+    /// Streams the entries of `page` and of all pages after it, in its direction and within its bounds.
+    pub fn entries(&self, page: Page<&str>) -> impl Stream<Item = Result<(String, V), Error>> + Unpin + use<'_, 'a, V> {
+        page::entries(page.range(), |range| self.0.read(range), |listing| self.decode(listing))
+    }
+
+    /// All entries, in the order of their keys. They must fit into memory.
+    pub async fn all(&self) -> Result<Vec<(String, V)>, Error> {
+        self.entries(Page::LARGEST).try_collect().await
+    }
+
+    fn decode(&self, listing: &Listing) -> Result<Vec<(String, V)>, Error> {
+        let entries = self.0.named.keyed(listing)?;
+        self.0.note(listing, entries.iter().map(|(_, value)| value))?;
         Ok(entries)
     }
 }

@@ -6,12 +6,14 @@
 
 mod changes;
 mod draft;
+mod effects;
 mod entries;
 mod opening;
 mod origins;
 mod timer;
 
 pub(crate) use changes::Changes;
+pub use effects::Effects;
 pub use entries::{Log, Map};
 pub(crate) use opening::{Current, while_served};
 pub use timer::Timer;
@@ -19,13 +21,10 @@ pub use timer::Timer;
 use crate::format::Encoding;
 use crate::object::Object;
 use crate::objects::Declared;
-use crate::{Args, Error, Method, State, TaskDefinition, limits, trace};
-use draft::Draft;
-use leasehold_objects_storage::{Change, NewOutput, Outgoing, Row, TaskId, random_id, system_time, unix_ms};
-use origins::Origins;
+use crate::{Args, Error, Method, State, TaskDefinition};
+use leasehold_objects_storage::{Change, Row};
 use std::fmt;
-use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 const DELETED: &str = "this turn has called delete(), so it would not be stored; send the object a message instead";
@@ -64,80 +63,70 @@ impl Base {
 pub struct Turn<T> {
     /// The state.
     pub state: T,
-    alarm: Option<i64>,
-    is_alarm_set: bool,
-    is_deleted: bool,
-    draft: Draft,
-    origins: Mutex<Origins>,
-    /// The turn changes nothing through this field, so a panic cannot leave it half changed.
-    base: AssertUnwindSafe<Base>,
+    effects: Effects<T>,
 }
 
 impl<T> Turn<T> {
-    /// The object's key.
+    /// The state and the rest of the turn, to use both at the same time.
+    ///
+    /// ```
+    /// # use leasehold_objects::{MethodResult, Turn};
+    /// fn add(turn: &mut Turn<(String, u64)>) -> MethodResult {
+    ///     let ((title, newest), effects) = turn.split();
+    ///     *newest = effects.log("titles").append(title)?;
+    ///     Ok(())
+    /// }
+    /// ```
+    pub const fn split(&mut self) -> (&mut T, &mut Effects<T>) {
+        (&mut self.state, &mut self.effects)
+    }
+
+    /// See [`Effects::key`].
     pub fn key(&self) -> Arc<str> {
-        Arc::clone(&self.base.object.id.key)
+        self.effects.key()
     }
 
-    /// The current time on the clock that decides when alarms and timers are due. That is this machine's clock, unless
-    /// the testkit has moved it.
+    /// See [`Effects::now`].
     pub fn now(&self) -> SystemTime {
-        system_time(self.base.object.storage.now_ms())
+        self.effects.now()
     }
 
-    /// If a timer has begun this turn, the time that the timer was set to. For a repeating timer, compute the next time
-    /// from this one, so that the schedule does not drift.
+    /// See [`Effects::due`].
     pub fn due(&self) -> Option<SystemTime> {
-        self.base.due.map(system_time)
+        self.effects.due()
     }
 
-    /// When the alarm is due. It stays set while its callback runs.
+    /// See [`Effects::alarm`].
     pub fn alarm(&self) -> Option<SystemTime> {
-        self.alarm.map(system_time)
+        self.effects.alarm()
     }
 
-    /// Sets the alarm, to the millisecond, or clears it with `None`. See [`on_alarm`](crate::Objects::on_alarm).
+    /// See [`Effects::set_alarm`].
     pub fn set_alarm(&mut self, at: impl Into<Option<SystemTime>>) {
-        self.alarm = at.into().map(unix_ms);
-        self.is_alarm_set = true;
-        if self.is_deleted && self.alarm.is_some() {
-            self.base.kind.warn_of_dropped_alarm();
-        }
+        self.effects.set_alarm(at);
     }
 
-    /// Deletes the object with its alarm, entries, timers and tasks, whatever else the turn changes. The results that
-    /// are stored under idempotency keys stay, and the turn's messages are still sent.
-    ///
-    /// For the rest of the turn, adding an entry or starting a task fails. A new alarm or timer is not stored, and a
-    /// warning about that is logged once for the kind.
+    /// See [`Effects::delete`].
     pub const fn delete(&mut self) {
-        self.is_deleted = true;
+        self.effects.delete();
     }
 
-    /// The log with this name, whose entries are `V`. A name has 1 to 128 letters, digits, `.`, `_` or `-`.
+    /// See [`Effects::log`].
     pub fn log<V>(&mut self, name: &str) -> Log<'_, V> {
-        Log::new(self, name)
+        self.effects.log(name)
     }
 
-    /// The map with this name, whose entries are `V`. Its name has the same form as a log's.
+    /// See [`Effects::map`].
     pub fn map<V>(&mut self, name: &str) -> Map<'_, V> {
-        Map::new(self, name)
+        self.effects.map(name)
     }
 
-    /// Sends a message that runs `method` on the object `key`. It takes effect exactly once if this turn commits, and
-    /// otherwise not at all. The messages from this object to one receiver keep their order.
-    ///
-    /// # Errors
-    /// The key or an argument is invalid. Or the turn would have over 1,000 sends and cancels, or over 4 MiB of arguments
-    /// and entries.
+    /// See [`Effects::send`].
     pub fn send<U, A: Args, R>(&mut self, method: Method<U, A, R>, key: &str, args: A) -> Result<(), Error> {
-        self.add(self.outgoing(method, key, &args)?)
+        self.effects.send(method, key, args)
     }
 
-    /// Like [`send`](Self::send), at the time of `timer`. Deleting this object cancels it.
-    ///
-    /// # Errors
-    /// As [`send`](Self::send), or the timer's name is invalid.
+    /// See [`Effects::schedule`].
     pub fn schedule<U, A: Args, R>(
         &mut self,
         timer: Timer,
@@ -145,102 +134,41 @@ impl<T> Turn<T> {
         key: &str,
         args: A,
     ) -> Result<(), Error> {
-        if self.is_deleted {
-            self.base.kind.warn_of_dropped_timer();
-        }
-        self.add(self.timed(timer, self.outgoing(method, key, &args)?))
+        self.effects.schedule(timer, method, key, args)
     }
 
-    /// Starts `task` on this object, if and only if this turn commits. Deleting the object cancels it.
-    ///
-    /// # Errors
-    /// As [`schedule`](Self::schedule), or the task is of another kind, or the turn has deleted the object.
+    /// See [`Effects::start`].
     pub fn start<A: Args, R>(&mut self, task: TaskDefinition<T, A, R>, args: A) -> Result<(), Error> {
-        self.start_with(Timer::now(), task, args)
+        self.effects.start(task, args)
     }
 
-    /// Like [`start`](Self::start), at the time and under the name of `timer`.
-    ///
-    /// # Errors
-    /// As [`start`](Self::start).
+    /// See [`Effects::start_with`].
     pub fn start_with<A: Args, R>(
         &mut self,
         timer: Timer,
         task: TaskDefinition<T, A, R>,
         args: A,
     ) -> Result<(), Error> {
-        self.start_with_id(timer, task, args).map(drop)
+        self.effects.start_with(timer, task, args)
     }
 
-    /// Like [`start_with`](Self::start_with), and returns the task's [id](crate::Task::id), by which its
-    /// [output](crate::Remote::output_of) can be read.
-    ///
-    /// # Errors
-    /// As [`start`](Self::start).
+    /// See [`Effects::start_with_id`].
     pub fn start_with_id<A: Args, R>(
         &mut self,
         timer: Timer,
         task: TaskDefinition<T, A, R>,
         args: A,
     ) -> Result<String, Error> {
-        task.signature.check_kind("task", &self.base.object.id)?;
-        if self.is_deleted {
-            return Err(self.base.object.invalid("task", DELETED));
-        }
-
-        let id = TaskId(random_id());
-        let send = self.outgoing(task.signature, &self.key(), &args)?;
-        let send = self.timed(timer, Outgoing { task: true, id: Some(id), ..send });
-        send.check()?;
-
-        let added = match task.keep_output_ms() {
-            Some(keep_ms) => {
-                let output = NewOutput { id, task: Some(send.method.clone()), name: send.name.clone(), keep_ms };
-                self.draft.start_with_output(send, output)
-            }
-            None => self.draft.send(send),
-        };
-        added.map_err(|why| self.base.object.invalid("send", why))?;
-        Ok(id.into())
+        self.effects.start_with_id(timer, task, args)
     }
 
-    /// Cancels this object's timer or task with this name, if there is one. If the task has finished and its `then`
-    /// method has not run yet, that method is cancelled too.
-    ///
-    /// # Errors
-    /// The name is invalid, or the turn has 1,000 sends and cancels already.
+    /// See [`Effects::cancel`].
     pub fn cancel(&mut self, name: &str) -> Result<(), Error> {
-        limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES)?;
-        self.draft.set_timer(name.into(), None).map_err(|why| self.base.object.invalid("cancel", why))
+        self.effects.cancel(name)
     }
 
     pub(crate) fn is_message(&self) -> bool {
-        self.base.is_message
-    }
-
-    fn outgoing<U, A: Args, R>(&self, method: Method<U, A, R>, key: &str, args: &A) -> Result<Outgoing, Error> {
-        Ok(Outgoing {
-            kind: method.kind().name().into(),
-            key: key.into(),
-            method: method.name().into(),
-            args: method.encode_args(args)?,
-            at: None,
-            name: None,
-            trace: trace::current(),
-            spare: self.base.is_message,
-            task: false,
-            id: None,
-        })
-    }
-
-    fn timed(&self, timer: Timer, send: Outgoing) -> Outgoing {
-        let at = Some(timer.unix_ms(self.base.object.storage.now_ms()));
-        Outgoing { at, name: timer.name, ..send }
-    }
-
-    fn add(&mut self, send: Outgoing) -> Result<(), Error> {
-        send.check()?;
-        self.draft.send(send).map_err(|why| self.base.object.invalid("send", why))
+        self.effects.base.is_message
     }
 }
 
@@ -257,40 +185,35 @@ impl<T: State> Turn<T> {
             kind.codec.check_initial(&object.id, &before);
         }
 
-        let turn = Self {
-            state,
-            alarm: row.alarm,
-            is_alarm_set: false,
-            is_deleted: false,
-            draft: Draft::default(),
-            origins: Mutex::default(),
-            base: AssertUnwindSafe(base),
-        };
-        Ok((turn, before))
+        Ok((Self { state, effects: Effects::new(base) }, before))
     }
 
     /// Ends the turn, and returns what it has changed since the state was `before`.
     pub(crate) fn end(mut self, before: &Encoding) -> Result<Changes, Error> {
-        if self.is_deleted {
-            self.draft.keep_messages();
-        } else if self.is_alarm_set && self.alarm.is_some() {
-            self.base.kind.expect_callback();
+        let effects = &mut self.effects;
+        if effects.is_deleted {
+            effects.draft.keep_messages();
+        } else if effects.is_alarm_set && effects.alarm.is_some() {
+            effects.base.kind.expect_callback();
         }
-        Ok(Changes { change: self.compare(before)?, is_alarm_set: self.is_alarm_set, draft: self.draft })
+
+        let change = self.compare(before)?;
+        Ok(Changes { change, is_alarm_set: self.effects.is_alarm_set, draft: self.effects.draft })
     }
 
     fn compare(&self, before: &Encoding) -> Result<Change, Error> {
-        let Base { object, kind, row, .. } = &*self.base;
+        let effects = &self.effects;
+        let Base { object, kind, row, .. } = &*effects.base;
         let is_new = row.version == 0;
-        if self.is_deleted {
+        if effects.is_deleted {
             return Ok(if is_new { Change::Keep } else { Change::Delete });
         }
 
         // `None` keeps the alarm, and `Some(None)` clears it.
-        let alarm = if self.alarm == row.alarm { None } else { Some(self.alarm) };
+        let alarm = if effects.alarm == row.alarm { None } else { Some(effects.alarm) };
 
-        let after = self.base.encode(&self.state)?;
-        let needs_row = alarm.is_some() || kind.codec.stores_initial() || self.draft.needs_row();
+        let after = effects.base.encode(&self.state)?;
+        let needs_row = alarm.is_some() || kind.codec.stores_initial() || effects.draft.needs_row();
         let state = if after != *before || (is_new && needs_row) {
             let next = kind.codec.next_row::<T>(&object.id, row.state.as_ref(), before, after);
             Some(next.map_err(|why| object.invalid("state", why))?)
@@ -305,7 +228,8 @@ impl<T: State> Turn<T> {
 impl<T: fmt::Debug> fmt::Debug for Turn<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut turn = f.debug_struct("Turn");
-        turn.field("state", &self.state).field("alarm", &self.alarm).field("is_deleted", &self.is_deleted);
+        let Effects { alarm, is_deleted, .. } = &self.effects;
+        turn.field("state", &self.state).field("alarm", alarm).field("is_deleted", is_deleted);
         turn.finish_non_exhaustive()
     }
 }

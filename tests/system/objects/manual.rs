@@ -2,16 +2,15 @@
 
 #![allow(dead_code, unused_variables, clippy::let_unit_value, reason = "samples are compiled, and not all are run")]
 
+use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, Sse};
 use futures::{Stream, TryStreamExt};
-use leasehold_objects::testkit::TestStore;
 use leasehold_objects::{
-    Appended, Client, Error, Kind, Method, MethodError, MethodResult, Methods, Page, Secret, Start, Task,
-    TaskDefinition, TaskRef, Timer, Turn,
+    Appended, CallError, Client, Effects, Error, Failure, Kind, Method, MethodError, MethodResult, Methods, Page,
+    Secret, Service, Start, Task, TaskRef, Timer, Turn, object,
 };
-use leasehold_shards::testkit::TestShards;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::sync::Arc;
@@ -30,15 +29,22 @@ impl Default for Stock {
     }
 }
 
-const STOCK: Kind<Stock> = Kind::new("stock");
-const TAKE: Method<Stock, (u32,), u32> = STOCK.method("take"); // state, arguments, result
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+#[error("not enough left")]
+struct SoldOut {
+    left: u32,
+}
 
-fn take(item: &mut Turn<Stock>, count: u32) -> MethodResult<u32> {
-    if count > item.state.left {
-        return Err(MethodError::rejected("SOLD_OUT", "not enough left"));
+#[object]
+impl Stock {
+    #[method]
+    fn take(&mut self, count: u32) -> Result<u32, Failure<SoldOut>> {
+        if count > self.left {
+            return Err(SoldOut { left: self.left }.into());
+        }
+        self.left -= count;
+        Ok(self.left)
     }
-    item.state.left -= count;
-    Ok(item.state.left)
 }
 
 #[derive(Serialize, Deserialize)]
@@ -47,95 +53,112 @@ struct Line {
     text: String,
 }
 
-const ROOMS: Kind<()> = Kind::new("room");
-const SAY: Method<(), (String, String), u64> = ROOMS.method("say");
+#[derive(Default, Serialize, Deserialize)]
+struct Room;
 
-fn say(room: &mut Turn<()>, user: String, text: String) -> MethodResult<u64> {
-    let number = room.log("chat").append(&Line { user: user.clone(), text })?;
-    room.map("latest").put(&user, &number)?;
-    Ok(number)
-}
+#[object]
+impl Room {
+    #[method]
+    fn say(&mut self, turn: &mut Effects<Self>, user: String, text: String) -> MethodResult<u64> {
+        let number = turn.log("chat").append(&Line { user: user.clone(), text })?;
+        turn.map("latest").put(&user, &number)?;
+        Ok(number)
+    }
 
-const TRIM: Method<(), (u64,), usize> = ROOMS.method("trim"); // serve it with `async_method`
-
-async fn trim(room: &mut Turn<()>, keep: u64) -> MethodResult<usize> {
-    let mut chat = room.log::<Line>("chat");
-    let oldest = Page::first(1000).before((chat.last() + 1).saturating_sub(keep));
-    Ok(chat.delete_range(oldest).await?)
+    #[method]
+    async fn trim(&mut self, turn: &mut Effects<Self>, keep: u64) -> MethodResult<usize> {
+        let mut chat = turn.log::<Line>("chat");
+        let oldest = Page::first(1000).before((chat.last() + 1).saturating_sub(keep));
+        Ok(chat.delete_range(oldest).await?)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
-struct Balance(i64);
+struct Account {
+    balance: i64,
+}
 
-impl Default for Balance {
+impl Default for Account {
     fn default() -> Self {
-        Self(100)
+        Self { balance: 100 }
     }
 }
 
-const ACCOUNTS: Kind<Balance> = Kind::new("account");
-const DEPOSIT: Method<Balance, (i64,)> = ACCOUNTS.method("deposit");
-const TRANSFER: Method<Balance, (String, i64)> = ACCOUNTS.method("transfer");
-
-fn deposit(account: &mut Turn<Balance>, amount: i64) -> MethodResult {
-    account.state.0 += amount;
-    Ok(())
-}
-
-fn transfer(account: &mut Turn<Balance>, to: String, amount: i64) -> MethodResult {
-    if !(1..=account.state.0).contains(&amount) {
-        return Err(MethodError::rejected("REJECTED", "the amount is not covered"));
+#[object]
+impl Account {
+    #[method]
+    fn deposit(&mut self, amount: i64) {
+        self.balance += amount;
     }
-    account.state.0 -= amount;
-    Ok(account.send(DEPOSIT, &to, (amount,))?) // method, key, arguments
-}
 
-const CHARGE: Method<Balance, (i64,)> = ACCOUNTS.method("charge");
+    #[method]
+    fn transfer(&mut self, turn: &mut Effects<Self>, to: String, amount: i64) -> MethodResult {
+        if !(1..=self.balance).contains(&amount) {
+            return Err(MethodError::rejected("REJECTED", "the amount is not covered"));
+        }
+        self.balance -= amount;
+        Ok(turn.to::<Account>(&to).deposit(amount)?)
+    }
 
-fn charge(account: &mut Turn<Balance>, fee: i64) -> MethodResult {
-    account.state.0 -= fee;
-    let at = account.due().unwrap_or(account.now()) + Duration::from_secs(30 * 86_400);
-    Ok(account.schedule(Timer::at(at).name("fee"), CHARGE, &account.key(), (fee,))?)
-}
+    #[method]
+    fn charge(&mut self, turn: &mut Effects<Self>, fee: i64) -> MethodResult {
+        self.balance -= fee;
+        let at = turn.due().unwrap_or(turn.now()) + Duration::from_secs(30 * 86_400);
+        Ok(turn.timer(Timer::at(at).name("fee")).to_self().charge(fee)?)
+    }
 
-fn waive(account: &mut Turn<Balance>) -> MethodResult {
-    Ok(account.cancel("fee")?)
+    #[method]
+    fn waive(&mut self, turn: &mut Effects<Self>) -> MethodResult {
+        Ok(turn.cancel("fee")?)
+    }
 }
 
 async fn join(routes: axum::Router<Client>) -> Done {
-    let database = leasehold_objects::connect("postgres://app@db/shop").await?;
-    let shards = leasehold_shards::join("m1:7470").address("10.0.0.7:8080").start(()).await?;
-    let store = database.start(&shards).await?;
-    store.serve(Methods::new().method(TAKE, take))?; // once, with all methods
-    let app = routes.layer(store.layer()).layer(shards.layer()).with_state(store.client());
-    let _: axum::Router = app;
+    Service::new("shop")
+        .object::<Stock>()
+        .cluster(leasehold_shards::join("m1:7470").address("10.0.0.7:8080"))
+        .database(leasehold_objects::connect("postgres://app@db/shop"))
+        .listen("0.0.0.0:8080")
+        .serve(|client| routes.with_state(client))
+        .await?;
     Ok(())
 }
 
 async fn call(client: Client) -> Done {
-    let left = client.call(TAKE, "tea", (2,)).await?; // 8
-    let left = client.call(TAKE, "tea", (1,)).idempotency_key("order-17").timeout(Duration::from_secs(5)).await?; // 7
+    let tea = client.to::<Stock>("tea");
+    let left = tea.take(2).await?; // 8
+    let left = tea.take(1).idempotency_key("order-17").timeout(Duration::from_secs(5)).await?; // 7
+    Ok(())
+}
+
+async fn refusal(client: Client) -> Done {
+    match client.to::<Stock>("tea").take(99).await {
+        Ok(left) => println!("{left} are left"),
+        Err(CallError::Refused(SoldOut { left })) => println!("only {left} are left"),
+        Err(CallError::Other(error)) => return Err(error.into()),
+    }
     Ok(())
 }
 
 async fn work() -> Done {
     let secret = Secret::store(leasehold_objects::connect("postgres://app@db/shop")); // or Secret::file(path)
     let client = Client::for_worker(leasehold_shards::join("m1:7470"), secret).await?;
-    client.call(TAKE, "tea", (1,)).await?;
+    client.to::<Stock>("tea").take(1).await?;
     Ok(())
 }
 
 async fn read(client: Client) -> Done {
-    let lobby = client.at(ROOMS, "lobby");
+    let lobby = client.to::<Room>("lobby");
     let state = lobby.read_cached().await?;
     let newest = lobby.log::<Line>("chat").page(Page::last(20)).await?;
     let number = lobby.map::<u64>("latest").get("ann").await?;
+    let everybody = lobby.map::<u64>("latest").all().await?;
     Ok(())
 }
 
 async fn follow(client: Client, seen: Option<Arc<str>>) -> Done {
     let start = seen.map_or(Start::Last(50), Start::After);
-    let mut lines = client.at(ROOMS, "lobby").log::<Line>("chat").follow(start).await?;
+    let mut lines = client.to::<Room>("lobby").log::<Line>("chat").follow(start).await?;
     while let Some(Appended { cursor, value, .. }) = lines.try_next().await? {
         println!("{cursor}: {}", value.text);
     }
@@ -144,82 +167,186 @@ async fn follow(client: Client, seen: Option<Arc<str>>) -> Done {
 
 #[tokio::test]
 async fn the_manuals_transfer_arrives() -> Done {
-    let cluster = TestShards::new((), 1);
-    cluster.assign(0).await?;
-    let test = TestStore::start(&cluster.shards()).await.exact_time();
-    test.store().serve(Methods::new().method(TRANSFER, transfer).method(DEPOSIT, deposit))?;
-    let client = test.store().client();
+    let test = Service::new("bank").object::<Account>().test().await?;
 
-    client.call(TRANSFER, "ann", ("bob".into(), 30)).await?;
+    test.to::<Account>("ann").transfer("bob".into(), 30).await?;
     test.deliver().await;
-    assert_eq!(client.at(ACCOUNTS, "bob").read().await?.0, 130);
+    assert_eq!(test.to::<Account>("bob").read().await?.balance, 130);
     Ok(())
 }
 
-const CHATS: Kind<String> = Kind::new("chat");
-const ASK: Method<String, (String,)> = CHATS.method("ask");
-const APPEND: Method<String, (String,)> = CHATS.method("append");
-const ANSWERED: Method<String, (String,)> = CHATS.method("answered");
+struct Model;
 
-fn add_text(chat: &mut Turn<String>, text: String) -> MethodResult {
-    chat.state.extend([text]);
-    Ok(())
-}
-
-fn model(prompt: String) -> impl Stream<Item = std::io::Result<String>> + Unpin {
-    futures::stream::iter([Ok(prompt), Ok(", ".into())])
-}
-
-// Beside the methods; serve it with `Methods::task(THINK, think)`.
-const THINK: TaskDefinition<String, (String,), String> = CHATS.task("think").tries(3).then(ANSWERED);
-
-async fn think(task: Task<String>, prompt: String) -> MethodResult<String> {
-    if task.may_have_begun() {
-        task.call(APPEND, ("<restart>".into(),)).await?;
+impl Model {
+    fn stream(&self, prompt: String) -> impl Stream<Item = std::io::Result<String>> + Unpin {
+        futures::stream::iter([Ok(prompt), Ok(", ".into())])
     }
-    let mut answer = model(prompt);
-    while let Some(text) = answer.try_next().await? {
-        task.call(APPEND, (text,)).await?;
-    }
-    Ok("done".into())
 }
 
-fn ask(chat: &mut Turn<String>, prompt: String) -> MethodResult {
-    Ok(chat.start_with(Timer::now().name("answer"), THINK, (prompt,))?)
+#[derive(Default, Serialize, Deserialize)]
+struct Chat {
+    text: String,
+}
+
+#[object]
+impl Chat {
+    #[method]
+    fn ask(&mut self, turn: &mut Effects<Self>, prompt: String) -> MethodResult {
+        turn.timer(Timer::now().name("answer")).tasks().think(prompt)?;
+        Ok(())
+    }
+
+    #[task(tries = 3, then = answered)]
+    async fn think(task: Task<Self>, #[shared] model: &Model, prompt: String) -> MethodResult<String> {
+        if task.may_have_begun() {
+            task.to_self().append("<restart>".into()).await?;
+        }
+        let mut answer = model.stream(prompt);
+        while let Some(text) = answer.try_next().await? {
+            task.to_self().append(text).await?;
+        }
+        Ok("done".into())
+    }
+
+    #[method]
+    fn append(&mut self, text: String) {
+        self.text += &text;
+    }
+
+    #[method]
+    fn answered(&mut self, result: String) {
+        self.text += &result;
+    }
+
+    #[task(tries = 3, output)]
+    async fn reply(task: Task<Self>, #[shared] model: &Model, prompt: String) -> MethodResult {
+        let mut answer = model.stream(prompt);
+        while let Some(text) = answer.try_next().await? {
+            task.emit(text).await?;
+        }
+        Ok(())
+    }
+
+    #[method]
+    fn prompt(&mut self, turn: &mut Effects<Self>, text: String) -> MethodResult<String> {
+        Ok(turn.timer(Timer::now().name("answer")).tasks().reply(text)?) // the task's id
+    }
 }
 
 #[tokio::test]
 async fn the_manuals_task_streams_its_answer_and_ends() -> Done {
-    let cluster = TestShards::new((), 1);
-    cluster.assign(0).await?;
-    let test = TestStore::start(&cluster.shards()).await.exact_time();
-    let methods = Methods::new().method(ASK, ask).method(APPEND, add_text).method(ANSWERED, add_text);
-    test.store().serve(methods.task(THINK, think))?;
-    let client = test.store().client();
+    let test = Service::new("chat").object::<Chat>().with(Model).test().await?;
 
-    client.call(ASK, "ann", ("hello".into(),)).await?;
+    test.to::<Chat>("ann").ask("hello".into()).await?;
     test.deliver().await;
-    assert_eq!(client.at(CHATS, "ann").read().await?, "hello, done");
+    assert_eq!(test.to::<Chat>("ann").read().await?.text, "hello, done");
     Ok(())
-}
-
-const REPLY: TaskDefinition<String, (String,)> = CHATS.task("reply").tries(3).output();
-
-async fn reply(task: Task<String>, prompt: String) -> MethodResult {
-    let mut answer = model(prompt);
-    while let Some(text) = answer.try_next().await? {
-        task.emit(text).await?;
-    }
-    Ok(())
-}
-
-fn prompt(chat: &mut Turn<String>, text: String) -> MethodResult<String> {
-    Ok(chat.start_with_id(Timer::now().name("answer"), REPLY, (text,))?)
 }
 
 async fn answer(client: Client, key: &str, id: &str, headers: HeaderMap) -> Result<impl IntoResponse + use<>, Error> {
     let after = headers.get("last-event-id").and_then(|it| it.to_str().ok());
-    let events = client.at(CHATS, key).output_of::<String>(REPLY, TaskRef::Id(id), after).await?;
+    let events = client.to::<Chat>(key).output_of::<String>(Chat::REPLY, TaskRef::Id(id), after).await?;
     let lines = events.map_ok(|it| Event::default().id(it.cursor).data(json!(it.event).to_string()));
     Ok(([("x-accel-buffering", "no")], Sse::new(lines)))
+}
+
+#[derive(Default)]
+struct Mailer {}
+
+impl Mailer {
+    async fn send(&self, text: &str) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Order {
+    is_paid: bool,
+    is_mailed: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+enum Refusal {
+    #[error("the order is paid already")]
+    PaidAlready,
+}
+
+#[object]
+impl Order {
+    #[method]
+    fn place(&mut self, turn: &mut Effects<Self>) -> MethodResult {
+        let in_an_hour = Timer::after(Duration::from_secs(3600)).name("expiry");
+        Ok(turn.timer(in_an_hour).to_self().expire()?) // a timer
+    }
+
+    #[method(must_exist)]
+    fn pay(&mut self, turn: &mut Effects<Self>, amount: i64) -> Result<(), Failure<Refusal>> {
+        if self.is_paid {
+            return Err(Refusal::PaidAlready.into());
+        }
+        self.is_paid = true;
+        turn.cancel("expiry")?;
+        turn.to::<Account>("shop").deposit(amount)?; // a message
+        turn.tasks().mail(format!("Thank you for {amount}"))?; // a task
+        Ok(())
+    }
+
+    #[method]
+    fn expire(&mut self, turn: &mut Effects<Self>) {
+        turn.delete();
+    }
+
+    #[task(tries = 3, then = mailed)]
+    async fn mail(#[shared] mailer: &Mailer, text: String) -> MethodResult {
+        Ok(mailer.send(&text).await?)
+    }
+
+    #[method]
+    fn mailed(&mut self) {
+        self.is_mailed = true;
+    }
+}
+
+async fn pay(State(client): State<Client>, Path(id): Path<String>) -> Result<(), CallError<Refusal>> {
+    client.to::<Order>(&id).pay(25).await
+}
+
+fn service(mailer: Mailer) -> Service {
+    Service::new("shop").object::<Order>().object::<Account>().with(mailer)
+}
+
+#[tokio::test]
+async fn a_paid_order_is_mailed_and_does_not_expire() -> Result<(), Box<dyn std::error::Error>> {
+    let test = service(Mailer::default()).test().await?;
+    let order = test.to::<Order>("17");
+    order.place().await?;
+    order.pay(25).await?;
+    assert!(matches!(order.pay(25).await, Err(CallError::Refused(Refusal::PaidAlready))));
+
+    test.advance(Duration::from_secs(7200)).await;
+    assert!(order.read().await?.is_mailed);
+    Ok(())
+}
+
+const NOTES: Kind<String> = Kind::new("note");
+const WRITE: Method<String, (String,), u64> = NOTES.method("write"); // state, arguments, result
+
+fn write(turn: &mut Turn<String>, text: String) -> MethodResult<u64> {
+    let (note, effects) = turn.split();
+    *note = text;
+    Ok(effects.log("versions").append(note)?)
+}
+
+fn methods() -> Methods {
+    Methods::new().method(WRITE, write)
+}
+
+async fn steps(routes: axum::Router<Client>, listener: tokio::net::TcpListener) -> Done {
+    let database = leasehold_objects::connect_from_env().await?;
+    let shards = leasehold_shards::join_from_env().start(()).await?;
+    let store = database.start(&shards).await?;
+    store.serve(methods().object::<Stock>())?; // once, with all methods
+    let routes = routes.layer(store.layer()).layer(shards.layer()).with_state(store.client());
+    shards.serve_until_signal(listener, routes).await?;
+    Ok(())
 }

@@ -12,10 +12,15 @@ def use_counter(address):
     assert [call(address, "GET /ann").text for _ in range(2)] == ["visit 1 of ann\n", "visit 2 of ann\n"]
 
 
+def use_first_service(address):
+    assert [call(address, "GET /ann").text for _ in range(2)] == ["1", "2"]
+
+
 EXAMPLES = pytest.mark.parametrize(
     ("command", "use"),
     [
         pytest.param(("--", BIN / "examples/bank"), use_bank, id="bank"),
+        pytest.param(("--", BIN / "examples/first-service"), use_first_service, id="first-service"),
         pytest.param(("--key", "path:/{key}", "--", BIN / "examples/counter"), use_counter, id="counter"),
     ],
 )

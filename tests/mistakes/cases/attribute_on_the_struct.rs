@@ -1,0 +1,4 @@
+use leasehold_objects::*;
+
+#[object] // error: on an `impl`
+pub struct Account(u64);

@@ -1,0 +1,11 @@
+use leasehold_objects::*;
+use serde::{Deserialize, Serialize};
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Account(u64);
+
+#[object]
+impl Account {
+    #[task]
+    async fn mail(&self) {} // error: replace this by `task: Task<Self>`
+}

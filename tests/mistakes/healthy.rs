@@ -1,0 +1,69 @@
+//! Uses each form of the attribute, in a library whose own code passes the strictest lints.
+
+#![allow(clippy::missing_errors_doc, clippy::unused_async, reason = "these concern the functions below")]
+
+use leasehold_objects::{Client, Effects, Error, Failure, MethodResult, Objects, Task, TaskFailure, object};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// A kind that other crates can call.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Account(u64);
+
+/// A refusal.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+#[error("it is closed")]
+pub struct Closed;
+
+#[object(name = "bank.account", options = |options| options.store_initial(true))]
+impl Account {
+    /// Its arguments have the names of the generated code's variables.
+    #[method]
+    pub fn add(&mut self, state: u64, context: u64, shared: u64, turn: u64, (low, high): (u64, u64)) -> u64 {
+        self.0 += state + context + shared + turn + low + high;
+        self.0
+    }
+
+    /// Its name is a keyword.
+    #[method(must_exist)]
+    pub async fn r#move(&self, turn: &mut Effects<Self>, mut to: String) -> Result<(), Failure<Closed>> {
+        to.push('!');
+        Ok(turn.to::<Secret>(&to).keep(Hidden)?)
+    }
+
+    /// A task with every option.
+    #[task(name = "sum", tries = 3, timeout = Duration::from_secs(9), limit = 2, then = done, on_failure = failed, output)]
+    pub async fn count(task: Task<Self>, #[shared] client: &Client, #[shared] limit: &u64) -> MethodResult {
+        Ok(task.emit(client.to::<Self>("all").read().await?.0.min(*limit)).await?)
+    }
+
+    #[method]
+    fn done(&mut self) {
+        self.0 = 0;
+    }
+
+    #[method]
+    fn failed(&mut self, failure: TaskFailure) -> String {
+        self.0 = 0;
+        failure.message
+    }
+
+    #[alarm]
+    async fn wake(objects: Objects<Self>, key: String) -> Result<(), Error> {
+        objects.read(&key).await.map(drop)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Secret(Vec<Hidden>);
+
+#[derive(Serialize, Deserialize)]
+struct Hidden;
+
+#[object]
+impl Secret {
+    #[method]
+    pub fn keep(&mut self, value: Hidden) {
+        self.0.push(value);
+    }
+}
