@@ -90,11 +90,12 @@ test-compat: tools python-env node-env ## open the stores and run the programs o
 
 # The last release without methods, entries and messages. OLD_BIN names a folder with its binaries.
 BEFORE_CALLS = ef044e5
-# The last one whose outputs do not record their definition. BEFORE_DEFINITIONS_BIN names a folder with its binaries.
+# The last one whose outputs do not record their definition, and whose refusals have no value. BEFORE_DEFINITIONS_BIN names
+# a folder with its binaries and its examples/bank.
 BEFORE_DEFINITIONS = 65584b7
 test-upgrade-objects: $(COMPILER) python-env node-env ## executors of 0.1.2 and 0.1.5 serve objects beside new ones and after a rollback; nothing stored may be lost
 	@scripts/install.sh $(POSTGRES)
-	$(call build,--example objects-app)
+	$(call build,--example objects-app --example bank)
 	old=$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_CALLS))) && \
 	  before_definitions=$(or $(BEFORE_DEFINITIONS_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_DEFINITIONS))) && \
 	  OLD_BIN="$$old" OLD_COMMIT=$(BEFORE_CALLS) BEFORE_DEFINITIONS_BIN="$$before_definitions" \
