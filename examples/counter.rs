@@ -3,10 +3,7 @@
 //! Run it with `shard-manager dev --key 'path:/{key}' -- counter`, with `up`, or as `counter MANAGERS ADDRESS sqlite:visits.db`.
 
 use axum::extract::{Path, State};
-use leasehold_objects::{Error, Objects, connect, connect_from_env};
-use leasehold_shards::{join, join_from_env};
-use std::env::{args, var};
-use tokio::net::TcpListener;
+use leasehold_objects::{Error, Objects, Service, ServiceError, connect};
 
 async fn visit(State(counters): State<Objects<u64>>, Path(name): Path<String>) -> Result<String, Error> {
     let turn = counters.open(&name, async |visits| {
@@ -16,24 +13,24 @@ async fn visit(State(counters): State<Objects<u64>>, Path(name): Path<String>) -
     turn.await
 }
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (cluster, database, listener) = match &args().skip(1).collect::<Vec<_>>()[..] {
-        [] => (
-            join_from_env(),
-            connect_from_env().await?,
-            TcpListener::bind((var("HOST")?, var("PORT")?.parse()?)).await?,
-        ),
+/// Without arguments, `up` or `dev` says where the cluster and the database are.
+fn service() -> Result<Service, Error> {
+    let service = Service::new("counter");
+    match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
+        [] => Ok(service),
         [managers, address, store] => {
             let identity = std::env::temp_dir().join(format!("counter-{address}.identity"));
-            let cluster = join(managers).address(address).identity_file(identity);
-            (cluster, connect(store).await?, TcpListener::bind(address).await?)
+            let cluster = leasehold_shards::join(managers).address(address).identity_file(identity);
+            Ok(service.cluster(cluster).database(connect(store)).listen(address))
         }
-        _ => return Err("usage: counter [MANAGERS ADDRESS STORE]".into()),
-    };
+        _ => Err(Error::InvalidField("usage: counter [MANAGERS ADDRESS STORE]".to_owned())),
+    }
+}
 
-    let shards = cluster.service("counter").start(()).await?;
-    let counters = database.start(&shards).await?.objects("visits")?;
+#[tokio::main]
+async fn main() -> Result<(), ServiceError> {
+    let service = service()?.start().await?;
+    let counters = service.store().objects("visits")?;
     let routes = axum::Router::new().route("/{name}", axum::routing::get(visit));
-    Ok(shards.serve_until_signal(listener, routes.layer(shards.layer()).with_state(counters)).await?)
+    service.serve(routes.with_state(counters)).await
 }

@@ -1,30 +1,35 @@
 //! job.py in Rust. It has one thread, so a load silences it. `POST /slow` makes a call after four seconds.
 
 use axum::{Router, extract::State, routing::post};
-use leasehold_objects::{Client, Error, Kind, Method, MethodResult, Methods, Timer, Turn};
+use leasehold_objects::{Client, Effects, Error, MethodResult, Service, ServiceError, Timer, object};
+use serde::{Deserialize, Serialize};
 use std::env::var;
 use std::time::{Duration, UNIX_EPOCH};
 
-const JOBS: Kind<bool> = Kind::new("job"); // whether it has been started
-const TICK: Method<bool, ()> = JOBS.method("tick");
-const START: Method<bool, ()> = JOBS.method("start");
+#[derive(Default, Serialize, Deserialize)]
+struct Job(bool); // whether it has been started
 
-fn tick(job: &mut Turn<bool>) -> MethodResult {
-    let due = job.due().unwrap_or(job.now());
-    println!("the report for {}", due.duration_since(UNIX_EPOCH)?.as_secs_f64());
-    Ok(job.schedule(Timer::at(due + Duration::from_secs(5)).name("tick"), TICK, &job.key(), ())?)
-}
-
-fn start(job: &mut Turn<bool>) -> MethodResult {
-    if !job.state {
-        job.state = true;
-        job.schedule(Timer::at(job.now()).name("tick"), TICK, &job.key(), ())?;
+#[object]
+impl Job {
+    #[method]
+    fn tick(&self, turn: &mut Effects<Self>) -> MethodResult {
+        let due = turn.due().unwrap_or(turn.now());
+        println!("the report for {}", due.duration_since(UNIX_EPOCH)?.as_secs_f64());
+        Ok(turn.timer(Timer::at(due + Duration::from_secs(5)).name("tick")).to_self().tick()?)
     }
-    Ok(())
+
+    #[method]
+    fn start(&mut self, turn: &mut Effects<Self>) -> MethodResult {
+        if !self.0 {
+            self.0 = true;
+            turn.timer(Timer::now().name("tick")).to_self().tick()?;
+        }
+        Ok(())
+    }
 }
 
 async fn start_job(client: Client) {
-    while let Err(error) = client.call(START, "report", ()).await {
+    while let Err(error) = client.to::<Job>("report").start().await {
         eprintln!("cannot start the job yet: {error}");
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
@@ -33,25 +38,27 @@ async fn start_job(client: Client) {
 async fn slow(State(client): State<Client>) -> Result<(), Error> {
     println!("a slow request has begun");
     tokio::time::sleep(Duration::from_secs(4)).await;
-    client.call(START, "report", ()).await
+    client.to::<Job>("report").start().await
+}
+
+/// The seconds in the environment variable `name`, if it is set.
+fn duration_in(name: &str) -> Option<Duration> {
+    let seconds = var(name).ok()?.parse().expect("the test gives whole seconds");
+    Some(Duration::from_secs(seconds))
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let listener = tokio::net::TcpListener::bind((var("HOST")?, var("PORT")?.parse()?)).await?;
-    let database = leasehold_objects::connect_from_env().await?;
-    let shards = leasehold_shards::join_from_env().start(()).await?;
-    let store = database.start(&shards).await?;
-    let routes = Router::new().route("/slow", post(slow)).with_state(store.client());
-    let routes = routes.layer(store.layer()).layer(shards.layer());
-    if let Ok(seconds) = var("APP_LOADS_S") {
-        std::thread::sleep(Duration::from_secs(seconds.parse()?));
+async fn main() -> Result<(), ServiceError> {
+    let service = Service::new("job").object::<Job>().start().await?;
+    let routes = Router::new().route("/slow", post(slow)).with_state(service.client());
+
+    if let Some(load) = duration_in("APP_LOADS_S") {
+        std::thread::sleep(load);
     }
-    if let Ok(seconds) = var("APP_AWAITS_CALL_S") {
-        store.client().call(START, "report", ()).timeout(Duration::from_secs(seconds.parse()?)).await?;
+    if let Some(timeout) = duration_in("APP_AWAITS_CALL_S") {
+        service.client().to::<Job>("report").start().timeout(timeout).await?;
     }
 
-    store.serve(Methods::new().method(TICK, tick).method(START, start))?;
-    tokio::spawn(start_job(store.client()));
-    Ok(shards.serve_until_signal(listener, routes).await?)
+    tokio::spawn(start_job(service.client()));
+    service.serve(routes).await
 }
