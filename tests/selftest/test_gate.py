@@ -14,7 +14,10 @@ MAKEFILES = "".join(it.read_text() for it in [ROOT / "Makefile", *sorted(ROOT.gl
 NOT_NAMED = {
     "itself": {"test-all"},
     "need Citus or Kubernetes": {"test-citus", "test-kubernetes"},
-    "are parts of `make test`": {"test-services", "test-packages", "test-rustdoc", "test-python", "test-node"},
+    "are parts of `make test`": {
+        *("test-services", "test-packages", "test-python", "test-node"),
+        *("test-rustdoc", "test-mistakes"),
+    },
     "choose among the tests of other targets": {
         *("test-share", "test-compat", "test-retries", "test-quota-examples"),
         *("test-pacing", "test-read-order", "test-task-crowds", "test-sessions"),
