@@ -29,7 +29,8 @@ fn the_deployment_guide_shows_the_files_of_deploy_up() {
 fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
     let bare = |code: &str| code.split_whitespace().collect::<String>();
     let compiled = bare(&read("tests/system/objects/manual.rs"));
-    let pages = ["calls", "entries", "messages", "tasks", "outputs"].map(|page| read(&format!("docs/build/{page}.md")));
+    let pages = ["calls", "entries", "messages", "tasks", "outputs", "alarms"]
+        .map(|page| read(&format!("docs/build/{page}.md")));
     let testing = read("docs/build/testing.md");
     let testing = testing.split("\n## ").find(|part| part.starts_with("Calls")).unwrap();
     let rust = read("docs/build/rust-objects.md");

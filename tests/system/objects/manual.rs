@@ -8,8 +8,8 @@ use axum::response::IntoResponse;
 use axum::response::sse::{Event, Sse};
 use futures::{Stream, TryStreamExt};
 use leasehold_objects::{
-    Appended, CallError, Client, Effects, Error, Failure, Kind, Method, MethodError, MethodResult, Methods, Page,
-    Secret, Service, Start, Task, TaskRef, Timer, Turn, object,
+    Appended, CallError, Client, Effects, Error, Failure, Kind, Method, MethodError, MethodResult, Methods, Object,
+    Objects, Page, Secret, Service, Start, Task, TaskRef, Timer, Turn, object,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -248,6 +248,44 @@ async fn answer(client: Client, key: &str, id: &str, headers: HeaderMap) -> Resu
     let events = client.to::<Chat>(key).output_of::<String>(Chat::REPLY, TaskRef::Id(id), after).await?;
     let lines = events.map_ok(|it| Event::default().id(it.cursor).data(json!(it.event).to_string()));
     Ok(([("x-accel-buffering", "no")], Sse::new(lines)))
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Cart {
+    items: Vec<String>,
+}
+
+#[object]
+impl Cart {
+    #[alarm]
+    async fn expire(carts: Objects<Self>, key: String) -> Result<(), Error> {
+        let delete_if_due = async |cart: &mut Turn<Self>| {
+            if cart.alarm().is_some_and(|at| at <= cart.now()) {
+                cart.delete();
+            }
+            Ok(())
+        };
+        carts.open(&key, delete_if_due).await
+    }
+}
+
+#[tokio::test]
+async fn the_manuals_cart_is_deleted_at_its_alarm() -> Done {
+    let test = Service::new("shop").object::<Cart>().test().await?;
+    let carts = test.store().kind(Cart::KIND)?;
+    let add_tea = async |cart: &mut Turn<Cart>| {
+        cart.state.items.push("tea".into());
+        cart.set_alarm(cart.now() + Duration::from_secs(3600));
+        Ok::<_, Error>(())
+    };
+    carts.open("ann", add_tea).await?;
+
+    test.advance(Duration::from_secs(3599)).await;
+    assert_eq!(carts.read("ann").await?.items, ["tea"]);
+
+    test.advance(Duration::from_secs(1)).await;
+    assert!(carts.read("ann").await?.items.is_empty());
+    Ok(())
 }
 
 #[derive(Default)]
