@@ -1,4 +1,4 @@
-"""What mypy says about a user's methods and tasks. `make lint` checks this file, and nothing runs it.
+"""What mypy says about a user's methods, tasks and live objects. `make lint` checks it; nothing runs it.
 
 Each `type: ignore` marks a mistake that mypy must find. If mypy misses the mistake, it reports the ignore as unused,
 and the check fails.
@@ -10,8 +10,9 @@ from datetime import timedelta
 from typing import Any, assert_type
 
 import leasehold
-from leasehold import Cursor, Task, TaskDefinition, TaskFailure, TaskWithOutput, Turn
+from leasehold import Connection, Cursor, Task, TaskDefinition, TaskFailure, TaskWithOutput, Turn
 from leasehold.testkit import TestShards
+from starlette.websockets import WebSocket
 
 
 @dataclass
@@ -198,6 +199,51 @@ async def reads() -> None:
     async for page in await lobby.log("chat", Line).follow_pages(last=5):
         assert_type(page, leasehold.LogPage[Line])
         assert_type(page.entries, list[tuple[Cursor, Line]])
+
+
+class Chat(leasehold.Live[str]):
+    async def load(self, room: Turn[Room]) -> None:
+        self.lines = [line for _, line in await room.log("chat", Line).all()]
+        self.on_end(self.lines.clear)
+
+    def save(self, room: Turn[Room]) -> None:
+        room.publish(Line("saved"))
+
+    def connect(self, connection: Connection[str]) -> None:
+        assert_type([it.value for it in self.connections], list[str])
+        self.broadcast("hi", exclude=connection)
+        connection.send({"text": "hi"})  # type: ignore[arg-type]
+
+    async def message(self, connection: Connection[str], data: str | bytes) -> None:
+        await say.call(self.key, connection.value, Line(str(data)))
+
+    async def count(self) -> int:
+        return len(self.lines)
+
+
+class WithMistakes(leasehold.Live[str]):
+    async def save(self, room: Turn[Room]) -> None: ...  # type: ignore[override]
+    def connect(self, connection: Connection[int]) -> None: ...  # type: ignore[override]
+    def message(self, connection: Connection[str], data: str) -> None: ...  # type: ignore[override]
+
+
+class EventStream:
+    async def send(self, data: str | bytes) -> None: ...
+    async def close(self, code: int, reason: str) -> None: ...
+
+
+async def live_objects(socket: WebSocket, test: TestShards[None]) -> None:
+    chats = rooms.live(Chat, must_exist=True, idle=0.5)
+    assert_type(chats, leasehold.LiveObjects[Chat])
+    users.live(Line)  # type: ignore[type-var]
+    await chats.accept("lobby", socket, "ann")
+    await chats.accept("lobby", EventStream(), "ann")
+    await chats.accept("lobby", socket, 1)  # type: ignore[arg-type]
+    await chats.accept("lobby", Line("hi"), "ann")  # type: ignore[arg-type]
+    assert_type(await chats.use("lobby", lambda chat: chat.lines[0]), Line)
+    assert_type(await chats.use("lobby", Chat.count), int)
+    assert_type(await test.connect(chats, "lobby", "ann").receive(), str | bytes)
+    test.connect(chats, "lobby", 1)  # type: ignore[misc]
 
 
 def kinds_of_different_states_make_one_list() -> None:

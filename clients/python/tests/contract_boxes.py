@@ -7,7 +7,7 @@ from dataclasses import asdict
 from datetime import timedelta
 from typing import Any
 
-from leasehold import Kind, Rejected, Task, TaskFailure
+from leasehold import Kind, Live, Rejected, Task, TaskFailure
 
 MS = timedelta(milliseconds=1)
 
@@ -19,6 +19,62 @@ class Broken(Exception):
 def collection(box, of):
     form, name = of.split(":")
     return getattr(box, form)(name)
+
+
+class LiveBox(Live):
+    boxes: "Boxes"
+
+    async def load(self, box):
+        self.boxes.marks.append("load")
+        if self.key == "refused":
+            raise Rejected("refused")
+        self.notes = [note for _, note in await box.log("notes").all()]
+        self.unsaved = []
+        self.on_end(lambda: self.boxes.marks.append("end"))
+
+    def save(self, box):
+        for note in self.unsaved:
+            box.log("notes").append(note)
+        self.unsaved = []
+
+    def connect(self, connection):
+        self.boxes.marks.append(f"connect {connection.value}")
+        if connection.value == "broken":
+            raise Broken("connect")
+
+    def message(self, connection, data):
+        self.play(connection, json.loads(data))
+
+    def disconnect(self, connection):
+        self.boxes.marks.append(f"disconnect {connection.value}")
+
+    def play(self, connection, script):
+        for action in script:
+            self.act(connection, action)
+        return list(self.notes)
+
+    def act(self, connection, action):
+        match action:
+            case ["edit", value]:
+                self.notes.append(self.boxes.value(self, value))
+                self.unsaved.append(self.notes[-1])
+                self.changed()
+            case ["reply", value]:
+                connection.send(json.dumps(self.boxes.value(self, value)))
+            case ["broadcast", value]:
+                self.broadcast(json.dumps(self.boxes.value(self, value)))
+            case ["notes"]:
+                connection.send(json.dumps(self.notes))
+            case ["who"]:
+                connection.send(json.dumps([it.value for it in self.connections]))
+            case ["close", code]:
+                connection.close(code)
+            case ["throw"]:
+                raise Broken("message")
+            case ["reject", code]:
+                raise Rejected("refused", code)
+            case _:
+                raise ValueError(f"unknown action: {action}")
 
 
 class Boxes:
@@ -47,6 +103,8 @@ class Boxes:
             "brief": task(name="brief", tries=1, on_failure=ends["on_failure"], output=Any, keep_output=10)(self.work),
             "echo": task(then=self.methods["keep"])(self.echo),
         }
+        self.live = self.kind.live(type("OwnLiveBox", (LiveBox,), {"boxes": self}), idle=0.2, max_message_bytes=10_000)
+        self.clients = {}
 
     def run(self, box, script):
         return [given for action in script for given in self.act(box, action, script)]
@@ -128,6 +186,8 @@ class Boxes:
                 return [self.value(actor, value)]
             case ["delete"]:
                 actor.delete()
+            case ["publish", value]:
+                actor.publish(self.value(actor, value))
             case ["cancel", name]:
                 actor.cancel(name)
             case ["alarm", ms]:

@@ -82,6 +82,20 @@ async def perform(test, boxes, step):
             await until(lambda: len(boxes.marks) >= count)
             marks, boxes.marks = boxes.marks, []
             return sorted(marks) if step.get("sorted") else marks
+        case {"connect": name, "to": key}:
+            boxes.clients[name] = test.connect(boxes.live, key, name)
+        case {"say": name, "do": script}:
+            boxes.clients[name].send(json.dumps(script) + " " * step.get("pad", 0))
+        case {"hear": name}:
+            return json.loads(await boxes.clients[name].receive())
+        case {"closed": name}:
+            with pytest.raises(ConnectionError):
+                await boxes.clients[name].receive()
+            return boxes.clients[name].close_code
+        case {"leave": name}:
+            boxes.clients[name].close()
+        case {"use": key, "do": script}:
+            return await boxes.live.use(key, lambda box: box.play(None, script))
         case _:
             raise ValueError("unknown step")
     return None

@@ -49,6 +49,10 @@ from ._objects.errors import (
     OutcomeUnknown,
     Rejected,
 )
+from ._objects.live.connection import Connection
+from ._objects.live.handle import LiveObjects
+from ._objects.live.model import Live
+from ._objects.live.sockets import Socket
 from ._objects.owner.entries import Log, Map
 from ._objects.owner.turn import Turn
 from ._objects.released_paths import keep_released_paths as _keep_released_paths
@@ -60,6 +64,7 @@ from ._worker import Worker, connect
 __all__ = [
     "AttemptEnded",
     "Codec",
+    "Connection",
     "Cursor",
     "CursorLost",
     "Entry",
@@ -71,6 +76,8 @@ __all__ = [
     "Lease",
     "LeaseOver",
     "LeaseholdError",
+    "Live",
+    "LiveObjects",
     "Log",
     "LogPage",
     "Lost",
@@ -101,6 +108,7 @@ __all__ = [
     "RemoteObject",
     "Reservation",
     "Shards",
+    "Socket",
     "Task",
     "TaskDefinition",
     "TaskFailure",

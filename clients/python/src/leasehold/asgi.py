@@ -134,7 +134,8 @@ class ShardMiddleware:
 
     When the shard is handed over or lost, a WebSocket inside it is closed with code 1012, and the event stream of a GET
     ends. Any other request gets the whole grace to finish. It is cancelled when the grace is over, or at once if the
-    shard is lost. Its caller then gets a 504 or a broken connection.
+    shard is lost. Its caller then gets a 504 or a broken connection. A connection of a live object is closed by its
+    instance, which first saves and sends what it has.
     """
 
     def __init__(
@@ -188,10 +189,11 @@ class ShardMiddleware:
         membership = self._executor.membership
         # A mounted application may have a middleware of its own, which then shares the outer one's `Request`.
         is_nested = "leasehold.request" in scope
-        request = scope.setdefault("leasehold.request", Request(membership))
+        request = scope.setdefault("leasehold.request", Request(membership, receive))
         reply = Reply(scope, send, request, membership.id)
         names = {name for name, _ in scope.get("headers", ())}
         request.is_from_gateway |= MEMBER_HEADER in names
+        request.is_routed_without_key = request.is_from_gateway and b"leasehold-key" not in names
 
         token = current.set(request)
         try:
@@ -278,7 +280,8 @@ class ShardMiddleware:
             return
 
         scope["state"] = {**scope.get("state", {}), "entry": entry}
-        entered = EnteredRequest(self._executor.membership, entry._call, receive, reply, self._max_upload_pause)
+        membership = self._executor.membership
+        entered = EnteredRequest(membership, entry._call, request, receive, reply, self._max_upload_pause)
         request.may_go_on = entered.may_go_on
         await entered.run(self._app, scope)
 

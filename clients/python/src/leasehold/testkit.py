@@ -33,12 +33,16 @@ from ._handler import Handler, callback, checked_handler
 from ._lease import Lease
 from ._objects.definitions.definition import MAX_KEY_BYTES, MILLISECOND, check_key
 from ._objects.definitions.kind import Kind
+from ._objects.live.handle import LiveObjects
+from ._objects.live.model import Live
 from ._shards import Shards
 from ._testkit.holder import PretendHolder, PretendQuota
+from ._testkit.live import LiveClient
 
-__all__ = ["TestShards", "without_manager"]
+__all__ = ["LiveClient", "TestShards", "without_manager"]
 
 S = TypeVar("S")
+V = TypeVar("V")
 
 
 class TestShards(Generic[S]):
@@ -323,10 +327,23 @@ class TestShards(Generic[S]):
         database.start_due()
         return count
 
+    def connect(self, live: LiveObjects[Live[V]], key: str, value: V) -> LiveClient:
+        """Connects a client to a live object, as a route does with `accept`. It does not wait for the instance.
+
+        The times of a live object, such as `idle`, are real times, which `advance` does not move.
+
+        Args:
+            live: What `Kind.live` returned.
+            key: The object's key.
+            value: The connection's value.
+        """
+        return LiveClient(lambda socket: live.accept(key, socket, value), self._timeout)
+
     def fail_next_commit(self, *, stored: bool) -> None:
         """Makes the next commit of any object raise `OutcomeUnknown`.
 
-        A call is then repeated once, and a message until it succeeds. Each has one effect.
+        A call is then repeated once, and a message until it succeeds. Each has one effect. A live instance ends, and
+        closes its connections with 1012.
 
         Args:
             stored: Whether the commit is stored despite the error.

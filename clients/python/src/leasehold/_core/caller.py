@@ -5,7 +5,7 @@ request has entered no shard. A context variable carries the caller's record to 
 """
 
 from contextvars import Context, ContextVar, copy_context
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 from .clock import now
 from .interface import HeldShard
@@ -26,6 +26,16 @@ class Latest:
     caller = 0.0
 
 
+class LiveSocket(Protocol):
+    """The socket of a request that has become a connection of a live object, as the request's server sees it."""
+
+    # Until when the socket's input was left unread. It is infinite while the input is paused.
+    paused_until: float
+
+    def hurry(self) -> None:
+        """Gives the socket only a moment to write its last output once it is closed, because a hand-over waits."""
+
+
 class Caller:
     """The record of one caller. Its tasks and threads share the record through `current`."""
 
@@ -42,6 +52,14 @@ class Caller:
         self.saw_error = False
         # Until this time the caller may enter no shard, because it was refused and may be repeated elsewhere.
         self.barred_until = 0.0
+        # Whether a gateway has sent the caller to any process, because it found no key in the request.
+        self.is_routed_without_key = False
+
+    def begin_connection(self, socket: LiveSocket) -> None:
+        """Notes that a live object has taken the caller's socket, and will close it in a hand-over."""
+
+    def end_connection(self) -> None:
+        """Notes that the live object is done with that socket."""
 
 
 current: ContextVar[Caller | None] = ContextVar("leasehold.caller", default=None)

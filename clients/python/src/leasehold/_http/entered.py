@@ -4,7 +4,8 @@ An ordinary request may use the whole grace of a hand-over. After that, or when 
 application is cancelled, and the caller gets a 504 or a broken connection.
 
 A subscription, which is a WebSocket or the event stream of a GET, would never finish. So it is ended as soon as the
-hand-over begins, and its client can connect to the next owner.
+hand-over begins, and its client can connect to the next owner. A live object ends its own connections, after it has
+saved and sent its last output, so those get the time for that.
 """
 
 import asyncio
@@ -19,6 +20,7 @@ from .._core.errors import LeaseholdError, LeaseOver
 from .._core.interface import Call, Membership
 from .._core.responses import PROBLEM_HEADERS, problem_body
 from .reply import Reply, SocketClosed
+from .request import Request
 from .types import App, Event, Receive, Scope
 
 log = logging.getLogger("leasehold")
@@ -43,13 +45,20 @@ class EnteredRequest(work.Scope):
     _task: asyncio.Task[None]
 
     def __init__(
-        self, membership: Membership, call: Call, receive: Receive, reply: Reply, max_upload_pause: float
+        self,
+        membership: Membership,
+        call: Call,
+        request: Request,
+        receive: Receive,
+        reply: Reply,
+        max_upload_pause: float,
     ) -> None:
         """Takes over the admitted `call`, and ends it when the application is done or is given up."""
         super().__init__()
         self._membership = membership
         self._admitted = call
         self._assignment = call.held
+        self._request = request
         self._server_receive = receive
         self._reply = reply
         self._uploading = not reply.is_websocket
@@ -88,6 +97,7 @@ class EnteredRequest(work.Scope):
         self._task = self.start(self._call(app, scope), context)
         self._task.add_done_callback(lambda _: self._release())
         self._assignment.watchers.add(self._check_hand_over)
+        self._request.on_connection_end = self._check_hand_over
         self._check_hand_over()
 
         try:
@@ -177,8 +187,15 @@ class EnteredRequest(work.Scope):
             last_quarter = assignment.grace_end - self._grace() / 4
             self._reserve_timer = self._membership.loop.call_later(last_quarter - now(), assignment.use_reserve)
 
+        if self._request.live_socket is not None:
+            self._request.live_socket.hurry()
+
         if reply.is_subscription and not reply.complete:
-            self._end_subscription()
+            due = min(self._request.live_until + self._silence(), self._cancel_at())
+            if assignment.ended or now() >= due:
+                self._end_subscription()
+            else:
+                self._timer = self._membership.loop.call_later(due - now(), self._check_hand_over)
         elif assignment.ended:
             # The lease is over, so no flush follows that the application could disturb. If its response is complete, it
             # may keep running.

@@ -1,13 +1,16 @@
 """Tracks what one request has done, so that the middleware knows whether a refusal may say that nothing ran."""
 
 import asyncio
+import math
 from collections.abc import Callable
 
-from .._core.caller import Caller, Latest, current
+from .._core.caller import Caller, Latest, LiveSocket, current
 from .._core.clock import now
 from .._core.interface import Membership
 from .._core.not_mine import NotMine
 from .._core.responses import ErrorWithResponse
+from .pings import adjust_pings
+from .types import Receive
 
 # For how long the leftover tasks of a refused request are barred from entering any shard. The time is limited, because
 # that request may also have started a task that lives as long as the process.
@@ -19,15 +22,33 @@ def _always() -> bool:
 
 
 class Request(Caller):
-    def __init__(self, membership: Membership) -> None:
+    def __init__(self, membership: Membership, receive: Receive) -> None:
+        """`receive` is that of the server."""
         super().__init__()
         self._membership = membership
+        self._receive = receive
         self._began = now()
         self.is_from_gateway = False
         # Returns false once the middleware has ended the request.
         self.may_go_on: Callable[[], bool] = _always
         # An error of ours that the application did not catch, and that its framework turned into a 500.
         self.uncaught: ErrorWithResponse | None = None
+
+        # The request's socket while a live object has it, and until when a live object had it.
+        self.live_socket: LiveSocket | None = None
+        self.live_until = -math.inf
+        self.on_connection_end: Callable[[], None] | None = None
+
+    def begin_connection(self, socket: LiveSocket) -> None:
+        self.live_socket = socket
+        self.live_until = math.inf
+        adjust_pings(self._receive, socket)
+
+    def end_connection(self) -> None:
+        self.live_socket = None
+        self.live_until = now()
+        if self.on_connection_end is not None:
+            self.on_connection_end()
 
     def try_refuse(self, shard: int) -> bool:
         """Whether a refusal of `shard` may promise that nothing ran. If so, the request is barred from all shards."""

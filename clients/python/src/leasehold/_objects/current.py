@@ -76,6 +76,13 @@ class Runtime:
             ("evictions", "counter", "Objects that left a full cache or were idle.", {"_total": cache.evictions}),
         ]
 
+        live = {f'{{kind="{kind.name}"}}': kind.live for kind in list(self._kinds.values()) if kind.live is not None}
+        if live:
+            instances = {labels: it.instances for labels, it in live.items()}
+            connections = {labels: it.connections for labels, it in live.items()}
+            families.append(("live_instances", "gauge", "Live instances in memory.", instances))
+            families.append(("live_connections", "gauge", "Connections of live instances.", connections))
+
         lines = []
         for name, form, meaning, samples in families:
             lines += [f"# HELP leasehold_objects_{name} {meaning}\n", f"# TYPE leasehold_objects_{name} {form}\n"]

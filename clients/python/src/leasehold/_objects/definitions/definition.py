@@ -20,6 +20,7 @@ from ..values.outline import Node, unknown_fields
 from ..values.rules import Rules, parser
 
 if TYPE_CHECKING:
+    from ..live.model import LiveDefinition
     from .method import Method
     from .task import TaskDefinition
 
@@ -94,6 +95,7 @@ class Definition:
         self.turns = dict.fromkeys(OUTCOMES, 0)
         self.methods: dict[str, Method[*tuple[Any, ...], Any]] = {}
         self.tasks: dict[str, TaskDefinition[*tuple[Any, ...]]] = {}
+        self.live: LiveDefinition | None = None
 
     def decode(self, key: str, data: Encoded | None) -> Any:
         """A fresh copy of the state in `data`, or of the initial state if `data` is `None`.

@@ -8,6 +8,8 @@ from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, overload
 
 from ..._core.errors import InvalidOption
 from ..caller.task import Task
+from ..live.handle import LiveObjects
+from ..live.model import Live, LiveDefinition
 from ..owner.turn import Turn
 from ..values.codec import Codec
 from .definition import Definition
@@ -20,6 +22,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 V = TypeVar("V")
 E = TypeVar("E")
+L = TypeVar("L", bound=Live[Any])
 R_contra = TypeVar("R_contra", contravariant=True)
 Arguments = TypeVarTuple("Arguments")
 
@@ -302,6 +305,36 @@ class Kind(Objects[T]):
             return task
 
         return add if function is None else add(function)
+
+    def live(
+        self,
+        model: type[L],
+        /,
+        *,
+        must_exist: bool = False,
+        save_delay: float | None = None,
+        idle: float = 5,
+        max_message_bytes: int = 512 * 1024,
+        retry: float = 30,
+    ) -> LiveObjects[L]:
+        """Gives each key that is in use an instance of `model` in memory, at its owner, with its connections.
+
+        Call it once for a kind, before or after joining. Raises `InvalidOption`.
+
+        Args:
+            model: A subclass of `Live`, which can be made without arguments.
+            must_exist: Refuses an object without a row. A socket is then closed with 4404, and `use` raises `NotFound`.
+            save_delay: Saves this many seconds after the first unsaved change, and sends at once. Clients then see
+                changes that a crash can still lose. By default, what is sent waits until the changes are stored.
+            idle: The instance ends after this many seconds without a connection or a `use`.
+            max_message_bytes: A larger message closes its connection with 1009.
+            retry: For how many seconds a save waits for a database that is away or overloaded.
+        """
+        definition = LiveDefinition(self._kind, model, must_exist, save_delay, idle, max_message_bytes, retry)
+        if self._kind.live is not None:
+            raise InvalidOption(f"kind {self._kind.name} is live already; keep what the first call returned")
+        self._kind.live = definition
+        return LiveObjects(definition, lambda: self._runtime.store)
 
     def __repr__(self) -> str:
         return f"<Kind {self._kind.name}>"

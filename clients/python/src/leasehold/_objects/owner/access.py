@@ -284,9 +284,12 @@ class Access:
         """Caches the row that the holder has changed for an operator. After an error, the object is loaded again."""
         self._note_outage(answer)
         if answer["type"] == "error":
-            self.cached.loaded = False
+            self.cached.drop_row()
         else:
             self._take_row(answer)
+            # The holder does not name the operator's command. Of all commands, only a delete removes the row.
+            if self.cached.data is None:
+                self.announce(Change(calls_delete=True))
         for listener in self.cached.listeners:
             listener.wake()
 
@@ -343,6 +346,11 @@ class Access:
         if answer["type"] == "error":
             raise self._error(answer)
 
+    def announce(self, change: Change) -> None:
+        """Tells the object's live instance of a turn that has succeeded. `commit` does that by itself."""
+        if self.cached.observer is not None:
+            self.cached.observer.committed(change, self)
+
     def _committed(self, answer: Message) -> None:
         assert self._commit is not None
         change, outcome, keeps_turn = self._commit
@@ -376,10 +384,11 @@ class Access:
             if change.deletes or change.sets_alarm:
                 cached.alarm = change.alarm
             cached.logs = change.logs_after(cached.logs)
+            self.announce(change)
         elif answer["code"] in ROW_IS_UNCHANGED:
             return
         else:
-            cached.loaded = False
+            cached.drop_row()
             cache.set_data(cached, None)
 
         if change.sets_alarm:

@@ -64,7 +64,8 @@ class Uncommitted:
         later = run.change
         is_stored = run.must_be_stored()
         if later is not None:
-            is_stored |= not later.is_empty(self.alarm)
+            # The outcome of a run that publishes is stored, so that a retry of its call does not publish again.
+            is_stored |= not later.is_empty(self.alarm) or bool(later.events)
             self.change.add(later)
             if later.data is not None:
                 self.data = later.data
@@ -183,8 +184,10 @@ class Batch(TurnAccess):
             change = await self._run_methods(begun)
             if change.runs:
                 await self._commit_for(begun, change)
-            elif change.sets_alarm:
-                self.cached.alarm_sets += 1
+            else:
+                if change.sets_alarm:
+                    self.cached.alarm_sets += 1
+                self.announce(change)
         except ObjectError as error:
             if len(begun) > 1 and error.code not in ("OUTCOME_UNKNOWN", "TURN_CANCELLED"):
                 self._repeat_one_by_one(begun)
@@ -299,7 +302,7 @@ class Batch(TurnAccess):
             change = None if failure else run.change
             if change is None:
                 outcome = "failed"
-            elif change.is_empty(None):
+            elif change.is_empty(None) and not change.events:
                 outcome = "unchanged"
             else:
                 outcome = "committed"

@@ -16,7 +16,7 @@ from ..errors import ObjectError
 from ..values.outline import Node
 from .access import Access
 from .change import Change
-from .draft import Draft
+from .draft import Collection, Draft
 from .origins import Origins
 
 MAX_WAITING_TURNS = 1024
@@ -106,6 +106,7 @@ class Block:
         "is_from_message",
         "is_over",
         "only_change",
+        "opened",
         "origins",
     )
 
@@ -122,6 +123,8 @@ class Block:
         self.is_from_message = False
         # A migration sets this change. It is then stored in place of anything that the turn has done.
         self.only_change: Change | None = None
+        # The logs and maps that the turn has asked for. They are noted only if this is a set.
+        self.opened: set[Collection] | None = None
         self._unknown: Node | None = None
 
     def note_start(self, state: object) -> None:
@@ -154,7 +157,7 @@ class Block:
     def deletion(self) -> Change:
         if self.draft is not None:
             self.draft.keep_messages()
-        return Change(deletes=self.base.data is not None, draft=self.draft)
+        return Change(deletes=self.base.data is not None, draft=self.draft, calls_delete=True)
 
     def change(self, state: object, alarm: tuple[object] | None) -> Change:
         """What to store for the turn's final `state`. `alarm` is `(value,)` if the turn has assigned to it."""
@@ -163,6 +166,7 @@ class Block:
         key = self.access.cached.key
         change = Change(draft=self.draft)
         data = kind.encode(key, state)
+        change.changes_state = data != self._before
         if alarm is not None:
             change.alarm = None if alarm[0] is None else kind.encode_alarm(key, alarm[0])
             change.sets_alarm = change.alarm is not None or base.alarm is not None
@@ -171,7 +175,7 @@ class Block:
         needs_row = base.data is None and (
             change.sets_alarm or kind.store_initial or (self.draft and self.draft.needs_row())
         )
-        if data != self._before or needs_row:
+        if change.changes_state or needs_row:
             change.data = kind.row_for(key, state, data, self._unknown)
         elif kind.has_models:
             kind.check_read_back(key, state, data)

@@ -11,7 +11,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ..._core.clock import now
 from ..._core.interface import HeldShard, Membership
@@ -21,10 +21,21 @@ from ..values.json import size_of
 
 if TYPE_CHECKING:
     from .access import Access
+    from .change import Change
 
 # Idle objects are evicted together, at most this often.
 SWEEP_S = 0.1
 NO_LOGS: Mapping[str, int] = MappingProxyType({})
+
+
+class Observer(Protocol):
+    """The live instance of an object. Its methods must not raise."""
+
+    def committed(self, change: Change, by: Access) -> None:
+        """A turn has succeeded, and the cache has its outcome. The change may have needed no write."""
+
+    def row_dropped(self) -> None:
+        """The cached row is no longer known to match the database."""
 
 
 class Cached:
@@ -43,6 +54,7 @@ class Cached:
         "loaded",
         "loading",
         "logs",
+        "observer",
         "pins",
         "shard",
         "shared",
@@ -92,6 +104,13 @@ class Cached:
         self.listeners: dict[Access, None] = {}
         # The reads that wait for the commit that is under way. `None` if no commit is.
         self.commit_waiters: list[Callable[[], None]] | None = None
+        self.observer: Observer | None = None
+
+    def drop_row(self) -> None:
+        """Makes the object load again before it is served."""
+        self.loaded = False
+        if self.observer is not None:
+            self.observer.row_dropped()
 
     def begin_commit(self) -> None:
         """Makes reads wait until `end_commit`.
@@ -159,7 +178,8 @@ class CachedShard:
         if left > 0:
             self._timer = self._cache.membership.loop.call_later(left, self._check_hand_over)
 
-        for access in self.accesses:
+        # A live instance closes its access when it is cancelled, so the loop needs a copy.
+        for access in list(self.accesses):
             access.wake()
             if left <= 0:
                 access.cancel()
@@ -245,8 +265,8 @@ class Cache:
         self.drops += 1
         for cached in list(self._unpinned):
             self._drop(cached)
-        for cached in self.objects.values():
-            cached.loaded = False
+        for cached in list(self.objects.values()):
+            cached.drop_row()
             for listener in cached.listeners:
                 listener.wake()
 

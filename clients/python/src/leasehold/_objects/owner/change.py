@@ -1,13 +1,17 @@
 """What one commit writes."""
 
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from ..._core.channel import Message
 from ..definitions.definition import Encoded
 from .cache import NO_LOGS
-from .draft import Draft
+from .draft import Collection, Draft
+
+# The parts of an object are its state, and each of its logs and maps.
+Part = Collection
+STATE: Part = ("state", "")
 
 
 @dataclass(slots=True)
@@ -24,6 +28,21 @@ class Change:
     result: str = ""
     # The runs of methods that the commit completes, with their outcomes.
     runs: list[Message] | None = None
+    # Whether a turn has changed the state. `data` is also set if the row is merely created or migrated.
+    changes_state: bool = False
+    # Whether a turn has called `delete`. `deletes` is set only if there was a row to delete.
+    calls_delete: bool = False
+
+    @property
+    def events(self) -> Sequence[str]:
+        return () if self.draft is None else self.draft.events
+
+    def parts(self) -> set[Part]:
+        """The parts of the object that have changed."""
+        parts = set() if self.draft is None else set(self.draft.entries)
+        if self.changes_state:
+            parts.add(STATE)
+        return parts
 
     def is_empty(self, alarm: int | None) -> bool:
         """Whether the change sends nothing, and leaves an object whose alarm is `alarm` as it is."""
@@ -40,6 +59,8 @@ class Change:
             self.draft = later.draft
         elif later.draft is not None:
             self.draft.add(later.draft)
+        self.changes_state |= later.changes_state
+        self.calls_delete |= later.calls_delete
         if later.data is not None:
             self.data = later.data
         if later.sets_alarm:

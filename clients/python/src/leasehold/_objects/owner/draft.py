@@ -1,7 +1,7 @@
 """Collects what turns do besides changing their state, until it is committed.
 
 A draft holds entries, messages, timers and tasks. In the holder's protocol, a message, a timer or a task is called a
-send.
+send. A draft also holds the events that were published, which are never sent to the holder.
 """
 
 from ..._core.channel import Message
@@ -28,7 +28,7 @@ def is_timer(send: Message) -> bool:
 class Draft:
     """The entries and sends of one commit. Whatever would exceed a limit raises `OverflowError`, and is not added."""
 
-    __slots__ = ("bytes", "cancelled", "changes", "entries", "logs", "outputs", "sends", "timers")
+    __slots__ = ("bytes", "cancelled", "changes", "entries", "events", "logs", "outputs", "sends", "timers")
 
     def __init__(self) -> None:
         # JSON text for each entry that is put, and `None` for each that is deleted.
@@ -45,10 +45,13 @@ class Draft:
         # The outputs of the tasks that were started. An output stays if its task is cancelled, so that readers learn of
         # that.
         self.outputs: list[Message] = []
+        # The JSON text of each event.
+        self.events: list[str] = []
         self.changes = 0
         self.bytes = 0
 
     def __bool__(self) -> bool:
+        """Whether the draft has anything to store."""
         return bool(self.entries or self.sends or self.timers or self.outputs)
 
     def needs_row(self) -> bool:
@@ -89,19 +92,24 @@ class Draft:
         if timer is None:
             self.cancelled.add(name)
 
+    def publish(self, event: str) -> None:
+        self._make_room(changes=0, sends=1, size=size_of(event))
+        self.events.append(event)
+
     def add(self, later: "Draft") -> None:
         """Merges in the draft of the next turn."""
-        self._make_room(later.changes, len(later.sends) + len(later.timers), later.bytes)
+        self._make_room(later.changes, later._count_sends(), later.bytes)
         for of, changes in later.entries.items():
             self.entries.setdefault(of, {}).update(changes)
         self.logs |= later.logs
         self.sends += later.sends
         self.outputs += later.outputs
+        self.events += later.events
         self.timers |= later.timers
         self.cancelled |= later.cancelled
 
     def keep_messages(self) -> None:
-        """Drops everything except the messages, because only messages outlive a deleted object."""
+        """Drops everything except the messages and the events, because only those outlive a deleted object."""
         self.entries = {}
         self.logs = {}
         self.timers = {}
@@ -128,6 +136,9 @@ class Draft:
         if cancels := [name for name, timer in self.timers.items() if timer is None or name in also_cancelled]:
             commit["cancels"] = cancels
 
+    def _count_sends(self) -> int:
+        return len(self.sends) + len(self.timers) + len(self.events)
+
     def _make_room(self, changes: int, sends: int, size: int) -> None:
         """Counts further changes and bytes.
 
@@ -135,7 +146,7 @@ class Draft:
         """
         if self.changes + changes > MAX_CHANGES:
             raise OverflowError(mark_too_large(f"a turn may put or delete {MAX_CHANGES} entries at most"))
-        if len(self.sends) + len(self.timers) + sends > MAX_SENDS:
+        if self._count_sends() + sends > MAX_SENDS:
             raise OverflowError(mark_too_large(f"a turn may have {MAX_SENDS} sends and cancels at most"))
         if self.bytes + size > MAX_BYTES:
             why = f"the entries and arguments of a turn may have {MAX_BYTES} bytes at most"

@@ -33,6 +33,8 @@ class Entries(Generic[P, V]):
         self._block: Block = block
         self._named = Named(block.access.cached, form, name, of, migrate)
         self._of = (form, name)
+        if block.opened is not None:
+            block.opened.add(self._of)
 
     @overload
     async def get(self, position: P, /) -> V | None: ...

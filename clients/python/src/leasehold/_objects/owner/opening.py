@@ -114,11 +114,8 @@ class TurnContext(Generic[T]):
                 turn.state = state
                 turn.result = result
                 outcome = "repeated"
-            elif (change := self._change()) is None:
-                outcome = "unchanged"
             else:
-                await access.commit(change)
-                outcome = "committed"
+                outcome = await self._store_change(self._change())
         except ObjectError as failure:
             noted(failure)
             raise
@@ -127,12 +124,11 @@ class TurnContext(Generic[T]):
             access.close()
             self._call.end()
 
-    def _change(self) -> Change | None:
-        """What to commit, or `None` if there is nothing. The state, the alarm and the result are stored together."""
+    def _change(self) -> Change:
+        """What to commit. The state, the alarm and the result are stored together."""
         kind = self._kind
         key = self._key
         turn = self._turn
-        cached = self._access.cached
         change = change_of(turn)
 
         # The result is checked even without an idempotency key, so that a bad one also fails in tests that send none.
@@ -141,8 +137,16 @@ class TurnContext(Generic[T]):
             change.idempotency_key = self._idempotency_key
             change.result = result
             turn.result = kind.decode_result(key, result)
-        elif change.is_empty(cached.alarm):
-            if change.sets_alarm:
-                cached.alarm_sets += 1
-            return None
         return change
+
+    async def _store_change(self, change: Change) -> str:
+        """Commits `change` unless there is nothing to write. Returns the turn's outcome."""
+        access = self._access
+        if change.idempotency_key is not None or not change.is_empty(access.cached.alarm):
+            await access.commit(change)
+            return "committed"
+
+        if change.sets_alarm:
+            access.cached.alarm_sets += 1
+        access.announce(change)
+        return "unchanged"

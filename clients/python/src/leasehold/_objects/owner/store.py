@@ -1,4 +1,5 @@
-"""The objects of one membership: their cache, their requests to the holder, their methods, tasks and alarms.
+"""The objects of one membership: their cache, their requests to the holder, their methods, tasks, alarms and
+live instances.
 
 `Store` puts these parts together, and passes each line from the holder to the right one. It does no I/O itself.
 """
@@ -14,6 +15,7 @@ from ..._core.not_mine import NotMine, no_shard
 from ..caller.requests import Requests
 from ..channel import StoreChannel
 from ..definitions.definition import MAX_KEY_BYTES, Definition, check_key
+from ..live.registry import Registry
 from ..pacer import Pacer
 from ..scheduler import Scheduler
 from .access import ShardLeft
@@ -60,6 +62,7 @@ class Store:
         self.alarms = Alarms(self)
         self.attempts = Attempts(self)
         self.runs = RunIntake(self)
+        self.live = Registry(self)
         self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
         self.requests = Requests(membership, self.channel, self.pacer, self.cache)

@@ -11,6 +11,9 @@ from ..definitions.definition import check_key, time_at
 from ..definitions.method import Method
 from ..errors import ObjectError
 from ..tracing import current_trace
+from ..values.json import BadValue
+from ..values.records import record_of
+from ..values.typed import values_of
 from .block import Block
 from .change import Change
 from .draft import is_timer
@@ -191,6 +194,26 @@ class Turn(Generic[T]):
             block.open_draft().send(send, keep_output_ms)
         except OverflowError as error:
             raise cached.kind.invalid(cached.key, "send", f": {error}") from None
+
+    def publish(self, event: object, /) -> None:
+        """Gives `event` to this object's live instance, if and only if this turn commits.
+
+        By default the instance sends it to all its connections, as JSON text. Events keep the order of their commits.
+        An event is not stored, so without an instance it is dropped.
+
+        Args:
+            event: JSON and bytes, a dataclass or a Pydantic model, of up to 1 MiB. It counts towards the turn's limits
+                as a message does.
+        """
+        cached = self._block.access.cached
+        draft = self._block.open_draft()
+        hint: Any = type(event) if record_of(event) else Any
+        try:
+            draft.publish(values_of(hint).encode(event, cached.kind.rules, cached.key, "publish(event)"))
+        except BadValue as error:
+            raise cached.kind.invalid(cached.key, "event", f"{error.path} cannot be encoded: {error}") from error
+        except OverflowError as error:
+            raise cached.kind.invalid(cached.key, "event", f": {error}") from None
 
     def cancel(self, name: str) -> None:
         """Cancels this object's timer or task of that name, if it has one. That also stops a task's `then`."""

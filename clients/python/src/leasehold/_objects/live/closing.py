@@ -1,0 +1,68 @@
+"""Why a connection is closed. The code tells the client whether to return: it should not after 1009, or from 4000 on.
+
+A client may be anybody, so a reason never quotes an error, except for a `Rejected`.
+"""
+
+import logging
+from typing import NamedTuple
+
+from ..._core.errors import LeaseholdError, LeaseOver
+from ..._core.not_mine import NotMine
+from ..errors import NotFound, Rejected
+from ..owner.access import ShardLeft
+
+log = logging.getLogger("leasehold")
+
+MAX_REASON_BYTES = 123
+REJECTED_CODE = 4403
+UNAVAILABLE_CODES = ("STORE_UNAVAILABLE", "OVERLOADED", "BACKLOG_FULL", "UNREACHABLE")
+
+
+class Close(NamedTuple):
+    code: int
+    reason: str
+
+
+TOO_LARGE = Close(1009, "the message is too large")
+FAILED = Close(1011, "the service has failed")
+RESTARTING = Close(1012, "the object is moving or restarting")
+UNAVAILABLE = Close(1013, "the service is unavailable or overloaded")
+TOO_SLOW = Close(1013, "the client reads too slowly")
+NOT_FOUND = Close(4404, "the object does not exist")
+DELETED = Close(4410, "the object was deleted")
+NOT_ROUTED = Close(4421, "the request was not routed by its key; give `up` or `dev` the flag --key, or set route.key")
+CANNOT_SAVE = Close(4422, "the change cannot be saved")
+
+
+def checked_close(code: int, reason: str) -> Close:
+    """Checks that a WebSocket can send `code`, and cuts `reason` to what it can send."""
+    if not isinstance(code, int) or not (1000 <= code <= 1003 or 1007 <= code <= 1014 or 3000 <= code <= 4999):
+        raise ValueError(f"code must be a close code of WebSocket, such as 1000 or 4000 to 4999, not {code!r}")
+    return Close(code, reason.encode(errors="replace")[:MAX_REASON_BYTES].decode(errors="ignore"))
+
+
+def is_refusal(error: Exception) -> bool:
+    """Whether `error` turns a client away on purpose."""
+    return isinstance(error, Rejected | NotFound)
+
+
+def has_shard_left(error: Exception) -> bool:
+    if isinstance(error, ShardLeft | NotMine | LeaseOver):
+        return True
+    return isinstance(error, LeaseholdError) and error.code == "TURN_CANCELLED"
+
+
+def report(error: Exception, subject: object, step: str, otherwise: Close = FAILED) -> Close:
+    """Logs an error of `step` unless it is an ordinary one, and returns how to close the connections that it hits."""
+    if isinstance(error, Rejected):
+        return checked_close(REJECTED_CODE, error.message)
+    if isinstance(error, NotFound):
+        return NOT_FOUND
+    if has_shard_left(error):
+        return RESTARTING
+    if isinstance(error, LeaseholdError) and error.code in UNAVAILABLE_CODES:
+        log.warning("%s: %s failed with %s: %s", subject, step, error.code, error)
+        return UNAVAILABLE
+
+    log.error("%s: %s failed", subject, step, exc_info=error)
+    return otherwise

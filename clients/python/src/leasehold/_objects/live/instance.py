@@ -1,0 +1,375 @@
+"""The life of one instance: it loads, runs, stops and ends.
+
+An instance stops when it has been unused for a while, or when a hand-over begins. It then handles the input that it
+has, saves, closes its connections, and saves once more. A failure, or half the grace, ends it at once in any stage.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import Context
+from enum import Enum, auto
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ..._core.caller import Caller, current
+from ..._core.errors import LeaseholdError
+from ..._core.interface import HeldShard
+from ..._core.scope import Changes
+from ..._core.tasks import start_task
+from ..errors import MethodError
+from ..owner.access import Access
+from ..values.binary import BYTES, from_json_with_bytes
+from ..values.json import size_of
+from .budget import Budget
+from .closing import FAILED, RESTARTING, Close, report
+from .connection import Connection
+from .gate import Gate
+from .handlers import run_handler, run_plain_handler
+from .model import Live, LiveDefinition
+from .pump import Pump
+from .saving import Saver
+from .sockets import Data
+
+if TYPE_CHECKING:
+    from ..owner.store import Store
+
+log = logging.getLogger("leasehold")
+
+# After its end, an instance waits this long for its connections' last handlers, and then as long for its clean-ups.
+WIND_DOWN_S = 1.0
+
+
+class Stage(Enum):
+    LOADING = auto()
+    RUNNING = auto()
+    STOPPING = auto()
+    ENDED = auto()
+
+
+class ShardEntry(Access):
+    """An instance's entry of its shard. It keeps the object in the cache, and makes a hand-over wait."""
+
+    def __init__(self, instance: Instance) -> None:
+        super().__init__(instance.store, instance.assignment, instance.definition.kind, instance.key, stays=True)
+        self._instance = instance
+        self._is_open = True
+        self.assignment.begin_work()
+        # The instance's code runs as a caller that is inside the shard, so that a hand-over admits its calls.
+        self.caller = Caller()
+        self.caller.held.append(self.assignment)
+
+    def wake(self) -> None:
+        """A hand-over has begun."""
+        self._instance.stop(RESTARTING)
+
+    def cancel(self) -> None:
+        """Half the grace has passed, or the lease is over."""
+        self._instance.end(RESTARTING)
+        self.close()
+
+    def close(self) -> None:
+        if self._is_open:
+            self._is_open = False
+            super().close()
+            self.caller.held.remove(self.assignment)
+            self.assignment.end_work()
+
+
+class Instance:
+    # This is set when the load begins.
+    model: Live[Any]
+
+    def __init__(
+        self, store: Store, assignment: HeldShard, definition: LiveDefinition, key: str, not_before: float
+    ) -> None:
+        """Begins to load at the time `not_before`."""
+        self.store = store
+        self.assignment = assignment
+        self.definition = definition
+        self.key = key
+        self.stage = Stage.LOADING
+        self.changes = Changes()
+        # Why the instance has ended, for a `use` that waited for its load.
+        self.error: LeaseholdError | None = None
+        # Whether the clean-ups are over, so that the key's next instance may begin.
+        self._is_gone = False
+
+        self._entry = ShardEntry(self)
+        # The context begins empty, so that nothing of the first request stays.
+        self._context = Context()
+        self._context.run(current.set, self._entry.caller)
+
+        self.gate: Gate = Gate(store.membership, assignment, self._context, lambda: self.budget.grant())
+        self.gate.waits_for_saves = definition.save_delay is None
+        self._saver: Saver = Saver(self)
+        self.budget: Budget = Budget(self.gate, self._saver.changes.notify)
+
+        # The connections whose handlers have not all run, and those of them that the model sees.
+        self._connections: dict[Connection[Any], None] = {}
+        self.listed: dict[Connection[Any], None] = {}
+        # The sockets that are open. One may be waiting for its close in the gate after its handlers have run.
+        self._pumps: set[Pump] = set()
+        self._uses = 0
+        self._is_in_event = False
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._clean_ups: list[Callable[[], object]] = []
+        self._is_cleaning_up = False
+        # The tasks that are cancelled at the end.
+        self._spawned: set[asyncio.Task[object]] = set()
+        self.spawn(self._saver.run(not_before))
+
+    def __str__(self) -> str:
+        return str(self._entry.cached)
+
+    @property
+    def has_ended(self) -> bool:
+        return self.stage is Stage.ENDED
+
+    @property
+    def takes_arrivals(self) -> bool:
+        return self.stage in (Stage.LOADING, Stage.RUNNING)
+
+    def start_task(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
+        """Runs `work` in the instance's context. The task may outlive the instance."""
+        task = start_task(work, self._context.copy())
+        tasks = self.store.live.tasks
+        tasks.add(task)
+        task.add_done_callback(tasks.remove, context=self._context)
+        return task
+
+    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
+        if self.has_ended:
+            work.close()
+            return
+
+        task = self.start_task(work)
+        self._spawned.add(task)
+        task.add_done_callback(self._spawned_task_ended, context=self._context)
+
+    def _spawned_task_ended(self, task: asyncio.Task[object]) -> None:
+        self._spawned.remove(task)
+        error = None if task.cancelled() else task.exception()
+        if error is None:
+            return
+
+        log.error("%s: a spawned task failed", self, exc_info=error)
+        if self.stage is Stage.LOADING:
+            self.count_failure()
+            self.end(FAILED, MethodError(type(error).__name__, str(error)))
+        else:
+            self.stop(FAILED)
+
+    def count_failure(self) -> None:
+        self.store.live.count_failure(self)
+
+    async def serve(self, pump: Pump, value: object) -> None:
+        """Makes a connection of a socket, and returns when that socket has closed."""
+        connection = Connection(self, pump, value)
+        self._connections[connection] = None
+        self._pumps.add(pump)
+        self.note_progress()
+        if self.stage is Stage.RUNNING:
+            connection._begin()
+
+        try:
+            await pump.run()
+        finally:
+            self._pumps.remove(pump)
+
+    def enlist(self, connection: Connection[Any]) -> None:
+        self.listed[connection] = None
+        self.definition.connections += 1
+
+    def unlist(self, connection: Connection[Any]) -> None:
+        if connection in self.listed:
+            del self.listed[connection]
+            self.definition.connections -= 1
+
+    def remove(self, connection: Connection[Any]) -> None:
+        """Forgets a connection for which no further handler will run."""
+        self.unlist(connection)
+        self._connections.pop(connection, None)
+        self.note_progress()
+
+    @contextmanager
+    def in_use(self) -> Iterator[None]:
+        """Keeps the instance from being idle, and makes a stop wait."""
+        self._uses += 1
+        self.note_progress()
+        try:
+            yield
+        finally:
+            self._uses -= 1
+            self.note_progress()
+
+    def note_progress(self) -> None:
+        """Call it after each change of the connections or the uses."""
+        if self.stage is Stage.RUNNING:
+            self._watch_idleness()
+        elif self.stage is not Stage.LOADING:
+            self.changes.notify()
+
+    def _watch_idleness(self) -> None:
+        if self._connections or self._uses:
+            self._cancel_idle_timer()
+        elif self._idle_timer is None:
+            loop = self.store.membership.loop
+            self._idle_timer = loop.call_later(self.definition.idle, self.stop, RESTARTING, context=self._context)
+
+    def _cancel_idle_timer(self) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
+
+    def changed(self) -> None:
+        if not self.definition.has("save"):
+            raise TypeError(f"changed() needs a save, and {self.definition.model.__name__} has none")
+        if not self.has_ended:
+            self._saver.changed()
+
+    def send(self, receivers: list[Connection[Any]], data: Data) -> None:
+        if isinstance(data, BYTES):
+            data = bytes(data)
+        elif not isinstance(data, str):
+            raise TypeError(f"a message must be str or bytes, not {type(data).__name__}")
+
+        size = size_of(data)
+        if self._is_in_event:
+            receivers = [it for it in receivers if not it._postpone(data, size)]
+        if receivers:
+            self.gate.add(partial(_write_to_all, receivers, data, size), size)
+
+    def hand_on_events(self, events: Sequence[str]) -> None:
+        """Gives the JSON texts of committed events to the model."""
+        self._is_in_event = True
+        try:
+            for text in events:
+                self._context.copy().run(self._hand_on_event, text)
+        finally:
+            self._is_in_event = False
+
+    def _hand_on_event(self, text: str) -> None:
+        if not self.definition.has("event"):
+            self.send(list(self.listed), text)
+            return
+
+        try:
+            run_plain_handler(self.model.event, from_json_with_bytes(text))
+        except Exception as error:  # noqa: BLE001 - it is reported, and must not fail the turn that has published
+            close = report(error, self, "event")
+            for connection in list(self.listed):
+                connection._close_in_order(close)
+
+    def hand_on_last_events(self, events: Sequence[str]) -> None:
+        """Hands on the events of a turn that deletes the object, and releases what may still leave."""
+        # Unsaved changes will never be stored. A handler's messages may show them, but the events themselves cannot.
+        if not self.definition.has("event"):
+            self.gate.drop_unsaved()
+            self.gate.waits_for_saves = False
+        self.hand_on_events(events)
+        self.gate.end_step()
+
+    def begin_running(self) -> None:
+        if self.has_ended:
+            return
+
+        self.stage = Stage.RUNNING
+        for connection in self._connections:
+            connection._begin()
+        self.changes.notify()
+        self.note_progress()
+        if self.assignment.ending:
+            self.stop(RESTARTING)
+
+    def stop(self, close: Close) -> None:
+        """Begins an orderly end. An instance that is loading notices a hand-over when it has loaded."""
+        if self.stage is Stage.RUNNING:
+            self.stage = Stage.STOPPING
+            self._cancel_idle_timer()
+            self.gate.waits_for_saves = True
+            for connection in self._connections:
+                connection._pump.stop_input()
+            self.spawn(self._stop(close))
+        self._saver.changes.notify()
+
+    async def _stop(self, close: Close) -> None:
+        await self.changes.until(lambda: not self._uses and all(it._is_drained for it in self._connections))
+        await self.gate.passed()
+
+        self._close_connections(close)
+        await self.changes.until(lambda: not self._connections)
+        await self.gate.passed()
+        self._end(close)
+
+    def end(self, close: Close, error: LeaseholdError | None = None) -> None:
+        """Ends the instance at once. Unsaved changes and held output are dropped."""
+        if not self.has_ended:
+            self.error = error
+            self._end(close)
+            self._entry.close()
+
+    def _end(self, close: Close) -> None:
+        if self.has_ended:
+            return
+
+        self.stage = Stage.ENDED
+        self._cancel_idle_timer()
+        if self._entry.cached.observer is self._saver:
+            self._entry.cached.observer = None
+        for task in self._spawned:
+            task.cancel()
+
+        self.gate.close()
+        self.budget.close()
+        self._close_connections(close)
+        self.changes.notify()
+        self.start_task(self._wind_down())
+
+    def _close_connections(self, close: Close) -> None:
+        for connection in list(self._connections):
+            connection._dismiss()
+            if not connection._has_begun:
+                self.remove(connection)
+        for pump in self._pumps:
+            pump.close(close)
+
+    async def _wind_down(self) -> None:
+        try:
+            await self.changes.until(lambda: not self._connections, WIND_DOWN_S)
+
+            self._is_cleaning_up = True
+            clean_ups = [self.start_task(self._clean_up(it)) for it in reversed(self._clean_ups)]
+            self._clean_ups.clear()
+            if clean_ups:
+                await asyncio.wait(clean_ups, timeout=WIND_DOWN_S)
+        finally:
+            self._entry.close()
+            self._is_gone = True
+            self.store.live.forget(self)
+            self.changes.notify()
+
+    async def wait_until_gone(self) -> None:
+        await self.changes.until(lambda: self._is_gone)
+
+    def add_clean_up(self, clean_up: Callable[[], object]) -> None:
+        if not callable(clean_up):
+            raise TypeError(f"on_end takes a function, not {clean_up!r:.128}")
+        if self._is_cleaning_up:
+            self.start_task(self._clean_up(clean_up))
+        else:
+            self._clean_ups.append(clean_up)
+
+    async def _clean_up(self, clean_up: Callable[[], object]) -> None:
+        try:
+            await run_handler(clean_up)
+        except Exception:
+            log.exception("%s: a clean-up failed", self)
+
+
+def _write_to_all(receivers: list[Connection[Any]], data: Data, size: int) -> None:
+    for connection in receivers:
+        connection._pump.write(data, size)

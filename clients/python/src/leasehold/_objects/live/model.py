@@ -1,0 +1,170 @@
+"""What a service declares to make a kind live: a subclass of `Live`, and options."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from ..._core.errors import InvalidOption, milliseconds
+from ..definitions.definition import Definition
+from ..owner.turn import Turn
+from ..values.binary import to_json_with_bytes
+
+if TYPE_CHECKING:
+    from .connection import Connection
+    from .instance import Instance
+
+V = TypeVar("V")
+
+
+class Live(Generic[V]):
+    """The model of one key in memory, with its connections, each of which has a value `V`.
+
+    Extend it, override the handlers that you need, and give the class to `Kind.live`. Use it on the event loop only.
+
+        class Board(leasehold.Live[User]):
+            def load(self, board: Turn[list[str]]) -> None:
+                self.notes = board.state
+
+            def save(self, board: Turn[list[str]]) -> None:
+                board.state = self.notes
+
+            def message(self, connection: Connection[User], data: str | bytes) -> None:
+                self.notes.append(str(data))
+                self.changed()
+                self.broadcast(data)  # leaves when the note is stored
+
+    All handlers except `save` and `event` may be `async`, and are then cancelled after 30 seconds. A plain `def` runs
+    on the event loop, so it must not block. The handlers of one connection run in order, and an error closes only that
+    connection: with 4403 for a `Rejected`, and with 1011 for a bug.
+    """
+
+    # This is set before `__init__` runs. The name keeps clear of a subclass's own attributes.
+    _live_instance: Instance
+
+    def load(self, turn: Turn[Any], /) -> Awaitable[None] | None:
+        """Reads the model, in a turn that must not write. Raise `Rejected` to refuse all who have arrived."""
+        return None
+
+    def save(self, turn: Turn[Any], /) -> None:
+        """Writes what has changed, after `changed`. It is a turn, and is never run again for the same changes.
+
+        If it raises, or writes more than a turn may, the instance ends and closes its connections with 4422.
+        """
+
+    def reload(self, turn: Turn[Any], /) -> Awaitable[None] | None:
+        """Reads what another turn has changed in the state or the entries, in a turn that must not write.
+
+        It runs before the next save. Without it, the instance ends if another turn changes what `save` writes.
+        """
+        return None
+
+    def connect(self, connection: Connection[V], /) -> Awaitable[None] | None:
+        """A client has arrived, and is listed in `connections`."""
+        return None
+
+    def message(self, connection: Connection[V], data: str | bytes, /) -> Awaitable[None] | None:
+        """A client has sent a message."""
+        return None
+
+    def disconnect(self, connection: Connection[V], /) -> Awaitable[None] | None:
+        """A connection is closed, and no longer listed. It follows each `connect` that has returned, once."""
+        return None
+
+    def event(self, event: Any, /) -> None:
+        """A turn has published `event`, which arrives as JSON and bytes. By default, all connections get its JSON text.
+
+        If it raises, all connections are closed, because they may have missed the event.
+        """
+        self.broadcast(to_json_with_bytes(event))
+
+    @property
+    def key(self) -> str:
+        """The object's key."""
+        return self._live_instance.key
+
+    @property
+    def connections(self) -> Sequence[Connection[V]]:
+        """The open connections now, the oldest first."""
+        return list(self._live_instance.listed)
+
+    def changed(self) -> None:
+        """Reports that the model has changed, so that `save` runs. Raises `TypeError` if the class has no `save`.
+
+        What is sent from now on, or was sent since the last `await`, waits until that save is stored.
+        """
+        self._live_instance.changed()
+
+    def broadcast(self, data: str | bytes, *, exclude: Connection[V] | None = None) -> None:
+        """Like `Connection.send`, to all open connections.
+
+        Args:
+            data: The message.
+            exclude: A connection that does not get it, such as its sender.
+        """
+        instance = self._live_instance
+        instance.send([it for it in instance.listed if it is not exclude], data)
+
+    def on_end(self, clean_up: Callable[[], object], /) -> None:
+        """Calls `clean_up` once when the instance ends, for whatever reason. It may be `async`. The last runs first."""
+        self._live_instance.add_clean_up(clean_up)
+
+    def spawn(self, work: Coroutine[Any, Any, object], /) -> None:
+        """Runs `work`, such as a game's ticks, as a task that is cancelled when the instance ends.
+
+        The task does not keep the instance in use. If it raises, the instance saves and ends with 1011.
+        """
+        self._live_instance.spawn(work)
+
+
+@dataclass(eq=False)
+class LiveDefinition:
+    """The arguments of `Kind.live`, and the kind's numbers for the metrics."""
+
+    kind: Definition
+    model: type[Live[Any]]
+    must_exist: bool
+    save_delay: float | None
+    idle: float
+    max_message_bytes: int
+    retry: float
+    instances: int = 0
+    connections: int = 0
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.model, type) or not issubclass(self.model, Live):
+            raise InvalidOption(f"live takes a subclass of leasehold.Live, not {self.model!r:.128}")
+        for handler in ("save", "event"):
+            if inspect.iscoroutinefunction(getattr(self.model, handler)):
+                raise InvalidOption(f"{self.model.__name__}.{handler} must be a plain `def`, not `async`")
+
+        if not isinstance(self.must_exist, bool):
+            raise InvalidOption(f"must_exist must be True or False, not {self.must_exist!r}")
+        if type(self.max_message_bytes) is not int or self.max_message_bytes < 1:
+            raise InvalidOption(f"max_message_bytes must be a whole number above 0, not {self.max_message_bytes!r}")
+        _check_seconds("idle", self.idle)
+        _check_seconds("retry", self.retry)
+        if self.save_delay is not None:
+            _check_seconds("save_delay", self.save_delay)
+            if not self.has("save"):
+                raise InvalidOption(f"save_delay is given, but {self.model.__name__} has no save")
+
+    def has(self, handler: str) -> bool:
+        """Whether the model overrides `handler`."""
+        return getattr(self.model, handler) is not getattr(Live, handler)
+
+    def make_model(self, instance: Instance) -> Live[Any]:
+        """Makes a model whose `__init__` can already use its instance, and need not call that of `Live`."""
+        model = self.model.__new__(self.model)
+        model._live_instance = instance
+        self.model.__init__(model)
+        return model
+
+
+def _check_seconds(option: str, seconds: object) -> None:
+    try:
+        milliseconds(option, seconds)
+    except ValueError as error:
+        raise InvalidOption(str(error)) from None

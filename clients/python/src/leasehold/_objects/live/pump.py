@@ -1,0 +1,251 @@
+"""Moves the messages of one socket, through a bounded queue in each direction.
+
+The pump runs in the route's task, so the socket is used in its request's context. Everything else only touches the
+queues, and so never waits for a client.
+"""
+
+import asyncio
+import logging
+import math
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any
+
+from ..._core.clock import now
+from ..._core.scope import Changes
+from ..._core.tasks import start_task
+from ..values.json import size_of
+from .closing import TOO_SLOW, Close
+from .sockets import Data, Socket
+
+log = logging.getLogger("leasehold")
+
+# The socket is not read while this many messages or bytes wait for their handler.
+MAX_INBOX_MESSAGES = 64
+MAX_INBOX_BYTES = 64 * 1024
+# The most unwritten output of one connection, apart from its largest message.
+MAX_OUTBOX_BYTES = 16 * 1024 * 1024
+# A write may take this long, and a second more for each `MIN_BYTES_PER_S` bytes.
+WRITE_S = 30.0
+MIN_BYTES_PER_S = 16 * 1024
+# How long a closed socket may hold up a hand-over, and how long a broken one is read for its last messages.
+LAST_MOMENT_S = 1.0
+
+
+class Outbox:
+    """Unwritten messages with their sizes. The message that is being written is still the first."""
+
+    def __init__(self) -> None:
+        self.messages: deque[tuple[Data, int]] = deque()
+        self._size = 0
+        # The sizes of the messages that no larger one follows. So the first is the largest of all.
+        self._largest: deque[int] = deque()
+
+    def is_too_full(self) -> bool:
+        return self._size > MAX_OUTBOX_BYTES and self._size - self._largest[0] > MAX_OUTBOX_BYTES
+
+    def add(self, data: Data, size: int) -> None:
+        self.messages.append((data, size))
+        self._size += size
+        while self._largest and self._largest[-1] < size:
+            self._largest.pop()
+        self._largest.append(size)
+
+    def remove_first(self) -> None:
+        _, size = self.messages.popleft()
+        self._size -= size
+        if self._largest[0] == size:
+            self._largest.popleft()
+
+
+class Pump:
+    """Implements `caller.LiveSocket`."""
+
+    def __init__(self, socket: Socket, max_message_bytes: int) -> None:
+        self._socket = socket
+        self._max_message_bytes = max_message_bytes
+        # Is called when the client has gone or is given up, and again when the last of its input has been read.
+        self.on_gone: Callable[[], None] = lambda: None
+
+        self.inbox: deque[tuple[Data, int]] = deque()
+        self._inbox_bytes = 0
+        # Whether further messages may join the inbox. Otherwise they are read and dropped.
+        self.takes_input = True
+        # Whether a message beyond the limit has followed those in the inbox.
+        self.has_read_too_much = False
+        self.input_changes = Changes()
+        self.paused_until = math.inf
+
+        self._outbox = Outbox()
+        self._has_output = asyncio.Event()
+        self._close: Close | None = None
+        self._closed_at = math.inf
+        self._is_gone = False
+        self._is_hurried = False
+        self._last_size = 0
+        # The time limit of the write that is under way.
+        self._limit: asyncio.Timeout | None = None
+
+    def take_message(self) -> Data:
+        data, size = self.inbox.popleft()
+        self._inbox_bytes -= size
+        self.input_changes.notify()
+        return data
+
+    def stop_input(self) -> None:
+        """Keeps the messages that have arrived, and takes no more."""
+        self.takes_input = False
+        self.input_changes.notify()
+
+    def write(self, data: Data, size: int) -> None:
+        if self._close is not None or self._is_gone:
+            return
+
+        self._outbox.add(data, size)
+        self._has_output.set()
+        if self._outbox.is_too_full():
+            self.give_up()
+
+    def close(self, close: Close) -> None:
+        """Closes the socket behind what was written. Only the first call counts."""
+        if self._close is None:
+            self._close = close
+            self._closed_at = now()
+            self._has_output.set()
+            self.stop_input()
+            self._apply_hurry()
+
+    def give_up(self) -> None:
+        """Drops the output of a client that is too slow, and closes its socket."""
+        self._drop_output()
+        self.close(TOO_SLOW)
+        self.on_gone()
+
+    def hurry(self) -> None:
+        self._is_hurried = True
+        self._apply_hurry()
+
+    async def run(self) -> None:
+        """Returns when the socket has closed. A cancellation counts as the client's close."""
+        self.paused_until = now()
+        receive = getattr(self._socket, "receive", None)
+        reader = None if receive is None else start_task(self._read(receive))
+        try:
+            await self._write_all()
+            if not self._is_gone and self._close is not None:
+                await self._attempt(self._socket.close(*self._close), 0)
+            elif reader is not None:
+                await self._read_last_messages(reader)
+        finally:
+            if reader is not None:
+                reader.cancel()
+            self.stop_input()
+            self._note_gone()
+
+    async def _read(self, receive: Callable[[], Coroutine[Any, Any, Data | None]]) -> None:
+        try:
+            while (data := await receive()) is not None:
+                self._add_input(data)
+                if self._is_inbox_full():
+                    await self._pause()
+        except OSError as error:
+            log.debug("a live object's socket cannot be read: %r", error)
+        except Exception:
+            log.exception("a live object's socket has failed")
+        self.stop_input()
+        self._note_gone()
+
+    def _add_input(self, data: Data) -> None:
+        if not self.takes_input:
+            return
+
+        size = size_of(data)
+        if size > self._max_message_bytes:
+            self.has_read_too_much = True
+            self.stop_input()
+        else:
+            self.inbox.append((data, size))
+            self._inbox_bytes += size
+            self.input_changes.notify()
+
+    def _is_inbox_full(self) -> bool:
+        return self.takes_input and (len(self.inbox) >= MAX_INBOX_MESSAGES or self._inbox_bytes >= MAX_INBOX_BYTES)
+
+    async def _pause(self) -> None:
+        self.paused_until = math.inf
+        try:
+            await self.input_changes.until(lambda: not self._is_inbox_full())
+        finally:
+            self.paused_until = now()
+
+    async def _read_last_messages(self, reader: asyncio.Task[None]) -> None:
+        """A write may find the socket closed before the client's last messages are read. Those still count."""
+        while not reader.done():
+            began = now()
+            await asyncio.wait([reader], timeout=LAST_MOMENT_S)
+            if self.paused_until <= began:
+                return
+
+    async def _write_all(self) -> None:
+        """Returns when the client has gone, or all that comes before the close is written."""
+        while not self._is_gone:
+            outbox = self._outbox
+            if outbox.messages:
+                data, size = outbox.messages[0]
+                if await self._attempt(self._socket.send(data), size):
+                    outbox.remove_first()
+                else:
+                    self.give_up()
+            elif self._close is not None:
+                return
+            else:
+                self._has_output.clear()
+                await self._has_output.wait()
+
+    async def _attempt(self, write: Awaitable[object], size: int) -> bool:
+        """Awaits one write, and returns `False` if it was broken off. An error means that the client has gone."""
+        # A server may return from a write at once, and make the next one wait until the client has read it.
+        seconds = WRITE_S + (self._last_size + size) / MIN_BYTES_PER_S
+        self._last_size = size
+        limit = asyncio.timeout(seconds)
+        try:
+            async with limit:
+                self._limit = limit
+                self._apply_hurry()
+                await write
+        except OSError as error:
+            # The limit raises `TimeoutError`, which is an `OSError` too.
+            if limit.expired():
+                return False
+            log.debug("a live object's socket cannot be written: %r", error)
+            self._limit = None
+            self._note_gone()
+        finally:
+            self._limit = None
+        return True
+
+    def _note_gone(self) -> None:
+        self._is_gone = True
+        self._drop_output()
+        self._has_output.set()
+        self.on_gone()
+
+    def _drop_output(self) -> None:
+        """Drops the unwritten messages, and breaks off the write of the first."""
+        if self._outbox.messages:
+            self._outbox = Outbox()
+            self._shorten_limit(0)
+
+    def _apply_hurry(self) -> None:
+        if self._is_hurried and self._close is not None:
+            self._shorten_limit(self._closed_at + LAST_MOMENT_S - now())
+
+    def _shorten_limit(self, seconds: float) -> None:
+        limit = self._limit
+        if limit is None or limit.expired():
+            return
+
+        # A limit that has passed is about to fire. Setting it again could put that off.
+        time = asyncio.get_running_loop().time()
+        if (limit.when() or math.inf) > time + max(seconds, 0):
+            limit.reschedule(time + seconds)
