@@ -72,6 +72,15 @@ export {
   OutcomeUnknown,
   Rejected,
 } from "./objects/errors.js";
+export type {
+  Live,
+  LiveConnection,
+  LiveData,
+  LiveInput,
+  LiveObjects,
+  LiveOptions,
+  LiveSocket,
+} from "./objects/live/api.js";
 export type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "./objects/values/schema.js";
 export type { ConnectOptions, JoinOptions } from "./options.js";
 export { NotMine } from "./responses/not-mine.js";

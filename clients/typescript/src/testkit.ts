@@ -19,13 +19,15 @@ import { checkKey, checkOptionNames } from "./objects/checks.js";
 import type { CacheOptions } from "./objects/definitions/api.js";
 import { type AnyKind, definitionsIn, Kind } from "./objects/definitions/kind.js";
 import type { ObjectsLayer } from "./objects/layer.js";
+import type { LiveObjects, LiveSocket } from "./objects/live/api.js";
 import { checkCacheOptions, checkHandler, type JoinOptions } from "./options.js";
 import { pretending } from "./pretending.js";
 import type { Shards } from "./shards.js";
+import { MemoryClient, type TestClient } from "./testkit/client.js";
 import { TestHolder } from "./testkit/holder.js";
 import { type TestQuota, TestQuotas } from "./testkit/quotas.js";
 
-export type { TestQuota };
+export type { TestClient, TestQuota };
 
 /** Longer than any test, so that nothing needs to be renewed. */
 const VALID_MS = 86_400_000;
@@ -41,7 +43,7 @@ export interface TestOptions extends CacheOptions {
   kinds?: readonly AnyKind[];
   /** How long a hand-over waits for calls, tasks and `onRevoked`. Default: 10,000. */
   graceMs?: number;
-  /** How long a step may take beyond the grace before it throws. Default: 60,000. */
+  /** How long a step may take beyond the grace before it throws, and a client may wait. Default: 60,000. */
   timeoutMs?: number;
   /** Where the package reports problems. Default: `console`. */
   logger?: Logger;
@@ -292,6 +294,20 @@ export class TestShards<State = undefined> {
   failNextCommit(options: { stored: boolean }): void {
     if (typeof options?.stored !== "boolean") throw new TypeError("stored: expected true or false");
     this.#holder.failures.push(options.stored);
+  }
+
+  /**
+   * Connects a client to the live object of `key`, as `live.accept` does with a socket. It does not wait for the load.
+   * The timers of live objects run on real time.
+   */
+  connect<Model, Value>(
+    live: LiveObjects<Model, Value>,
+    key: string,
+    ...value: undefined extends Value ? [Value?] : [Value]
+  ): TestClient {
+    if (typeof live?.accept !== "function") throw new TypeError("live: expected what kind.live returns");
+    const accept = (socket: LiveSocket) => (live as LiveObjects<Model>).accept(key, socket, value[0]);
+    return new MemoryClient(accept, this.#timeoutMs);
   }
 
   /** Defines or changes a quota. */

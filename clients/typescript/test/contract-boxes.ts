@@ -1,6 +1,17 @@
 /** The kind that plays the scripts of tests/contract/README.md. */
 
-import { Kind, type OutputTask, Rejected, type Task, type TaskFailure, type Turn } from "leasehold";
+import {
+  Kind,
+  type Live,
+  type LiveConnection,
+  type LiveObjects,
+  type OutputTask,
+  Rejected,
+  type Task,
+  type TaskFailure,
+  type Turn,
+} from "leasehold";
+import type { TestClient } from "leasehold/testkit";
 import { unlessAborted } from "#internal/core/waiting";
 import { gate } from "./support.js";
 
@@ -10,6 +21,12 @@ type Script = [string, ...Json[]][];
 type Box = Turn<unknown[]>;
 /** Each gives its value, if it has one. */
 type Actions = Record<string, (...args: Json[]) => unknown>;
+
+/** The model of a live box. */
+interface Notes {
+  readonly all: unknown[];
+  readonly unsaved: unknown[];
+}
 
 export function collection(box: { log(name: string): unknown; map(name: string): unknown }, of: string): Json {
   const [form, name] = of.split(":") as ["log" | "map", string];
@@ -41,7 +58,9 @@ async function play(actions: Actions, script: Script): Promise<unknown[]> {
 export class Boxes {
   readonly marks: unknown[] = [];
   readonly attempts: Task[] = [];
+  readonly clients = new Map<string, TestClient>();
   readonly kind: Kind<unknown[]>;
+  readonly live: LiveObjects<Notes, string>;
   readonly methods: Record<string, Json>;
   /** The scenario's time 0. */
   start = 0;
@@ -75,6 +94,7 @@ export class Boxes {
       return (await play(this.#inTask(task), script)).flat() as Script;
     };
     this.kind = kind;
+    this.live = this.#defineLive();
     this.methods = {
       run,
       keep,
@@ -99,12 +119,66 @@ export class Boxes {
     return this.kind.open(key, (box) => play(this.#inTurn(box, script), script));
   }
 
+  use(key: string, script: Script): Promise<unknown[]> {
+    return this.live.use(key, (notes, live) => {
+      for (const action of script) act(this.#inInstance(notes, live), action);
+      return [...notes.all];
+    });
+  }
+
   set(flag: string): void {
     Object.assign(this.#flag(flag), { isSet: true }).open();
   }
 
   sinceStart(time: Date | null): number | null {
     return time && time.getTime() - this.start;
+  }
+
+  #defineLive(): LiveObjects<Notes, string> {
+    return this.kind.live<Notes, string>({
+      idleMs: 200,
+      maxMessageBytes: 10_000,
+      load: async (box, live) => {
+        this.marks.push("load");
+        const stored = await box.log("notes").all();
+        if (box.key === "refused") throw new Rejected("refused");
+        live.onEnd(() => this.marks.push("end"));
+        return { all: stored.map(([, note]) => note), unsaved: [] };
+      },
+      save: (box, notes) => {
+        for (const note of notes.unsaved.splice(0)) box.log("notes").append(note);
+      },
+      connect: (_, { value: name }) => {
+        this.marks.push(`connect ${name}`);
+        if (name === "broken") throw new Error("broken");
+      },
+      message: (notes, connection, data) => {
+        for (const action of JSON.parse(String(data)))
+          act(this.#inInstance(notes, connection.live, connection), action);
+      },
+      disconnect: (_, { value: name }) => this.marks.push(`disconnect ${name}`),
+    });
+  }
+
+  #inInstance(notes: Notes, live: Live<string>, connection?: LiveConnection<string>): Actions {
+    const reply = (value: unknown) => connection?.send(JSON.stringify(value));
+    return {
+      ...this.#anywhere(live),
+      edit: (value) => {
+        const note = this.#value(live, value);
+        notes.all.push(note);
+        notes.unsaved.push(note);
+        live.changed();
+      },
+      reply: (value) => reply(this.#value(live, value)),
+      broadcast: (value) => live.broadcast(JSON.stringify(this.#value(live, value))),
+      notes: () => reply(notes.all),
+      who: () => reply(live.connections.map(({ value }) => value)),
+      close: (code) => connection?.close(code),
+      throw: () => {
+        throw new Error("thrown");
+      },
+    };
   }
 
   #flag(name: string): ReturnType<typeof gate> & { isSet?: true } {
@@ -117,7 +191,7 @@ export class Boxes {
     return this.#ids.indexOf(id) + 1 || this.#ids.push(id);
   }
 
-  #value(actor: Box | Task, value: unknown): unknown {
+  #value(actor: Box | Task | Live<string>, value: unknown): unknown {
     if (typeof value !== "string" || !value.startsWith("$")) return value;
     const [box, task] = [actor as Box, actor as Task];
     const values: Actions = {
@@ -139,7 +213,7 @@ export class Boxes {
     return { afterMs: after, at: at === undefined ? at : new Date(this.start + at), name };
   }
 
-  #anywhere(actor: Box | Task): Actions {
+  #anywhere(actor: Box | Task | Live<string>): Actions {
     return {
       mark: (value) => void this.marks.push(this.#value(actor, value)),
       fail: (flag) => {
@@ -160,6 +234,7 @@ export class Boxes {
       clear: () => void box.state.splice(0),
       give: (value) => this.#value(box, value),
       delete: () => box.delete(),
+      publish: (value) => box.publish(this.#value(box, value)),
       cancel: (name) => box.cancel(name),
       alarm: (ms) => {
         box.alarm = ms === null ? null : new Date(box.now().getTime() + ms);

@@ -32,6 +32,7 @@ async function perform(cluster: TestShards, boxes: Boxes, step: Json): Promise<u
   const { kind, methods, marks, attempts } = boxes;
   const { method = "run", idempotency_key: idempotencyKey, timeout: timeoutMs } = step;
   const fromHex = (text: string) => Uint8Array.from(Buffer.from(text, "hex"));
+  const client = (name: string) => boxes.clients.get(name) ?? assert.fail("no such connection");
   const steps: Record<string, (value: Json) => unknown> = {
     call: (key) =>
       methods[method]?.with({ idempotencyKey, timeoutMs }).call(key, step.do) ?? kind.at(key).call(method, step.do),
@@ -54,6 +55,12 @@ async function perform(cluster: TestShards, boxes: Boxes, step: Json): Promise<u
     lose_commits: (commits: boolean[]) => commits.map((stored) => cluster.failNextCommit({ stored })),
     interrupt: (key) => cluster.interruptTasks(kind, key),
     set: (flag) => boxes.set(flag),
+    connect: (name) => boxes.clients.set(name, cluster.connect(boxes.live, step.to, name)),
+    say: (name) => client(name).send(JSON.stringify(step.do) + " ".repeat(step.pad ?? 0)),
+    hear: async (name) => JSON.parse(String(await client(name).receive())),
+    closed: (name) => client(name).closed(),
+    leave: (name) => client(name).close(),
+    use: (key) => boxes.use(key, step.do),
     async marks(count) {
       await until(() => marks.length >= count);
       return step.sorted ? marks.splice(0).sort() : marks.splice(0);

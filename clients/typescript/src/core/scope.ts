@@ -63,6 +63,10 @@ export class Scope {
   refusal: ErrorWithResponse | undefined;
   /** Whether the request has been answered, or its connection has closed. */
   isOver = false;
+  /** Whether a gateway has sent the request without routing it by a key. */
+  isUnrouted = false;
+  /** Whether a live object has taken the request's socket or stream. That object then closes it in a hand-over. */
+  isLive = false;
   /** The last `ObjectError` of each code that was thrown at the request. */
   failures: Map<unknown, ErrorWithResponse> | undefined;
   /** The shards of the keys that `newKey` made for the request. */
@@ -222,6 +226,11 @@ export function holding<T>(work: () => T): T {
   if (context?.scope || context?.blockAssignment) return work();
   if (context?.stopwatch) return contexts.run({ ...context, base: HOLDING }, work);
   return contexts.run(isBackground(context) ? HOLDING : STRAY_HOLDING, work);
+}
+
+/** Like `holding`, for work that belongs to no request or turn, even if one caused it. */
+export function inHeldShard<T>(work: () => T): T {
+  return contexts.run(HOLDING, work);
 }
 
 /** Whether a hand-over may be waiting for the caller. */

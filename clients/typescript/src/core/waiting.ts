@@ -13,6 +13,10 @@ export class Deferred<T = void> {
   });
 }
 
+export function isThenable(value: unknown): value is PromiseLike<unknown> {
+  return typeof (value as PromiseLike<unknown> | undefined)?.then === "function";
+}
+
 /** Makes a controller whose signal takes any number of listeners without a warning, such as one for each connection. */
 export function sharedController(): AbortController {
   const controller = new AbortController();

@@ -195,7 +195,10 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
       this.log("warn", `held up the hand-over of ${this.#call?.held} for too long, and is cut${advice}`);
       this.cut("it outlasted the hand-over of its shard");
     });
-    this.endSubscription();
+
+    // A live object has its own entry, and closes its connections once they have heard its last save.
+    if (this.scope.isLive) this.answered();
+    else this.endSubscription();
   }
 
   onLeaseOver(): void {

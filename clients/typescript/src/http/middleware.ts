@@ -191,7 +191,8 @@ export class Middleware<S, L> {
   async #serve(exchange: Exchange<S, L>, gateway: GatewayHeaders, callListeners: () => void): Promise<void> {
     const { request, receiver } = exchange;
     const isFromGateway = gateway.member !== undefined;
-    const isKeylessUpload = isFromGateway && gateway.expects && !request.headers["leasehold-key"];
+    exchange.scope.isUnrouted = isFromGateway && !request.headers["leasehold-key"];
+    const isKeylessUpload = exchange.scope.isUnrouted && gateway.expects;
     const memberAnswer = checkMember(request, gateway, receiver.memberId);
     if (memberAnswer) return exchange.answer(memberAnswer);
 

@@ -117,7 +117,9 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
   /** Runs when the WebSocket library has taken the socket, and before it has read from it. */
   #onOpen(): void {
     this.#webSocket = webSocketOn(this.#socket);
-    if (this.#webSocket && (this.holdsEntry || this.isCut)) this.#guard(this.#webSocket);
+    // A live object checks the lease itself, so its socket needs neither the guard nor the entry.
+    if (this.scope.isLive) this.answered();
+    else if (this.#webSocket && (this.holdsEntry || this.isCut)) this.#guard(this.#webSocket);
     if (this.isEnding) this.endSubscription();
   }
 
@@ -129,7 +131,7 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
       if (heldInput.tryHold(this.stall, () => deliver(event, ...args))) return true;
 
       this.checkLease();
-      if (event === "message" && !this.holdsEntry) return false;
+      if (event === "message" && !this.holdsEntry && !this.scope.isLive) return false;
       if (event === "close") this.answered();
       observeListeners(webSocket, event, (result) => this.waitFor(result));
       return this.scope.run(() => emit(event, ...args));

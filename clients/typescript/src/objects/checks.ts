@@ -179,7 +179,7 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
   checkUpTo("maxAlarms", maxAlarms, MAX_ALARMS);
 }
 
-function checkUpTo(name: string, value: number, max: number, min = 1): void {
+export function checkUpTo(name: string, value: number, max: number, min = 1): void {
   if (!Number.isInteger(value) || value < min || value > max)
     refuse(name, value, `a whole number from ${min} to ${max}`);
 }

@@ -112,6 +112,12 @@ export interface Turn<T, E = any> {
   schedule<M extends Method>(when: TimerOptions, method: M, key: string, ...args: ArgumentsOf<M>): void;
   /** Cancels this object's timer or task of that name, if there is one. */
   cancel(name: string): void;
+  /**
+   * Gives `event` to the object's live instance after the commit, and so by default to all its connections. It is a
+   * value like a method's result, and counts as a message towards the turn's limits. It is not stored: without an
+   * instance, it is dropped.
+   */
+  publish(event: unknown): void;
 }
 
 /** The options of {@link Objects.open}. */

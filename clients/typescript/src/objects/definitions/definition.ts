@@ -10,6 +10,7 @@ import { describe, LeaseholdError, markTooLarge } from "../../core/errors.js";
 import type { Caller } from "../caller/caller.js";
 import { checkKind, checkMethod, checkTask, refuse } from "../checks.js";
 import { NotRun, ObjectError } from "../errors.js";
+import type { LiveDefinition } from "../live/definition.js";
 import type { LocalKind } from "../owner/local.js";
 import { parseWithBytes } from "../values/bytes.js";
 import { type Encoding, encodeValue, type ValueName } from "../values/encoding.js";
@@ -42,6 +43,7 @@ export class KindDefinition<T = unknown> {
    */
   readonly migration: MethodDefinition;
   readonly #tasks = new Map<string, TaskFunction>();
+  #live: LiveDefinition | undefined;
   #bindings: Binding<T>[] = [];
 
   constructor(name: string, options: KindOptions<T>) {
@@ -68,7 +70,14 @@ export class KindDefinition<T = unknown> {
     return task;
   }
 
+  setLive(live: LiveDefinition): void {
+    if (this.#live) throw new LeaseholdError("INVALID_OPTION", `live: it is defined already for "${this.name}"`);
+    for (const { local } of this.#bindings) if (local) live.serve(local as LocalKind<unknown>);
+    this.#live = live;
+  }
+
   bind(binding: Binding<T>): void {
+    if (binding.local) this.#live?.serve(binding.local as LocalKind<unknown>);
     for (const task of this.#tasks.values()) binding.serveTask?.(task);
     this.#bindings = [...this.#bindings.filter(isOpen), binding];
   }

@@ -35,9 +35,9 @@ export class Access {
   began = Infinity;
   /** Whether the access has sent a commit. A hand-over or a loss then does not cancel it. */
   hasSent = false;
-  #cancelled: ObjectError | undefined;
+  #cancelled: Error | undefined;
   #controller: AbortController | undefined;
-  #stopWaiting: ((error: ObjectError) => void) | undefined;
+  #stopWaiting: ((error: Error) => void) | undefined;
   #onTurn: (() => void) | undefined;
   /** Whether the present turn has been logged as too long. */
   #isLogged = false;
@@ -67,9 +67,15 @@ export class Access {
 
     const { held } = this.object.shard;
     const why = held.over.aborted ? held.over.reason.message : "the shard is being handed over";
-    this.#cancelled = new ObjectError("TURN_CANCELLED", `the turn was cancelled in ${held}: ${why}`);
-    this.#stopWaiting?.(this.#cancelled);
-    unscoped(() => this.#controller?.abort(this.#cancelled));
+    this.cancel(new ObjectError("TURN_CANCELLED", `the turn was cancelled in ${held}: ${why}`));
+  }
+
+  /** Makes the present wait and every later step throw `error`. A commit that has been sent is still awaited. */
+  cancel(error: Error): void {
+    if (this.#cancelled) return;
+    this.#cancelled = error;
+    this.#stopWaiting?.(error);
+    unscoped(() => this.#controller?.abort(error));
   }
 
   /** Reads the clock, and throws `TURN_CANCELLED` if the time is over. */

@@ -44,7 +44,9 @@ export class Batch {
   /** The row after the runs so far. */
   #next: Row;
   #writes: Writes | undefined;
+  #changesState = false;
   #alarmAssigned = false;
+  #deletes = false;
   #outcomesLength = 0;
   #isFull = false;
   /**
@@ -79,7 +81,10 @@ export class Batch {
       return this.#fail(error);
     }
 
-    this.#access.object.alarmAssigned ||= this.#alarmAssigned;
+    const { object } = this.#access;
+    object.alarmAssigned ||= this.#alarmAssigned;
+    object.observer?.onCommit({ writes: this.#writes, changesState: this.#changesState, deletes: this.#deletes });
+
     for (const { run, execution, changes } of this.#inAnswerOrder()) {
       run.isCommitted = changes;
       const outcome = changes ? "committed" : "unchanged";
@@ -152,12 +157,14 @@ export class Batch {
   }
 
   /** Returns whether the turn has changed or sent anything. */
-  #apply({ next, writes, alarmAssigned, deletes }: Effect): boolean {
+  #apply({ next, writes, changesState, alarmAssigned, deletes }: Effect): boolean {
     const before = this.#next;
     this.#next = next;
     if (writes) this.#writes?.add(writes);
     this.#writes ??= writes;
+    this.#changesState ||= changesState;
     this.#alarmAssigned ||= alarmAssigned;
+    this.#deletes ||= deletes;
     this.#isFull ||= deletes;
     return writes !== undefined || next.state !== before.state || next.alarm !== before.alarm;
   }

@@ -13,15 +13,15 @@ import { Method } from "../definitions/method.js";
 import type { AnyEntries, Entries, Log, TimerOptions } from "../definitions/turn.js";
 import { ObjectError } from "../errors.js";
 import { currentTraceparent } from "../traces.js";
-import { type Encoded, type Encoding, encodeAlarm, isSame } from "../values/encoding.js";
+import { type Encoded, type Encoding, encodeAlarm, encodeValue, isSame } from "../values/encoding.js";
 import { EntryValues } from "../values/entry-values.js";
 import type { Node } from "../values/outline.js";
 import type { Answers, Change, Collection, EntriesQuery, Send } from "../wire.js";
 import type { Access } from "./access.js";
 import { type EntrySource, TurnEntries, TurnLog } from "./entries.js";
 import type { LocalKind } from "./local.js";
-import type { Row } from "./object.js";
-import { Writes } from "./writes.js";
+import type { Committed, Row } from "./object.js";
+import { partName, Writes } from "./writes.js";
 
 const ASSIGNED = "a state or an alarm that is assigned";
 
@@ -40,12 +40,10 @@ export interface Cause {
 }
 
 /** What a turn has done. */
-export interface Effect {
+export interface Effect extends Committed {
   /** The row after the turn. It still has the version from before the turn. */
   readonly next: Row;
-  readonly writes: Writes | undefined;
   readonly alarmAssigned: boolean;
-  readonly deletes: boolean;
 }
 
 export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
@@ -163,6 +161,15 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     this.writes.cancel(name);
   }
 
+  publish(event: unknown): void {
+    this.writes.publish(encodeValue("event", event ?? null));
+  }
+
+  /** The logs and maps that the block has opened, as `partName` gives them. */
+  get openedParts(): Iterable<string> {
+    return this.#entryValues?.keys() ?? [];
+  }
+
   get writes(): Writes {
     this.#checkOpen();
     this.#writes ??= new Writes(this.#row.logs);
@@ -179,7 +186,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   valuesOf(collection: Collection, name: string): EntryValues {
-    const id = `${collection} ${name}`;
+    const id = partName(collection, name);
     const values = this.#entryValues?.get(id) ?? new EntryValues(this.#encoding.entries(name), this.key);
     this.#entryValues ??= new Map();
     this.#entryValues.set(id, values);
@@ -217,7 +224,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     if (this.#deleted) {
       if (!Object.is(this.state, this.#deleted.state)) this.#warnIfDeleted(ASSIGNED);
       const next = { version, stamp, state: undefined, alarm: null, logs: undefined };
-      return { next, writes, alarmAssigned: false, deletes: true };
+      return { next, writes, changesState: false, alarmAssigned: false, deletes: true };
     }
 
     const alarm = encodeAlarm(this.#alarm);
@@ -227,12 +234,13 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     const after = this.#encoding.encode(this.state);
     let { state } = row;
     const isCreated = !state && (alarm !== null || this.#encoding.storeInitial || writes?.needsRow);
-    if (isCreated || !isSame(after, this.#before)) {
+    const changesState = !isSame(after, this.#before);
+    if (isCreated || changesState) {
       state = this.#encoding.rowFor(this.key, this.state, after, this.#unknown);
     }
 
     const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
-    return { next, writes, alarmAssigned: this.#alarmAssigned, deletes: false };
+    return { next, writes, changesState, alarmAssigned: this.#alarmAssigned, deletes: false };
   }
 
   #warnIfDeleted(what: string): void {

@@ -202,6 +202,7 @@ export class LocalKind<T> implements Objects<T> {
     }
 
     object.alarmAssigned ||= alarmAssigned;
+    object.observer?.onCommit(effect);
     this.turns[changes ? "committed" : "unchanged"]++;
     return change.result ? (decodeResult(change.result) as R) : value;
   }

@@ -249,13 +249,20 @@ function migrate({ object }: Access, { encoding }: LocalKind<unknown>, row: Row)
   // Decode first. That throws if the state is unreadable even after `migrate`, which the operator must learn.
   if (row.state) object.decode(encoding, row.state);
   const state = row.state && encoding.afterMigration(row.state);
-  const effect = { next: { ...row, state }, writes: undefined, alarmAssigned: false, deletes: false };
+  // Every reader has applied `migrate` already, so none of them sees a change.
+  const effect = {
+    next: { ...row, state },
+    writes: undefined,
+    changesState: false,
+    alarmAssigned: false,
+    deletes: false,
+  };
   return { effect, verdict: returned(String(state !== row.state)) };
 }
 
 /** Says for each of `states` whether a migration would change it. It stores nothing. */
 function wouldMigrate({ encoding }: LocalKind<unknown>, row: Row, states: string[]): Execution {
   const changes = states.map((text) => encoding.afterMigration(encoded("json", text)).text !== text);
-  const effect = { next: row, writes: undefined, alarmAssigned: false, deletes: false };
+  const effect = { next: row, writes: undefined, changesState: false, alarmAssigned: false, deletes: false };
   return { effect, verdict: returned(JSON.stringify(changes)) };
 }

@@ -1,13 +1,16 @@
-/** The metrics of turns and of the cache. The holder has those of the database. */
+/** The metrics of turns, the cache and live objects. The holder has those of the database. */
 
 type CacheCounts = Readonly<Record<"count" | "bytes" | "evictions", number>>;
 
 export type TurnCounts = Record<"committed" | "unchanged" | "repeated" | "failed" | "refused", number>;
 
+export type LiveCounts = Record<"instances" | "connections", number>;
+
 export class Metrics {
   waitingTurns = 0;
   readonly #cache: CacheCounts;
   readonly #turns = new Map<string, TurnCounts>();
+  readonly #live = new Map<string, LiveCounts>();
 
   constructor(cache: CacheCounts) {
     this.#cache = cache;
@@ -16,6 +19,12 @@ export class Metrics {
   addKind(kind: string): TurnCounts {
     const counts = { committed: 0, unchanged: 0, repeated: 0, failed: 0, refused: 0 };
     this.#turns.set(kind, counts);
+    return counts;
+  }
+
+  addLiveKind(kind: string): LiveCounts {
+    const counts = { instances: 0, connections: 0 };
+    this.#live.set(kind, counts);
     return counts;
   }
 
@@ -36,7 +45,17 @@ export class Metrics {
       family("cached_bytes", "gauge", "The encoded size of the objects in memory", [` ${bytes}`]),
       family("evictions", "counter", "Objects that left a full cache or were idle", [`_total ${evictions}`]),
     ];
+    if (this.#live.size > 0) {
+      families.push(
+        family("live_instances", "gauge", "Live instances in memory", this.#liveSamples("instances")),
+        family("live_connections", "gauge", "Connections of live instances", this.#liveSamples("connections")),
+      );
+    }
     return families.join("");
+  }
+
+  #liveSamples(name: keyof LiveCounts): string[] {
+    return [...this.#live].map(([kind, counts]) => `{kind="${kind}"} ${counts[name]}`);
   }
 }
 

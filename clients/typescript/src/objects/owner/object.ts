@@ -12,7 +12,7 @@ import { type Encoded, type Encoding, stateIn } from "../values/encoding.js";
 import type { Address, Answers, Change, EntriesQuery, LocalQuestion } from "../wire.js";
 import type { Access } from "./access.js";
 import type { ShardObjects } from "./shard.js";
-import { type LogNumbers, withEachNameOnce } from "./writes.js";
+import { type LogNumbers, type Writes, withEachNameOnce } from "./writes.js";
 
 /** An object as it is stored. For an object that is not stored, `state` is `undefined`. */
 export interface Row {
@@ -27,6 +27,23 @@ export interface Row {
   readonly logs: LogNumbers | undefined;
 }
 
+/** What one turn has done, or several that share a commit. */
+export interface Committed {
+  readonly writes: Writes | undefined;
+  /** Whether the state differs from before. Storing the initial state of a new object is no change. */
+  readonly changesState: boolean;
+  /** Whether the turn has called `delete`, even if the object was not stored. */
+  readonly deletes: boolean;
+}
+
+/** Follows all that happens to one object: its live instance. */
+export interface Observer {
+  /** Called when a turn has succeeded, and before the next one begins. */
+  onCommit(commit: Committed): void;
+  /** The database may now differ from what the observer has seen. */
+  onRowDropped(): void;
+}
+
 export class CachedObject {
   readonly shard: ShardObjects;
   readonly address: Address;
@@ -36,6 +53,7 @@ export class CachedObject {
   backlog: Access[] | undefined;
   /** Each of these functions is called when `row` changes. */
   watchers: Set<() => void> | undefined;
+  observer: Observer | undefined;
   /** The committed row. It is unset until it is loaded, and while the database may differ from it. */
   row: Row | undefined;
   loading: Promise<Row> | undefined;
@@ -73,6 +91,12 @@ export class CachedObject {
     if (this.#users > 0 || this.#removed) return;
     if (this.row) this.shard.context.cache.list(this);
     else this.remove();
+  }
+
+  /** Like `unpin`, and the object leaves memory at once unless something else has pinned it. */
+  unpinAndEvict(): void {
+    this.#users--;
+    if (this.#users === 0 && !this.#removed) this.remove();
   }
 
   /**
@@ -191,6 +215,7 @@ export class CachedObject {
       const answer = await this.#ask({ type: "operate", run, ...this.address });
       if (drops === cache.drops) this.#adopt(answer);
       else this.#set(undefined);
+      if (!this.row?.state) this.observer?.onCommit({ writes: undefined, changesState: false, deletes: true });
     } catch (error) {
       this.#set(undefined);
       throw error;
@@ -247,5 +272,6 @@ export class CachedObject {
     this.row = row;
     this.shared = undefined;
     if (this.watchers) for (const wake of this.watchers) wake();
+    if (!row) this.observer?.onRowDropped();
   }
 }

@@ -10,11 +10,18 @@ import type { Access } from "./access.js";
 import type { OwnerContext } from "./context.js";
 import { CachedObject } from "./object.js";
 
+/** Something that stays in a shard between turns, and must end when the shard leaves: a live instance. */
+export interface Resident {
+  /** Called when a hand-over begins, at half its grace, and when the lease is over. */
+  onShardLeaving(): void;
+}
+
 export class ShardObjects {
   readonly context: OwnerContext;
   readonly held: HeldShard;
   readonly accesses = new Set<Access>();
   readonly objects = new Set<CachedObject>();
+  readonly residents = new Set<Resident>();
 
   constructor(context: OwnerContext, held: HeldShard) {
     this.context = context;
@@ -22,6 +29,7 @@ export class ShardObjects {
 
     for (const signal of [held.ending, held.stopTasks, held.over]) {
       signal.addEventListener("abort", () => {
+        for (const resident of this.residents) resident.onShardLeaving();
         for (const access of this.accesses) if (!access.hasSent) access.cancelIfOver();
       });
     }

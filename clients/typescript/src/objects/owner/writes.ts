@@ -1,5 +1,5 @@
 /**
- * Collects what a turn writes beside its state: entries, messages, timers and tasks.
+ * Collects what a turn writes beside its state: entries, messages, timers, tasks and events.
  *
  * It enforces the limits of one commit as each write is made. The writes of turns that share a commit are merged.
  */
@@ -42,6 +42,8 @@ export class Writes {
   #cancelled: Set<string> | undefined;
   /** An output stays here when its task is cancelled or replaced, so that its readers are told. */
   #outputs: NewOutput[] | undefined;
+  /** The JSON text of each published event. Events never go to the holder. */
+  #events: string[] | undefined;
   #logs: LogNumbers | undefined;
   /** A private copy of the log numbers, made at the first append. The map that the constructor gets is the row's. */
   #ownLogs: Map<string, number> | undefined;
@@ -56,6 +58,19 @@ export class Writes {
   /** The last number of each log, including the appends so far. */
   get logs(): LogNumbers | undefined {
     return this.#logs;
+  }
+
+  get events(): readonly string[] | undefined {
+    return this.#events;
+  }
+
+  /** The logs and maps that have a changed entry, as `partName` gives them. */
+  get changedParts(): string[] {
+    const parts: string[] = [];
+    for (const collection of COLLECTIONS) {
+      for (const name of this.#changes[collection]?.keys() ?? []) parts.push(partName(collection, name));
+    }
+    return parts;
   }
 
   get isEmpty(): boolean {
@@ -109,6 +124,12 @@ export class Writes {
     }
   }
 
+  publish(event: string): void {
+    this.#count({ sends: 1, bytes: sizeOf(event) });
+    this.#events ??= [];
+    this.#events.push(event);
+  }
+
   startWithOutput(task: Send, output: NewOutput): void {
     this.#check({ entries: ENTRIES_PER_OUTPUT });
     this.send({ ...task, id: output.id });
@@ -147,6 +168,7 @@ export class Writes {
       this.#cancelled.add(name);
     }
     if (later.#outputs) this.#outputs = [...(this.#outputs ?? []), ...later.#outputs];
+    if (later.#events) this.#events = [...(this.#events ?? []), ...later.#events];
 
     this.#logs = later.#logs;
     this.#count(later.#total);
@@ -222,6 +244,11 @@ export class Writes {
 }
 
 const COLLECTIONS = ["log", "map"] as const;
+
+/** Tells a log from a map of the same name. */
+export function partName(collection: Collection, name: string): string {
+  return `${collection} ${name}`;
+}
 
 /**
  * Drops the cancellation of each name that the change also sets. A holder without the feature `tasks` refuses a commit

@@ -286,8 +286,8 @@ export function encodeResult(value: unknown): string {
   return encodeValue("result", value ?? null);
 }
 
-/** A value that a method or a task gives to its readers. A "refusal" is the data of a `Rejected`. */
-export type ValueName = "result" | "item" | "refusal";
+/** A value that a turn or a task gives to its readers. A "refusal" is the data of a `Rejected`. */
+export type ValueName = "result" | "item" | "refusal" | "event";
 
 export function encodeValue(name: ValueName, value: unknown): string {
   const max = name === "refusal" ? MAX_REFUSAL_BYTES : MAX_VALUE_BYTES;

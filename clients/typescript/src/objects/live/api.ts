@@ -1,0 +1,135 @@
+/** Live objects, as the service sees them: a model in the owner's memory, and the sockets that are connected to it. */
+
+import type { Awaitable } from "../../core/service.js";
+import type { Turn } from "../definitions/api.js";
+import type { AnyEntries } from "../definitions/turn.js";
+
+/** A message: text or bytes. */
+export type LiveData = string | Uint8Array;
+
+/**
+ * The options of {@link Kind.live}. `T` and `E` are the kind's. `Model` is what `load` returns, `Value` is what each
+ * connection carries, and `Event` is what turns publish.
+ *
+ * `connect`, `message` and `disconnect` may be async. Those of one connection run in order, and each has 30 s. An error
+ * closes only that connection: with 4403 if it is a `Rejected`, and otherwise as a rule with 1011.
+ */
+export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unknown, Event = unknown> {
+  /**
+   * Makes the model, once for all who arrive meanwhile. It is a turn that must not write, and has 30 s. Throw
+   * `Rejected` to refuse the arrivals. Default: the model is `undefined`.
+   */
+  load?: (turn: Turn<T, E>, live: Live<Value>) => Awaitable<Model>;
+  /**
+   * Writes the model's changes after {@link Live.changed}. It is a turn that must not return a promise, and is never
+   * run again for the same changes. If it throws or writes too much, all connections are closed with 4422.
+   */
+  save?: (turn: Turn<T, E>, model: Model) => unknown;
+  /**
+   * Updates the model after another turn has changed the state or entries, and before the next save. It is a turn like
+   * `load`. Without it, the instance ends when another turn changes something that `save` writes.
+   */
+  reload?: (turn: Turn<T, E>, model: Model) => unknown;
+  /** Runs first for each connection. */
+  connect?: (model: Model, connection: LiveConnection<Value>) => unknown;
+  /** Runs for each message. Default: messages are ignored. */
+  message?: (model: Model, connection: LiveConnection<Value>, data: LiveData) => unknown;
+  /** Runs once for each `connect` that has returned, when the connection is no longer listed. */
+  disconnect?: (model: Model, connection: LiveConnection<Value>) => unknown;
+  /**
+   * Gets what a turn has published, after its commit. It must not return a promise. An error ends the instance, because
+   * its connections would miss the event. Default: the event's JSON goes to all connections as text.
+   */
+  event?: (model: Model, event: Event, live: Live<Value>) => unknown;
+  /** Refuses arrivals with 4404 if the object is not stored. Default: `false`. */
+  mustExist?: boolean;
+  /**
+   * Sends at once, and saves this long after the first unsaved change. A crash then loses changes that clients have
+   * seen. Default: sends wait for the save.
+   */
+  saveDelayMs?: number;
+  /** An instance ends when it has had no connection and no `use` for this long. Default: 5,000. */
+  idleMs?: number;
+  /** A larger message closes its connection with 1009. Default: 512 KiB. */
+  maxMessageBytes?: number;
+  /** How long a save's commit is sent again while the database is away. Default: 30,000. */
+  retryMs?: number;
+}
+
+/** The instances of one kind. Each key has at most one, at its owner. */
+export interface LiveObjects<Model = undefined, Value = unknown> {
+  /**
+   * Connects an open socket to the key's instance, which is loaded if necessary. Any failure closes the socket, and the
+   * code says whether the client should return: not after 1009, or after a code from 4000.
+   *
+   * A WebSocket of the package `ws` needs nothing more. For any other socket, report its input to the result.
+   */
+  accept(key: string, socket: LiveSocket, ...value: undefined extends Value ? [Value?] : [Value]): LiveInput;
+  /**
+   * Runs `work` on the key's instance, and returns its result once the model's changes are stored. The key's shard must
+   * be served here, as for {@link Objects.open}.
+   * @throws OutcomeUnknown if the instance ends after `work` has begun.
+   */
+  use<R>(key: string, work: (model: Model, live: Live<Value>) => Awaitable<R>): Promise<R>;
+}
+
+/** One instance. After its end, `changed` and `broadcast` do nothing. */
+export interface Live<Value = unknown> {
+  /** The object's key. */
+  readonly key: string;
+  /** The open connections at this moment, oldest first. Each is listed from the start of its `connect`. */
+  readonly connections: readonly LiveConnection<Value>[];
+  /** Aborts when the instance has ended. */
+  readonly signal: AbortSignal;
+  /**
+   * Reports that the model has changed. What is sent from now on, or was sent earlier in the same synchronous step,
+   * waits until a save has stored the change. It can be passed as a callback.
+   * @throws TypeError if there is no `save`.
+   */
+  readonly changed: () => void;
+  /** Like {@link LiveConnection.send}, for all connections. */
+  broadcast(data: LiveData, options?: { except?: LiveConnection<Value> }): void;
+  /** Runs `cleanUp` once, however the instance ends. The latest runs first. An error is logged. */
+  onEnd(cleanUp: () => unknown): void;
+}
+
+/** One socket of an instance. */
+export interface LiveConnection<Value = unknown> {
+  /** What was given to `accept`. */
+  value: Value;
+  /** The connection's instance. */
+  readonly live: Live<Value>;
+  /** Queues a message, which leaves once the model's changes are stored. After a close it does nothing. */
+  send(data: LiveData): void;
+  /**
+   * Closes the connection, behind what was sent to it. No further message of it is handled.
+   * @param code Default: 1000.
+   * @param reason It is cut to 123 bytes.
+   */
+  close(code?: number, reason?: string): void;
+}
+
+/** What {@link LiveObjects.accept} takes: a WebSocket of the package `ws`, or anything that can send and close. */
+export interface LiveSocket {
+  /** Writes one message. If it returns a promise, the next message and `close` wait for that. */
+  send(data: LiveData): unknown;
+  /** Ends the connection. It is called at most once, and not after {@link LiveInput.closed}. */
+  close(code: number, reason: string): unknown;
+  /** The bytes that `send` has taken and not yet written. It shows a reader that is too slow. */
+  readonly bufferedAmount?: number;
+  /** Stops the input until `resume`. Without it, a socket is closed when 16 MiB of its messages wait. */
+  pause?(): unknown;
+  /** Undoes `pause`. */
+  resume?(): unknown;
+}
+
+/** Takes the input of a socket. Both functions can be passed as callbacks. */
+export interface LiveInput {
+  /** Reports a message from the client. */
+  readonly receive: (data: LiveData) => void;
+  /**
+   * Reports that the client has gone. For an event stream, `finished(response, input.closed)` of `node:stream` also
+   * covers a client that left before `accept`.
+   */
+  readonly closed: () => void;
+}

@@ -1,0 +1,159 @@
+/**
+ * Holds an instance's output until the changes that it may show are stored (N2).
+ *
+ * There are two lists of output: one waits for the save that is under way, and one for the next. New output joins the
+ * second list. When the synchronous step ends, that list stays if the model has unsaved changes. Otherwise it joins the
+ * first list, or leaves if no save is under way. A save that begins takes the second list as its own.
+ */
+
+import type { HeldShard, StallWait } from "../../core/interface.js";
+import type { Close } from "./closes.js";
+import type { Message, Wire } from "./sockets.js";
+
+/** Something that waits in the gate. Exactly one of its methods is called. */
+export interface Output {
+  readonly size: number;
+  /** `corked` is as for `Wire.write`. */
+  release(corked: Wire[]): void;
+  /** `close` says why the instance has ended. */
+  drop(close: Close): void;
+}
+
+interface Recipient {
+  readonly wire: Wire;
+}
+
+/** A message, with the connections that were open when it was sent. */
+export class Delivery implements Output {
+  readonly size: number;
+  readonly #message: Message;
+  readonly #recipients: readonly Recipient[];
+  readonly #except: unknown;
+
+  constructor(message: Message, recipients: readonly Recipient[], except?: unknown) {
+    this.size = message.bytes.length;
+    this.#message = message;
+    this.#recipients = recipients;
+    this.#except = except;
+  }
+
+  release(corked: Wire[]): void {
+    for (const recipient of this.#recipients) {
+      if (recipient !== this.#except) recipient.wire.write(this.#message, corked);
+    }
+  }
+
+  drop(): void {}
+}
+
+export class Gate {
+  /** Whether the model has changed since the last save began. */
+  isUnsaved = false;
+  /** It is `false` while saves are delayed, so that output leaves at the end of its step. */
+  waitsForSaves: boolean;
+  heldBytes = 0;
+  readonly #held: HeldShard;
+  readonly #stall: StallWait;
+  readonly #onReleased: () => void;
+  /** The output that waits for the save under way. It is unset between saves. */
+  #current: Output[] | undefined;
+  #next: Output[] = [];
+  #awaitsStepEnd = false;
+  #closed: Close | undefined;
+
+  constructor(held: HeldShard, stall: StallWait, waitsForSaves: boolean, onReleased: () => void) {
+    this.#held = held;
+    this.#stall = stall;
+    this.waitsForSaves = waitsForSaves;
+    this.#onReleased = onReleased;
+  }
+
+  add(output: Output): void {
+    if (this.#closed) {
+      output.drop(this.#closed);
+      return;
+    }
+
+    this.#next.push(output);
+    this.heldBytes += output.size;
+
+    if (this.#awaitsStepEnd || this.#needsSave) return;
+    this.#awaitsStepEnd = true;
+    queueMicrotask(() => this.#stall.whenDecided(() => this.endStep()));
+  }
+
+  /** Waits like a message that is sent now. It gives `false` if the instance ends first. */
+  passage(): Promise<boolean> {
+    return new Promise((resolve) => this.add({ size: 0, release: () => resolve(true), drop: () => resolve(false) }));
+  }
+
+  /** Moves the newest output on, unless it needs another save. The caller has waited out any stall. */
+  endStep(): void {
+    this.#awaitsStepEnd = false;
+    if (this.#needsSave || this.#next.length === 0) return;
+
+    const outputs = this.#takeNext();
+    if (this.#current && this.waitsForSaves) for (const output of outputs) this.#current.push(output);
+    else this.#release(outputs);
+  }
+
+  beginSave(): void {
+    this.isUnsaved = false;
+    this.#current = this.waitsForSaves ? this.#takeNext() : [];
+  }
+
+  /** Call this after the save's commit. The caller has waited out any stall. */
+  endSave(): void {
+    const outputs = this.#current ?? [];
+    this.#current = undefined;
+    this.#release(outputs);
+  }
+
+  /** Drops the output that waits for a save, because none will follow. Later output leaves at the end of its step. */
+  giveUpSaving(close: Close): void {
+    if (this.#needsSave) this.#drop(this.#takeNext(), close);
+    this.waitsForSaves = false;
+  }
+
+  /** Drops all output, now and from now on. */
+  close(close: Close): void {
+    this.#closed = close;
+    this.#drop([...(this.#current ?? []), ...this.#takeNext()], close);
+    this.#current = undefined;
+  }
+
+  get #needsSave(): boolean {
+    return this.isUnsaved && this.waitsForSaves;
+  }
+
+  #takeNext(): Output[] {
+    const outputs = this.#next;
+    this.#next = [];
+    return outputs;
+  }
+
+  #release(outputs: Output[]): void {
+    // If the lease turns out to be over, `check` ends the instance, which closes this gate.
+    this.#held.check();
+    if (this.#closed) {
+      this.#drop(outputs, this.#closed);
+      return;
+    }
+
+    const corked: Wire[] = [];
+    for (const output of outputs) {
+      this.heldBytes -= output.size;
+      output.release(corked);
+    }
+    for (const wire of corked) wire.flush();
+
+    this.#onReleased();
+  }
+
+  #drop(outputs: Output[], close: Close): void {
+    for (const output of outputs) {
+      this.heldBytes -= output.size;
+      output.drop(close);
+    }
+  }
+}
