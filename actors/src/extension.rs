@@ -110,6 +110,9 @@ pub trait Membership<L, R>: Send + Sync {
     /// Marks the current request as entered, because it makes a call. Returns whether the request holds a shard.
     fn note_call(&self) -> bool;
 
+    /// Whether a gateway has sent the current request to any process, because it found no key in it.
+    fn is_unrouted(&self) -> bool;
+
     /// The refusal to give a call to `shard` that has not run.
     fn refusal(&self, shard: u32) -> R;
 

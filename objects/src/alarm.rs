@@ -17,13 +17,18 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
 tokio::task_local! {
-    static IN_CALLBACK: ();
+    static HOLDS_SHARD: ();
 }
 
-/// Whether the current task is an alarm's callback. A hand-over of the shard waits for a callback, just as it waits for
-/// a request that has entered the shard.
-pub(crate) fn is_running() -> bool {
-    IN_CALLBACK.try_with(|()| ()).is_ok()
+/// Runs work that a hand-over of its shard waits for, just as it waits for a request that has entered the shard. That is
+/// an alarm's callback, or a live instance.
+pub(crate) fn holding_shard<F: Future>(work: F) -> impl Future<Output = F::Output> {
+    HOLDS_SHARD.scope((), work)
+}
+
+/// Whether the current task runs inside [`holding_shard`].
+pub(crate) fn holds_shard() -> bool {
+    HOLDS_SHARD.try_with(|()| ()).is_ok()
 }
 
 /// Runs a due alarm, and stores how it has ended. `callback` is polled only if the alarm is still set.
@@ -57,8 +62,7 @@ pub(crate) async fn run(
                 return Ok(());
             }
 
-            let called =
-                AssertUnwindSafe(IN_CALLBACK.scope((), pass.run(lease.watched(callback)))).catch_unwind().await;
+            let called = AssertUnwindSafe(holding_shard(pass.run(lease.watched(callback)))).catch_unwind().await;
             let called = called.unwrap_or_else(|why| {
                 Err(panic_text(&*why).map_or_else(|| "it panicked".to_owned(), |it| format!("it panicked: {it}")))
             });

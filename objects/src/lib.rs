@@ -46,6 +46,7 @@
 //! | send a message, or set a timer | [`Turn::send`], [`Turn::schedule`] |
 //! | run slow work that outlives a deployment | [`TaskDefinition`], [`Methods::task`], [`Turn::start`] |
 //! | stream what a task produces | [`Task::emit`], [`Remote::output_of`] |
+//! | keep a model in memory, with WebSockets | [`Live`], [`Client::live`], [`Effects::publish`] |
 //! | pass or keep bytes | [`Bytes`] |
 //! | list the objects of a kind | [`Client::keys`] |
 //! | store a type without serde | [`State`] |
@@ -64,6 +65,7 @@ mod declared;
 mod format;
 mod kind_options;
 mod layer;
+mod live;
 mod methods;
 mod metrics;
 mod object;
@@ -97,9 +99,10 @@ pub use declared::generated as __generated;
 pub use declared::{Message, Object, Scheduled, TaskStart};
 pub use kind_options::KindOptions;
 pub use layer::{CallLayer, CallService};
-pub use leasehold_objects_macros::object;
+pub use leasehold_objects_macros::{live, object};
 #[doc(inline)]
 pub use leasehold_objects_storage::{Encoded, Error, error::CursorLoss};
+pub use live::{Close, Connection, Frame, Instance, Live, LiveObject, LiveOptions, Loading, Payload, Subscription};
 pub use methods::{
     Args, AsyncHandler, CallError, Failure, Handler, Kind, Method, MethodError, MethodResult, Methods, OrFail, Refusal,
     TaskHandler,

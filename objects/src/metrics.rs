@@ -15,6 +15,8 @@ pub(crate) struct CacheMetrics {
     pub objects: Gauge,
     pub bytes: Gauge,
     pub evictions: Counter,
+    live_instances: Labelled<Gauge, 1>,
+    live_connections: Labelled<Gauge, 1>,
 }
 
 impl CacheMetrics {
@@ -25,7 +27,18 @@ impl CacheMetrics {
         registry.register("leasehold_objects_cached", "Objects in memory", metrics.objects.clone());
         registry.register("leasehold_objects_cached_bytes", "Their encoded size", metrics.bytes.clone());
         registry.register("leasehold_objects_evictions", "Objects that left the cache", metrics.evictions.clone());
+
+        let instances = metrics.live_instances.clone();
+        let connections = metrics.live_connections.clone();
+        registry.register("leasehold_objects_live_instances", "Live instances in memory", instances);
+        registry.register("leasehold_objects_live_connections", "Connections of live instances", connections);
         metrics
+    }
+
+    /// The gauges of a kind's live instances, and of their connections.
+    pub fn live(&self, kind: &str) -> (Gauge, Gauge) {
+        let labels = [("kind", kind.into())];
+        (self.live_instances.get_or_create_owned(&labels), self.live_connections.get_or_create_owned(&labels))
     }
 
     pub fn turns(&self, kind: &Arc<str>) -> TurnCounters {

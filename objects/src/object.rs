@@ -5,6 +5,7 @@
 
 use crate::codec::Codec;
 use crate::commit_flag::CommitFlag;
+use crate::live::{News, Notices, Part};
 use crate::runs::Batch;
 use crate::turn::Changes;
 use crate::watch::SharedState;
@@ -58,6 +59,14 @@ pub(crate) struct Answers {
     pub runs: Vec<(u64, Arc<str>)>,
 }
 
+/// A commit that is ready to be sent. It may be sent again after an error that says that nothing was stored.
+pub(crate) struct Prepared {
+    /// `None` if there is nothing to store.
+    commit: Option<Commit>,
+    is_alarm_set: bool,
+    pub news: News,
+}
+
 pub(crate) struct Object {
     pub lease: Lease,
     pub id: ObjectId,
@@ -77,6 +86,8 @@ pub(crate) struct Object {
     failed_at: std::sync::Mutex<Option<Instant>>,
     /// The decoded state that its watchers share.
     shared: std::sync::Mutex<Weak<SharedState>>,
+    /// Where its live instance is told of commits, if it has one.
+    instance: std::sync::Mutex<Weak<Notices>>,
     /// Locked by the turn that runs. Its waiters are the queue.
     turns: Arc<Mutex<()>>,
     running: Arc<std::sync::Mutex<Option<Running>>>,
@@ -111,6 +122,7 @@ impl Object {
             commit_flag: CommitFlag::default(),
             failed_at: std::sync::Mutex::default(),
             shared: std::sync::Mutex::default(),
+            instance: std::sync::Mutex::default(),
             turns: Arc::default(),
             running: Arc::default(),
             waiting: Arc::default(),
@@ -263,6 +275,18 @@ impl Object {
     /// that the database still has the same row.
     pub fn drop_row(&self) {
         self.row.send_replace(None);
+        if let Some(instance) = self.instance() {
+            instance.row_dropped();
+        }
+    }
+
+    /// Tells `instance` of each later commit, for as long as it lives. Call it in a turn.
+    pub fn tell(&self, instance: &Arc<Notices>) {
+        *lock(&self.instance) = Arc::downgrade(instance);
+    }
+
+    fn instance(&self) -> Option<Arc<Notices>> {
+        lock(&self.instance).upgrade()
     }
 
     pub fn watchers(&self) -> usize {
@@ -285,29 +309,47 @@ impl Object {
     ///
     /// The caller must not cancel the future.
     pub async fn commit(&self, turn: &TurnGuard, row: &Row, changes: Changes, answers: Answers) -> Result<(), Error> {
+        self.send(turn, row, &self.prepare(row, changes, answers)?).await
+    }
+
+    /// The first half of [`commit`](Self::commit).
+    pub fn prepare(&self, row: &Row, mut changes: Changes, answers: Answers) -> Result<Prepared, Error> {
         let is_alarm_set = changes.is_alarm_set;
+        let news = changes.take_news();
         let Answers { result, runs } = answers;
-        let committed = if changes.is_empty() && result.is_none() && runs.is_empty() {
-            Ok(())
-        } else {
-            let commit =
-                Commit { result, base: row.stamp, ..Commit::new(self.id.clone(), row.version, changes.change) };
-            let commit = self.calls.prepare(commit, changes.draft.into_stored(), runs)?;
-            self.store(turn, row, commit).await
+        if changes.is_empty() && result.is_none() && runs.is_empty() {
+            return Ok(Prepared { commit: None, is_alarm_set, news });
+        }
+
+        let commit = Commit { result, base: row.stamp, ..Commit::new(self.id.clone(), row.version, changes.change) };
+        let commit = self.calls.prepare(commit, changes.draft.into_stored(), runs)?;
+        Ok(Prepared { commit: Some(commit), is_alarm_set, news })
+    }
+
+    /// The second half of [`commit`](Self::commit).
+    pub async fn send(&self, turn: &TurnGuard, row: &Row, prepared: &Prepared) -> Result<(), Error> {
+        let committed = match &prepared.commit {
+            Some(commit) => self.store(turn, row, commit).await,
+            None => Ok(()),
         };
 
         let may_be_stored = matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_)));
-        if is_alarm_set && may_be_stored {
+        if prepared.is_alarm_set && may_be_stored {
             self.is_alarm_set_again.store(true, Ordering::Relaxed);
+        }
+        if committed.is_ok()
+            && let Some(instance) = self.instance()
+        {
+            instance.committed(&prepared.news);
         }
         committed
     }
 
-    async fn store(&self, turn: &TurnGuard, row: &Row, commit: Commit) -> Result<(), Error> {
+    async fn store(&self, turn: &TurnGuard, row: &Row, commit: &Commit) -> Result<(), Error> {
         let deadline = self.storage.deadline();
         let _in_store = self.in_store.lock().await;
         let _committing = self.commit_flag.raise();
-        let outcome = self.noted(self.calls.commit(&self.lease, &commit, deadline).await);
+        let outcome = self.noted(self.calls.commit(&self.lease, commit, deadline).await);
 
         match outcome {
             Ok(stamp) => {
@@ -334,11 +376,20 @@ impl Object {
         let row = self.noted(self.calls.operate(number, &self.lease, &self.id, deadline).await);
         let row = row.inspect_err(|_| self.unload(turn))?;
 
+        let mut news = News::default();
         self.row.send_if_modified(|known| {
+            if let Some(before) = known {
+                news.is_deleted = before.version > 0 && row.version == 0;
+                news.parts.extend(if before.state == row.state { None } else { Some(Part::State) });
+            }
             let has_changed = known.as_ref() != Some(&row);
             *known = Some(row);
             has_changed
         });
+
+        if let Some(instance) = self.instance() {
+            instance.committed(&news);
+        }
         Ok(())
     }
 

@@ -92,11 +92,13 @@ impl Store {
     fn set_runner(&self, runner: Turns) {
         let calls = Arc::clone(&self.cache.calls);
         let left = self.shards.left();
+        let registries = Arc::clone(&self.client.registries);
         calls.set_runner(Some(Arc::new(runner)));
 
         // `calls` and the runner refer to each other. That cycle is broken once the process has left the cluster.
         tokio::spawn(async move {
             left.await;
+            registries.clear();
             calls.tasks().stopped().await;
             calls.set_runner(None);
         });

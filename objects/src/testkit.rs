@@ -29,7 +29,7 @@
 
 use crate::cache::Bounds;
 use crate::tasks::Attempts;
-use crate::{Client, Database, Error, Kind, Methods, Object, Remote, Store, lock};
+use crate::{Client, Database, Error, Kind, Live, Methods, Object, Remote, Store, Subscription, lock};
 use leasehold_persistence::objects::messages::{MessageId, Waiting};
 use leasehold_persistence::objects::tasks::task_of;
 use leasehold_persistence::objects::{Fault, MemoryObjectStore};
@@ -252,6 +252,11 @@ impl TestService {
     /// The object `key` of the kind `T`, as [`Client::to`] gives it.
     pub fn to<T: Object>(&self, key: &str) -> T::Handle<Remote<T>> {
         self.client().to::<T>(key)
+    }
+
+    /// Connects a client to the live object `key`. Send with [`Subscription::send`], and receive with `next`.
+    pub fn connect<L: Live>(&self, key: &str, peer: L::Peer) -> Subscription {
+        self.client().live::<L>(key).subscribe(peer)
     }
 
     /// Hands the shard over and takes it again, as a rollout does. Only what is stored outlasts that.

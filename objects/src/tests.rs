@@ -7,6 +7,7 @@ mod crashes;
 mod declared;
 mod faults;
 mod inbox;
+mod live;
 #[path = "../../tests/system/objects/manual.rs"]
 mod manual;
 mod tasks;

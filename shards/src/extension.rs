@@ -116,6 +116,10 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
         Scope::current(&self.0.request).is_some_and(|request| request.record_call())
     }
 
+    fn is_unrouted(&self) -> bool {
+        Scope::current(&self.0.request).is_some_and(|request| request.is_unrouted())
+    }
+
     fn refusal(&self, shard: u32) -> NotMine {
         self.0.noted(NotMine::new(&self.0.host.member, ShardId(shard), self.0.count))
     }

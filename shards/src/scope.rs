@@ -35,6 +35,8 @@ pub(crate) struct Scope {
     was_refused: AtomicBool,
     /// Whether the request has called a method of an object. That counts as having entered a shard.
     has_called: AtomicBool,
+    /// Whether a gateway has sent the request without a key.
+    is_unrouted: AtomicBool,
 }
 
 impl Scope {
@@ -79,6 +81,14 @@ impl Scope {
     pub(crate) fn record_call(&self) -> bool {
         self.has_called.store(true, Ordering::SeqCst);
         lock(&self.entered).values().any(|entry| entry.strong_count() > 0)
+    }
+
+    pub(crate) fn record_unrouted(&self) {
+        self.is_unrouted.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_unrouted(&self) -> bool {
+        self.is_unrouted.load(Ordering::SeqCst)
     }
 
     pub(crate) fn record_refusal(&self) {

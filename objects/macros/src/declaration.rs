@@ -8,7 +8,7 @@ use quote::ToTokens;
 use syn::ext::IdentExt;
 use syn::{Attribute, Error, Expr, Ident, ImplItem, ImplItemFn, ItemImpl, Meta, Result, Type, Visibility, parse_quote};
 
-const KIND_OPTIONS: Known = Known { with_value: &["name", "options"], flags: &[] };
+const KIND_OPTIONS: Known = Known { with_value: &["name", "options", "live"], flags: &[] };
 
 pub struct Kind {
     /// The type of the state.

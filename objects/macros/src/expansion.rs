@@ -222,6 +222,10 @@ fn object(kind: &Kind) -> TokenStream {
     let Kind { state, name, .. } = kind;
     let handle = handle_name(kind);
     let change = kind.options.value("options").map_or(quote!(|options| options), ToTokens::to_token_stream);
+    let live = kind.options.value("live").map(|model| {
+        let serve = quote_spanned!(at(model)=> ::leasehold_objects::__generated::serve_live::<Self, #model>);
+        quote_spanned!(at(state)=> #serve(store, all_shared)?;)
+    });
     let registrations = kind.functions.iter().map(|function| registration(kind, function));
     quote_spanned! {at(state)=>
         impl ::leasehold_objects::Object for #state {
@@ -240,6 +244,7 @@ fn object(kind: &Kind) -> TokenStream {
                 all_shared: &::leasehold_objects::__generated::Shared,
             ) -> ::std::result::Result<::leasehold_objects::Methods, ::leasehold_objects::Error> {
                 let objects = ::leasehold_objects::__generated::declare(store, <Self as ::leasehold_objects::Object>::KIND)?;
+                #live
                 let methods = ::leasehold_objects::Methods::new();
                 #(#registrations)*
                 ::std::result::Result::Ok(methods)

@@ -1,16 +1,17 @@
-//! The attribute `object`. Use it through `leasehold-objects`, which has the types that it refers to.
+//! The attributes `object` and `live`. Use them through `leasehold-objects`, which has the types that they refer to.
 //!
 //! `declaration` reads an `impl` block, and reports each mistake at the user's own line. `expansion` writes the
 //! constants, the handle and the list of handlers for what was read.
 
 mod declaration;
 mod expansion;
+mod live;
 mod options;
 mod signature;
 
 use proc_macro::TokenStream;
 use quote::quote;
-use syn::{Error, Item};
+use syn::{Error, Item, ItemImpl};
 
 /// Declares a kind of object. Put it on an `impl` of the type of the state. docs/build/rust-objects.md is the guide.
 ///
@@ -48,6 +49,8 @@ use syn::{Error, Item};
 ///
 /// The kind is strict. To set its other options, write `#[object(options = |options| options.store_initial(true))]`.
 ///
+/// `#[object(live = MODEL)]` gives the kind a [`live`](macro@live) model.
+///
 /// Each method and task also gets a constant in capitals, such as `Account::TRANSFER`, for the functions that take a
 /// `Method` or a `TaskDefinition`.
 #[proc_macro_attribute]
@@ -68,4 +71,15 @@ pub fn object(options: TokenStream, item: TokenStream) -> TokenStream {
     let generated = kind.as_ref().map(expansion::expand);
     let mistakes = mistakes.into_iter().map(Error::into_compile_error);
     quote!(#(#mistakes)* #block #generated).into()
+}
+
+/// Completes an `impl Live for MODEL`. Name the model in its kind's `#[object(live = MODEL)]`.
+///
+/// Its options are the functions of `LiveOptions`, as in `#[live(must_exist, idle = Duration::from_secs(60))]`. Without a
+/// `type Peer`, that is `()`. Without a `load`, the model starts as `Default` says.
+#[proc_macro_attribute]
+pub fn live(options: TokenStream, item: TokenStream) -> TokenStream {
+    let mut block = syn::parse_macro_input!(item as ItemImpl);
+    let mistake = live::complete(options.into(), &mut block).err().map(Error::into_compile_error);
+    quote!(#mistake #block).into()
 }

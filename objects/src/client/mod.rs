@@ -17,6 +17,7 @@ pub use follow::{Appended, FollowedPage, Start};
 pub use output::{Output, OutputEvent, TaskEnd, TaskRef};
 pub use remote::{Remote, RemoteLog, RemoteMap};
 
+use crate::live::Registries;
 use crate::{Args, Error, Kind, Method, Object, Options};
 use feeds::Feeds;
 use futures::future::BoxFuture;
@@ -41,8 +42,9 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Client {
     calls: calls::Client,
     /// `None` in a worker.
-    shards: Option<AnyShards>,
+    pub(crate) shards: Option<AnyShards>,
     feeds: Arc<Feeds>,
+    pub(crate) registries: Arc<Registries>,
 }
 
 /// Where a worker finds the secret of the namespace. The worker signs each of its requests with that secret.
@@ -70,7 +72,7 @@ impl Secret {
 
 impl Client {
     pub(crate) fn new(calls: calls::Client, shards: Option<AnyShards>) -> Self {
-        Self { calls, shards, feeds: Arc::new(Feeds::start()) }
+        Self { calls, shards, feeds: Arc::new(Feeds::start()), registries: Arc::default() }
     }
 
     /// A client for a process that holds no shards. It does not join the cluster, and does not wait for a manager here.

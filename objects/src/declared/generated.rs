@@ -9,6 +9,7 @@ pub use super::Shared;
 
 use super::{Message, TaskStart};
 use crate::client::Unsuccessful;
+use crate::live::{Live, Registries};
 use crate::{
     Args, AsyncHandler, Call, CallError, Error, Failure, Handler, Kind, KindOptions, Method, MethodError, MethodResult,
     Methods, Objects, RefusableCall, Refusal, Remote, State, Store, Task, TaskDefinition, TaskHandler,
@@ -122,6 +123,10 @@ pub fn options(change: impl FnOnce(KindOptions) -> KindOptions) -> KindOptions {
 
 pub fn declare<T: StoredState>(store: &Store, kind: Kind<T>) -> Result<Objects<T>, Error> {
     store.kind(kind)
+}
+
+pub fn serve_live<T, L: Live<Object = T>>(store: &Store, shared: &Shared) -> Result<(), Error> {
+    Registries::serve::<L>(store, shared)
 }
 
 pub fn add_method<T: StoredState, A: Arguments, R: Value>(

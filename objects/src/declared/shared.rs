@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// One value for each type.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Shared(HashMap<TypeId, Arc<dyn Any + Send + Sync>>);
 
 impl Shared {

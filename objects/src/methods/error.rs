@@ -64,6 +64,10 @@ impl MethodError {
         rejected
     }
 
+    pub(crate) fn not_found(why: String) -> Self {
+        Self::of(Error::NotFound(why))
+    }
+
     pub(crate) fn panic(payload: &(dyn Any + Send)) -> Self {
         let message = cut(panic_text(payload).unwrap_or("the method panicked"));
         Self::of(Error::MethodError { name: "panic".to_owned(), message })

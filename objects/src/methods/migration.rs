@@ -46,5 +46,6 @@ pub(crate) fn store<T: State>(base: Base) -> Returned {
     if migrated == *stored {
         return unchanged;
     }
-    Ok(("true".into(), Changes { change: Change::Save { state: Some(migrated), alarm: None }, ..Changes::none() }))
+    let change = Change::Save { state: Some(migrated), alarm: None };
+    Ok(("true".into(), Changes { change, is_state_changed: true, ..Changes::none() }))
 }

@@ -140,7 +140,9 @@ impl Shared {
             WOULD_MIGRATE_METHOD => Ok(migration::dry_run(&declared()?)),
             _ => {
                 let served = self.methods.get(kind).and_then(|methods| methods.get(method));
-                served.cloned().ok_or_else(|| lacks(format!("method {kind}.{method}")))
+                served
+                    .cloned()
+                    .ok_or_else(|| lacks(format!("method {kind}.{method}, or its service does not serve that kind")))
             }
         }
     }

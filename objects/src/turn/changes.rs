@@ -1,22 +1,43 @@
 //! What one commit writes: the changes of one turn, or of several plain methods that share the commit.
 
 use super::draft::{Draft, TooMuch};
+use crate::live::{News, Part};
 use leasehold_objects_storage::{Change, Row};
+use std::collections::BTreeSet;
 
 pub(crate) struct Changes {
     pub change: Change,
     /// Whether a turn has set the alarm, even if to the time that it already had.
     pub is_alarm_set: bool,
+    /// Whether a turn has changed the state. Storing a new object's initial state does not count.
+    pub is_state_changed: bool,
+    /// Whether a turn has deleted the object, even if that had no row.
+    pub is_deleted: bool,
     pub draft: Draft,
 }
 
 impl Changes {
     pub fn none() -> Self {
-        Self { change: Change::Keep, is_alarm_set: false, draft: Draft::default() }
+        Self {
+            change: Change::Keep,
+            is_alarm_set: false,
+            is_state_changed: false,
+            is_deleted: false,
+            draft: Draft::default(),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
         self.change == Change::Keep && self.draft.is_empty()
+    }
+
+    /// Takes the events out, and says what the commit means for the object's live instance.
+    pub fn take_news(&mut self) -> News {
+        let mut parts = BTreeSet::from_iter(self.draft.collections().cloned().map(Part::Entries));
+        if self.is_state_changed {
+            parts.insert(Part::State);
+        }
+        News { events: self.draft.take_events(), parts, is_deleted: self.is_deleted }
     }
 
     /// The row as the next method must see it: `committed` with these changes.
@@ -30,6 +51,8 @@ impl Changes {
     pub fn add(&mut self, later: Self, committed: &Row) -> Result<(), TooMuch> {
         self.draft.add(later.draft)?;
         self.is_alarm_set |= later.is_alarm_set;
+        self.is_state_changed |= later.is_state_changed;
+        self.is_deleted |= later.is_deleted;
         match later.change {
             Change::Save { state, alarm } => {
                 let state = state.or_else(|| self.change.state().cloned());

@@ -42,6 +42,8 @@ pub(crate) struct Draft {
     /// stops the `then` method of an earlier task with that name. Setting the name again does not.
     cancelled: BTreeSet<Arc<str>>,
     outputs: Vec<NewOutput>,
+    /// The events for the object's live instance. They are not stored.
+    events: Vec<Arc<str>>,
     /// How many changes count towards [`MAX_ENTRY_CHANGES`].
     changes: usize,
     /// How many bytes count towards [`MAX_DRAFT_BYTES`].
@@ -50,7 +52,7 @@ pub(crate) struct Draft {
 
 impl Draft {
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.sends.is_empty() && self.timers.is_empty() && self.outputs.is_empty()
+        self.entries.is_empty() && self.outputs.is_empty() && self.count_sends() == 0
     }
 
     /// Whether it has entries, timers or tasks. Those can exist only while the object has a row.
@@ -91,6 +93,21 @@ impl Draft {
         Ok(())
     }
 
+    pub fn publish(&mut self, event: Arc<str>) -> Result<(), TooMuch> {
+        self.make_room(0, 1, self.bytes + event.len())?;
+        self.events.push(event);
+        Ok(())
+    }
+
+    pub fn take_events(&mut self) -> Vec<Arc<str>> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// The logs and maps that it changes.
+    pub fn collections(&self) -> impl Iterator<Item = &Collection> {
+        self.entries.keys()
+    }
+
     /// Adds a task and its output. The output stays even if the task is cancelled in this commit, so that its readers
     /// learn of the cancel.
     pub fn start_with_output(&mut self, task: Outgoing, output: NewOutput) -> Result<(), TooMuch> {
@@ -120,7 +137,7 @@ impl Draft {
 
     /// Adds the draft of the next turn, or fails and adds nothing.
     pub fn add(&mut self, later: Self) -> Result<(), TooMuch> {
-        self.make_room(later.changes, later.sends.len() + later.timers.len(), self.bytes + later.bytes)?;
+        self.make_room(later.changes, later.count_sends(), self.bytes + later.bytes)?;
         for EntryChanges { of, last, changes } in later.entries.into_values() {
             let entries = self.entries_mut(&of);
             entries.last = last;
@@ -130,13 +147,16 @@ impl Draft {
         self.timers.extend(later.timers);
         self.cancelled.extend(later.cancelled);
         self.outputs.extend(later.outputs);
+        self.events.extend(later.events);
         Ok(())
     }
 
-    /// Drops everything but the messages, which alone outlive a deleted object.
+    /// Drops everything but the messages and the events, which alone outlive a deleted object.
     pub fn keep_messages(&mut self) {
         let sends = Vec::from_iter(self.sends.drain(..).filter(|it| it.at.is_none()));
-        *self = Self { bytes: sends.iter().map(|it| it.args.len()).sum(), sends, ..Self::default() };
+        let events = self.take_events();
+        let texts = sends.iter().map(|it| &it.args).chain(&events);
+        *self = Self { bytes: texts.map(|it| it.len()).sum(), sends, events, ..Self::default() };
     }
 
     pub fn into_stored(self) -> storage::Draft {
@@ -144,6 +164,11 @@ impl Draft {
         let mut sends = self.sends;
         sends.extend(self.timers.into_values().flatten());
         storage::Draft { entries: self.entries.into_values().collect(), sends, cancels, outputs: self.outputs }
+    }
+
+    /// How many additions count towards [`MAX_SENDS`].
+    fn count_sends(&self) -> usize {
+        self.sends.len() + self.timers.len() + self.events.len()
     }
 
     fn entries_mut(&mut self, of: &Collection) -> &mut EntryChanges {
@@ -156,7 +181,7 @@ impl Draft {
         if self.changes + more_changes > MAX_ENTRY_CHANGES {
             return Err(TooMuch::Changes);
         }
-        if self.sends.len() + self.timers.len() + more_sends > MAX_SENDS {
+        if self.count_sends() + more_sends > MAX_SENDS {
             return Err(TooMuch::Sends);
         }
         if bytes_after > MAX_DRAFT_BYTES {

@@ -3,8 +3,12 @@
 use super::draft::Draft;
 use super::origins::Origins;
 use super::{Base, DELETED, Log, Map, Timer};
-use crate::{Args, Error, Method, TaskDefinition, limits, trace};
+use crate::{Args, Error, Method, TaskDefinition, format, limits, trace};
+use leasehold_objects_storage::entries::Collection;
 use leasehold_objects_storage::{NewOutput, Outgoing, TaskId, random_id, system_time, unix_ms};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::marker::PhantomData;
 use std::panic::AssertUnwindSafe;
@@ -21,6 +25,8 @@ pub struct Effects<T> {
     pub(super) is_deleted: bool,
     pub(super) draft: Draft,
     pub(super) origins: Mutex<Origins>,
+    /// The logs and maps that the turn has opened. Only a turn that may just read records them.
+    pub(super) opened: Option<BTreeSet<Collection>>,
     /// The turn changes nothing through this field, so a panic cannot leave it half changed.
     pub(super) base: AssertUnwindSafe<Base>,
     state: PhantomData<fn() -> T>,
@@ -34,6 +40,7 @@ impl<T> Effects<T> {
             is_deleted: false,
             draft: Draft::default(),
             origins: Mutex::default(),
+            opened: None,
             base: AssertUnwindSafe(base),
             state: PhantomData,
         }
@@ -177,6 +184,17 @@ impl<T> Effects<T> {
     pub fn cancel(&mut self, name: &str) -> Result<(), Error> {
         limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES)?;
         self.draft.set_timer(name.into(), None).map_err(|why| self.base.object.invalid("cancel", why))
+    }
+
+    /// Passes `event` to the object's [live instance](crate::Live), if and only if this turn commits. By default, that
+    /// sends it to all its connections as JSON. The event is not stored, so it is dropped if there is no instance.
+    ///
+    /// # Errors
+    /// The event cannot be encoded, or has over 1 MiB. It counts towards the limits of [`send`](Self::send).
+    pub fn publish<V: Serialize + DeserializeOwned>(&mut self, event: &V) -> Result<(), Error> {
+        let object = &self.base.object;
+        let text = format::encode(event).map_err(|why| object.invalid("event", why))?;
+        self.draft.publish(text).map_err(|why| object.invalid("event", why))
     }
 
     fn outgoing<U, A: Args, R>(&self, method: Method<U, A, R>, key: &str, args: &A) -> Result<Outgoing, Error> {

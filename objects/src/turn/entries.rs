@@ -27,8 +27,11 @@ struct Entries<'a> {
 
 impl<'a> Entries<'a> {
     fn new<T>(turn: &'a mut Effects<T>, is_log: bool, name: &str) -> Self {
-        let Effects { base, draft, origins, is_deleted, .. } = turn;
+        let Effects { base, draft, origins, is_deleted, opened, .. } = turn;
         let named = Named::new(&base.object.id, &base.kind.codec.options, is_log, name);
+        if let Some(opened) = opened {
+            opened.insert(named.of.clone());
+        }
         Self { base, draft, origins, is_deleted: *is_deleted, named }
     }
 

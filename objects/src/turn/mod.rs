@@ -22,7 +22,11 @@ use crate::format::Encoding;
 use crate::object::Object;
 use crate::objects::Declared;
 use crate::{Args, Error, Method, State, TaskDefinition};
+use leasehold_objects_storage::entries::Collection;
 use leasehold_objects_storage::{Change, Row};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -167,6 +171,11 @@ impl<T> Turn<T> {
         self.effects.cancel(name)
     }
 
+    /// See [`Effects::publish`].
+    pub fn publish<V: Serialize + DeserializeOwned>(&mut self, event: &V) -> Result<(), Error> {
+        self.effects.publish(event)
+    }
+
     pub(crate) fn is_message(&self) -> bool {
         self.effects.base.is_message
     }
@@ -188,6 +197,23 @@ impl<T: State> Turn<T> {
         Ok((Self { state, effects: Effects::new(base) }, before))
     }
 
+    /// Begins a turn that may only read.
+    pub(crate) fn begin_reading(base: Base) -> Result<Self, Error> {
+        let (mut turn, _) = Self::begin(base)?;
+        turn.effects.opened = Some(BTreeSet::new());
+        Ok(turn)
+    }
+
+    /// Ends a turn that may only read, and returns the logs and maps that it has opened. Fails if it has written.
+    pub(crate) fn end_reading(self) -> Result<BTreeSet<Collection>, Error> {
+        let effects = self.effects;
+        if !effects.draft.is_empty() || effects.is_alarm_set || effects.is_deleted {
+            let advice = "it may only read; report a change of the model, and write in `save`";
+            return Err(effects.base.object.invalid("load", advice));
+        }
+        Ok(effects.opened.unwrap_or_default())
+    }
+
     /// Ends the turn, and returns what it has changed since the state was `before`.
     pub(crate) fn end(mut self, before: &Encoding) -> Result<Changes, Error> {
         let effects = &mut self.effects;
@@ -197,16 +223,19 @@ impl<T: State> Turn<T> {
             effects.base.kind.expect_callback();
         }
 
-        let change = self.compare(before)?;
-        Ok(Changes { change, is_alarm_set: self.effects.is_alarm_set, draft: self.effects.draft })
+        let (change, is_state_changed) = self.compare(before)?;
+        let Effects { is_alarm_set, is_deleted, draft, .. } = self.effects;
+        Ok(Changes { change, is_alarm_set, is_state_changed, is_deleted, draft })
     }
 
-    fn compare(&self, before: &Encoding) -> Result<Change, Error> {
+    /// The change of the row, and whether the state differs from `before`.
+    fn compare(&self, before: &Encoding) -> Result<(Change, bool), Error> {
         let effects = &self.effects;
         let Base { object, kind, row, .. } = &*effects.base;
         let is_new = row.version == 0;
         if effects.is_deleted {
-            return Ok(if is_new { Change::Keep } else { Change::Delete });
+            let change = if is_new { Change::Keep } else { Change::Delete };
+            return Ok((change, false));
         }
 
         // `None` keeps the alarm, and `Some(None)` clears it.
@@ -214,14 +243,16 @@ impl<T: State> Turn<T> {
 
         let after = effects.base.encode(&self.state)?;
         let needs_row = alarm.is_some() || kind.codec.stores_initial() || effects.draft.needs_row();
-        let state = if after != *before || (is_new && needs_row) {
+        let is_changed = after != *before;
+        let state = if is_changed || (is_new && needs_row) {
             let next = kind.codec.next_row::<T>(&object.id, row.state.as_ref(), before, after);
             Some(next.map_err(|why| object.invalid("state", why))?)
         } else {
             None
         };
 
-        Ok(if state.is_none() && alarm.is_none() { Change::Keep } else { Change::Save { state, alarm } })
+        let change = if state.is_none() && alarm.is_none() { Change::Keep } else { Change::Save { state, alarm } };
+        Ok((change, is_changed))
     }
 }
 

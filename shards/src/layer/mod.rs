@@ -123,6 +123,10 @@ impl<H: Handler> ShardLayer<H> {
         } else {
             // Nested layers share one scope.
             let scope = Scope::current(&Weak::new()).unwrap_or_default();
+            if request.headers().contains_key(MEMBER) && !request.headers().contains_key(KEY) {
+                scope.record_unrouted();
+            }
+
             let began = self.shards.host.member.strays.begin_request();
             let answer = CURRENT.scope(Some(Arc::clone(&scope)), self.enter(request, call)).await?;
             self.check_refusal(&scope, began, answer).map(|body| body.within(scope))

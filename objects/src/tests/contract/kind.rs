@@ -62,6 +62,8 @@ pub fn methods(scripts: &Arc<Scripts>) -> Methods {
     let run = move |turn: &mut Turn<Notes>, script: Value| -> MethodResult<_> { Ok(first.play(turn, &script)?) };
     let work = move |task, script| work(task, Arc::clone(&second), script);
     Methods::new()
+        .object::<Notes>()
+        .with(Arc::clone(scripts))
         .method(RUN, run.clone())
         .method(RUN_EXISTING, run)
         .async_method_with(RUN_ASYNC, third, run_async)

@@ -1,6 +1,7 @@
 //! Plays the scenarios of `tests/contract`, whose README has their format. `ONLY=TEXT` picks those with it in their name.
 
 mod kind;
+mod live;
 mod scripts;
 mod steps;
 

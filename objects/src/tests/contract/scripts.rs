@@ -169,6 +169,7 @@ impl Scripts {
             ("note", _) => turn.state.push(first),
             ("clear", _) => turn.state.clear(),
             ("give", _) => given.push(first),
+            ("publish", _) => turn.publish(&first)?,
             ("delete", _) => turn.delete(),
             ("cancel", _) => turn.cancel(text(&first))?,
             ("alarm", _) => turn.set_alarm((!first.is_null()).then(|| turn.now() + millis(&first))),
@@ -204,7 +205,7 @@ impl Scripts {
         Ok(())
     }
 
-    fn fail(&self, action: &Value) -> Result<(), Error> {
+    pub fn fail(&self, action: &Value) -> Result<(), Error> {
         let word = || text(&action[1]).to_owned();
         match text(&action[0]) {
             "fail" if self.flags.borrow().contains(&word()) => {}
@@ -215,7 +216,7 @@ impl Scripts {
         Ok(())
     }
 
-    fn mark(&self, value: Value) {
+    pub fn mark(&self, value: Value) {
         self.marks.send_modify(|marks| marks.push(value));
     }
 
@@ -259,7 +260,7 @@ impl Scripts {
         }
     }
 
-    fn anywhere(&self, key: &str, value: &Value) -> Value {
+    pub fn anywhere(&self, key: &str, value: &Value) -> Value {
         match value.as_str().unwrap_or_default() {
             "$key" => json!(key),
             "$now" => self.now(),

@@ -1,6 +1,7 @@
 //! Takes the steps of a scenario, and compares what each gives with what it expects.
 
 use super::kind::{self, BOXES, RUN, WITH_OUTPUT};
+use super::live::Clients;
 use super::scripts::{Scripts, collection, limit, list, millis, name, number, page, text};
 use crate::testkit::TestStore;
 use crate::tests::{HOUR, start};
@@ -19,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 /// The fields of a step beside the one that says what it does.
 const OPTIONS: &str = "method do idempotency_key timeout parts of range wait_for_tasks sorted task name started after resume \
-    take as gives count fails saying";
+    take to pad as gives count fails saying";
 
 type Ended = Result<Value, Error>;
 
@@ -30,6 +31,7 @@ pub struct Player {
     background: RefCell<BTreeMap<String, JoinHandle<Ended>>>,
     /// Of the last event that was read from an output.
     cursor: RefCell<Option<Arc<str>>>,
+    clients: Clients,
 }
 
 impl Player {
@@ -44,7 +46,14 @@ impl Player {
             async move { own.play_block(&key, &script).await.map(drop) }
         };
         scripts.boxes.on_alarm(256, callback).unwrap();
-        Rc::new(Self { test, cluster, scripts, background: RefCell::default(), cursor: RefCell::default() })
+        Rc::new(Self {
+            test,
+            cluster,
+            scripts,
+            background: RefCell::default(),
+            cursor: RefCell::default(),
+            clients: Clients::default(),
+        })
     }
 
     pub async fn play(self: &Rc<Self>, step: &Value) -> Result<(), String> {
@@ -96,6 +105,9 @@ impl Player {
             ("shard", Some("assign")) => _ = cluster.assign(0).await.unwrap(),
             ("lose_commits", _) => list(value).iter().for_each(|stored| test.fail_next_commit(stored == true)),
             ("set", Some(flag)) => scripts.flags.send_modify(|flags| _ = flags.insert(flag.to_owned())),
+            (verb @ ("connect" | "say" | "hear" | "closed" | "leave" | "use"), Some(name)) => {
+                return self.clients.take(client, verb, name, step).await;
+            }
             (verb, key) => return self.ask(verb, key.unwrap_or_default(), step).await,
         }
         Ok(Value::Null)

@@ -1,0 +1,286 @@
+//! Holds an instance's output until what it shows is stored (N2), and its input while too much is unsaved (N6).
+//!
+//! Output waits in one of two lists: that of the save under way, or that of the next save. A send joins the second list.
+//! After the step, [`Gate::settle`] decides whether it may move on. So a send also waits for a change that its step
+//! reports after it.
+
+use super::link::Link;
+use super::{Close, LiveOptions, Payload};
+use crate::lock;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, sleep};
+
+/// The most bytes of messages that share a save. A larger message has a save to itself.
+const INPUT_BUDGET: u32 = 256 << 10;
+/// The least that a message counts, so that a save also has a bounded number of them.
+const SMALLEST_INPUT: u32 = 256;
+/// Input waits while this much output is held.
+const MAX_HELD_BYTES: usize = 8 << 20;
+
+pub(super) enum Output {
+    Send(Arc<Link>, Payload),
+    Close(Arc<Link>, Close),
+    /// Lets a route return its result.
+    Release(oneshot::Sender<()>),
+}
+
+#[derive(Default)]
+struct Held {
+    outputs: Vec<Output>,
+    bytes: usize,
+}
+
+impl Held {
+    fn push(&mut self, output: Output) {
+        let payload_bytes = if let Output::Send(_, payload) = &output { payload.size() } else { 0 };
+        self.bytes += payload_bytes + size_of::<Output>();
+        self.outputs.push(output);
+    }
+
+    fn release(self) {
+        for output in self.outputs {
+            match output {
+                Output::Send(link, payload) => link.push(payload),
+                Output::Close(link, close) => link.close(close),
+                // This fails only if the route's caller has left.
+                Output::Release(release) => _ = release.send(()),
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// The output of the save that is under way. `None` if no save is.
+    of_this_save: Option<Held>,
+    of_next_save: Held,
+    /// When the oldest unsaved change was reported.
+    changed_at: Option<Instant>,
+    /// The input budget that the unsaved changes use.
+    unsaved_input: Vec<OwnedSemaphorePermit>,
+    /// Whether the next save must not wait for its delay.
+    is_urgent: bool,
+    saves_begun: u64,
+    /// The events for each connection whose `connect` still runs, by the address of its link.
+    deferred: HashMap<usize, Vec<Payload>>,
+    is_in_event: bool,
+    is_shut: bool,
+}
+
+impl State {
+    fn saves_done(&self) -> u64 {
+        self.saves_begun - u64::from(self.of_this_save.is_some())
+    }
+
+    fn held_bytes(&self) -> usize {
+        self.of_next_save.bytes + self.of_this_save.as_ref().map_or(0, |it| it.bytes)
+    }
+}
+
+pub(super) struct Gate {
+    state: Mutex<State>,
+    save_delay: Option<Duration>,
+    input: Arc<Semaphore>,
+    /// Wakes [`Self::keep_settling`].
+    has_output: Notify,
+    /// Wakes all that wait in [`Self::until`].
+    progress: Notify,
+}
+
+impl Gate {
+    pub fn new(options: &LiveOptions) -> Self {
+        Self {
+            state: Mutex::default(),
+            save_delay: options.save_delay,
+            input: Arc::new(Semaphore::new(INPUT_BUDGET as usize)),
+            has_output: Notify::new(),
+            progress: Notify::new(),
+        }
+    }
+
+    pub fn hold(&self, output: Output) {
+        let state = &mut *lock(&self.state);
+        if state.is_shut {
+            return;
+        }
+        if state.is_in_event
+            && let Output::Send(link, payload) = &output
+            && let Some(deferred) = state.deferred.get_mut(&Arc::as_ptr(link).addr())
+        {
+            deferred.push(payload.clone());
+            return;
+        }
+
+        if state.of_next_save.outputs.is_empty() {
+            self.has_output.notify_one();
+        }
+        state.of_next_save.push(output);
+    }
+
+    pub fn changed(&self) {
+        let mut state = lock(&self.state);
+        if state.changed_at.is_none() {
+            state.changed_at = Some(Instant::now());
+            self.progress.notify_waiters();
+        }
+    }
+
+    /// Settles after each step that has sent something. It must run in the instance's task, and so between steps.
+    pub async fn keep_settling(&self) -> std::convert::Infallible {
+        loop {
+            self.has_output.notified().await;
+            self.settle();
+        }
+    }
+
+    /// Moves the output on that waits for no unsaved change. Call it only between steps.
+    pub fn settle(&self) {
+        let state = &mut *lock(&self.state);
+        let sends_at_once = self.save_delay.is_some();
+        if state.changed_at.is_some() && !sends_at_once {
+            return;
+        }
+
+        let settled = std::mem::take(&mut state.of_next_save);
+        match &mut state.of_this_save {
+            Some(held) if !sends_at_once => {
+                held.bytes += settled.bytes;
+                held.outputs.extend(settled.outputs);
+            }
+            Some(_) | None => {
+                settled.release();
+                self.progress.notify_waiters();
+            }
+        }
+    }
+
+    /// Waits until a save should begin.
+    pub async fn save_is_due(&self) {
+        let changed_at = self.until(|state| state.changed_at).await;
+        let Some(delay) = self.save_delay else { return };
+        tokio::select! {
+            () = sleep(delay.saturating_sub(changed_at.elapsed())) => {}
+            () = self.wait_for(|state| state.is_urgent) => {}
+        }
+    }
+
+    /// Call this in the step that runs the user's `save`, before it.
+    pub fn begin_save(&self) {
+        self.settle();
+        let state = &mut *lock(&self.state);
+        state.of_this_save = Some(std::mem::take(&mut state.of_next_save));
+        state.saves_begun += 1;
+        state.changed_at = None;
+        state.is_urgent = false;
+        state.unsaved_input.clear();
+    }
+
+    /// The save is durable.
+    pub fn end_save(&self) {
+        let state = &mut *lock(&self.state);
+        state.of_this_save.take().unwrap_or_default().release();
+        self.progress.notify_waiters();
+    }
+
+    /// Waits until every change so far is stored, and all output so far is released.
+    pub async fn saved(&self) {
+        self.settle();
+        let needed = {
+            let state = lock(&self.state);
+            state.saves_begun + u64::from(state.changed_at.is_some())
+        };
+        self.hurry();
+        self.wait_for(|state| state.saves_done() >= needed).await;
+    }
+
+    /// Waits until a message of this size may be handled. Give the result to [`Self::handled`]. `None` once the instance
+    /// has ended.
+    pub async fn admit(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let share = u32::try_from(bytes).unwrap_or(u32::MAX).clamp(SMALLEST_INPUT, INPUT_BUDGET);
+        let permit = match Arc::clone(&self.input).try_acquire_many_owned(share) {
+            Ok(permit) => permit,
+            Err(_) => {
+                self.hurry();
+                Arc::clone(&self.input).acquire_many_owned(share).await.ok()?
+            }
+        };
+
+        self.wait_for(|state| state.held_bytes() < MAX_HELD_BYTES).await;
+        if self.input.is_closed() { None } else { Some(permit) }
+    }
+
+    /// A message has been handled. If changes are unsaved, it keeps its share of the budget until their save begins.
+    pub fn handled(&self, permit: OwnedSemaphorePermit) {
+        let mut state = lock(&self.state);
+        if state.changed_at.is_none() {
+            return;
+        }
+        state.unsaved_input.push(permit);
+        drop(state);
+
+        // A waiting message takes all permits that are free, even if they are too few for it.
+        if self.input.available_permits() == 0 {
+            self.hurry();
+        }
+    }
+
+    /// Keeps events from `link` until [`Self::connected`].
+    pub fn connecting(&self, link: &Arc<Link>) {
+        lock(&self.state).deferred.insert(Arc::as_ptr(link).addr(), Vec::new());
+    }
+
+    /// Returns the events that were kept from `link`.
+    pub fn connected(&self, link: &Arc<Link>) -> Vec<Payload> {
+        lock(&self.state).deferred.remove(&Arc::as_ptr(link).addr()).unwrap_or_default()
+    }
+
+    /// Runs the user's handler of an event.
+    pub fn in_event<R>(&self, handler: impl FnOnce() -> R) -> R {
+        lock(&self.state).is_in_event = true;
+        let result = handler();
+        lock(&self.state).is_in_event = false;
+        result
+    }
+
+    /// Drops the held output, and all later output. A connection whose close was held gets `close` in its place.
+    pub fn shut(&self, close: &Close) {
+        let state = &mut *lock(&self.state);
+        state.is_shut = true;
+        let lists = [state.of_this_save.take().unwrap_or_default(), std::mem::take(&mut state.of_next_save)];
+        for output in lists.into_iter().flat_map(|held| held.outputs) {
+            if let Output::Close(link, _) = output {
+                link.close(close.clone());
+            }
+        }
+
+        self.input.close();
+        self.progress.notify_waiters();
+    }
+
+    /// Ends the delay of the next save, if there are changes for one.
+    fn hurry(&self) {
+        let mut state = lock(&self.state);
+        if state.changed_at.is_some() && !state.is_urgent {
+            state.is_urgent = true;
+            self.progress.notify_waiters();
+        }
+    }
+
+    async fn wait_for(&self, holds: impl Fn(&State) -> bool) {
+        self.until(|state| holds(state).then_some(())).await;
+    }
+
+    async fn until<T>(&self, find: impl Fn(&State) -> Option<T>) -> T {
+        loop {
+            // This future is created before the check, so that it misses no change after the check.
+            let progress = self.progress.notified();
+            if let Some(found) = find(&lock(&self.state)) {
+                return found;
+            }
+            progress.await;
+        }
+    }
+}
