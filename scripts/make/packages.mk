@@ -42,8 +42,7 @@ chat-tools: browser $(COMPILER)
 test-rooms: chat-tools ## two tabs in Chromium chat through the gateway while every copy is restarted or killed
 	$(NODE_TEST) clients/typescript/e2e/rooms.test.mjs
 
-test-chat: chat-tools ## nine tabs in Chromium chat through nginx, with no gateway, while executors stop, die and join
-	@scripts/install.sh nginx-light:/usr/sbin/nginx
+test-chat: chat-tools ## nine tabs in Chromium chat in live rooms, while executors stop, die and join
 	$(NODE_TEST) clients/typescript/e2e/chat.test.mjs
 
 .PHONY: test-python test-python-newest test-pacing test-wheel lint-node test-node test-node-cluster test-node-bursts

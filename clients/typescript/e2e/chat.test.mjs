@@ -1,6 +1,5 @@
-// examples/chat.ts with its page in Chromium: three executors behind nginx, and no gateway.
+// examples/chat.ts with its page in Chromium: three executors behind the gateway of `dev`.
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { test } from "node:test";
 import pg from "pg";
@@ -18,38 +17,7 @@ const TYPING_PAUSE_MS = 250;
 const freeAddress = async () => `127.0.0.1:${await freePort()}`;
 const answers = async (url) => (await fetch(url).catch(() => undefined))?.ok;
 
-// Plain round robin. Sockets take their turns apart from requests, so three in a row reach three executors.
-async function startProxy(world, addresses) {
-  const address = await freeAddress();
-  const servers = addresses.map((it) => `server ${it} max_fails=0;`).join(" ");
-  const folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map((it) => `${it}_temp_path ${it};`).join(" ");
-  const config = `daemon off; master_process off; pid nginx.pid; events {}
-    http {
-      access_log off; ${folders}
-      upstream requests { ${servers} }
-      upstream sockets { ${servers} }
-      map $http_upgrade $group { websocket sockets; default requests; }
-      server {
-        listen ${address};
-        location / {
-          proxy_pass http://$group;
-          proxy_http_version 1.1;
-          proxy_read_timeout 1h; # Else nginx closes a socket that is idle for a minute.
-          proxy_set_header Upgrade $http_upgrade;
-          proxy_set_header Connection $http_connection;
-          add_header Executor $upstream_addr always;
-        }
-      }
-    }`;
-  writeFileSync(join(world.folder, "nginx.conf"), config);
-  world.start("/usr/sbin/nginx", ["-e", "stderr", "-c", "nginx.conf", "-p", world.folder]);
-  await world.until("nginx", () => answers(`http://${address}/rooms/any`));
-  return address;
-}
-
 class Tab {
-  // Every socket that has opened: its executor's address, and whether it is still open.
-  sockets = new Map();
   errors = [];
 
   constructor(page, room, user) {
@@ -57,22 +25,19 @@ class Tab {
     page.on("pageerror", (error) => this.errors.push(error));
   }
 
-  get socket() {
-    return [...this.sockets.values()].find(({ open }) => open);
+  // Also counts how often the page has said that it is offline.
+  async open(gateway) {
+    await this.page.goto(`${gateway}/rooms/${encodeURIComponent(this.room)}?user=${this.user}`);
+    await shows(this.page, "#here", /^Here: /);
+    await this.page.evaluate(() => {
+      const status = document.querySelector("#here");
+      window.offline = 0;
+      const count = () => (window.offline += status.textContent.startsWith("Offline"));
+      new MutationObserver(count).observe(status, { childList: true });
+    });
   }
 
-  async open(proxy) {
-    const session = await this.page.context().newCDPSession(this.page);
-    session.on("Network.webSocketHandshakeResponseReceived", ({ requestId, response: { status, headers } }) => {
-      // nginx lists the executors that it has tried.
-      if (status === 101) this.sockets.set(requestId, { executor: headers.Executor.split(", ").at(-1), open: true });
-    });
-    session.on("Network.webSocketClosed", ({ requestId }) => {
-      if (this.sockets.has(requestId)) this.sockets.get(requestId).open = false;
-    });
-    await session.send("Network.enable");
-    await this.page.goto(`http://${proxy}/rooms/${encodeURIComponent(this.room)}?user=${this.user}`);
-  }
+  timesOffline = () => this.page.evaluate(() => window.offline);
 
   // Sends numbered lines through the page's form, connected or not.
   startTyping() {
@@ -111,16 +76,12 @@ class Chat {
     for (const address of this.addresses) this.startExecutor(address);
     for (const address of this.addresses) await this.world.until(address, () => answers(`http://${address}/rooms/any`));
     await this.untilShardsAreOn(this.addresses);
-    this.proxy = await startProxy(this.world, this.addresses);
   }
 
   async startManager() {
-    this.managers = await freeAddress();
-    const listen = [`listen.grpc=${this.managers}`, "listen.http=127.0.0.1:0"];
-    const cluster = [`cluster.shard_count=${ROOMS.length}`, "lease.profile=lan", "rebalance.settle=0s"];
-    const flags = ["store.url=memory:", ...listen, ...cluster].map((it) => `--set=${it}`);
-    const manager = this.world.start(join(BIN, "shard-manager"), ["serve", ...flags]);
-    await this.world.until("the manager", () => manager.log.includes("serving"));
+    const args = ["dev", "--bare", "--shards", ROOMS.length, "--key", "path:/rooms/{key}"];
+    const { managers, gateway } = await this.world.dev(join(BIN, "shard-manager"), args);
+    Object.assign(this, { managers, gateway });
   }
 
   startExecutor(address) {
@@ -140,8 +101,7 @@ class Chat {
 
   async openTab(room, user) {
     const tab = new Tab(await this.browser.newPage(), room, user);
-    await tab.open(this.proxy);
-    await this.world.until(`the socket of ${user}`, () => tab.socket);
+    await tab.open(this.gateway);
     return tab;
   }
 
@@ -167,25 +127,29 @@ class Chat {
   }
 }
 
-// Ends an executor and starts it again. Both move a room, and only the sockets of that executor close.
+// Ends an executor and starts it again. The tabs of its room go offline and return, and no others notice its end.
 async function replace(chat, address, signal, exitCode) {
   const others = chat.addresses.filter((it) => it !== address);
-  const surviving = chat.tabs.map((tab) => tab.socket).filter(({ executor }) => executor !== address);
+  const { shard } = chat.admin("shards").find((it) => it.address === address);
+  const room = ROOMS.find((it) => chat.admin("explain", it).shard === shard);
+  const before = await Promise.all(chat.tabs.map((tab) => tab.timesOffline()));
+
   const executor = chat.executors.get(address);
   executor.kill(signal);
   await chat.world.until(`${address} to end`, () => executor.closed);
   assert.equal(executor.exitCode, exitCode, executor.log);
   await chat.untilShardsAreOn(others);
   await chat.allHearEachOther();
-  const reconnected = chat.tabs.map((tab) => tab.socket);
+  for (const [at, tab] of chat.tabs.entries()) {
+    assert.equal((await tab.timesOffline()) > before[at], tab.room === room, `whether ${tab.user} was offline`);
+  }
 
   chat.startExecutor(address);
   await chat.untilShardsAreOn(chat.addresses);
   await chat.allHearEachOther();
-  for (const socket of [...surviving, ...reconnected]) assert.ok(socket.open, `a socket on ${socket.executor} closed`);
 }
 
-// The database has each typed line once and in its sender's order, and each tab shows the same.
+// The database has each typed line once and in its sender's order, and each tab shows the latest of them.
 async function nothingIsMissedOrDoubled(chat, room) {
   const tabs = chat.tabsOf(room);
   for (const tab of tabs) {
@@ -198,52 +162,51 @@ async function nothingIsMissedOrDoubled(chat, room) {
     const own = stored.filter((line) => line.startsWith(`${tab.user}:`));
     assert.deepEqual(own, typed);
     await chat.world.until("the last line", async () => (await tab.shown("lines")).includes(stored.at(-1)));
-    assert.deepEqual(await tab.shown("lines"), stored);
+    const shown = await tab.shown("lines");
+    assert.deepEqual(shown, stored.slice(-Math.max(shown.length, 100)));
     assert.deepEqual(tab.errors, []);
   }
   return stored;
 }
 
-test("the chat in Chromium, behind round robin", async (t) => {
+test("the chat in Chromium", async (t) => {
   const chat = new Chat();
   await chat.start(t);
   assert.equal(new Set(ROOMS.map((room) => chat.admin("explain", room).shard)).size, ROOMS.length);
   for (const [number, room] of ROOMS.entries()) {
     for (const user of ["ann", "bob", "eve"]) chat.tabs.push(await chat.openTab(room, `${user}${number}`));
-    const reached = chat.tabsOf(room).flatMap((tab) => [...tab.sockets.values()].map(({ executor }) => executor));
-    assert.deepEqual(reached.toSorted(), chat.addresses.toSorted(), `sockets on ${reached}${chat.world.logs()}`);
   }
   for (const tab of chat.tabs) await tab.startTyping();
   await chat.allHearEachOther();
 
-  await t.test("M7: a stop and a join close no socket on another executor", () =>
+  await t.test("N1, case 108: tabs return after a stop and a join", () =>
     replace(chat, chat.addresses[0], "SIGTERM", 0),
   );
-  await t.test("M7: a kill and a join close no socket on another executor", () =>
+  await t.test("N1, case 108: tabs return after a kill and a join", () =>
     replace(chat, chat.addresses[1], "SIGKILL", null),
   );
-  await t.test("M2, M7, M8: no line is missed or doubled, and markup stays text", async (t) => {
+  await t.test("M2, M8, N4: no line is missed or doubled, and markup stays text", async (t) => {
     for (const tab of chat.tabs) await tab.stopTyping();
     for (const room of ROOMS) {
       const { length } = await nothingIsMissedOrDoubled(chat, room);
-      const sockets = chat.tabsOf(room).map((tab) => tab.sockets.size);
-      assert.ok(sockets.includes(1) && sockets.some((count) => count > 1), `sockets for each tab: ${sockets}`);
-      t.diagnostic(`${room}: ${length} lines; sockets for each tab: ${sockets.join(", ")}`);
+      t.diagnostic(`${room}: ${length} lines`);
     }
   });
-  await t.test("a newcomer sees the history and who is here, and a user who has left expires", async () => {
+  await t.test("a newcomer sees the history, and all see who comes, types and leaves", async () => {
     const [ann, bob] = chat.tabsOf(ROOMS[0]);
     const history = (await chat.storedLines(ROOMS[0])).slice(-100);
     const newcomer = await chat.openTab(ROOMS[0], "zoë");
     await chat.world.until("the history", async () => (await newcomer.shown("lines")).includes(history.at(-1)));
     assert.deepEqual(await newcomer.shown("lines"), history);
     await shows(ann.page, "#here", /^Here: ann0, bob0, eve0, zoë$/);
+    await bob.page.fill("input", "hm");
+    await shows(ann.page, "#here", /zoë\. Typing: bob0$/);
     await bob.page.close();
     await shows(ann.page, "#here", /^Here: ann0, eve0, zoë$/);
   });
   await t.test("the rate limit counts a user's lines on all executors, and the page says so", async () => {
     const { page } = await chat.openTab("quiet", "max");
-    const post = () => fetch(`http://${chat.proxy}/rooms/other/lines?user=max`, { method: "POST", body: "spam" });
+    const post = () => fetch(`${chat.gateway}/rooms/other/lines?user=max`, { method: "POST", body: "spam" });
     await page.fill("input", "spam");
     await Promise.all(Array.from({ length: 30 }, post));
     await page.press("input", "Enter");
@@ -251,12 +214,17 @@ test("the chat in Chromium, behind round robin", async (t) => {
   });
 });
 
-test("the chat's page replaces a silent socket, keeps an idle one, and lists more than 100 users", async (t) => {
+test("the chat's page replaces a silent socket, keeps an idle one, and stays away from a deleted room", async (t) => {
   const chat = new Chat();
   await chat.start(t);
-  await reconnectsOnlyWhenSilent(t, chat.browser, `http://${chat.proxy}`, "#lines");
-  const { page } = await chat.openTab("full", "zed");
-  const visit = (_, at) => fetch(`http://${chat.proxy}/rooms/full/visits?user=u${at}`, { method: "POST" });
-  await Promise.all(Array.from({ length: 120 }, visit));
-  await shows(page, "#here", /^Here: (u\d+, ){120}zed$/);
+  await reconnectsOnlyWhenSilent(t, chat.browser, chat.gateway, "#lines");
+
+  const { page } = await chat.openTab("idle", "zed");
+  await shows(page, "#lines", /hello/);
+  const where = ["--store", chat.database, "--manager", chat.managers];
+  chat.world.run(join(BIN, "shard-manager"), "objects", "delete", "room", "idle", ...where);
+  await shows(page, "#here", /^Closed: the object was deleted$/);
+
+  await page.goto(`${chat.gateway}/rooms/idle?user=${"x".repeat(33)}`);
+  await shows(page, "#here", /^Closed: a name has 1 to 32 characters$/);
 });

@@ -56,19 +56,39 @@ for (const start of [dev, up]) {
   });
 }
 
-test("U1: the chat runs under up with no arguments", async (t) => {
-  const { ask } = await up(t, "build/examples/chat.js");
-  assert.deepEqual(await ask("/rooms/lobby/visits?user=ann", { method: "POST" }), ["ann"]);
+// Enters the chat's lobby as ann. `heard` collects the messages.
+function enterLobby(t, gateway) {
+  const socket = new WebSocket(`ws://${new URL(gateway).host}/rooms/lobby/socket?user=ann`);
+  const heard = [];
+  socket.on("message", (data) => heard.push(String(data)));
+  t.after(() => socket.terminate());
+  return { socket, heard };
+}
+
+test("U1: the chat runs under up with no arguments", { timeout: 120_000 }, async (t) => {
+  const { gateway } = await up(t, "build/examples/chat.js", "--key", "path:/rooms/{key}");
+  const [first] = await once(enterLobby(t, gateway).socket, "message");
+  assert.deepEqual(JSON.parse(first), { history: [] });
+});
+
+test("N5: without --key, the chat's socket is closed with 4421, which names the flag", {
+  timeout: 120_000,
+}, async (t) => {
+  const { processes, child, gateway } = await dev(t, "build/examples/chat.js");
+  const [code, reason] = await once(enterLobby(t, gateway).socket, "close");
+  assert.deepEqual([code, reason.includes("--key")], [4421, true]);
+  await processes.until("the advice", () => /leasehold: room: .*--key/.test(child.log));
 });
 
 test("U1: the chat and a worker run under dev with no arguments", async (t) => {
-  const { processes, managers, ask } = await dev(t, "build/examples/chat.js");
-  assert.deepEqual(await ask("/rooms/lobby/visits?user=ann", { method: "POST" }), ["ann"]);
+  const { processes, managers, gateway } = await dev(t, "build/examples/chat.js", "--key", "path:/rooms/{key}");
+  const { heard } = enterLobby(t, gateway);
+  await processes.until("the history", () => heard.length > 0);
   const worker = `
     import { connect } from "${inPackage("dist/index.js")}";
-    import { rooms, visit } from "${inPackage("build/examples/chat-kinds.js")}";
-    const client = await connect({ kinds: [rooms] });
-    await visit.call("hall", "bob");
+    import { post, rooms, users } from "${inPackage("build/examples/chat-kinds.js")}";
+    const client = await connect({ kinds: [rooms, users] });
+    await post.call("bob", "lobby", "hi");
     await client.close();`;
   processes.run(
     MANAGER,
@@ -82,7 +102,7 @@ test("U1: the chat and a worker run under dev with no arguments", async (t) => {
     "-e",
     worker,
   );
-  assert.deepEqual(await ask("/rooms/hall/visits?user=ann", { method: "POST" }), ["ann", "bob"]);
+  await processes.until("the line", () => heard.includes('{"line":{"user":"bob","text":"hi"}}'));
 });
 
 test("U8: a breakpoint beyond the lease and the stall timeout costs neither the turn nor a shard", async (t) => {

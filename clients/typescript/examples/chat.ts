@@ -1,8 +1,8 @@
 /**
- * A chat on objects. Any executor serves any room, so a plain load balancer will do, and a socket stays open when its
- * room moves. It needs fastify, @fastify/websocket and zod.
+ * A chat on live objects. It needs fastify, @fastify/websocket and zod.
  *
- * Usage: `shard-manager dev -- node chat.js`. Then open `http://127.0.0.1:7491/rooms/lobby?user=ann`.
+ * Usage: `shard-manager dev --key 'path:/rooms/{key}' -- node chat.js`. The key brings all of a room's sockets to its
+ * owner. Then open `http://127.0.0.1:7491/rooms/lobby?user=ann`.
  * Without `up` or `dev`: `chat MANAGERS ADDRESS STORE`.
  * It believes the name in the URL. A real chat takes the user from its login.
  */
@@ -10,14 +10,12 @@
 import { readFileSync } from "node:fs";
 import websocket from "@fastify/websocket";
 import Fastify from "fastify";
-import { CursorLost, join, ShardMiddleware } from "leasehold";
-import { post, present, rooms, users, visit } from "./chat-kinds.js";
-
-const HEARTBEAT_MS = 5000;
+import { join, ShardMiddleware } from "leasehold";
+import { chats, Name, post, rooms, users } from "./chat-kinds.js";
 
 interface Route {
   Params: { room: string };
-  Querystring: { user: string; after?: string };
+  Querystring: { user: string };
   Headers: { "idempotency-key"?: string };
   Body: string;
 }
@@ -43,33 +41,9 @@ app.post<Route>("/rooms/:room/lines", ({ params, query, headers, body }) =>
   post.with({ idempotencyKey: headers["idempotency-key"] }).call(query.user, params.room, body),
 );
 
-app.post<Route>("/rooms/:room/visits", async ({ params, query }) => {
-  await visit.call(params.room, query.user);
-  return present(params.room);
-});
-
-app.get<Route>("/rooms/:room/lines", { websocket: true }, async (socket, { params, query }) => {
-  const closed = new AbortController();
-  socket.on("close", () => closed.abort());
-
-  // An empty message tells the page that the connection works, because a page's scripts cannot see pings.
-  const heartbeat = setInterval(() => {
-    if (socket.bufferedAmount === 0) socket.send("");
-  }, HEARTBEAT_MS);
-  socket.on("close", () => clearInterval(heartbeat));
-
-  const lines = rooms.at(params.room).log("lines");
-  try {
-    for await (const line of lines.follow({ after: query.after, last: 100, signal: closed.signal })) {
-      // Waiting keeps a slow browser from filling memory.
-      await new Promise((sent) => socket.send(JSON.stringify(line), sent));
-    }
-    // The loop ends when this process stops. The code 1012 tells the page to connect again.
-    socket.close(1012);
-  } catch (error) {
-    console.error(`a follower failed: ${error}`);
-    socket.close(error instanceof CursorLost ? 4410 : 1011);
-  }
+app.get<Route>("/rooms/:room/socket", { websocket: true }, (socket, { params, query: { user } }) => {
+  if (Name.safeParse(user).success) chats.accept(params.room, socket, { user });
+  else socket.close(4403, "a name has 1 to 32 characters");
 });
 
 // Listen at the given address, or else where `up` or `dev` says.

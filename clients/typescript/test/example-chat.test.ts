@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { TestShards } from "leasehold/testkit";
-import { post, present, rooms, users, visit } from "../examples/chat-kinds.js";
+import { type TestClient, TestShards } from "leasehold/testkit";
+import { chats, post, rooms, users } from "../examples/chat-kinds.js";
 
 async function start(t: TestContext) {
   const cluster = new TestShards(undefined, 1, { kinds: [rooms, users], strict: true });
@@ -14,14 +14,24 @@ async function start(t: TestContext) {
 
 const lines = async (room: string) =>
   (await rooms.at(room).log("lines").page()).map(([, { user, text }]) => `${user}: ${text}`);
-const here = () => present("lobby");
+
+/** The value of the next message that has `field`. */
+async function next(client: TestClient, field: "history" | "line" | "here") {
+  for (;;) {
+    const message = JSON.parse(String(await client.receive()) || "{}");
+    if (field in message) return message[field];
+  }
+}
 
 test("a line that is posted twice, or whose commit gets no answer, reaches the room once", async (t) => {
   const cluster = await start(t);
+  const bob = cluster.connect(chats, "lobby", { user: "bob" });
+  await next(bob, "history");
   cluster.failNextCommit({ stored: true });
   for (const id of ["1", "1", "2"]) await post.with({ idempotencyKey: id }).call("ann", "lobby", `<b>${id}`);
   await cluster.deliver();
   assert.deepEqual(await lines("lobby"), ["ann: <b>1", "ann: <b>2"]);
+  assert.deepEqual([(await next(bob, "line")).text, (await next(bob, "line")).text], ["<b>1", "<b>2"]);
 });
 
 test("a user may post 30 lines in 10 s, in all rooms together", async (t) => {
@@ -36,30 +46,33 @@ test("a user may post 30 lines in 10 s, in all rooms together", async (t) => {
   assert.deepEqual(await lines("lobby"), ["bob: hi", "ann: again"]);
 });
 
-test("a user is present until 15 s after the last visit, also through a move", async (t) => {
+test("all see who comes, types and leaves, and nothing is stored for that", async (t) => {
   const cluster = await start(t);
-  for (const user of ["ann", "bob"]) await visit.call("lobby", user);
-  await cluster.advance(14_999);
-  await visit.call("lobby", "ann");
-  await cluster.revoke(0).then(() => cluster.assign(0));
-  assert.deepEqual(await here(), ["ann", "bob"]);
-  await cluster.advance(1);
-  assert.deepEqual(await here(), ["ann"]);
-  await cluster.advance(15_000);
-  assert.deepEqual(await here(), []);
+  const ann = cluster.connect(chats, "lobby", { user: "ann" });
+  assert.deepEqual(await next(ann, "here"), [{ user: "ann" }]);
+  const bob = cluster.connect(chats, "lobby", { user: "bob" });
+  assert.deepEqual(await next(ann, "here"), [{ user: "ann" }, { user: "bob" }]);
+  bob.send("typing");
+  assert.deepEqual(await next(ann, "here"), [{ user: "ann" }, { user: "bob", isTyping: true }]);
+  bob.close();
+  assert.deepEqual(await next(ann, "here"), [{ user: "ann" }]);
+  assert.deepEqual(await rooms.keys(), []);
 });
 
-test("an empty or long line and a bad name are refused", async (t) => {
+test("an empty or long line and a bad room are refused", async (t) => {
   await start(t);
   const refused = { code: "INVALID_ARGUMENT" };
   for (const text of ["", "x".repeat(2001)]) await assert.rejects(post.call("ann", "lobby", text), refused);
   await assert.rejects(post.call("ann", "", "hi"), refused);
-  await assert.rejects(visit.call("lobby", "x".repeat(33)), refused);
 });
 
-test("a room lists more users than one page has", async (t) => {
-  await start(t);
-  const names = Array.from({ length: 1001 }, (_, at) => `user-${at}`).sort();
-  for (const name of names) await visit.call("lobby", name);
-  assert.deepEqual(await here(), names);
+test("a newcomer gets the latest 100 lines, from memory and after a move", async (t) => {
+  const cluster = await start(t);
+  const history = () => next(cluster.connect(chats, "lobby", { user: "ann" }), "history");
+  assert.deepEqual(await history(), []);
+  const posted = Array.from({ length: 101 }, (_, at) => ({ user: `user-${at}`, text: "hi" }));
+  for (const { user, text } of posted) await post.call(user, "lobby", text).then(() => cluster.deliver());
+  assert.deepEqual(await history(), posted.slice(1));
+  await cluster.revoke(0).then(() => cluster.assign(0));
+  assert.deepEqual(await history(), posted.slice(1));
 });
