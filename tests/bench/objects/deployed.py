@@ -45,19 +45,28 @@ def command(language: str, program: str, python: Path = PYTHON) -> list[object]:
 
 
 @contextlib.contextmanager
-def set_up(language: str, scale: float, *settings: str, units: int = UNITS, venv: Path | None = None) -> Iterator[Bench]:
-    """Each of the keys has been called once. `venv` has a Python package and binaries to use instead of the checkout's."""
+def start_units(
+    language: str, scale: float, *settings: str, program: str, units: int = UNITS, venv: Path | None = None
+) -> Iterator[Bench]:
+    """They run one of programs/. `venv` has a Python package and binaries to use instead of the checkout's."""
     python, binaries = (venv / "bin/python", venv / "bin") if venv else (PYTHON, BIN)
     with tempfile.TemporaryDirectory(prefix="leasehold-") as folder, LocalUnits(folder, "", shards=SHARDS) as world:
         (server := PostgresServer(world, *settings)).start()
         world.store, world.bin = server.url, binaries
         os.sync()  # Or the first commits would wait for the files of initdb.
-        words = ("--key", "path:/keyed/{key}", "--", *command(language, "unit", python))
+        words = ("--key", "path:/keyed/{key}", "--", *command(language, program, python))
         world.await_start(*[world.up(f"unit-{number}", *words) for number in range(units)])
-        fill(world.running()[0].public)
         with contextlib.closing(Postgres(world.store)) as database:
             assert database.sql("SHOW fsync") == database.sql("SHOW synchronous_commit") == [("on",)]
             yield Bench(world, language, world.store, database, scale)
+
+
+@contextlib.contextmanager
+def set_up(language: str, scale: float, *settings: str, units: int = UNITS, venv: Path | None = None) -> Iterator[Bench]:
+    """Units that serve counters. Each of the keys has been called once."""
+    with start_units(language, scale, *settings, program="unit", units=units, venv=venv) as bench:
+        fill(bench.world.running()[0].public)
+        yield bench
 
 
 def fill(address: str) -> None:

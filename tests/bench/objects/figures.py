@@ -18,6 +18,7 @@ import deployed
 import growth
 import hot_keys
 import lateness
+import live
 import page_views
 import remote_calls
 import tasks
@@ -74,6 +75,13 @@ FIGURES = {
     "streams_late_ms": Plan(tasks.steady_stream, max, settings=tasks.COUNT_STATEMENTS),
     "objects_page_ms": Plan(page_views.slowest, max, languages=("python",)),
     "task_late_ms": Plan(tasks.lateness, max, settings=lateness.SETTINGS),
+    "live_vs_workerd": Plan(live.against_workerd, LOWEST_RATIO, languages=("node",), set_up=live.set_up),
+    "live_lone_edit_vs_workerd": Plan(live.against_workerd, LOWEST_RATIO, languages=("node",), set_up=live.set_up),
+    "live_delay_vs_workerd": Plan(live.against_workerd, HIGHEST_RATIO, languages=("node",), set_up=live.set_up),
+    "live_idle_statements": Plan(
+        live.idle_statements, HIGHEST_RATIO, settings=tasks.COUNT_STATEMENTS, set_up=live.set_up
+    ),
+    "live_memory_growth": Plan(live.memory_growth, HIGHEST_RATIO, set_up=partial(live.set_up, units=1)),
 }
 
 

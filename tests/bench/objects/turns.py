@@ -9,6 +9,7 @@ from bench import CONNECTIONS, KEYS, Bench, Figure, Server
 from rounds import Side, check_stored, compare, wrk
 from slow_commits import slow_commits
 
+from testbed.processes import Process
 from testbed.waiting import wait_for
 
 # A small pool needs less processor time, but slow commits can use it up. The large one never makes a request wait.
@@ -59,7 +60,7 @@ def reads(bench: Bench) -> Figure:
     return figure
 
 
-def resident_mib(service: Server) -> list[float]:
+def resident_mib(service: Process) -> list[float]:
     """Of the application and of its holder."""
     texts = [Path(f"/proc/{pid}/status").read_text() for pid in (service.pid, *service.children())]
     return [round(int(re.search(r"VmRSS:\s*(\d+)", it)[1]) / 1024, 1) for it in texts]

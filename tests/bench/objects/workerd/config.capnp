@@ -15,10 +15,12 @@ const worker :Workerd.Worker = (
   durableObjectNamespaces = [
     (className = "Counter", uniqueKey = "counters", enableSql = true),
     (className = "Room", uniqueKey = "rooms", enableSql = true),
+    (className = "LiveRoom", uniqueKey = "live-rooms", enableSql = true, preventEviction = true),
   ],
   durableObjectStorage = (localDisk = "data"),
   bindings = [
     (name = "COUNTERS", durableObjectNamespace = "Counter"),
     (name = "ROOMS", durableObjectNamespace = "Room"),
+    (name = "LIVE_ROOMS", durableObjectNamespace = "LiveRoom"),
   ],
 );

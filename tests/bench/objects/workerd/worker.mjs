@@ -1,5 +1,6 @@
-// A counter and a room as Durable Objects on SQLite. A request is /WAY/METHOD/KEY, and its answer is {"n": N}.
-// WAY is `rpc`, or `fetch` for `increment` and `say`. workerd holds an answer back until the writes are on the disk.
+// A counter and two rooms as Durable Objects on SQLite. A request is /WAY/METHOD/KEY, and its answer is {"n": N}.
+// WAY is `rpc`, or `fetch` for `increment` and `say`. The method `connect` takes a WebSocket, and its WAY is `batched`
+// or `direct`. workerd holds an answer or a message back until the writes are on the disk.
 
 import { DurableObject } from "cloudflare:workers";
 
@@ -47,12 +48,64 @@ export class Room extends DurableObject {
   }
 }
 
+// It stores each message as a row, and sends it to all of its sockets.
+export class LiveRoom extends DurableObject {
+  #sql = this.ctx.storage.sql;
+  #sockets = new Set();
+  #unsaved = [];
+
+  constructor(ctx, env) {
+    super(ctx, env);
+    this.#sql.exec("CREATE TABLE IF NOT EXISTS edits (n INTEGER PRIMARY KEY, text TEXT NOT NULL)");
+  }
+
+  edits() {
+    return this.#sql.exec("SELECT count(*) AS n FROM edits").one().n;
+  }
+
+  fetch(request) {
+    const isBatched = new URL(request.url).pathname.startsWith("/batched/");
+    const [client, socket] = Object.values(new WebSocketPair());
+    socket.accept();
+    this.#sockets.add(socket);
+
+    socket.addEventListener("message", ({ data }) => (isBatched ? this.#collect(data) : this.#saveAndSend([data])));
+    socket.addEventListener("close", () => {
+      this.#sockets.delete(socket);
+      socket.close(1000);
+    });
+    return new Response(null, { status: 101, webSocket: client });
+  }
+
+  // Edits that arrive together share one commit.
+  #collect(edit) {
+    this.#unsaved.push(edit);
+    if (this.#unsaved.length === 1) setTimeout(() => this.#saveAndSend(this.#unsaved.splice(0)), 0);
+  }
+
+  #saveAndSend(edits) {
+    for (const edit of edits) this.#sql.exec("INSERT INTO edits (text) VALUES (?)", edit);
+    for (const socket of this.#sockets) for (const edit of edits) socket.send(edit);
+  }
+}
+
+const NAMESPACES = {
+  increment: "COUNTERS",
+  read: "COUNTERS",
+  say: "ROOMS",
+  fill: "ROOMS",
+  count: "ROOMS",
+  connect: "LIVE_ROOMS",
+  edits: "LIVE_ROOMS",
+};
+
 const CALLS = {
   increment: (counter) => counter.increment(),
   read: (counter) => counter.read(),
   say: async (room, request) => room.say(await request.text()),
   fill: (room, _, { searchParams }) => room.fill(searchParams.get("line"), Number(searchParams.get("lines"))),
   count: (room, _, { searchParams }) => room.count(searchParams.get("line")),
+  edits: (room) => room.edits(),
 };
 
 export default {
@@ -60,7 +113,7 @@ export default {
     const url = new URL(request.url);
     const [, way, method, key] = url.pathname.split("/");
     if (way === "ready") return Response.json(true);
-    const object = (method === "increment" || method === "read" ? env.COUNTERS : env.ROOMS).getByName(key);
-    return way === "fetch" ? object.fetch(request) : Response.json({ n: await CALLS[method](object, request, url) });
+    const object = env[NAMESPACES[method]].getByName(key);
+    return way === "rpc" ? Response.json({ n: await CALLS[method](object, request, url) }) : object.fetch(request);
   },
 };
