@@ -6,9 +6,9 @@ import { Kind, type Live, NotMine, Rejected } from "leasehold";
 import { currentScope, Scope } from "#internal/core/scope";
 import { BackOff } from "#internal/objects/live/back-off";
 import { running } from "./chat.js";
-import { edit, interceptCommits, type Notes, onMessage, room, roundTrip } from "./live.js";
+import { edit, interceptCommits, type Notes, type Options, onMessage, room, roundTrip } from "./live.js";
 import { turns } from "./serving.js";
-import { gate, mockIntervals, until } from "./support.js";
+import { gate, LONG_MS, mockIntervals, until } from "./support.js";
 
 const empty = (): Notes => ({ all: [], unsaved: [] });
 
@@ -39,9 +39,7 @@ test("N1: bad options and arguments are refused by name", async () => {
     });
   }
 
-  const { kind, rooms, connect, enter } = await room();
-  const keyless = connect("ann", "");
-  assert.deepEqual([await keyless.closed(), keyless.closeReason.split(":")[0]], [4403, "key"]);
+  const { kind, rooms, enter } = await room();
   assert.throws(() => rooms.accept("a", {} as never, "ann"), /^TypeError: socket:/);
   await assert.rejects(rooms.use("", save), { code: "INVALID_FIELD" });
   await assert.rejects(
@@ -57,10 +55,27 @@ test("N1: bad options and arguments are refused by name", async () => {
   });
 });
 
+test("N1: an invalid key closes with 4404, and the reason names it", async () => {
+  const { connect } = await room();
+  const keyless = connect("ann", "");
+  assert.deepEqual([await keyless.closed(), keyless.closeReason.split(":")[0]], [4404, "key"]);
+});
+
+test("N1: a load's change of the state is ignored, even if it could not be stored", async () => {
+  const { kind, enter } = await room({
+    load(turn) {
+      Object.assign(turn.state, { topic: "new", itself: turn.state });
+      return empty();
+    },
+  });
+  await enter();
+  assert.deepEqual([await kind.read("a"), await kind.keys()], [{ topic: "" }, []]);
+});
+
 test("N1: a load that writes fails, stores nothing, and tells the client no internals", async () => {
   const { kind, connect, logs } = await room({
     load(turn) {
-      if (turn.key === "state") turn.state.topic = "new";
+      if (turn.key === "cancel") turn.cancel("timer");
       if (turn.key === "entry") turn.log("notes").append("new");
       if (turn.key === "event") turn.publish(1);
       if (turn.key === "alarm") turn.alarm = null;
@@ -68,7 +83,7 @@ test("N1: a load that writes fails, stores nothing, and tells the client no inte
       return empty();
     },
   });
-  for (const key of ["state", "entry", "event", "alarm", "delete"]) {
+  for (const key of ["cancel", "entry", "event", "alarm", "delete"]) {
     const client = connect("ann", key);
     assert.deepEqual([await client.closed(), client.closeReason], [1011, "the server failed"]);
     assert.match(logs.pop() ?? "", new RegExp(`^error leasehold: room "${key}": load failed: .*must only read`));
@@ -250,6 +265,58 @@ test("N1: a handler that hangs costs a hand-over half the grace, and the clean-u
   await until(() => marks.includes("disconnect ann"));
 });
 
+/** A room whose clean-up marks `cleaning`, and then `cleaned` once `finish` is called. */
+async function roomWithSlowCleanUp(options: Options = {}) {
+  const { opened, open } = gate();
+  const made = await room({
+    ...options,
+    load(_, live) {
+      marks.push("load");
+      live.onEnd(async () => {
+        marks.push("cleaning");
+        await opened;
+        marks.push("cleaned");
+      });
+      return empty();
+    },
+  });
+  const marks: string[] = made.marks;
+  return { ...made, finish: open };
+}
+
+test("N1: the next instance loads only after an async clean-up", async () => {
+  const { rooms, enter, marks, finish } = await roomWithSlowCleanUp({ idleMs: 0 });
+  await rooms.use("a", () => {});
+  await until(() => marks.includes("cleaning"));
+
+  const entering = enter();
+  await turns();
+  finish();
+  await entering;
+  assert.deepEqual(marks, ["load", "cleaning", "cleaned", "load", "connect ann"]);
+});
+
+test("N1: a hand-over releases the shard only after an async clean-up", async () => {
+  const { cluster, enter, marks, finish } = await roomWithSlowCleanUp();
+  await enter();
+  const moving = cluster.revoke(0).then((outcome) => marks.push(outcome));
+  await until(() => marks.includes("cleaning"));
+
+  await turns();
+  finish();
+  await moving;
+  assert.deepEqual(marks.slice(-2), ["cleaned", "HANDED_OVER"]);
+});
+
+test("N1: a clean-up that hangs stops neither a hand-over nor the next instance", async () => {
+  const { cluster, enter, marks } = await roomWithSlowCleanUp();
+  await enter();
+  assert.equal(await cluster.revoke(0), "HANDED_OVER");
+  await cluster.assign(0);
+  await enter();
+  assert.deepEqual(marks.slice(-3), ["cleaning", "load", "connect ann"]);
+});
+
 test("N1: handlers run outside the request that began the instance", async () => {
   const scopes: unknown[] = [];
   const note = () => void scopes.push(currentScope());
@@ -325,12 +392,36 @@ test("N4: an event is checked like a result, counts towards the limits, and alon
   assert.deepEqual(database.commits, []);
 });
 
-test("N4: an event handler that fails ends the instance, and not the turn", async () => {
-  const { kind, enter, logs } = await room({ event: () => assert.fail("broken") });
+test("N4: after a failed event the instance saves, passes on no later event, closes with 1011, and backs off", async (t) => {
+  const failures = t.mock.method(BackOff.prototype, "noteFailure");
+  const { kind, enter, logs, stored } = await room({
+    saveDelayMs: LONG_MS,
+    event: (_, event, live) => (event === "bad" ? assert.fail("broken") : live.broadcast(String(event))),
+  });
   const ann = await enter();
-  await kind.open("a", (turn) => turn.publish(1));
-  assert.equal(await ann.closed(), 1011);
+  await roundTrip(ann, "+delayed");
+  await kind.open("a", (turn) => {
+    for (const event of ["before", "bad", "after", "bad"]) turn.publish(event);
+  });
+
+  assert.deepEqual([await ann.receive(), await ann.closed()], ["before", 1011]);
+  await assert.rejects(ann.receive());
+  assert.deepEqual([await stored(), failures.mock.callCount()], [["+delayed"], 1]);
   assert.match(logs.join(), /event failed: .*broken/);
+});
+
+test("N4: an event handler's view of unsaved changes does not leave when the object is deleted", async () => {
+  const { kind, enter } = await room({ event: (notes, _, live) => live.broadcast(notes.all.join()) });
+  const ann = await enter();
+  await kind.open("a", async (turn) => {
+    ann.send("+unsaved");
+    await turns();
+    turn.publish("bye");
+    turn.delete();
+  });
+
+  assert.equal(await ann.closed(), 4410);
+  await assert.rejects(ann.receive());
 });
 
 test("N4, case 114: a timer edits the model through an event, and nobody is disconnected", async () => {

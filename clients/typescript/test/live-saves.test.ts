@@ -3,13 +3,13 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
-import type { LiveInput } from "leasehold";
+import { Kind, type LiveInput } from "leasehold";
 import { BackOff } from "#internal/objects/live/back-off";
-import { occupy } from "./chat.js";
+import { occupy, running } from "./chat.js";
 import { edit, interceptCommits, notesIn, type Options, refuseCommit, room, roundTrip } from "./live.js";
 import { scripted } from "./scripted-runs.js";
 import { turns } from "./serving.js";
-import { LONG_MS, until } from "./support.js";
+import { gate, LONG_MS, until } from "./support.js";
 
 const savesIn = (marks: string[]): number => marks.filter((mark) => mark === "save").length;
 
@@ -51,6 +51,24 @@ test("N2: with saveDelayMs, input at its bound and a hand-over save early, and a
   await cluster.lose(0);
   await cluster.assign(0);
   assert.equal((await stored()).length, 3);
+});
+
+test("N2: with saveDelayMs, a hand-over saves each change at once, though a use outlasts half the grace", async () => {
+  const { cluster, rooms, enter, marks, stored } = await room({ saveDelayMs: LONG_MS }, { graceMs: 3000 });
+  const ann = await enter();
+  await roundTrip(ann, "+before");
+  const hanging = gate();
+  const using = rooms.use("a", async (notes, live) => {
+    await until(() => savesIn(marks) === 1 || live.signal.aborted);
+    edit(notes, live, "+during");
+    await hanging.opened;
+  });
+
+  await cluster.revoke(0);
+  hanging.open();
+  await assert.rejects(using, { code: "OUTCOME_UNKNOWN" });
+  await cluster.assign(0);
+  assert.deepEqual(await stored(), ["+before", "+during"]);
 });
 
 test("N2: nothing leaves once the lease has run out", async () => {
@@ -169,6 +187,37 @@ test("N3: reload runs after another turn's change and before the next save, and 
   await until(() => marks.at(-1) === "reload");
 });
 
+test("N3: a model may keep a turn's state, and change it during a reload or later, but only a save stores that", async () => {
+  const kind = new Kind("list", { initial: (): string[] => [] });
+  const reloading = gate();
+  const mayReturn = gate();
+  const lists = kind.live({
+    load: (turn) => ({ items: turn.state }),
+    save(turn, list) {
+      turn.state = list.items;
+    },
+    async reload(turn, list) {
+      list.items = turn.state;
+      reloading.open();
+      await mayReturn.opened;
+    },
+  });
+  await running([kind]);
+  await lists.use("a", (list) => list.items.push("unreported"));
+  await kind.open("a", (turn) => turn.state.push("theirs"));
+
+  await reloading.opened;
+  await lists.use("a", (list, live) => {
+    list.items.push("ours");
+    live.changed();
+    mayReturn.open();
+  });
+
+  await lists.use("a", (list) => list.items.push("unreported"));
+  assert.deepEqual(await kind.read("a"), ["theirs", "ours"]);
+  assert.deepEqual(await kind.open("a", (turn) => turn.state), ["theirs", "ours"]);
+});
+
 test("N3: a reload that writes ends the instance with 1011", async () => {
   const { kind, enter } = await room({ reload: (turn) => turn.log("notes").append("+no") });
   const ann = await enter();
@@ -219,6 +268,22 @@ for (const [what, code, line] of ENDS) {
     send(line);
     if (line.type === "operation") await expect("operate", { type: "object", version: 0 });
     assert.equal(await until(() => codes[0]), code);
+  });
+}
+
+for (const deletes of [true, undefined]) {
+  const what = deletes ? "delete closes with 4410" : "other command closes nobody";
+  test(`N1, case 110: on an object that was never stored, an operator's ${what}`, async (t) => {
+    const { kind, send, expect } = await scripted(t, ["entries", "operations"]);
+    const rooms = kind.live();
+    const codes: number[] = [];
+    rooms.accept("new", { send() {}, close: (code) => codes.push(code) });
+    await Promise.all([rooms.use("new", () => {}), expect("load", { type: "object", version: 0 })]);
+
+    send({ type: "operation", run: 1, kind: "counter", key: "new", epoch: 7, deletes });
+    await expect("operate", { type: "object", version: 0 });
+    await expect("ran");
+    assert.deepEqual(codes, deletes ? [4410] : []);
   });
 }
 

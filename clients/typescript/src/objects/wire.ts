@@ -260,7 +260,7 @@ export interface AttemptLine {
 
 export type StopAttempt = { type: "stop_attempt"; attempt: number; why: "replaced" | "timeout" | "given_back" };
 export type Answer = Answers[keyof Answers];
-export type OperationLine = { type: "operation"; run: number } & Address;
+export type OperationLine = { type: "operation"; run: number; deletes?: boolean } & Address;
 export type PeekLine = { type: "peek"; run: number } & Address;
 export type DueAlarm = { type: "alarm"; alarm: number } & Address;
 export type DropCache = { type: "drop_cache"; drop: number };

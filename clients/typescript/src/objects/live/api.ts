@@ -16,8 +16,9 @@ export type LiveData = string | Uint8Array;
  */
 export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unknown, Event = unknown> {
   /**
-   * Makes the model, once for all who arrive meanwhile. It is a turn that must not write, and has 30 s. Throw
-   * `Rejected` to refuse the arrivals. Default: the model is `undefined`.
+   * Makes the model, once for all who arrive meanwhile. It is a turn that must not write, and has 30 s. The model may
+   * keep `turn.state`, whose changes this turn does not store. Throw `Rejected` to refuse the arrivals. Default: the
+   * model is `undefined`.
    */
   load?: (turn: Turn<T, E>, live: Live<Value>) => Awaitable<Model>;
   /**
@@ -37,8 +38,8 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
   /** Runs once for each `connect` that has returned, when the connection is no longer listed. */
   disconnect?: (model: Model, connection: LiveConnection<Value>) => unknown;
   /**
-   * Gets what a turn has published, after its commit. It must not return a promise. An error ends the instance, because
-   * its connections would miss the event. Default: the event's JSON goes to all connections as text.
+   * Gets what a turn has published, after its commit. It must not return a promise. After an error the model has missed
+   * the event, so the instance saves and ends with 1011. Default: the event's JSON goes to all connections as text.
    */
   event?: (model: Model, event: Event, live: Live<Value>) => unknown;
   /** Refuses arrivals with 4404 if the object is not stored. Default: `false`. */
@@ -89,7 +90,10 @@ export interface Live<Value = unknown> {
   readonly changed: () => void;
   /** Like {@link LiveConnection.send}, for all connections. */
   broadcast(data: LiveData, options?: { except?: LiveConnection<Value> }): void;
-  /** Runs `cleanUp` once, however the instance ends. The latest runs first. An error is logged. */
+  /**
+   * Runs `cleanUp` once, however the instance ends. The latest runs first. An error is logged. If it is async, the
+   * key's next instance and a hand-over wait for it, for 1 s at most.
+   */
   onEnd(cleanUp: () => unknown): void;
 }
 

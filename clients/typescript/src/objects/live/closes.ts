@@ -6,6 +6,7 @@ import { NotMine } from "../../responses/not-mine.js";
 import { hasCode } from "../errors.js";
 
 const MAX_REASON_BYTES = 123;
+const REJECTED_CODE = 4403;
 
 /** Clients see the reason, so it never has the text of an internal error. */
 export interface Close {
@@ -41,13 +42,9 @@ export function closeWith(code: number, reason: string): Close {
   return { code, reason: bytes.toString("utf8", 0, length) };
 }
 
-export function refusal(reason: string): Close {
-  return closeWith(4403, reason);
-}
-
 /** The close for an error of a turn or a handler. */
 export function closeFor(error: unknown): Close {
-  if (hasCode(error, "REJECTED")) return refusal((error as Error).message);
+  if (hasCode(error, "REJECTED")) return closeWith(REJECTED_CODE, (error as Error).message);
   if (hasCode(error, "NOT_FOUND")) return NOT_FOUND;
   if (error instanceof NotMine || error instanceof LeaseOver || hasCode(error, "TURN_CANCELLED")) return MOVED;
   if (hasCode(error, "OUTCOME_UNKNOWN", "VERSION_CONFLICT")) return STALE;

@@ -25,8 +25,8 @@ import type { Registry } from "./registry.js";
 import { Message } from "./sockets.js";
 import { Turns } from "./turns.js";
 
-/** How long the clean-ups wait for running handlers and disconnects after an abrupt end. */
-const CLEAN_UP_WITHIN_MS = 1000;
+/** After its end, an instance waits this long for its last handlers, and then as long for its clean-ups. */
+const WIND_DOWN_MS = 1000;
 
 export class Instance implements Live, Observer, Resident {
   readonly key: string;
@@ -56,6 +56,8 @@ export class Instance implements Live, Observer, Resident {
   #timer: NodeJS.Timeout | undefined;
   /** The error that has ended the instance. */
   #failure: { readonly error: unknown } | undefined;
+  /** Whether `event` has failed. No later event is passed on then, so that nobody sees a gap. */
+  #hasMissedEvent = false;
   #controller: AbortController | undefined;
   /** It is unset once the clean-ups have run. */
   #cleanUps: (() => unknown)[] | undefined = [];
@@ -162,7 +164,7 @@ export class Instance implements Live, Observer, Resident {
 
     if (this.#members.size === 0 && this.#uses === 0) {
       const { idleMs } = this.#registry.settings;
-      this.#timer ??= inHeldShard(() => setTimeout(() => void this.#stop(), idleMs).unref());
+      this.#timer ??= inHeldShard(() => setTimeout(() => void this.#stop(MOVED), idleMs).unref());
     } else if (this.#timer) {
       this.#clearTimer();
     }
@@ -203,7 +205,7 @@ export class Instance implements Live, Observer, Resident {
     // Iterate over a copy, because a connection that is added from now on begins by itself.
     for (const connection of [...this.#members]) connection.begin();
     this.onProgress();
-    if (this.held.ending.aborted) void this.#stop();
+    if (this.held.ending.aborted) void this.#stop(MOVED);
   }
 
   onSaved(save: Committed): void {
@@ -223,7 +225,7 @@ export class Instance implements Live, Observer, Resident {
     const { held } = this;
     const isBackingOff = this.#state === "loading" && this.#timer !== undefined;
     if (held.over.aborted || held.stopTasks.aborted || isBackingOff) this.end(MOVED);
-    else void this.#stop();
+    else void this.#stop(MOVED);
   }
 
   /** Logs an error of the application's code or of a turn, unless it is a refusal or comes from the instance's end. */
@@ -238,6 +240,12 @@ export class Instance implements Live, Observer, Resident {
 
   /** Ends the instance at once. It may be called from anywhere, so it runs none of the application's handlers itself. */
   end(close: Close, failure?: { readonly error: unknown }): void {
+    this.#end(close, failure);
+    this.#releaseEntry();
+  }
+
+  /** Like `end`, but the entry of the shard is kept for the clean-ups. */
+  #end(close: Close, failure?: { readonly error: unknown }): void {
     if (this.#isEnded) return;
     const object = this.#object;
     this.#state = "ended";
@@ -249,13 +257,16 @@ export class Instance implements Live, Observer, Resident {
     for (const connection of this.#members) connection.shut(close);
 
     if (object.observer === this) object.observer = undefined;
-    object.shard.residents.delete(this);
-    this.held.endCall();
     this.#registry.counts.instances--;
 
     this.#loaded.resolve();
     this.onProgress();
     inHeldShard(() => queueMicrotask(() => void this.#finish()));
+  }
+
+  #releaseEntry(): void {
+    const wasHeld = this.#object.shard.residents.delete(this);
+    if (wasHeld) this.held.endCall();
   }
 
   get #isEnded(): boolean {
@@ -279,8 +290,9 @@ export class Instance implements Live, Observer, Resident {
 
   /** Passes on the events of a commit (N4), and then ends the instance if the commit has made it obsolete. */
   #publish({ writes, deletes }: Committed, survives: boolean): void {
-    if (deletes) this.gate.giveUpSaving(DELETED);
-    for (const event of writes?.events ?? []) if (!this.#isEnded) this.#handleEvent(event);
+    // After a delete, unsaved changes will never be stored. A handler's messages may show them, but events cannot.
+    if (deletes && !this.#registry.settings.event) this.gate.giveUpSaving(DELETED);
+    for (const event of writes?.events ?? []) this.#handleEvent(event);
     if (this.#isEnded || (survives && !deletes)) return;
 
     // After a stall the events must wait for the holder's answer. Nothing may be saved or begun meanwhile.
@@ -293,6 +305,8 @@ export class Instance implements Live, Observer, Resident {
   }
 
   #handleEvent(text: string): void {
+    if (this.#isEnded || this.#hasMissedEvent) return;
+
     const { event } = this.#registry.settings;
     this.isInEvent = true;
     try {
@@ -302,40 +316,39 @@ export class Instance implements Live, Observer, Resident {
       throw new TypeError("it returned a promise, but must be synchronous");
     } catch (error) {
       this.report("event", error, FAILED);
-      this.end(FAILED);
+      this.#hasMissedEvent = true;
+      this.#registry.backOff.noteFailure(this.key);
+      void this.#stop(FAILED);
     } finally {
       this.isInEvent = false;
     }
   }
 
   /** The orderly end. After an abrupt end, each of its remaining steps does nothing. */
-  async #stop(): Promise<void> {
+  async #stop(close: Close): Promise<void> {
     if (this.#state !== "running") return;
     this.#stopInput();
 
+    // Delay no save from now on, because a slow handler may use up the time of a hand-over.
+    this.gate.waitsForSaves = true;
+    this.#turns.saveSoon();
+
     for (const connection of this.#members) await this.#until(() => connection.isDrained);
     await this.#until(() => this.#uses === 0);
-    await this.#saveAndRelease();
+    await this.gate.passage();
 
-    for (const connection of this.#members) connection.shut(MOVED);
+    for (const connection of this.#members) connection.shut(close);
     await this.#until(() => this.#members.size === 0);
 
     // The disconnects may have changed the model. There is one save for that, however often the model changes.
-    await this.#saveAndRelease();
-    this.end(MOVED);
+    await this.gate.passage();
+    this.#end(close);
   }
 
   #stopInput(): void {
     this.#state = "stopping";
     this.#clearTimer();
     for (const connection of this.#members) connection.stopInput();
-  }
-
-  /** Waits until the changes so far are stored, and the output so far has left. */
-  #saveAndRelease(): Promise<boolean> {
-    this.gate.waitsForSaves = true;
-    this.#turns.saveSoon();
-    return this.gate.passage();
   }
 
   async #until(isDone: () => boolean): Promise<void> {
@@ -352,12 +365,14 @@ export class Instance implements Live, Observer, Resident {
 
     if (this.#members.size > 0) {
       const disconnected = this.#until(() => this.#members.size === 0);
-      await within(CLEAN_UP_WITHIN_MS, disconnected);
+      await within(WIND_DOWN_MS, disconnected);
     }
 
     const cleanUps = this.#cleanUps ?? [];
     this.#cleanUps = undefined;
-    for (const cleanUp of cleanUps.reverse()) void this.#cleanUp(cleanUp);
+    const cleaning = cleanUps.reverse().map((cleanUp) => this.#cleanUp(cleanUp));
+    if (cleaning.length > 0) await within(WIND_DOWN_MS, Promise.all(cleaning));
+    this.#releaseEntry();
 
     // The last save may still fail, and the next instance must know that to back off.
     await this.#turns.running;

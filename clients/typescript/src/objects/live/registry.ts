@@ -14,7 +14,7 @@ import type { LocalKind } from "../owner/local.js";
 import type { LiveCounts } from "../owner/metrics.js";
 import type { Live, LiveInput, LiveSocket } from "./api.js";
 import { BackOff } from "./back-off.js";
-import { MOVED, NOT_ROUTED, refusal } from "./closes.js";
+import { closeWith, MOVED, NOT_FOUND, NOT_ROUTED } from "./closes.js";
 import { Connection } from "./connection.js";
 import type { Settings } from "./definition.js";
 import { Instance } from "./instance.js";
@@ -47,7 +47,7 @@ export class Registry {
     const connection = new Connection(this, socket, value);
     const fault = faultOf(key);
 
-    if (fault) connection.shut(refusal(fault));
+    if (fault) connection.shut(closeWith(NOT_FOUND.code, fault));
     else if (this.#isUnrouted(key)) connection.shut(NOT_ROUTED);
     else this.#admit(key, connection);
 

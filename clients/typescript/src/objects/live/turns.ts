@@ -221,7 +221,10 @@ export class Turns {
     }
   }
 
-  /** Runs the block of a turn that must not write. */
+  /**
+   * Runs the block of a turn that must not write. A change of the state is ignored and not refused: the model may keep
+   * that state, and a message may change it while the block waits.
+   */
   async #read(access: Access, draft: Draft<unknown>, block: () => Awaitable<unknown>): Promise<unknown> {
     const { ticker } = this.#registry;
     const { stall } = this.#object.shard.context;
@@ -232,8 +235,7 @@ export class Turns {
       while (stall.mustWait()) await stall.decided;
       access.check();
 
-      const { changesState, writes, alarmAssigned, deletes } = draft.finish();
-      if (!changesState && !writes && !alarmAssigned && !deletes) return value;
+      if (!draft.writesBesidesState) return value;
       throw new TypeError("it must only read; change the model and call live.changed(), so that save writes it");
     } finally {
       draft.close();

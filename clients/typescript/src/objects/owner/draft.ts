@@ -170,6 +170,12 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     return this.#entryValues?.keys() ?? [];
   }
 
+  /** Whether the block has written entries, sent or published something, assigned to the alarm, or called `delete`. */
+  get writesBesidesState(): boolean {
+    const hasWrites = this.#writes !== undefined && !this.#writes.isEmpty;
+    return hasWrites || this.#alarmAssigned || this.#deleted !== undefined;
+  }
+
   get writes(): Writes {
     this.#checkOpen();
     this.#writes ??= new Writes(this.#row.logs);

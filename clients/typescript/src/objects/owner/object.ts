@@ -9,7 +9,7 @@ import { Deferred } from "../../core/waiting.js";
 import type { WireInteger } from "../../core/wire.js";
 import { hasCode, OutcomeUnknown } from "../errors.js";
 import { type Encoded, type Encoding, stateIn } from "../values/encoding.js";
-import type { Address, Answers, Change, EntriesQuery, LocalQuestion } from "../wire.js";
+import type { Address, Answers, Change, EntriesQuery, LocalQuestion, OperationLine } from "../wire.js";
 import type { Access } from "./access.js";
 import type { ShardObjects } from "./shard.js";
 import { type LogNumbers, type Writes, withEachNameOnce } from "./writes.js";
@@ -206,16 +206,21 @@ export class CachedObject {
     }
   }
 
-  /** Lets the holder carry out the operator's change with the number `run`. The caller must have the object's turn. */
-  async operate(run: number): Promise<void> {
+  /** Lets the holder carry out an operator's change. The caller must have the object's turn. */
+  async operate({ run, deletes }: OperationLine): Promise<void> {
     const { cache } = this.shard.context;
     const { drops } = cache;
+    const wasStored = this.row?.state !== undefined;
+
     this.#isCommitting = true;
     try {
       const answer = await this.#ask({ type: "operate", run, ...this.address });
       if (drops === cache.drops) this.#adopt(answer);
       else this.#set(undefined);
-      if (!this.row?.state) this.observer?.onCommit({ writes: undefined, changesState: false, deletes: true });
+
+      // An older holder does not say that the command is a delete. But no other command removes the row.
+      const isDeleted = deletes || (wasStored && !this.row?.state);
+      if (isDeleted) this.observer?.onCommit({ writes: undefined, changesState: false, deletes: true });
     } catch (error) {
       this.#set(undefined);
       throw error;

@@ -123,7 +123,7 @@ export class RunIntake {
 
   async #operate(operation: Operation): Promise<void> {
     const { stall, membership } = this.#context;
-    const { run, kind, key, epoch } = operation.line;
+    const { kind, key, epoch } = operation.line;
     try {
       while (stall.mustWait()) await stall.decided;
 
@@ -140,7 +140,7 @@ export class RunIntake {
       access.check();
 
       operation.stage = "begun";
-      await access.object.operate(run);
+      await access.object.operate(operation.line);
       operation.answer();
     } catch (error) {
       if (operation.stage === "begun") operation.answer(refusalFor(error));
