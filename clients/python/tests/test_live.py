@@ -128,7 +128,7 @@ async def n1_a_load_without_the_database_closes_with_1013_and_fails_a_use():
 @pytest.mark.parametrize(
     "write",
     [
-        lambda board: board.state.append(1),
+        lambda board: setattr(board, "alarm", board.now()),
         lambda board: board.map("m").put("k", 1),
         lambda board: board.publish(1),
         lambda board: board.delete(),
@@ -142,6 +142,23 @@ async def n1_a_load_that_writes_fails(write, caplog):
     async with boards(Writing) as world:
         assert await world.connect("ann").closed() == 1011
         assert "load may only read" in caplog.text and not world.database.sent("commit")
+
+
+async def n1_a_loads_change_of_the_state_is_ignored_even_if_it_could_not_be_stored():
+    class Careless(Board):
+        def load(self, board):
+            board.state.append(object())
+            return super().load(board)
+
+    async with boards(Careless) as world:
+        await world.join("ann")
+        assert await world.kind.read("a") == [] and not world.database.sent("commit")
+
+
+async def n1_an_invalid_key_closes_with_4404():
+    async with boards() as world:
+        keyless = world.connect("ann", "")
+        assert await keyless.closed() == 4404 and keyless.close_reason.startswith("key ")
 
 
 async def n1_a_load_may_report_a_change():
@@ -260,7 +277,17 @@ async def n1_clean_ups_run_once_despite_a_stuck_handler_and_one_that_fails(caplo
         assert "a clean-up failed" in caplog.text
 
 
-async def n1_a_spawned_task_that_fails_ends_the_instance_after_a_save(caplog):
+async def assert_backs_off(world):
+    """The next instance of a key that has failed does not load yet."""
+    waiting = world.connect("bob")
+    await until(lambda: "end" in world.marks)
+    await settle()
+    assert world.marks.count("load") == 1 and waiting.close_code is None
+
+
+async def n1_a_spawned_task_that_fails_ends_the_instance_after_a_save_and_backs_off(caplog, monkeypatch):
+    monkeypatch.setattr(registry, "FIRST_PAUSE_S", 600)
+
     async def crash(board):
         board.add("last")
         raise ValueError("tick")
@@ -269,6 +296,26 @@ async def n1_a_spawned_task_that_fails_ends_the_instance_after_a_save(caplog):
         ann = await world.join("ann")
         await world.live.use("a", lambda board: board.spawn(crash(board)))
         assert await rest_of(ann) == (["last"], 1011) and "a spawned task failed" in caplog.text
+        await assert_backs_off(world)
+
+
+@pytest.mark.parametrize("why", ["hand-over", "failure"])
+async def n1_a_handlers_use_of_its_own_key_is_refused_at_once_while_the_instance_stops(why):
+    class Selfish(Board):
+        def event(self, event):
+            raise ValueError(event)
+
+        async def disconnect(self, connection):
+            try:
+                await world.names()
+            except ObjectError as error:
+                self.add(error.code)
+
+    async with boards(Selfish) as world:
+        await world.join("ann")
+        await (world.test.revoke(0) if why == "hand-over" else publish(world, "bad"))
+        await until(lambda: "end" in world.marks)
+        assert world.database.notes() == ["TURN_CANCELLED"]
 
 
 async def n1_an_instance_keeps_nothing_of_its_first_request():
@@ -445,10 +492,35 @@ async def n3_case_114_reload_takes_in_another_turns_change_before_the_next_save(
         assert world.marks == ["connect ann", "reload", "reload", "save"]
 
 
+async def n3_a_model_may_keep_a_turns_state_and_change_it_during_a_reload_or_later_but_only_a_save_stores_that():
+    reloading, may_return = asyncio.Event(), asyncio.Event()
+
+    class Keeping(Text):
+        async def reload(self, board):
+            self.notes = board.state
+            reloading.set()
+            await may_return.wait()
+
+    def add_ours(board):
+        board.add("ours")
+        may_return.set()
+
+    async with boards(Keeping) as world:
+        await world.live.use("a", lambda board: board.notes.append("unreported"))
+        await append(world, "theirs")
+        await reloading.wait()
+        await world.live.use("a", add_ours)
+
+        await world.live.use("a", lambda board: board.notes.append("unreported"))
+        assert await world.kind.read("a") == ["theirs", "ours"]
+        async with world.kind.open("a") as board:
+            assert board.state == ["theirs", "ours"]
+
+
 async def n3_a_reload_that_writes_ends_the_instance_with_1011():
     class Writing(Text):
         def reload(self, board):
-            board.state.clear()
+            board.delete()
 
     async with boards(Writing) as world:
         ann = await world.join("ann")
@@ -580,11 +652,26 @@ async def n4_an_event_is_checked_like_a_result_and_counts_as_a_send():
         assert await is_quiet(ann)
 
 
-async def n4_an_event_handler_that_fails_closes_the_connections_and_not_the_turn():
-    async with boards(type("Broken", (Board,), {"event": lambda *_: 1 / 0})) as world:
+async def n4_after_a_failed_event_the_instance_saves_passes_on_no_later_event_and_backs_off(caplog, monkeypatch):
+    monkeypatch.setattr(registry, "FIRST_PAUSE_S", 600)
+
+    class Broken(Board):
+        def event(self, event):
+            if event == "bad":
+                raise Rejected("broken")
+            self.broadcast(event)
+
+    async with boards(Broken, save_delay=600) as world:
         ann = await world.join("ann")
-        await publish(world, 1)
-        assert await ann.closed() == 1011
+        ann.send("delayed")
+        assert await ann.receive() == "delayed"
+        async with world.kind.open("a") as board:
+            for event in ("before", "bad", "after"):
+                board.publish(event)
+
+        assert await rest_of(ann) == (["before"], 1011) and world.database.notes() == ["delayed"]
+        assert "event failed" in caplog.text
+        await assert_backs_off(world)
 
 
 async def n4_a_save_can_publish_and_delete():

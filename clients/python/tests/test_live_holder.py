@@ -30,9 +30,10 @@ async def answer(second, request, **fields):
 
 
 @asynccontextmanager
-async def connected():
+async def connected(is_stored=True):
     """The holder, and a client of a counter that is at 5."""
-    kind = Kind("counter", initial=int)
+    kind = Kind("counter", initial=lambda: 0 if is_stored else 5)
+    row = {"version": 3, "json": "5"} if is_stored else {"version": 0}
     async with asyncio.timeout(PATIENCE_S), scripted() as holder:
         holder.greetings = [HELLO | {"resumes": True}]
         holder.objects.greetings = [{"type": "hello", "holder": "first", "features": ["operations"]}]
@@ -43,7 +44,7 @@ async def connected():
                 await until(shards.held)
                 client = LiveClient(lambda socket: counters.accept("a", socket, None), PATIENCE_S)
                 client.send("read")
-                await answer(holder.objects, "load", type="object", version=3, json="5")
+                await answer(holder.objects, "load", type="object", **row)
                 assert await client.receive() == "5"
                 yield holder, client
             finally:
@@ -70,16 +71,18 @@ async def n2_after_a_stall_nothing_leaves_until_the_holder_has_kept_the_shard(st
 
 
 @pytest.mark.parametrize(
-    ("row", "code"),
+    ("is_stored", "fields", "row", "code"),
     [
-        ({"type": "object", "version": 0}, 4410),
-        ({"type": "object", "version": 4, "json": "5"}, None),
-        ({"type": "error", "code": "OUTCOME_UNKNOWN", "message": "no answer"}, 1012),
+        (True, {}, {"type": "object", "version": 0}, 4410),
+        (True, {}, {"type": "object", "version": 4, "json": "5"}, None),
+        (True, {}, {"type": "error", "code": "OUTCOME_UNKNOWN", "message": "no answer"}, 1012),
+        (False, {"deletes": True}, {"type": "object", "version": 0}, 4410),
+        (False, {}, {"type": "object", "version": 0}, None),
     ],
 )
-async def n1_case_110_an_operators_delete_ends_the_instance_and_other_commands_do_not(row, code):
-    async with connected() as (holder, client):
-        holder.objects.send({"type": "operation", "run": 1, "kind": "counter", "key": "a", "epoch": 7})
+async def n1_case_110_an_operators_delete_ends_the_instance_and_other_commands_do_not(is_stored, fields, row, code):
+    async with connected(is_stored) as (holder, client):
+        holder.objects.send({"type": "operation", "run": 1, "kind": "counter", "key": "a", "epoch": 7} | fields)
         await answer(holder.objects, "operate", **row)
         await holder.objects.request("ran")
         if code is None:

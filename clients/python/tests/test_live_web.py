@@ -55,10 +55,15 @@ def application(world):
         await world.live.use(request.path_params["key"], lambda board: board.add("posted"))
         return JSONResponse(world.database.notes())
 
+    async def create(request):
+        key = world.test.shards.new_key()
+        await world.live.use(key, lambda board: board.add("first"))
+        return JSONResponse(world.database.notes(key))
+
     world.routes, world.route_may_go_on = [], asyncio.Event()
     world.route_may_go_on.set()
     routes = [WebSocketRoute("/{key}", websocket), Route("/{key}", events), Route("/{key}", add, methods=["POST"])]
-    return Starlette(routes=routes)
+    return Starlette(routes=[*routes, Route("/", create, methods=["POST"])])
 
 
 @asynccontextmanager
@@ -194,6 +199,12 @@ async def n5_a_request_that_a_gateway_routed_without_its_key_is_refused_with_442
         assert caplog.text.count("--key") == 1 and "load" not in world.marks
 
         assert (await world.http.post("/a", headers=headers | {"leasehold-key": "a"})).json() == ["posted"]
+
+
+async def n5_a_request_without_a_key_may_use_a_key_that_new_key_has_made_for_it():
+    async with served() as world:
+        headers = {"leasehold-member": world.test.shards._executor.membership.id}
+        assert (await world.http.post("/", headers=headers)).json() == ["first"]
 
 
 @with_each_protocol

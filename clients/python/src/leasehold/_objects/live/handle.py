@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from ..._core.caller import current, noted
 from ..._core.not_mine import NotMine
+from ..definitions.definition import MAX_KEY_BYTES, check_key
 from ..errors import ObjectError, OutcomeUnknown
 from ..owner.access import ShardLeft
 from ..owner.block import refuse_inside_turn
@@ -65,10 +66,9 @@ class LiveObjects(Generic[L_co]):
                 caller.end_connection()
 
     async def _find_for_socket(self, store: Store, key: str) -> Instance | Close:
-        if self._is_routed_without_key():
-            return NOT_ROUTED
-
         try:
+            if self._is_routed_without_key(store, key):
+                return NOT_ROUTED
             return await store.live.find(self._definition, key, is_socket=True)
         except (ShardLeft, NotMine):
             return RESTARTING
@@ -93,7 +93,7 @@ class LiveObjects(Generic[L_co]):
         note_activity()
         try:
             refuse_inside_turn("use", "publish an event instead")
-            if self._is_routed_without_key():
+            if self._is_routed_without_key(store, key):
                 raise ObjectError("INVALID_FIELD", NOT_ROUTED.reason, NOT_ROUTED.reason)
 
             while True:
@@ -107,10 +107,17 @@ class LiveObjects(Generic[L_co]):
             noted(error)
             raise
 
-    def _is_routed_without_key(self) -> bool:
-        """Whether the request has reached this process by chance. That is refused even at the owner, so it is seen."""
+    def _is_routed_without_key(self, store: Store, key: str) -> bool:
+        """Whether the request has reached this process by chance. That is refused even at the owner, so it is seen.
+
+        A key that `new_key` has made for the request needs no routing. Raises `ObjectError` for an invalid key.
+        """
         caller = current.get()
         if caller is None or not caller.is_routed_without_key:
+            return False
+
+        check_key("key", key, MAX_KEY_BYTES)
+        if caller.new_key_shards and store.membership.shard_of(key) in caller.new_key_shards:
             return False
 
         kind = self._definition.kind

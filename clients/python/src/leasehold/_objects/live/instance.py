@@ -1,7 +1,8 @@
 """The life of one instance: it loads, runs, stops and ends.
 
-An instance stops when it has been unused for a while, or when a hand-over begins. It then handles the input that it
-has, saves, closes its connections, and saves once more. A failure, or half the grace, ends it at once in any stage.
+An instance stops when it has been unused for a while, when a hand-over begins, or when `event` or a spawned task fails.
+It then handles the input that it has, saves, closes its connections, and saves once more. A failure of one of its
+turns, or half the grace, ends it at once in any stage.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from ..owner.access import Access
 from ..values.binary import BYTES, from_json_with_bytes
 from ..values.json import size_of
 from .budget import Budget
-from .closing import FAILED, RESTARTING, Close, report
+from .closing import FAILED, RESTARTING, Close
 from .connection import Connection
 from .gate import Gate
 from .handlers import run_handler, run_plain_handler
@@ -97,6 +98,7 @@ class Instance:
         self.error: LeaseholdError | None = None
         # Whether the clean-ups are over, so that the key's next instance may begin.
         self._is_gone = False
+        self._has_failed = False
 
         self._entry = ShardEntry(self)
         # The context begins empty, so that nothing of the first request stays.
@@ -115,6 +117,8 @@ class Instance:
         self._pumps: set[Pump] = set()
         self._uses = 0
         self._is_in_event = False
+        # Whether `event` has failed. No later event is handed on then, so that nobody sees a gap.
+        self._has_missed_event = False
         self._idle_timer: asyncio.TimerHandle | None = None
         self._clean_ups: list[Callable[[], object]] = []
         self._is_cleaning_up = False
@@ -132,6 +136,12 @@ class Instance:
     @property
     def takes_arrivals(self) -> bool:
         return self.stage in (Stage.LOADING, Stage.RUNNING)
+
+    @property
+    def waits_for_caller(self) -> bool:
+        """Whether the running code is this instance's own, and an orderly end has begun that may wait for it."""
+        caller = self._entry.caller
+        return not self.takes_arrivals and current.get() is caller and self.assignment in caller.held
 
     def start_task(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
         """Runs `work` in the instance's context. The task may outlive the instance."""
@@ -157,14 +167,20 @@ class Instance:
             return
 
         log.error("%s: a spawned task failed", self, exc_info=error)
+        if self.has_ended:
+            return
+
+        self.count_failure()
         if self.stage is Stage.LOADING:
-            self.count_failure()
             self.end(FAILED, MethodError(type(error).__name__, str(error)))
         else:
             self.stop(FAILED)
 
     def count_failure(self) -> None:
-        self.store.live.count_failure(self)
+        """Makes the key's next instance back off. Several tasks may fail together, so an instance counts once."""
+        if not self._has_failed:
+            self._has_failed = True
+            self.store.live.count_failure(self)
 
     async def serve(self, pump: Pump, value: object) -> None:
         """Makes a connection of a socket, and returns when that socket has closed."""
@@ -253,16 +269,20 @@ class Instance:
             self._is_in_event = False
 
     def _hand_on_event(self, text: str) -> None:
+        if self._has_missed_event:
+            return
         if not self.definition.has("event"):
             self.send(list(self.listed), text)
             return
 
         try:
             run_plain_handler(self.model.event, from_json_with_bytes(text))
-        except Exception as error:  # noqa: BLE001 - it is reported, and must not fail the turn that has published
-            close = report(error, self, "event")
-            for connection in list(self.listed):
-                connection._close_in_order(close)
+        except Exception:
+            # The error must not fail the turn that has published.
+            log.exception("%s: event failed", self)
+            self._has_missed_event = True
+            self.count_failure()
+            self.stop(FAILED)
 
     def hand_on_last_events(self, events: Sequence[str]) -> None:
         """Hands on the events of a turn that deletes the object, and releases what may still leave."""

@@ -45,7 +45,10 @@ class Live(Generic[V]):
     _live_instance: Instance
 
     def load(self, turn: Turn[Any], /) -> Awaitable[None] | None:
-        """Reads the model, in a turn that must not write. Raise `Rejected` to refuse all who have arrived."""
+        """Reads the model, in a turn that must not write. Raise `Rejected` to refuse all who have arrived.
+
+        The model may keep `turn.state`, whose changes this turn does not store.
+        """
         return None
 
     def save(self, turn: Turn[Any], /) -> None:
@@ -76,7 +79,7 @@ class Live(Generic[V]):
     def event(self, event: Any, /) -> None:
         """A turn has published `event`, which arrives as JSON and bytes. By default, all connections get its JSON text.
 
-        If it raises, all connections are closed, because they may have missed the event.
+        If it raises, the model has missed the event, so the instance saves and ends with 1011.
         """
         self.broadcast(to_json_with_bytes(event))
 

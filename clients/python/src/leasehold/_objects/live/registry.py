@@ -11,6 +11,7 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..._core.clock import now
+from ..errors import ObjectError
 from ..owner.access import ShardLeft
 from .instance import Instance
 from .model import LiveDefinition
@@ -47,7 +48,8 @@ class Registry:
     async def find(self, definition: LiveDefinition, key: str, *, is_socket: bool) -> Instance:
         """An instance that is loading or running. Raises `ShardLeft` if the shard does not admit the caller.
 
-        A caller that is inside the shard may still use an instance during a hand-over, but not connect to it.
+        A caller that is inside the shard may still use an instance during a hand-over, but not connect to it. The
+        code of an instance that stops cannot use the next one, because each would wait for the other.
         """
         store = self._store
         while True:
@@ -63,6 +65,9 @@ class Registry:
                 definition.instances += 1
             if instance.takes_arrivals:
                 return instance
+            if instance.waits_for_caller and not is_socket:
+                why = "the instance is stopping, so its own handlers cannot call use; they have the model already"
+                raise ObjectError("TURN_CANCELLED", f"{instance}: {why}")
             await instance.wait_until_gone()
 
     def forget(self, instance: Instance) -> None:

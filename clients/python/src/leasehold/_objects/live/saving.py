@@ -22,7 +22,7 @@ from ..errors import MethodError, NotFound, ObjectError
 from ..owner.access import Access
 from ..owner.block import Block, TurnAccess
 from ..owner.change import STATE, Change, Part
-from ..owner.turn import Turn, begin_turn, change_of
+from ..owner.turn import Turn, begin_turn, change_of, writes_besides_state
 from .closing import CANNOT_SAVE, DELETED, RESTARTING, has_shard_left, is_refusal, report
 from .handlers import run_handler, run_plain_handler
 
@@ -129,7 +129,11 @@ class Saver:
             await self._read(access, "load", instance.model.load)
 
     async def _read(self, access: TurnAccess, step: str, handler: Callable[[Turn[Any]], object]) -> None:
-        """Runs `load` or `reload` as a turn that must not write."""
+        """Runs `load` or `reload` as a turn that must not write.
+
+        A change of the state is ignored and not refused: the model may keep that state, and a message may change it
+        while the handler waits.
+        """
         outcome = "failed"
         try:
             turn = _begin(access)
@@ -141,8 +145,7 @@ class Saver:
                 raise
             await _end(turn, None)
 
-            change = change_of(turn)
-            if change.changes_state or change.draft or change.events or change.sets_alarm or change.calls_delete:
+            if writes_besides_state(turn):
                 why = f"{step} may only read; change the model, call changed(), and write in save"
                 raise ObjectError("INVALID_STATE", f"{access.cached}: {why}")
             outcome = "unchanged"

@@ -280,15 +280,19 @@ class Access:
         cached.loaded = True
         cached.encoded_here = False
 
-    def replace_row(self, answer: Message) -> None:
-        """Caches the row that the holder has changed for an operator. After an error, the object is loaded again."""
+    def replace_row(self, answer: Message, *, deletes: bool) -> None:
+        """Caches the row that the holder has changed for an operator. After an error, the object is loaded again.
+
+        `deletes` is whether the holder has said that the command is a delete.
+        """
         self._note_outage(answer)
         if answer["type"] == "error":
             self.cached.drop_row()
         else:
+            was_stored = self.cached.data is not None
             self._take_row(answer)
-            # The holder does not name the operator's command. Of all commands, only a delete removes the row.
-            if self.cached.data is None:
+            # An older holder does not say that the command is a delete. But no other command removes the row.
+            if deletes or (was_stored and self.cached.data is None):
                 self.announce(Change(calls_delete=True))
         for listener in self.cached.listeners:
             listener.wake()

@@ -64,7 +64,7 @@ class Operation:
 
         def answered(answer: Message) -> None:
             if self._access is not None:
-                self._access.replace_row(answer)
+                self._access.replace_row(answer, deletes=self.line.get("deletes", False))
                 self._access.cached.end_commit()
             self._assignment.end_work()
             if not outcome.done():

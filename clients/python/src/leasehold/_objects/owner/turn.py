@@ -237,6 +237,13 @@ def begin_turn(block: Block) -> Turn[Any]:
     return turn
 
 
+def writes_besides_state(turn: Turn[Any]) -> bool:
+    """Whether a turn has written entries, sent or published something, assigned to the alarm, or called `delete`."""
+    draft = turn._block.draft
+    has_writes = draft is not None and bool(draft or draft.events)
+    return has_writes or turn._sets_alarm or turn._deletes
+
+
 def change_of(turn: Turn[Any]) -> Change:
     """What a turn that has ended must store."""
     if turn._deletes:
