@@ -10,6 +10,9 @@ mod inbox;
 mod live;
 #[path = "../../tests/system/objects/manual.rs"]
 mod manual;
+#[cfg(feature = "websocket")]
+#[path = "../../tests/system/objects/manual_live.rs"]
+mod manual_live;
 mod tasks;
 mod values;
 

@@ -24,25 +24,42 @@ fn the_deployment_guide_shows_the_files_of_deploy_up() {
     assert_eq!(shown, names.map(|name| read(&format!("deploy/up/{name}"))));
 }
 
+/// Checks that `file`, which the build compiles, has each Rust sample of `page`.
+fn assert_compiled(page: &str, file: &str) {
+    let bare = |code: &str| code.split_whitespace().collect::<String>();
+    let compiled = bare(&read(file));
+    let samples: Vec<_> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
+    assert!(!samples.is_empty(), "{page}");
+
+    for sample in samples {
+        // The `impl` that a sample ends may go on in a later sample.
+        let sample = sample.trim_end().trim_end_matches('}');
+        assert!(compiled.contains(&bare(sample)), "{file} lacks:\n{sample}");
+    }
+}
+
 /// `tests/system/objects/test_manual.py` runs the samples in the other languages.
 #[test]
 fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
-    let bare = |code: &str| code.split_whitespace().collect::<String>();
-    let compiled = bare(&read("tests/system/objects/manual.rs"));
     let pages = ["calls", "entries", "messages", "tasks", "outputs", "alarms"]
         .map(|page| read(&format!("docs/build/{page}.md")));
     let testing = read("docs/build/testing.md");
     let testing = testing.split("\n## ").find(|part| part.starts_with("Calls")).unwrap();
     let rust = read("docs/build/rust-objects.md");
     for page in pages.iter().map(String::as_str).chain([testing, &rust]) {
-        let samples: Vec<_> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
-        assert!(!samples.is_empty(), "{page}");
-        for sample in samples {
-            // The `impl` that a sample ends may go on in a later sample.
-            let sample = sample.trim_end().trim_end_matches('}');
-            assert!(compiled.contains(&bare(sample)), "tests/system/objects/manual.rs lacks:\n{sample}");
-        }
+        assert_compiled(page, "tests/system/objects/manual.rs");
     }
+}
+
+/// `tests/system/objects/test_manual_live.py` runs the samples in the other languages.
+#[test]
+fn the_rust_samples_of_live_objects_are_compiled() {
+    assert_compiled(&read("docs/build/live.md"), "tests/system/objects/manual_live.rs");
+}
+
+#[test]
+fn the_readmes_rust_is_a_part_of_the_first_service() {
+    assert_compiled(&read("README.md"), "examples/first-service.rs");
 }
 
 #[test]

@@ -150,15 +150,15 @@ def script(language, steps):
     return "async def main():\n" + textwrap.indent("\n".join(steps), "    ") + "\nasyncio.run(main())"
 
 
-def build(folder, language, programs):
+def build(folder, language, programs, imports=IMPORTS):
     """Returns the command of each program. TypeScript must compile."""
     for name, text in programs.items():
-        (folder / f"{name}.{'py' if language == 'python' else 'mts'}").write_text(IMPORTS[language] + text)
+        (folder / f"{name}.{'py' if language == 'python' else 'mts'}").write_text(imports[language] + text)
     if language == "python":
         return [[PYTHON, "-B", folder / f"{name}.py"] for name in programs]
     (folder / "node_modules").mkdir()
     (folder / "node_modules/leasehold").symlink_to(PACKAGE)
-    for name in ("zod", "@types"):
+    for name in ("zod", "@types", "fastify", "@fastify"):
         (folder / "node_modules" / name).symlink_to(PACKAGE / "node_modules" / name)
     options = {"rootDir": ".", "outDir": ".", "noUnusedLocals": False, "declaration": False}
     project = {
