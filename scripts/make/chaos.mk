@@ -52,6 +52,11 @@ demo-bank: $(COMPILER) python-env node-env ## three languages move money between
 	$(call build,--example bank)
 	$(PYTHON) tests/chaos/bank.py $(if $(SHORT),--short)
 
+test-live: $(COMPILER) python-env node-env ## clients of live objects hear only what is stored, through moves, kills, freezes and lost commits, in three languages; SEED="1 2" for others, ONLY=python, node or rust, SHORT=1 for a part
+	@scripts/install.sh $(POSTGRES)
+	$(call build,--example live-app)
+	$(PYTHON) tests/chaos/live/run.py $(SEED) --bin "$(BINARIES)" $(if $(SHORT),--short) $(if $(ONLY),--only $(ONLY))
+
 demo-up: $(COMPILER) python-env node-env ## three units behind HAProxy: replaced, killed, hung, flooded, copied and failed over (root, 45 minutes); ROWS="NAME …" for some, SHORT=1 for one, JOBS=2 for two at once
 	@scripts/install.sh $(UNIT_TOOLS)
 	$(call build)
@@ -87,6 +92,11 @@ target/ai-sdk/client.mjs: $(addprefix tests/chaos/tasks/ai-sdk/,client.mjs packa
 	mkdir -p $(@D) && cp $(filter %.json,$^) clients/typescript/.npmrc $(@D)
 	scripts/node-env.sh npm ci --prefix $(@D) --loglevel=error
 	cp $< $@
+
+demo-live: $(COMPILER) $(if $(SHORT),,browser) python-env node-env ## Yjs clients lose no edit through a rollout and a kill, and Chromium drives the document and the auction (root); ROWS="NAME …" for some, SHORT=1 for one, JOBS=2 for two at once
+	@scripts/install.sh $(UNIT_TOOLS)
+	$(call build,$(if $(SHORT),,--example auction))
+	$(PYTHON) tests/chaos/documents/demo.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
 
 # Binaries that can be made to panic have a target folder of their own, in which no script looks for a release.
 PLANTED_TARGET = $(or $(CARGO_TARGET_DIR),target)/planted-panics
@@ -145,4 +155,4 @@ zombie: tools ## freeze executors in mid-append, 200 times on each store, and ch
 	target/debug/examples/zombie --rounds $(ROUNDS)
 
 .PHONY: demo demo-ha demo-secure demo-edge demo-outage demo-quota demo-day demo-library library-outside demo-bank
-.PHONY: demo-up demo-links demo-links-intact demo-tasks demo-supervision soak faults faults-some test-split zombie
+.PHONY: demo-up demo-links demo-links-intact demo-tasks demo-live demo-supervision soak faults faults-some test-split test-live zombie

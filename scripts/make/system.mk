@@ -3,7 +3,7 @@
 # With SHORT=1, a suite runs only these tests, as `make test` does.
 QUICK = -m "not (slow or root or citus or old_release or psql)"
 OBJECT_EXAMPLES = --example objects-app --example likes
-UP_EXAMPLES = $(addprefix --example ,visits-up first-service up-crowd hanging-app up-job up-worker bank counter)
+UP_EXAMPLES = $(addprefix --example ,visits-up first-service up-crowd hanging-app up-job up-worker live-app bank counter auction)
 NGINX = nginx-light:/usr/sbin/nginx
 SLOW_TOOLS = bindfs:bindfs faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus
 
