@@ -63,8 +63,9 @@ fn every_rule_and_case_has_one_row() {
         ("O", 1..=6),
         ("T", 1..=9),
         ("V", 1..=6),
+        ("N", 1..=6),
     ];
-    let cases = [("", 1..=48), ("", 65..=69), ("", 72..=107)];
+    let cases = [("", 1..=48), ("", 65..=69), ("", 72..=115)];
     for (prefix, numbers) in rules.into_iter().chain(cases) {
         for id in numbers.map(|number| format!("{prefix}{number}")) {
             assert_eq!(rows.iter().filter(|row| row[0] == id).count(), 1, "rows of {id}");
