@@ -318,6 +318,9 @@ pub(crate) enum Reply {
         kind: Arc<str>,
         key: Arc<str>,
         epoch: u64,
+        /// Whether it deletes the object.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        deletes: bool,
     },
     Peek {
         run: u64,

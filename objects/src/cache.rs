@@ -169,6 +169,19 @@ impl InUse {
         Arc::clone(&self.object)
     }
 
+    /// Ends this use. If it was the last, the object leaves the cache at once.
+    pub fn evict(self) {
+        let cache = Arc::clone(&self.cache);
+        let place = (self.lease.shard(), self.lease.epoch(), self.id.clone());
+        drop(self);
+
+        let mut slots = lock(&cache.slots);
+        if slots.idle.contains_key(&place) {
+            slots.remove(&place);
+            cache.trim(&mut slots);
+        }
+    }
+
     pub fn pacer(&self) -> &Pacer {
         &self.cache.pacer
     }

@@ -5,7 +5,7 @@
 
 use crate::codec::Codec;
 use crate::commit_flag::CommitFlag;
-use crate::live::{News, Notices, Part};
+use crate::live::{News, Notices};
 use crate::runs::Batch;
 use crate::turn::Changes;
 use crate::watch::SharedState;
@@ -369,26 +369,21 @@ impl Object {
     /// Carries out an operator's command, such as a deletion, and shows the row that it leaves.
     ///
     /// It decodes nothing, so it also works on a broken row. The caller must not cancel the future.
-    pub async fn operate(&self, turn: &TurnGuard, number: u64) -> Result<(), Error> {
+    pub async fn operate(&self, turn: &TurnGuard, number: u64, deletes: bool) -> Result<(), Error> {
         let deadline = self.storage.deadline();
         let _in_store = self.in_store.lock().await;
         let _committing = self.commit_flag.raise();
         let row = self.noted(self.calls.operate(number, &self.lease, &self.id, deadline).await);
         let row = row.inspect_err(|_| self.unload(turn))?;
 
-        let mut news = News::default();
         self.row.send_if_modified(|known| {
-            if let Some(before) = known {
-                news.is_deleted = before.version > 0 && row.version == 0;
-                news.parts.extend(if before.state == row.state { None } else { Some(Part::State) });
-            }
             let has_changed = known.as_ref() != Some(&row);
             *known = Some(row);
             has_changed
         });
 
         if let Some(instance) = self.instance() {
-            instance.committed(&news);
+            instance.committed(&News { is_deleted: deletes, ..News::default() });
         }
         Ok(())
     }

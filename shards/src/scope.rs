@@ -87,8 +87,9 @@ impl Scope {
         self.is_unrouted.store(true, Ordering::SeqCst);
     }
 
+    /// A request that has made a new key needs no routing, because that key is served here.
     pub(crate) fn is_unrouted(&self) -> bool {
-        self.is_unrouted.load(Ordering::SeqCst)
+        self.is_unrouted.load(Ordering::SeqCst) && lock(&self.new_keys).is_empty()
     }
 
     pub(crate) fn record_refusal(&self) {

@@ -56,13 +56,19 @@ impl Runner for Lines {
         self.takes.stopwatches
     }
 
-    fn operate(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
+    fn operate(&self, number: u64, lease: &Lease, id: &ObjectId, deletes: bool) -> Result<(), Error> {
         if !self.takes.operations {
             return Err(Error::UnknownMethod(
                 "the owner's package takes no operator's commands; upgrade it".to_owned(),
             ));
         }
-        self.send(Reply::Operation { run: number, kind: id.kind.clone(), key: id.key.clone(), epoch: lease.epoch() })
+        self.send(Reply::Operation {
+            run: number,
+            kind: id.kind.clone(),
+            key: id.key.clone(),
+            epoch: lease.epoch(),
+            deletes,
+        })
     }
 
     fn run(&self, run: Run) -> Result<(), Error> {

@@ -18,9 +18,10 @@ pub fn complete(options: TokenStream, block: &mut ItemImpl) -> Result<()> {
     let given = options.iter().flat_map(|it| &it.0).map(|Given { name, value }| quote!(.#name(#value)));
     let has_save = has(block, "save");
     let has_reload = has(block, "reload");
+    let has_event = has(block, "event");
     block.items.push(parse_quote! {
         fn options() -> ::leasehold_objects::LiveOptions {
-            ::leasehold_objects::LiveOptions::new(#has_save, #has_reload) #(#given)*
+            ::leasehold_objects::LiveOptions::new(#has_save, #has_reload, #has_event) #(#given)*
         }
     });
 

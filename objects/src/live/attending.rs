@@ -1,8 +1,8 @@
 //! Runs the user's code for one arrival: the handlers of a connection, or the function of a route.
 
 use super::end::End;
-use super::link::Link;
-use super::{Connection, Instance, Live, Payload};
+use super::link::{Input, Link};
+use super::{Close, Connection, Instance, Live};
 use crate::{Error, MethodError, MethodResult};
 use futures::FutureExt;
 use leasehold_shards::Lease;
@@ -21,7 +21,7 @@ const WIND_DOWN: Duration = Duration::from_secs(1);
 pub(super) type Use<L> = Box<dyn FnOnce(Result<&Instance<L>, Error>) + Send>;
 
 pub(super) enum Arrival<L: Live> {
-    Connect { link: Arc<Link>, peer: L::Peer, input: mpsc::Receiver<Payload> },
+    Connect { link: Arc<Link>, peer: L::Peer, input: mpsc::Receiver<Input> },
     Use(Use<L>),
 }
 
@@ -89,7 +89,7 @@ impl<L: Live> Attendant<'_, L> {
     async fn serve(
         &self,
         connection: Connection<L::Peer>,
-        input: mpsc::Receiver<Payload>,
+        input: mpsc::Receiver<Input>,
         stopping: watch::Receiver<()>,
     ) {
         let instance = self.instance;
@@ -119,7 +119,7 @@ impl<L: Live> Attendant<'_, L> {
     async fn handle_messages(
         &self,
         connection: &Connection<L::Peer>,
-        mut input: mpsc::Receiver<Payload>,
+        mut input: mpsc::Receiver<Input>,
         mut stopping: watch::Receiver<()>,
     ) -> bool {
         let instance = self.instance;
@@ -136,7 +136,14 @@ impl<L: Live> Attendant<'_, L> {
                 }
                 received = input.recv() => received,
             };
-            let Some(payload) = received else { return is_stopping };
+            let payload = match received {
+                Some(Input::Message(payload)) => payload,
+                Some(Input::TooLarge) => {
+                    connection.close_with(Close::too_large());
+                    return false;
+                }
+                None => return is_stopping,
+            };
 
             let admitted = tokio::select! {
                 biased;

@@ -66,6 +66,10 @@ impl End {
         Self { close: Close::new(4421, why), error: Box::new(Error::InvalidField(why.to_owned())), is_failure: false }
     }
 
+    pub(super) fn invalid_key(error: Error) -> Self {
+        Self { close: Close::new(4404, "no object can have this key"), error: Box::new(error), is_failure: false }
+    }
+
     /// The end after an error of Leasehold, or of the user's code.
     pub(super) fn of(error: Error) -> Self {
         use Error::{BacklogFull, NotMine, OutcomeUnknown, Overloaded, StoreUnavailable};

@@ -63,6 +63,8 @@ struct State {
     unsaved_input: Vec<OwnedSemaphorePermit>,
     /// Whether the next save must not wait for its delay.
     is_urgent: bool,
+    /// Whether no further save may wait for its delay.
+    is_stopping: bool,
     saves_begun: u64,
     /// The events for each connection whose `connect` still runs, by the address of its link.
     deferred: HashMap<usize, Vec<Payload>>,
@@ -163,7 +165,7 @@ impl Gate {
         let Some(delay) = self.save_delay else { return };
         tokio::select! {
             () = sleep(delay.saturating_sub(changed_at.elapsed())) => {}
-            () = self.wait_for(|state| state.is_urgent) => {}
+            () = self.wait_for(|state| state.is_urgent || state.is_stopping) => {}
         }
     }
 
@@ -185,6 +187,12 @@ impl Gate {
         self.progress.notify_waiters();
     }
 
+    /// Saves each change at once from now on.
+    pub fn stop_delaying(&self) {
+        lock(&self.state).is_stopping = true;
+        self.progress.notify_waiters();
+    }
+
     /// Waits until every change so far is stored, and all output so far is released.
     pub async fn saved(&self) {
         self.settle();
@@ -192,7 +200,6 @@ impl Gate {
             let state = lock(&self.state);
             state.saves_begun + u64::from(state.changed_at.is_some())
         };
-        self.hurry();
         self.wait_for(|state| state.saves_done() >= needed).await;
     }
 
@@ -245,17 +252,24 @@ impl Gate {
         result
     }
 
-    /// Drops the held output, and all later output. A connection whose close was held gets `close` in its place.
-    pub fn shut(&self, close: &Close) {
+    /// Drops the output that waits for a save, because none will follow. A connection whose close was held gets `close`.
+    pub fn give_up_saving(&self, close: &Close) {
+        self.settle();
         let state = &mut *lock(&self.state);
-        state.is_shut = true;
+        state.changed_at = None;
+
         let lists = [state.of_this_save.take().unwrap_or_default(), std::mem::take(&mut state.of_next_save)];
         for output in lists.into_iter().flat_map(|held| held.outputs) {
             if let Output::Close(link, _) = output {
                 link.close(close.clone());
             }
         }
+    }
 
+    /// Releases the output that waits for no save. Drops the rest, and all later output.
+    pub fn shut(&self, close: &Close) {
+        self.give_up_saving(close);
+        lock(&self.state).is_shut = true;
         self.input.close();
         self.progress.notify_waiters();
     }

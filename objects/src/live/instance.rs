@@ -1,20 +1,24 @@
 //! What the user's handlers see: the instance, and its connections.
 
+use super::end::End;
 use super::gate::{Gate, Output};
 use super::link::Link;
 use super::{Close, Live, Payload};
 use crate::declared::Shared;
-use crate::{Client, Error, lock};
+use crate::{Client, Error, MethodError, lock};
 use hashlink::LinkedHashMap;
 use leasehold_objects_storage::ObjectId;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::SetOnce;
 
 /// The model of one key in memory, with its connections.
 pub struct Instance<L: Live> {
     pub(super) id: ObjectId,
     pub(super) gate: Arc<Gate>,
+    /// Set if the model's `event` or `run` has failed. The instance then stops in order.
+    pub(super) failure: SetOnce<End>,
     model: Mutex<L>,
     connections: Mutex<LinkedHashMap<u64, Connection<L::Peer>>>,
     client: Client,
@@ -27,7 +31,15 @@ impl<L: Live> Instance<L> {
         if loading.is_changed {
             gate.changed();
         }
-        Self { id, gate, model: Mutex::new(model), connections: Mutex::default(), client, shared: loading.shared }
+        Self {
+            id,
+            gate,
+            failure: SetOnce::new(),
+            model: Mutex::new(model),
+            connections: Mutex::default(),
+            client,
+            shared: loading.shared,
+        }
     }
 
     /// The object's key.
@@ -87,6 +99,11 @@ impl<L: Live> Instance<L> {
     /// There is none.
     pub fn shared<V: Send + Sync + 'static>(&self) -> Result<Arc<V>, Error> {
         self.shared.get("a live object")
+    }
+
+    pub(super) fn fail(&self, function: &str, error: &MethodError) {
+        // The first failure counts.
+        self.failure.set(End::logged(&self.id, function, error)).ok();
     }
 
     fn send_to(&self, payload: Payload, is_receiver: impl Fn(&Connection<L::Peer>) -> bool) {

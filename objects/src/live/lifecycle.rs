@@ -1,7 +1,7 @@
 //! Takes one instance through its states: loading, running, stopping and ended (N1).
 //!
-//! An instance *stops* in order when it is unused or its shard is handed over. A failure, a delete or the end of the
-//! grace ends it at once, from any state.
+//! An instance *stops* in order when it is unused, its shard is handed over, or its `event` or `run` fails. A failed
+//! turn, a delete or the end of the grace ends it at once, from any state.
 
 use super::attending::{Arrival, Attendant, caught};
 use super::end::End;
@@ -19,6 +19,7 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use tokio::sync::{SetOnce, mpsc, watch};
+use tokio::task::unconstrained;
 use tokio::time::sleep;
 
 pub(super) type Arrivals<L> = mpsc::UnboundedReceiver<Arrival<L>>;
@@ -60,7 +61,7 @@ pub(super) async fn serve<L: Live>(
     attendant.end.set(end.clone()).ok();
     instance.gate.shut(&end.close);
     instance.close_all(&end.close);
-    drop(saver);
+    saver.close();
     drop(entry);
 
     // Those who have arrived meanwhile get the next instance. The handlers that are left do not delay it.
@@ -93,24 +94,28 @@ async fn live<L: Live>(
 ) -> Result<Infallible, End> {
     let instance = attended.attendant.instance;
     let background = async {
-        caught(async { L::run(instance).await }).await.map_err(|error| End::logged(&instance.id, "run", &error))?;
+        if let Err(error) = caught(async { L::run(instance).await }).await {
+            instance.fail("run", &error);
+        }
         pending().await
     };
     let in_order = async {
         let (stopping, _) = watch::channel(());
         attended.run(arrivals, &stopping).await;
-        attended.stop(stopping).await;
-        Err(End::restart("the instance has stopped"))
+        let end = instance.failure.get().cloned().unwrap_or_else(|| End::restart("the instance has stopped"));
+        attended.stop(stopping, &end.close).await;
+        Err(end)
     };
 
-    // The handlers come before the save, so that the messages which have arrived together share it.
+    // The handlers come before the save, so that the messages which have arrived together share it. They may use up
+    // the time that tokio gives this task, so the save is exempt from that limit.
     tokio::select! {
         biased;
         ended = saver.keep_listening(instance) => ended,
         ended = in_order => ended,
         ended = background => ended,
         never = instance.gate.keep_settling() => match never {},
-        ended = saver.keep_saving(instance) => ended,
+        ended = unconstrained(saver.keep_saving(instance)) => ended,
     }
 }
 
@@ -121,7 +126,7 @@ struct Attended<'a, L: Live> {
 }
 
 impl<L: Live> Attended<'_, L> {
-    /// Takes arrivals, until the instance has been unused for its idle time or a hand-over begins.
+    /// Takes arrivals, until the instance has been unused for its idle time, has failed, or a hand-over begins.
     async fn run(&mut self, arrivals: &mut Arrivals<L>, stopping: &watch::Sender<()>) {
         let attendant = self.attendant;
         loop {
@@ -129,6 +134,7 @@ impl<L: Live> Attended<'_, L> {
             tokio::select! {
                 biased;
                 () = attendant.lease.ending() => return,
+                _ = attendant.instance.failure.wait() => return,
                 Some(arrival) = arrivals.recv() => self.all.push(Box::pin(attendant.attend(arrival, stopping.subscribe()))),
                 Some(()) = self.all.next() => {}
                 () = sleep(L::options().idle), if is_unused => return,
@@ -136,8 +142,11 @@ impl<L: Live> Attended<'_, L> {
         }
     }
 
-    async fn stop(&mut self, stopping: watch::Sender<()>) {
+    async fn stop(&mut self, stopping: watch::Sender<()>, close: &Close) {
         let instance = self.attendant.instance;
+
+        // A handler may outlast the grace, so what clients have seen must not wait for it.
+        instance.gate.stop_delaying();
 
         // Handle the input that has arrived, and let the clients hear what follows from it.
         stopping.send_replace(());
@@ -145,7 +154,7 @@ impl<L: Live> Attended<'_, L> {
         self.during(instance.gate.saved()).await;
 
         // A `disconnect` may change the model again.
-        instance.close_all(&Close::restart());
+        instance.close_all(close);
         self.finish().await;
         instance.gate.saved().await;
     }

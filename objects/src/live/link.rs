@@ -112,16 +112,23 @@ impl Link {
     }
 }
 
+/// What a client has sent.
+pub(super) enum Input {
+    Message(Payload),
+    /// A message beyond the limit. It is refused in its turn, so that the earlier ones are still handled.
+    TooLarge,
+}
+
 /// The client's side of a connection: a stream of what the instance sends. Dropping it closes the connection.
 pub struct Subscription {
     pub(super) link: Arc<Link>,
-    input: mpsc::Sender<Payload>,
+    input: mpsc::Sender<Input>,
     max_message_bytes: usize,
     close: Option<Close>,
 }
 
 impl Subscription {
-    pub(super) const fn new(link: Arc<Link>, input: mpsc::Sender<Payload>, max_message_bytes: usize) -> Self {
+    pub(super) const fn new(link: Arc<Link>, input: mpsc::Sender<Input>, max_message_bytes: usize) -> Self {
         Self { link, input, max_message_bytes, close: None }
     }
 
@@ -129,12 +136,10 @@ impl Subscription {
     /// has been closed, the message is dropped.
     pub async fn send(&self, payload: impl Into<Payload>) {
         let payload = payload.into();
-        if payload.size() > self.max_message_bytes {
-            self.link.close(Close::too_large());
-        } else {
-            // This fails only if the connection is closed, which the stream shows.
-            self.input.send(payload).await.ok();
-        }
+        let is_too_large = payload.size() > self.max_message_bytes;
+        let input = if is_too_large { Input::TooLarge } else { Input::Message(payload) };
+        // This fails only if the connection is closed, which the stream shows.
+        self.input.send(input).await.ok();
     }
 
     /// How the connection was closed, once the stream has ended.

@@ -68,6 +68,9 @@ pub trait Live: Sized + Send + 'static {
     /// Writes the model's changes, after [`Instance::changed`]. It is a turn, and is never run again for the same
     /// changes. If it fails, the instance ends.
     ///
+    /// A save may have a state of 4 MiB, and 10,000 entries of 1 MiB each and 4 MiB in all. Refuse a larger change in
+    /// `message`.
+    ///
     /// # Errors
     /// The changes can never be stored.
     fn save(&mut self, state: &mut Self::Object, turn: &mut Effects<Self::Object>) -> MethodResult {
@@ -87,7 +90,7 @@ pub trait Live: Sized + Send + 'static {
     }
 
     /// Runs beside the handlers from the load on, for example to make a game tick. Its future is dropped when the instance
-    /// ends. If it fails, the instance ends.
+    /// ends. If it fails, the instance saves and ends.
     fn run(instance: &Instance<Self>) -> impl Future<Output = MethodResult> + Send {
         let _ = instance;
         async { Ok(()) }
@@ -124,7 +127,7 @@ pub trait Live: Sized + Send + 'static {
     /// A turn has [published](Effects::publish) `event`, which is JSON text. Default: send it to all connections.
     ///
     /// # Errors
-    /// The instance ends.
+    /// The instance saves and ends.
     fn event(instance: &Instance<Self>, event: Payload) -> MethodResult {
         instance.broadcast(event);
         Ok(())

@@ -13,12 +13,13 @@ pub struct LiveOptions {
     pub(super) retry: Duration,
     pub(super) has_save: bool,
     pub(super) has_reload: bool,
+    pub(super) has_event: bool,
 }
 
 impl LiveOptions {
-    /// The defaults, for a model that has or lacks the functions `save` and `reload`.
+    /// The defaults, for a model that has or lacks the functions `save`, `reload` and `event`.
     #[doc(hidden)]
-    pub const fn new(has_save: bool, has_reload: bool) -> Self {
+    pub const fn new(has_save: bool, has_reload: bool, has_event: bool) -> Self {
         Self {
             must_exist: false,
             save_delay: None,
@@ -27,6 +28,7 @@ impl LiveOptions {
             retry: Duration::from_secs(30),
             has_save,
             has_reload,
+            has_event,
         }
     }
 

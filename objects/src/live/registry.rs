@@ -6,7 +6,7 @@ use super::end::End;
 use super::lifecycle::{self, Arrivals};
 use crate::declared::Shared;
 use crate::objects::Declared;
-use crate::{Client, Error, Object, Store, lock};
+use crate::{Client, Error, Object, Store, limits, lock};
 use hashlink::LinkedHashMap;
 use leasehold_objects_storage::AnyShards;
 use prometheus_client::metrics::gauge::Gauge;
@@ -97,6 +97,14 @@ impl<L: Live> Registry<L> {
 
     /// Passes `arrival` to the instance of `key`, which is started if need be.
     pub fn admit(self: &Arc<Self>, key: &str, mut arrival: Arrival<L>) {
+        // An arrival must not wait for an instance whose shard is leaving: it may come from that instance's own handler.
+        if let Err(not_mine) = self.shards.check(self.shards.shard_of(key)) {
+            return arrival.refuse(&End::of(not_mine.into()));
+        }
+        if let Err(error) = limits::check_text("key", key, limits::MAX_KEY_BYTES) {
+            return arrival.refuse(&End::invalid_key(error));
+        }
+
         let mut by_key = lock(&self.by_key);
         if let Some(instance) = by_key.get(key) {
             // The channel is closed only if the instance's task has panicked.

@@ -51,6 +51,11 @@ impl Saver {
         Self { kind, object, notices: Arc::default(), parts: Mutex::default(), needs_reload: Notify::new() }
     }
 
+    /// Rooms come and go, and the rows of those that have gone would fill the cache.
+    pub fn close(self) {
+        self.object.evict();
+    }
+
     pub async fn load<L: Live>(&self, loading: &mut Loading) -> MethodResult<L> {
         let _turn = self.object.take_turn(&self.kind.cache.metrics.waiting).await?;
         // No commit can happen during this turn. So the instance is told of exactly the commits after its load.
@@ -107,14 +112,26 @@ impl Saver {
 
     fn read_notices<L: Live>(&self, instance: &Instance<L>) -> Result<(), End> {
         let unread = self.notices.take();
+        // The default handler sends only the event, which is committed. So it need not wait for changes that are lost.
+        if let Some(end) = &unread.end
+            && !L::options().has_event
+        {
+            instance.gate.give_up_saving(&end.close);
+        }
+
         for event in unread.events {
+            // After a failure, later events would show the clients a gap.
+            if instance.failure.initialized() {
+                break;
+            }
+
             let handled = instance.gate.in_event(|| call(|| L::event(instance, Payload::Text(event))));
-            handled.map_err(|error| End::logged(&instance.id, "event", &error))?;
+            if let Err(error) = handled {
+                instance.fail("event", &error);
+            }
         }
 
         if let Some(end) = unread.end {
-            // The events of a turn that deletes the object still reach the connections.
-            instance.gate.settle();
             return Err(end);
         }
         self.note_foreign(instance, unread.parts)
@@ -131,8 +148,9 @@ impl Saver {
             return Ok(());
         }
 
-        // Only a save can show whether it writes the state.
+        // Only a save can show whether it writes the state. The turn's events need not wait for that one.
         if parts.loaded.is_some() && changed.contains(&Part::State) && !parts.foreign.contains(&Part::State) {
+            instance.gate.settle();
             instance.gate.changed();
         }
 
@@ -174,21 +192,26 @@ impl Saver {
         let counter = if changes.is_empty() { &self.kind.turns.unchanged } else { &self.kind.turns.committed };
 
         let mut prepared = self.object.prepare(&row, changes, Answers::default()).map_err(failed)?;
-        self.note_written(std::mem::take(&mut prepared.news.parts))?;
+        let mut news = std::mem::take(&mut prepared.news);
+        self.note_written(std::mem::take(&mut news.parts))?;
 
         // A commit must not be cancelled. So it has a task of its own, which keeps the turn even if the instance ends.
         let (answer, answered) = oneshot::channel();
         let object = self.kind.cache.object(&self.object.lease, &self.object.id);
         tokio::spawn(async move {
             let committed = commit(&object, &turn, &row, &prepared, L::options().retry, &answer).await;
-            answer.send(committed).ok();
+            drop(object);
+            answer.send(committed.map(|()| turn)).ok();
         });
 
         let unfinished = |_| Err(Error::OutcomeUnknown("a commit did not finish".to_owned()));
         let committed = answered.await.unwrap_or_else(unfinished);
-        committed.map_err(failed)?;
+        let _turn = committed.map_err(failed)?;
         counter.inc();
+
+        // The output comes before the save's own events and its delete, and those before any other turn's.
         instance.gate.end_save();
+        self.notices.committed(&news);
         Ok(())
     }
 
@@ -222,7 +245,7 @@ async fn commit(
     row: &Row,
     prepared: &Prepared,
     patience: Duration,
-    answer: &oneshot::Sender<Result<(), Error>>,
+    answer: &oneshot::Sender<Result<TurnGuard, Error>>,
 ) -> Result<(), Error> {
     let attempt = || async {
         if answer.is_closed() {

@@ -48,7 +48,7 @@ impl Runner for Turns {
         true
     }
 
-    fn operate(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
+    fn operate(&self, number: u64, lease: &Lease, id: &ObjectId, deletes: bool) -> Result<(), Error> {
         let shards = self.shards.clone();
         let cache = Arc::clone(&self.cache);
         let object = cache.object(lease, id);
@@ -57,7 +57,7 @@ impl Runner for Turns {
         lock(&withdrawals).insert(number, withdraw);
 
         tokio::spawn(async move {
-            let ended = operate(&shards, &cache, object, number, withdrawn).await;
+            let ended = operate(&shards, &cache, object, number, deletes, withdrawn).await;
             lock(&withdrawals).remove(&number);
             cache.calls.ran(number, ended.map(|()| r#"{"result":null}"#.into()));
         });
@@ -103,6 +103,7 @@ async fn operate(
     cache: &Cache,
     object: InUse,
     number: u64,
+    deletes: bool,
     withdrawn: oneshot::Receiver<()>,
 ) -> Result<(), Error> {
     let lease = &object.lease;
@@ -113,5 +114,5 @@ async fn operate(
         turn = lease.guard(object.take_turn(&cache.metrics.waiting)) => turn.map_err(|_| not_here())?,
     }?;
     let _entry = shards.enter_leaving(lease.shard())?;
-    object.operate(&turn, number).await
+    object.operate(&turn, number, deletes).await
 }

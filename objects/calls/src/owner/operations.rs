@@ -110,7 +110,7 @@ impl Owner {
     async fn in_turn(&self, lease: &Lease, object: &ObjectId, deletes: bool, deadline: Instant) -> Result<bool, Error> {
         let progress = Arc::new(Progress { deletes, is_begun: false.into(), ended: OnceLock::new() });
         let ticket = self.runs.open(object, Completion::Operation(Arc::clone(&progress)))?;
-        let reported = ticket.operate(lease, object, deadline).await;
+        let reported = ticket.operate(lease, object, deletes, deadline).await;
 
         // The application's report matters only if the operation has never begun.
         match (progress.ended.get(), reported) {

@@ -93,10 +93,11 @@ pub trait Runner: Send + Sync {
 
     /// Queues an operator's operation, whose number is from the same sequence as those of runs. In the object's turn,
     /// the runner calls [`Calls::operate`](crate::Calls::operate), and then ends the operation as it ends a run.
+    /// `deletes` says whether the operation deletes the object.
     ///
     /// # Errors
     /// Why the operation will not get its turn.
-    fn operate(&self, number: u64, lease: &Lease, object: &ObjectId) -> Result<(), Error>;
+    fn operate(&self, number: u64, lease: &Lease, object: &ObjectId, deletes: bool) -> Result<(), Error>;
 
     /// Queues a run.
     ///
@@ -390,8 +391,8 @@ impl Ticket<'_> {
     }
 
     /// Like [`run`](Self::run), for an operator's operation.
-    pub async fn operate(self, lease: &Lease, object: &ObjectId, deadline: Instant) -> Option<Ended> {
-        let begun = self.runner.operate(self.number, lease, object);
+    pub async fn operate(self, lease: &Lease, object: &ObjectId, deletes: bool, deadline: Instant) -> Option<Ended> {
+        let begun = self.runner.operate(self.number, lease, object, deletes);
         self.end(begun, deadline).await.map(|(ended, _)| ended)
     }
 

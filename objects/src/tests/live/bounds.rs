@@ -75,5 +75,15 @@ async fn n6_nothing_is_left_of_rooms_that_have_opened_and_closed() {
     drop(clients);
     sleep(6 * SECOND).await;
     assert_eq!([gauge(&test, "instances"), gauge(&test, "connections"), counts.of("dropped")], [0, 0, 1000]);
+    assert_eq!(test.store.cache.metrics.objects.get(), 0);
     assert!(tasks.num_alive_tasks() <= tasks_before - 1000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn n6_the_messages_before_one_that_is_too_large_are_stored_and_answered() {
+    let (test, _) = start().await;
+    let mut client = join(&test, "a", "ann").await;
+    client.send("dot").await;
+    client.send("x".repeat(5 << 20)).await;
+    assert_eq!((hear(&mut client).await.as_str(), close_code(&mut client).await), ("dot", 1009));
 }

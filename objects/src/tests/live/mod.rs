@@ -81,6 +81,10 @@ impl Live for Canvas {
 
     fn save(&mut self, _: &mut Board, turn: &mut Effects<Board>) -> MethodResult {
         self.counts.add("save");
+        if self.unsaved == ["erase"] {
+            turn.delete();
+            return Ok(());
+        }
         for stroke in std::mem::take(&mut self.unsaved) {
             for part in stroke.as_bytes().chunks(500_000) {
                 turn.log("strokes").append(&String::from_utf8_lossy(part).into_owned())?;
@@ -126,6 +130,9 @@ impl Live for Canvas {
         if *connection.peer() == "polite" {
             draw(board, "goodbye");
         }
+        if *connection.peer() == "curious" {
+            board.client().live::<Self>(board.key()).with(|_| ()).await?;
+        }
         Ok(())
     }
 }
@@ -162,11 +169,18 @@ impl Live for Game {
         Ok(())
     }
 
-    async fn message(game: &Instance<Self>, _: &Connection<()>, _: Payload) -> MethodResult {
+    async fn message(game: &Instance<Self>, _: &Connection<()>, payload: Payload) -> MethodResult {
+        if payload == "hang".into() {
+            std::future::pending::<()>().await;
+        }
         game.model().0 += 1;
         game.changed();
         game.broadcast(game.model().0.to_string());
         Ok(())
+    }
+
+    fn event(_: &Instance<Self>, _: Payload) -> MethodResult {
+        Err(MethodError::new("Broken", "it knows no event"))
     }
 }
 

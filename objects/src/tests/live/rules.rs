@@ -1,7 +1,9 @@
 //! The life of an instance, its saves and its events.
 
 use super::{Board, Canvas, Game, SECOND, Score, close_code, gauge, hear, join, start, strokes};
-use crate::{Connection, Effects, Error, Instance, Live, Loading, MethodResult, Payload, Service, live, object};
+use crate::{
+    Connection, Effects, Error, Instance, Live, Loading, MethodResult, Object, Payload, Service, live, object,
+};
 use leasehold_persistence::objects::Fault;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -58,7 +60,7 @@ async fn case_110_a_deleted_object_that_must_exist_stays_deleted() {
     client.send("point").await;
     assert_eq!(hear(&mut client).await, "2");
 
-    let scores = test.store().kind(<Score as crate::Object>::KIND).unwrap();
+    let scores = test.store().kind(Score::KIND).unwrap();
     let delete = async |score: &mut crate::Turn<Score>| {
         score.delete();
         Ok::<_, Error>(())
@@ -70,7 +72,7 @@ async fn case_110_a_deleted_object_that_must_exist_stays_deleted() {
     returned.send("point").await;
     assert_eq!(close_code(&mut returned).await, 4404);
     sleep(60 * SECOND).await;
-    assert!(test.client().keys(<Score as crate::Object>::KIND, None, 9).await.unwrap().is_empty());
+    assert!(test.client().keys(Score::KIND, None, 9).await.unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -291,4 +293,78 @@ async fn n5_a_route_at_another_process_is_refused_without_having_run() {
     test.cluster().revoke(0).await;
     let used = test.client().live::<Canvas>("a").with(|_| panic!("it has run")).await;
     assert!(matches!(used, Err(Error::NotMine(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn n1_a_delayed_edit_is_saved_although_a_handler_outlasts_the_hand_over() {
+    let (test, _) = start().await;
+    test.to::<Score>("a").set(1).await.unwrap();
+    let mut client = test.connect::<Game>("a", ());
+    client.send("point").await;
+    client.send("hang").await;
+    assert_eq!(hear(&mut client).await, "2");
+
+    test.move_shard().await;
+    assert_eq!(test.to::<Score>("a").read().await.unwrap().0, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn n4_an_instance_whose_event_handler_fails_saves_and_ends() {
+    let (test, _) = start().await;
+    test.to::<Score>("a").set(1).await.unwrap();
+    let mut client = test.connect::<Game>("a", ());
+    client.send("point").await;
+    hear(&mut client).await;
+
+    let scores = test.store().kind(Score::KIND).unwrap();
+    scores.open("a", async |score| score.publish(&0)).await.unwrap();
+    assert_eq!(close_code(&mut client).await, 1011);
+    assert_eq!(test.to::<Score>("a").read().await.unwrap().0, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn n4_the_event_of_a_turn_that_ends_the_instance_is_heard_and_an_unsaved_edit_is_not() {
+    for (deletes, code) in [(true, 4410), (false, 1012)] {
+        let (test, _) = start().await;
+        let mut client = join(&test, "a", "ann").await;
+        client.send("first").await;
+        hear(&mut client).await;
+
+        let boards = test.store().kind(Board::KIND).unwrap();
+        let last_turn = boards.open("a", async |board| {
+            if deletes {
+                client.send("unsaved").await;
+                sleep(SECOND).await;
+                board.delete();
+            } else {
+                board.log("strokes").append(&0)?;
+            }
+            board.publish(&1)
+        });
+        last_turn.await.unwrap();
+        assert_eq!((hear(&mut client).await.as_str(), close_code(&mut client).await), ("1", code));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn n2_the_output_of_a_save_that_deletes_its_object_is_heard() {
+    let (test, _) = start().await;
+    let mut client = join(&test, "a", "ann").await;
+    client.send("erase").await;
+    assert_eq!((hear(&mut client).await.as_str(), close_code(&mut client).await), ("erase", 4410));
+}
+
+#[tokio::test(start_paused = true)]
+async fn n5_a_handler_that_uses_its_own_instance_holds_up_no_hand_over() {
+    let (test, _) = start().await;
+    let _client = join(&test, "a", "curious").await;
+    let began = Instant::now();
+    test.cluster().revoke(0).await;
+    assert!(began.elapsed() < SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_with_an_invalid_key_is_told_not_to_return() {
+    let (test, _) = start().await;
+    assert_eq!(close_code(&mut test.connect::<Canvas>("", "ann")).await, 4404);
 }
