@@ -33,7 +33,14 @@ const shards = await join(managers, { address, store, service: "chat", kinds, st
 const page = readFileSync(new URL("chat.html", import.meta.url));
 const app = Fastify();
 new ShardMiddleware(shards).attach(app.server);
-await app.register(websocket, { options: { maxPayload: 1024 } });
+await app.register(websocket, {
+  options: { maxPayload: 1024 },
+  // The default handler cuts the connection, so a client that is still sending would never read its close code.
+  errorHandler(error, socket) {
+    console.warn(`a socket failed: ${error}`);
+    socket.close(1011);
+  },
+});
 
 app.get("/rooms/:room", (_, reply) => reply.type("text/html").send(page));
 
