@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import pytest
 from leasehold import InvalidOption, Kind, Live, MethodError, NotFound, NotMine, ObjectError, OutcomeUnknown, Rejected
-from leasehold._objects.live import handlers, registry, saving
+from leasehold._objects.live import handlers, instance, registry, saving
 from live_boards import Board, boards, is_quiet, rest_of, settle
 from support import forever, until
 
@@ -816,3 +816,91 @@ def a_wrong_definition_of_a_live_object_is_refused():
     kind.live(Board)
     with pytest.raises(InvalidOption, match="live already"):
         kind.live(Board)
+
+
+@pytest.mark.parametrize("has_earlier_send", [False, True])
+@pytest.mark.parametrize("reports_first", [False, True])
+async def n2_a_change_that_is_reported_through_call_soon_holds_the_output_of_its_step(has_earlier_send, reports_first):
+    class Late(Board):
+        def message(self, connection, data):
+            if data == "?" or has_earlier_send:
+                connection.send("pong")
+            if data == "?":
+                return
+
+            if not reports_first:
+                connection.send("ack")
+            asyncio.get_running_loop().call_soon(self.changed)
+            if reports_first:
+                connection.send("ack")
+
+        def save(self, board):
+            raise ValueError("no")
+
+    async with boards(Late) as world:
+        ann = await world.join("ann")
+        ann.send("edit")
+        assert await rest_of(ann) == ([], 4422)
+
+
+async def n2_the_end_after_a_delete_releases_no_output_whose_change_is_reported_through_call_soon():
+    class Late(Board):
+        def event(self, event):
+            self.broadcast("ack")
+            asyncio.get_running_loop().call_soon(self.changed)
+
+    async with boards(Late) as world:
+        ann = await world.join("ann")
+        async with world.kind.open("a") as board:
+            board.publish("edit")
+            board.delete()
+        assert await rest_of(ann) == ([], 4410)
+
+
+async def n1_a_stop_outside_a_hand_over_does_not_wait_for_ever_for_a_use(caplog, monkeypatch):
+    monkeypatch.setattr(instance, "STOP_S", 0.05)
+    go_on = asyncio.Event()
+
+    class Failing(Board):
+        def event(self, event):
+            raise ValueError("no")
+
+    async def hang(board):
+        board.marks.append("use")
+        await go_on.wait()
+
+    async with boards(Failing, retry=0.01) as world:
+        ann = await world.join("ann")
+        using = asyncio.create_task(world.live.use("a", hang))
+        await until(lambda: "use" in world.marks)
+        await publish(world, "bad")
+        assert await ann.closed() == 1011 and "has not stopped within 0.06 s" in caplog.text
+        assert await world.names() == []
+
+        go_on.set()
+        with pytest.raises(OutcomeUnknown):
+            await using
+
+
+async def n3_the_log_says_how_to_avoid_a_save_that_exceeds_a_limit(caplog):
+    class Large(Board):
+        def save(self, board):
+            for _ in range(5):
+                board.log("notes").append("x" * 1_000_000)
+
+    async with boards(Large) as world:
+        ann = await world.join("ann")
+        ann.send("one")
+        assert await ann.closed() == 4422
+        assert "refuse such a change in message, or lower max_message_bytes" in caplog.text
+
+
+async def n5_a_connection_is_open_until_either_side_closes_it():
+    async with boards() as world:
+        ann = await world.join("ann")
+        await world.join("bob")
+        first, second = await world.live.use("a", lambda board: board.connections)
+        second.close()
+        assert first.is_open and not second.is_open
+        ann.close()
+        await until(lambda: not first.is_open)

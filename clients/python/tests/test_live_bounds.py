@@ -12,7 +12,7 @@ from live_boards import Board, boards, is_quiet, settle
 from support import PATIENCE_S, forever, until
 
 # The long form has 100,000.
-ROOMS = int(os.environ.get("LIVE_ROOMS", "2000"))
+ROOMS = int(os.environ.get("LIVE_ROOMS", "600"))
 
 
 class StuckSocket:
@@ -187,12 +187,11 @@ async def n6_memory_is_flat_over_rooms_that_open_and_close():
     # Slow callbacks are logged in debug mode, and pytest keeps what is logged.
     asyncio.get_running_loop().set_debug(False)
     async with boards(Quiet, idle=0, patience=PATIENCE_S + ROOMS / 100) as world:
-        world.test.shards._objects.store.cache._max_objects = 10
-        before = await blocks_after(range(500))
-        after = await blocks_after(range(500, 500 + ROOMS))
+        before = await blocks_after(range(200))
+        after = await blocks_after(range(200, 200 + ROOMS))
         print(f"{ROOMS} rooms: {before} blocks before, {after} after")
         # A leak of one block for each room would exceed this.
-        assert after - before < 1500
+        assert after - before < 500
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -43,6 +43,11 @@ class Connection(Generic[V]):
         """The instance that this connection belongs to."""
         return self._instance.model
 
+    @property
+    def is_open(self) -> bool:
+        """Whether neither side has closed the connection."""
+        return self._is_open
+
     def send(self, data: str | bytes) -> None:
         """Queues a message, which leaves once the model's changes are stored. It does nothing after a close."""
         self._instance.send([self] if self._is_open else [], data)

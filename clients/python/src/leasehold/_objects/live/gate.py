@@ -1,8 +1,8 @@
 """Holds an instance's output until the changes before it are stored.
 
-The gate keeps two lists of output: one waits for the save that is under way, and one for the next. New output joins the
-second list. After the synchronous step, that list stays if the model has unsaved changes. Otherwise it joins the first
-list, or leaves if no save is under way. A save that begins takes the second list as its own.
+A "step" is a piece of synchronous code and the callbacks that it passes to `call_soon`, because a library may report a
+change that way. Output first waits for the end of its step. If the model then has unsaved changes, it waits for the
+next save. Otherwise it waits for the save that is under way, or leaves if there is none.
 """
 
 import asyncio
@@ -46,8 +46,10 @@ class Gate:
         self.is_changed = False
         self._is_saving = False
         self._is_closed = False
-        self._is_step_end_due = False
 
+        # Output whose step has not ended, so that no save may take it: the newest, and that whose callbacks are queued.
+        self._newest = Outputs()
+        self._behind_callbacks = Outputs()
         self._for_this_save = Outputs()
         self._for_next_save = Outputs()
         # Output that needs no save any more. It waits here only for the holder's decision after a stall.
@@ -56,18 +58,30 @@ class Gate:
 
     @property
     def held_bytes(self) -> int:
-        return self._for_this_save.size + self._for_next_save.size + self._ready.size
+        in_step = self._newest.size + self._behind_callbacks.size
+        return in_step + self._for_this_save.size + self._for_next_save.size + self._ready.size
 
     def add(self, release: Callable[[], None], size: int = 0) -> None:
         """Calls `release` when the output may leave, or never if the instance ends first."""
         if self._is_closed:
             return
 
-        self._for_next_save.releases.append(release)
-        self._for_next_save.size += size
-        if not self._is_step_end_due:
-            self._is_step_end_due = True
-            self._membership.loop.call_soon(self.end_step, context=self._context)
+        if not self._newest.releases:
+            self._call_soon(self._queue_step_end)
+        self._newest.releases.append(release)
+        self._newest.size += size
+
+    def after_step(self, action: Callable[[], None]) -> None:
+        """Calls `action` once the step of all output so far has ended."""
+        self._call_soon(lambda: self._call_soon(action))
+
+    def _call_soon(self, action: Callable[[], None]) -> None:
+        self._membership.loop.call_soon(action, context=self._context)
+
+    def _queue_step_end(self) -> None:
+        """The code that has sent the newest output has returned, so the end is queued behind its callbacks."""
+        self._behind_callbacks.take(self._newest)
+        self._call_soon(self._end_step)
 
     async def passed(self) -> bool:
         """Waits as an output does. Returns `False` if the instance ends first."""
@@ -86,9 +100,14 @@ class Gate:
         finally:
             self._waiters.remove(waiter)
 
-    def end_step(self) -> None:
-        """Decides what the output of the synchronous step waits for."""
-        self._is_step_end_due = False
+    def release_newest(self) -> None:
+        """Ends the step at once. Call it only for output that cannot show a change."""
+        self._behind_callbacks.take(self._newest)
+        self._end_step()
+
+    def _end_step(self) -> None:
+        """Decides what the output of the step waits for."""
+        self._for_next_save.take(self._behind_callbacks)
         if self.waits_for_saves and self.is_changed:
             return
 
@@ -111,17 +130,21 @@ class Gate:
         self._ready.take(self._for_this_save)
         self._release()
 
-    def drop_unsaved(self) -> None:
-        """Drops the output that waits for a save, because no save will follow."""
-        self.end_step()
-        self._for_this_save.clear()
-        self._for_next_save.clear()
+    def give_up_saving(self) -> None:
+        """Drops the output that may need a save, because no save will follow. Later output needs none."""
+        if self.waits_for_saves:
+            self._drop_unready()
+        self.waits_for_saves = False
+
+    def _drop_unready(self) -> None:
+        for outputs in (self._newest, self._behind_callbacks, self._for_this_save, self._for_next_save):
+            outputs.clear()
 
     def close(self) -> None:
         """Drops all output, now and later."""
         self._is_closed = True
-        for outputs in (self._for_this_save, self._for_next_save, self._ready):
-            outputs.clear()
+        self._drop_unready()
+        self._ready.clear()
         for waiter in self._waiters:
             if not waiter.done():
                 waiter.set_result(False)

@@ -26,7 +26,7 @@ from ..owner.access import Access
 from ..values.binary import BYTES, from_json_with_bytes
 from ..values.json import size_of
 from .budget import Budget
-from .closing import FAILED, RESTARTING, Close
+from .closing import DELETED, FAILED, RESTARTING, Close
 from .connection import Connection
 from .gate import Gate
 from .handlers import run_handler, run_plain_handler
@@ -42,6 +42,8 @@ log = logging.getLogger("leasehold")
 
 # After its end, an instance waits this long for its connections' last handlers, and then as long for its clean-ups.
 WIND_DOWN_S = 1.0
+# Outside a hand-over, an orderly end may take this much longer than a save's retries.
+STOP_S = 30.0
 
 
 class Stage(Enum):
@@ -99,6 +101,8 @@ class Instance:
         # Whether the clean-ups are over, so that the key's next instance may begin.
         self._is_gone = False
         self._has_failed = False
+        # Whether a commit has made the instance obsolete. It then ends after the step.
+        self.is_obsolete = False
 
         self._entry = ShardEntry(self)
         # The context begins empty, so that nothing of the first request stays.
@@ -124,7 +128,7 @@ class Instance:
         self._is_cleaning_up = False
         # The tasks that are cancelled at the end.
         self._spawned: set[asyncio.Task[object]] = set()
-        self.spawn(self._saver.run(not_before))
+        self._saving = self._start_spawned(self._saver.run(not_before))
 
     def __str__(self) -> str:
         return str(self._entry.cached)
@@ -154,11 +158,14 @@ class Instance:
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         if self.has_ended:
             work.close()
-            return
+        else:
+            self._start_spawned(work)
 
+    def _start_spawned(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
         task = self.start_task(work)
         self._spawned.add(task)
         task.add_done_callback(self._spawned_task_ended, context=self._context)
+        return task
 
     def _spawned_task_ended(self, task: asyncio.Task[object]) -> None:
         self._spawned.remove(task)
@@ -284,14 +291,32 @@ class Instance:
             self.count_failure()
             self.stop(FAILED)
 
-    def hand_on_last_events(self, events: Sequence[str]) -> None:
-        """Hands on the events of a turn that deletes the object, and releases what may still leave."""
+    def end_after_delete(self, events: Sequence[str]) -> None:
+        """Hands on the events of a turn that deletes the object, and ends once what may still leave has left."""
+        if self.definition.has("event"):
+            self.hand_on_events(events)
+            self.end_after_step(DELETED)
+        else:
+            self._become_obsolete()
+            self.gate.after_step(partial(self._end_with_events, events))
+
+    def _end_with_events(self, events: Sequence[str]) -> None:
         # Unsaved changes will never be stored. A handler's messages may show them, but the events themselves cannot.
-        if not self.definition.has("event"):
-            self.gate.drop_unsaved()
-            self.gate.waits_for_saves = False
+        self.gate.give_up_saving()
         self.hand_on_events(events)
-        self.gate.end_step()
+        self.gate.release_newest()
+        self.end(DELETED)
+
+    def end_after_step(self, close: Close) -> None:
+        """Saves nothing more, and ends when the end of the step has shown which output may still leave."""
+        self._become_obsolete()
+        self.gate.after_step(partial(self.end, close))
+
+    def _become_obsolete(self) -> None:
+        self.is_obsolete = True
+        self._saving.cancel()
+        if not self.has_ended:
+            self._stop_input()
 
     def begin_running(self) -> None:
         if self.has_ended:
@@ -308,17 +333,32 @@ class Instance:
     def stop(self, close: Close) -> None:
         """Begins an orderly end. An instance that is loading notices a hand-over when it has loaded."""
         if self.stage is Stage.RUNNING:
-            self.stage = Stage.STOPPING
-            self._cancel_idle_timer()
+            self._stop_input()
             self.gate.waits_for_saves = True
-            for connection in self._connections:
-                connection._pump.stop_input()
-            self.spawn(self._stop(close))
+            self.spawn(self._stop_in_time(close))
         self._saver.changes.notify()
+
+    def _stop_input(self) -> None:
+        self.stage = Stage.STOPPING
+        self._cancel_idle_timer()
+        for connection in self._connections:
+            connection._pump.stop_input()
+
+    async def _stop_in_time(self, close: Close) -> None:
+        """The key's next instance waits for this one, so a `use` that never returns would block the key."""
+        limit = None if self.assignment.ending else STOP_S + self.definition.retry
+        try:
+            async with asyncio.timeout(limit):
+                await self._stop(close)
+        except TimeoutError:
+            log.error("%s: the instance has not stopped within %g s, so it ends at once", self, limit)
+            self.end(close)
 
     async def _stop(self, close: Close) -> None:
         await self.changes.until(lambda: not self._uses and all(it._is_drained for it in self._connections))
         await self.gate.passed()
+        if self.is_obsolete:
+            return
 
         self._close_connections(close)
         await self.changes.until(lambda: not self._connections)
@@ -368,6 +408,8 @@ class Instance:
                 await asyncio.wait(clean_ups, timeout=WIND_DOWN_S)
         finally:
             self._entry.close()
+            # Rooms come and go, and the rows of those that have gone would fill the cache.
+            self.store.cache.drop_if_unpinned(self._entry.cached)
             self._is_gone = True
             self.store.live.forget(self)
             self.changes.notify()

@@ -55,6 +55,8 @@ class Live(Generic[V]):
         """Writes what has changed, after `changed`. It is a turn, and is never run again for the same changes.
 
         If it raises, or writes more than a turn may, the instance ends and closes its connections with 4422.
+        One save may put or delete 10,000 entries, have 1,000 sends and events, and write 4 MiB of entries, arguments
+        and events. Refuse a larger change in `message`.
         """
 
     def reload(self, turn: Turn[Any], /) -> Awaitable[None] | None:
@@ -96,7 +98,8 @@ class Live(Generic[V]):
     def changed(self) -> None:
         """Reports that the model has changed, so that `save` runs. Raises `TypeError` if the class has no `save`.
 
-        What is sent from now on, or was sent since the last `await`, waits until that save is stored.
+        What is sent from now on, or was sent since the last `await`, waits until that save is stored. The same
+        holds if the code that sends passes this method to `call_soon`.
         """
         self._live_instance.changed()
 

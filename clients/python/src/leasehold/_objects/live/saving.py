@@ -23,7 +23,7 @@ from ..owner.access import Access
 from ..owner.block import Block, TurnAccess
 from ..owner.change import STATE, Change, Part
 from ..owner.turn import Turn, begin_turn, change_of, writes_besides_state
-from .closing import CANNOT_SAVE, DELETED, RESTARTING, has_shard_left, is_refusal, report
+from .closing import CANNOT_SAVE, RESTARTING, has_shard_left, is_refusal, report
 from .handlers import run_handler, run_plain_handler
 
 if TYPE_CHECKING:
@@ -38,6 +38,7 @@ RETRY_PAUSE_S = 0.2
 # so that edits which arrive together share it.
 ITERATIONS_TO_HANDLER = 3
 MAX_FOREIGN_PARTS = 256
+SAVE_ADVICE = "refuse such a change in message, or lower max_message_bytes"
 
 
 class Saver:
@@ -97,7 +98,10 @@ class Saver:
             instance.end(RESTARTING)
             return
 
-        if step == "save" and is_refusal(error):
+        if step == "save" and isinstance(error, ObjectError) and error.too_large:
+            log.error("%s: save failed: %s; %s", instance, error.message, SAVE_ADVICE)
+            close = CANNOT_SAVE
+        elif step == "save" and is_refusal(error):
             log.error("%s: save failed", instance, exc_info=error)
             close = CANNOT_SAVE
         elif step == "save":
@@ -260,6 +264,9 @@ class Saver:
 
     def committed(self, change: Change, by: Access) -> None:
         instance = self._instance
+        if instance.is_obsolete:
+            return
+
         is_own = by is self._committing
         if is_own:
             self._is_stored = True
@@ -267,8 +274,7 @@ class Saver:
         if change.calls_delete:
             if is_own:
                 self._gate.end_save()
-            instance.hand_on_last_events(change.events)
-            instance.end(DELETED)
+            instance.end_after_delete(change.events)
             return
 
         instance.hand_on_events(change.events)
@@ -296,8 +302,7 @@ class Saver:
 
     def _end_after_foreign_change(self) -> None:
         log.info("%s: another turn has changed what the instance saves, so it ends; it has no reload", self._instance)
-        self._gate.end_step()
-        self._instance.end(RESTARTING)
+        self._instance.end_after_step(RESTARTING)
 
 
 def _begin(access: TurnAccess) -> Turn[Any]:

@@ -235,6 +235,10 @@ class Cache:
         if self._timer is None:
             self._sweep()
 
+    def drop_if_unpinned(self, cached: Cached) -> None:
+        if cached in self._unpinned:
+            self._drop(cached)
+
     def get_if_readable(self, kind: Definition, key: str) -> Cached | None:
         """The object, if this thread may read it now without waiting. The read delays its eviction."""
         cached = self.objects.get((kind, key))
