@@ -533,3 +533,51 @@ test("N6: instances, connections, saves and messages are counted", async () => {
   await cluster.revoke(0);
   assert.deepEqual(await gauges(), [0, 0]);
 });
+
+test("N1: a stop outside a hand-over waits for a use for 30 s more than retryMs", async (t) => {
+  const pass = mockIntervals(t);
+  const { kind, rooms, enter, who, logs } = await room({ retryMs: 2000, event: () => assert.fail("no") });
+  const ann = await enter();
+  const hanging = gate();
+  t.after(hanging.open);
+  const using = rooms.use("a", () => hanging.opened);
+  await kind.open("a", (turn) => turn.publish("bad"));
+
+  pass(31_000);
+  assert.doesNotMatch(logs.join(), /has not stopped/);
+  pass(2000);
+  assert.match(logs.join(), /has not stopped within 32 s/);
+  assert.deepEqual([await ann.closed(), await who()], [1011, []]);
+
+  hanging.open();
+  await assert.rejects(using, { code: "OUTCOME_UNKNOWN" });
+});
+
+test("N5: closeCode replaces Leasehold's codes, but not the application's", async () => {
+  const { connect, enter, move, logs } = await room({
+    maxMessageBytes: 4,
+    closeCode: (code) => (code === 1012 ? 0 : 4099),
+    message: (notes, connection, data) =>
+      data === "bye" ? connection.close(4001) : onMessage(notes, connection, data),
+  });
+  const [ann, bob, eve] = [await enter(), await enter(), await enter()];
+  ann.send("too large");
+  bob.send("bye");
+  assert.deepEqual([await ann.closed(), await bob.closed(), await connect("ann", "").closed()], [4099, 4001, 4099]);
+
+  await move();
+  assert.equal(await eve.closed(), 1012);
+  assert.match(logs.join(), /closeCode failed: RangeError/);
+});
+
+test("N5: send and close can be passed as callbacks, and isOpen follows the close", async () => {
+  const { rooms, enter } = await room();
+  const ann = await enter();
+  const connection = await rooms.use("a", (_, live) => live.connections[0] ?? assert.fail());
+  const { send, close } = connection;
+
+  send("last");
+  assert.equal(connection.isOpen, true);
+  close();
+  assert.deepEqual([connection.isOpen, await ann.receive(), await ann.closed()], [false, "last", 1000]);
+});

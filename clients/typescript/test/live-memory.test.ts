@@ -1,25 +1,42 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { getHeapStatistics, setFlagsFromString } from "node:v8";
+import { setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import { Kind } from "leasehold";
+import { CachedObject } from "#internal/objects/owner/object";
 import { running } from "./chat.js";
 import { roundTrip } from "./live.js";
+import { turns } from "./serving.js";
 import { until } from "./support.js";
 
-const [ROOMS, TOGETHER, WARM_UP] = [100_000, 500, 10_000];
-/** A leak of one small object for each room would be several times this. */
-const MAX_GROWTH_BYTES = 1024 * 1024;
+const ROOMS = 500;
 
 setFlagsFromString("--expose-gc");
 const collect = runInNewContext("gc");
 
-test("N6, case 112: memory is flat over 100,000 rooms that open and close", async (t) => {
+test("N6, case 112: nothing stays in memory of rooms that open and close", async (t) => {
+  const watched: WeakRef<object>[] = [];
+  const watch = (target: object) => watched.push(new WeakRef(target));
+
+  // A mock would keep each object that it was called on.
+  const { pin } = CachedObject.prototype;
+  CachedObject.prototype.pin = function (this: CachedObject) {
+    watch(this);
+    pin.call(this);
+  };
+  t.after(() => {
+    CachedObject.prototype.pin = pin;
+  });
+
   let ended = 0;
   const kind = new Kind("room", { initial: () => null });
   const rooms = kind.live({
     idleMs: 0,
-    load: (_, live) => live.onEnd(() => ended++),
+    load(_, live) {
+      watch(live);
+      live.onEnd(() => ended++);
+    },
+    connect: (_, connection) => watch(connection),
     save() {},
     message(_, connection, data) {
       connection.live.changed();
@@ -28,19 +45,19 @@ test("N6, case 112: memory is flat over 100,000 rooms that open and close", asyn
   });
   const { cluster } = await running([kind]);
 
-  async function visit(from: number, to: number): Promise<number> {
-    for (let first = from; first < to; first += TOGETHER) {
-      const clients = Array.from({ length: TOGETHER }, (_, at) => cluster.connect(rooms, String(first + at)));
-      await Promise.all(clients.map((client) => roundTrip(client)));
-      for (const client of clients) client.close();
-      await until(() => ended === first + TOGETHER);
-    }
-    collect();
-    return getHeapStatistics().used_heap_size;
+  async function visit(key: string): Promise<void> {
+    const client = cluster.connect(rooms, key);
+    await roundTrip(client);
+    client.close();
   }
 
-  const before = await visit(0, WARM_UP);
-  const growth = (await visit(WARM_UP, ROOMS)) - before;
-  t.diagnostic(`the heap has grown by ${growth} bytes`);
-  assert.ok(growth < MAX_GROWTH_BYTES, `${growth}`);
+  await Promise.all(Array.from({ length: ROOMS }, (_, at) => visit(String(at))));
+  await until(() => ended === ROOMS);
+  await turns();
+  collect();
+
+  // A timer that all rooms share may keep the latest one.
+  const survivors = new Set(watched.map((reference) => reference.deref()).filter(Boolean));
+  assert.ok(watched.length >= 3 * ROOMS);
+  assert.ok(survivors.size < 10, `${survivors.size} objects have survived`);
 });

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
-import { Kind, type LiveInput } from "leasehold";
+import { Kind, type Live, type LiveInput } from "leasehold";
 import { BackOff } from "#internal/objects/live/back-off";
 import { occupy, running } from "./chat.js";
 import { edit, interceptCommits, notesIn, type Options, refuseCommit, room, roundTrip } from "./live.js";
@@ -424,4 +424,67 @@ for (const seed of [1, 2, 3, 4, 5, 6]) {
 
 test("N2: that property fails when sends do not wait", async (t) => {
   assert.notDeepEqual(await editThroughFaults(t, 1, { saveDelayMs: 0 }), []);
+});
+
+/** Acknowledges an edit as a library does that reports its change in a later microtask. */
+function acknowledge(live: Live<string>): void {
+  live.broadcast("ack");
+  queueMicrotask(() => queueMicrotask(live.changed));
+}
+
+for (const [when, schedule] of Object.entries({ microtask: queueMicrotask, tick: process.nextTick })) {
+  test(`N2: a change that is reported in a microtask holds what was sent in a ${when} after another send`, async () => {
+    const { rooms, enter } = await room({ save: () => assert.fail("no") });
+    const ann = await enter();
+    const live = await rooms.use("a", (_, live) => live);
+
+    queueMicrotask(() => schedule(() => acknowledge(live)));
+    live.broadcast("pong");
+    await assert.rejects(ann.receive(), /4422/);
+  });
+}
+
+test("N2: a save does not take output whose change is yet to be reported", async () => {
+  const { rooms, enter, kind } = await room({
+    reload: () => editTwice(),
+    save: (_, notes) => assert.equal(notes.unsaved.length, 0),
+  });
+  const ann = await enter();
+  const [notes, live] = await rooms.use("a", (notes, live) => [notes, live] as const);
+
+  // The save follows the reload within a few microtasks, and the second change is reported after it.
+  function editTwice(): void {
+    live.changed();
+    live.broadcast("ack");
+    void (async () => {
+      for (let hop = 0; hop < 100; hop++) await undefined;
+      edit(notes, live, "+late");
+    })();
+  }
+
+  await kind.open("a", (turn) => turn.log("other").append("x"));
+  await assert.rejects(ann.receive(), /4422/);
+});
+
+test("N2: the end after a delete releases no output whose change is reported in a microtask", async () => {
+  const { kind, enter } = await room({ event: (_notes, _event, live) => acknowledge(live) });
+  const ann = await enter();
+  await kind.open("a", (turn) => {
+    turn.publish("edit");
+    turn.delete();
+  });
+  await assert.rejects(ann.receive(), /4410/);
+});
+
+test("N3: the log says how to avoid a save that exceeds a limit", async () => {
+  const { enter, logs } = await room({
+    save(turn) {
+      for (let count = 0; count < 5; count++) turn.log("notes").append("x".repeat(1_000_000));
+    },
+  });
+  const ann = await enter();
+  ann.send("+1");
+  assert.equal(await ann.closed(), 4422);
+  assert.match(logs.join(), /save failed: .*at most.*; refuse such a change in message, or lower maxMessageBytes$/);
+  assert.doesNotMatch(logs.join(), /another turn/);
 });

@@ -24,6 +24,9 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
   /**
    * Writes the model's changes after {@link Live.changed}. It is a turn that must not return a promise, and is never
    * run again for the same changes. If it throws or writes too much, all connections are closed with 4422.
+   *
+   * One save may put or delete 10,000 entries, have 1,000 sends and events, and write 4 MiB of entries, arguments and
+   * events. Refuse a larger change in `message`.
    */
   save?: (turn: Turn<T, E>, model: Model) => unknown;
   /**
@@ -55,6 +58,12 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
   maxMessageBytes?: number;
   /** How long a save's commit is sent again while the database is away. Default: 30,000. */
   retryMs?: number;
+  /**
+   * Replaces the code of each close that Leasehold makes, for clients that stay away only after a code of their own. It
+   * does not apply to {@link LiveConnection.close}. If it throws or gives an invalid code, that is logged, and the code
+   * stays. Default: all codes stay.
+   */
+  closeCode?: (code: number) => number;
 }
 
 /** The instances of one kind. Each key has at most one, at its owner. */
@@ -83,7 +92,7 @@ export interface Live<Value = unknown> {
   /** Aborts when the instance has ended. */
   readonly signal: AbortSignal;
   /**
-   * Reports that the model has changed. What is sent from now on, or was sent earlier in the same synchronous step,
+   * Reports that the model has changed. What is sent from now on, or was sent since the microtask queue was last empty,
    * waits until a save has stored the change. It can be passed as a callback.
    * @throws TypeError if there is no `save`.
    */
@@ -97,20 +106,22 @@ export interface Live<Value = unknown> {
   onEnd(cleanUp: () => unknown): void;
 }
 
-/** One socket of an instance. */
+/** One socket of an instance. `send` and `close` can be passed as callbacks. */
 export interface LiveConnection<Value = unknown> {
   /** What was given to `accept`. */
   value: Value;
   /** The connection's instance. */
   readonly live: Live<Value>;
+  /** Whether neither side has closed the connection. */
+  readonly isOpen: boolean;
   /** Queues a message, which leaves once the model's changes are stored. After a close it does nothing. */
-  send(data: LiveData): void;
+  readonly send: (data: LiveData) => void;
   /**
    * Closes the connection, behind what was sent to it. No further message of it is handled.
    * @param code Default: 1000.
    * @param reason It is cut to 123 bytes.
    */
-  close(code?: number, reason?: string): void;
+  readonly close: (code?: number, reason?: string) => void;
 }
 
 /** What {@link LiveObjects.accept} takes: a WebSocket of the package `ws`, or anything that can send and close. */

@@ -12,6 +12,8 @@ const REJECTED_CODE = 4403;
 export interface Close {
   readonly code: number;
   readonly reason: string;
+  /** Whether the application has chosen the code, so that `closeCode` does not apply. */
+  readonly isChosen?: boolean;
 }
 
 export const TOO_LARGE: Close = { code: 1009, reason: "the message is too large" };

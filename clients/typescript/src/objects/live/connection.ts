@@ -48,6 +48,8 @@ export class Connection implements LiveConnection, Listener, Taker {
   #owesDisconnect = false;
   /** What `event` has sent while an async `connect` runs. It is set only during that `connect`. */
   #behindConnect: { messages: Message[]; bytes: number } | undefined;
+  #send: LiveConnection["send"] | undefined;
+  #close: LiveConnection["close"] | undefined;
 
   constructor(registry: Registry, socket: LiveSocket, value: unknown) {
     this.value = value;
@@ -75,12 +77,19 @@ export class Connection implements LiveConnection, Listener, Taker {
     return this.#behindConnect !== undefined;
   }
 
-  send(data: LiveData): void {
-    this.deliver(new Message(data));
+  get isOpen(): boolean {
+    return !this.#isClosed;
   }
 
-  close(code = 1000, reason = ""): void {
-    this.#closeInOrder(closeWith(code, reason));
+  /** It is bound on first use, as is `close`, so that a connection which only hears broadcasts has no closure. */
+  get send(): LiveConnection["send"] {
+    this.#send ??= (data) => this.deliver(new Message(data));
+    return this.#send;
+  }
+
+  get close(): LiveConnection["close"] {
+    this.#close ??= (code = 1000, reason = "") => this.#closeInOrder({ ...closeWith(code, reason), isChosen: true });
+    return this.#close;
   }
 
   deliver(message: Message): void {
@@ -153,6 +162,18 @@ export class Connection implements LiveConnection, Listener, Taker {
 
   onSocketError(error: unknown): void {
     this.#registry.log("warn", this.#instance?.key, `a socket failed: ${inspect(error)}`);
+  }
+
+  codeFor({ code, isChosen }: Close): number {
+    const { closeCode } = this.#registry.settings;
+    if (!closeCode || isChosen) return code;
+
+    try {
+      return closeWith(closeCode(code), "").code;
+    } catch (error) {
+      this.#registry.log("error", this.#instance?.key, `closeCode failed: ${inspect(error)}`);
+      return code;
+    }
   }
 
   onGranted(): void {

@@ -12,7 +12,7 @@ import type { LocalKind } from "../owner/local.js";
 import type { Live, LiveInput, LiveObjects, LiveOptions, LiveSocket } from "./api.js";
 import { Registry } from "./registry.js";
 
-const HANDLERS = ["load", "save", "reload", "connect", "message", "disconnect", "event"] as const;
+const HANDLERS = ["load", "save", "reload", "connect", "message", "disconnect", "event", "closeCode"] as const;
 const OPTIONS: string[] = [...HANDLERS, "mustExist", "saveDelayMs", "idleMs", "maxMessageBytes", "retryMs"];
 const MAX_MESSAGE_BYTES = 1024 * 1024 * 1024;
 

@@ -1,9 +1,9 @@
 /**
  * Holds an instance's output until the changes that it may show are stored (N2).
  *
- * There are two lists of output: one waits for the save that is under way, and one for the next. New output joins the
- * second list. When the synchronous step ends, that list stays if the model has unsaved changes. Otherwise it joins the
- * first list, or leaves if no save is under way. A save that begins takes the second list as its own.
+ * A "step" is the code that runs until the microtask queue is empty, because some libraries report a change in a
+ * microtask. Output first waits for the end of its step. If the model then has unsaved changes, it waits for the next
+ * save. Otherwise it waits for the save that is under way, or leaves if there is none.
  */
 
 import type { HeldShard, StallWait } from "../../core/interface.js";
@@ -57,8 +57,12 @@ export class Gate {
   readonly #onReleased: () => void;
   /** The output that waits for the save under way. It is unset between saves. */
   #current: Output[] | undefined;
+  /** The output that waits for the next save. */
   #next: Output[] = [];
-  #awaitsStepEnd = false;
+  /** The output whose step has not ended. Its change may not be reported yet, so no save may take it. */
+  #ofStep: Output[] = [];
+  #awaitsMicrotask = false;
+  #afterStep: (() => void) | undefined;
   #closed: Close | undefined;
 
   constructor(held: HeldShard, stall: StallWait, waitsForSaves: boolean, onReleased: () => void) {
@@ -74,12 +78,15 @@ export class Gate {
       return;
     }
 
-    this.#next.push(output);
+    this.#ofStep.push(output);
     this.heldBytes += output.size;
+    this.#awaitStepEnd();
+  }
 
-    if (this.#awaitsStepEnd || this.#needsSave) return;
-    this.#awaitsStepEnd = true;
-    queueMicrotask(() => this.#stall.whenDecided(() => this.endStep()));
+  /** Calls `action` once the output so far has moved on, and any stall is decided. It replaces an earlier action. */
+  afterStep(action: () => void): void {
+    this.#afterStep = action;
+    this.#awaitStepEnd();
   }
 
   /** Waits like a message that is sent now. It gives `false` if the instance ends first. */
@@ -89,7 +96,7 @@ export class Gate {
 
   /** Moves the newest output on, unless it needs another save. The caller has waited out any stall. */
   endStep(): void {
-    this.#awaitsStepEnd = false;
+    for (const output of this.#takeOfStep()) this.#next.push(output);
     if (this.#needsSave || this.#next.length === 0) return;
 
     const outputs = this.#takeNext();
@@ -109,21 +116,51 @@ export class Gate {
     this.#release(outputs);
   }
 
-  /** Drops the output that waits for a save, because none will follow. Later output leaves at the end of its step. */
+  /** Drops the output that may need a save, because none will follow. Later output leaves at the end of its step. */
   giveUpSaving(close: Close): void {
-    if (this.#needsSave) this.#drop(this.#takeNext(), close);
+    if (this.waitsForSaves) this.#drop([...this.#takeNext(), ...this.#takeOfStep()], close);
     this.waitsForSaves = false;
   }
 
   /** Drops all output, now and from now on. */
   close(close: Close): void {
     this.#closed = close;
-    this.#drop([...(this.#current ?? []), ...this.#takeNext()], close);
+    this.#drop([...(this.#current ?? []), ...this.#takeNext(), ...this.#takeOfStep()], close);
     this.#current = undefined;
   }
 
   get #needsSave(): boolean {
     return this.isUnsaved && this.waitsForSaves;
+  }
+
+  /** A tick that a microtask asks for runs only when the microtask queue is empty. */
+  #awaitStepEnd(): void {
+    if (this.#awaitsMicrotask) return;
+    this.#awaitsMicrotask = true;
+    queueMicrotask(() => {
+      this.#awaitsMicrotask = false;
+      process.nextTick(() => this.#onMicrotasksDone());
+    });
+  }
+
+  #onMicrotasksDone(): void {
+    // An earlier tick has added output, and its microtasks have yet to run. They will ask for another tick.
+    if (this.#awaitsMicrotask) return;
+    if (this.#stall.mustWait()) {
+      this.#stall.whenDecided(() => this.#awaitStepEnd());
+      return;
+    }
+
+    const action = this.#afterStep;
+    this.#afterStep = undefined;
+    this.endStep();
+    action?.();
+  }
+
+  #takeOfStep(): Output[] {
+    const outputs = this.#ofStep;
+    this.#ofStep = [];
+    return outputs;
   }
 
   #takeNext(): Output[] {

@@ -12,9 +12,10 @@ import type { HeldShard } from "../../core/interface.js";
 import { currentScope, holding, inHeldShard } from "../../core/scope.js";
 import type { Awaitable } from "../../core/service.js";
 import { Deferred, isThenable, sharedController, within } from "../../core/waiting.js";
-import { OutcomeUnknown } from "../errors.js";
+import { ObjectError, OutcomeUnknown } from "../errors.js";
 import type { CachedObject, Committed, Observer } from "../owner/object.js";
 import type { Resident } from "../owner/shard.js";
+import { SPLIT_ADVICE } from "../owner/writes.js";
 import { fromJsonWithBytes } from "../values/json.js";
 import type { Live, LiveConnection, LiveData } from "./api.js";
 import { Budget } from "./budget.js";
@@ -23,10 +24,14 @@ import { Connection } from "./connection.js";
 import { Delivery, Gate } from "./gate.js";
 import type { Registry } from "./registry.js";
 import { Message } from "./sockets.js";
+import type { Ticking } from "./ticker.js";
 import { Turns } from "./turns.js";
 
 /** After its end, an instance waits this long for its last handlers, and then as long for its clean-ups. */
 const WIND_DOWN_MS = 1000;
+/** Outside a hand-over, an orderly end may take this much longer than a save's retries. */
+const STOP_SECONDS = 30;
+const SAVE_ADVICE = "refuse such a change in message, or lower maxMessageBytes";
 
 export class Instance implements Live, Observer, Resident {
   readonly key: string;
@@ -58,6 +63,9 @@ export class Instance implements Live, Observer, Resident {
   #failure: { readonly error: unknown } | undefined;
   /** Whether `event` has failed. No later event is passed on then, so that nobody sees a gap. */
   #hasMissedEvent = false;
+  /** Whether a commit has made the instance obsolete. It then ends after the step. */
+  #isObsolete = false;
+  #stopDeadline: Ticking | undefined;
   #controller: AbortController | undefined;
   /** It is unset once the clean-ups have run. */
   #cleanUps: (() => unknown)[] | undefined = [];
@@ -233,9 +241,18 @@ export class Instance implements Live, Observer, Resident {
     const isInterruption = this.#isEnded && error instanceof Error && error.name === "AbortError";
     if (isInterruption || !isFailure(close)) return;
 
-    if (close === FAILED || close === UNSAVABLE)
+    if (close === UNSAVABLE && error instanceof ObjectError && error.tooLarge) {
+      // The error's own advice is for other turns. A save cannot be split.
+      this.#registry.log(
+        "error",
+        this.key,
+        `${step} failed: ${error.message.replace(SPLIT_ADVICE, "")}; ${SAVE_ADVICE}`,
+      );
+    } else if (close === FAILED || close === UNSAVABLE) {
       this.#registry.log("error", this.key, `${step} failed: ${inspect(error)}`);
-    else this.#registry.log("warn", this.key, `${step} failed: ${describe(error)}`);
+    } else {
+      this.#registry.log("warn", this.key, `${step} failed: ${describe(error)}`);
+    }
   }
 
   /** Ends the instance at once. It may be called from anywhere, so it runs none of the application's handlers itself. */
@@ -251,6 +268,7 @@ export class Instance implements Live, Observer, Resident {
     this.#state = "ended";
     this.#failure = failure;
     this.#clearTimer();
+    if (this.#stopDeadline) this.#registry.ticker.delete(this.#stopDeadline);
     this.#turns.close();
 
     this.gate.close(close);
@@ -290,16 +308,24 @@ export class Instance implements Live, Observer, Resident {
 
   /** Passes on the events of a commit (N4), and then ends the instance if the commit has made it obsolete. */
   #publish({ writes, deletes }: Committed, survives: boolean): void {
+    if (this.#isObsolete) return;
+    const events = writes?.events ?? [];
+
     // After a delete, unsaved changes will never be stored. A handler's messages may show them, but events cannot.
-    if (deletes && !this.#registry.settings.event) this.gate.giveUpSaving(DELETED);
-    for (const event of writes?.events ?? []) this.#handleEvent(event);
+    const skipsSaves = deletes && !this.#registry.settings.event;
+    if (!skipsSaves) for (const event of events) this.#handleEvent(event);
     if (this.#isEnded || (survives && !deletes)) return;
 
-    // After a stall the events must wait for the holder's answer. Nothing may be saved or begun meanwhile.
+    // Only the end of the step shows which output may still leave. Nothing may be saved or begun meanwhile.
+    this.#isObsolete = true;
     this.#turns.close();
     this.#stopInput();
-    this.#object.shard.context.stall.whenDecided(() => {
-      this.gate.endStep();
+    this.gate.afterStep(() => {
+      if (skipsSaves) {
+        this.gate.giveUpSaving(DELETED);
+        for (const event of events) this.#handleEvent(event);
+        this.gate.endStep();
+      }
       this.end(deletes ? DELETED : STALE);
     });
   }
@@ -328,6 +354,7 @@ export class Instance implements Live, Observer, Resident {
   async #stop(close: Close): Promise<void> {
     if (this.#state !== "running") return;
     this.#stopInput();
+    if (!this.held.ending.aborted) this.#limitStop(close);
 
     // Delay no save from now on, because a slow handler may use up the time of a hand-over.
     this.gate.waitsForSaves = true;
@@ -336,6 +363,7 @@ export class Instance implements Live, Observer, Resident {
     for (const connection of this.#members) await this.#until(() => connection.isDrained);
     await this.#until(() => this.#uses === 0);
     await this.gate.passage();
+    if (this.#isObsolete) return;
 
     for (const connection of this.#members) connection.shut(close);
     await this.#until(() => this.#members.size === 0);
@@ -343,6 +371,16 @@ export class Instance implements Live, Observer, Resident {
     // The disconnects may have changed the model. There is one save for that, however often the model changes.
     await this.gate.passage();
     this.#end(close);
+  }
+
+  /** The key's next instance waits for this one, so a `use` that never returns would block the key. */
+  #limitStop(close: Close): void {
+    const { ticker, settings } = this.#registry;
+    const seconds = STOP_SECONDS + Math.ceil(settings.retryMs / 1000);
+    this.#stopDeadline = ticker.timeHandler(() => {
+      this.#registry.log("error", this.key, `the instance has not stopped within ${seconds} s, so it ends at once`);
+      this.end(close);
+    }, seconds);
   }
 
   #stopInput(): void {

@@ -46,6 +46,8 @@ export interface Listener {
   /** The client has gone, or the wire has given it up. */
   onGone(): void;
   onSocketError(error: unknown): void;
+  /** The code that the client gets for `close`. */
+  codeFor(close: Close): number;
 }
 
 /** A connection of the package `ws`. */
@@ -212,10 +214,10 @@ class WsWire extends Wire {
     else this.#socket.resume();
   }
 
-  protected closeSocket({ code, reason }: Close): void {
+  protected closeSocket(close: Close): void {
     // `ws` has its own deadline for the client's answer.
     this.stopTicking();
-    this.#socket.close(code, reason);
+    this.#socket.close(this.listener.codeFor(close), close.reason);
   }
 
   override tick(): void {
@@ -304,11 +306,11 @@ class PlainWire extends Wire {
     }
   }
 
-  #closeNow({ code, reason }: Close): void {
+  #closeNow(close: Close): void {
     const socket = this.#socket;
     this.#socket = undefined;
     this.stopTicking();
-    void this.#attempt(() => socket?.close(code, reason));
+    void this.#attempt(() => socket?.close(this.listener.codeFor(close), close.reason));
   }
 
   async #attempt(call: () => unknown): Promise<void> {

@@ -29,14 +29,14 @@ export class Ticker {
   }
 
   /** Calls `onTimeout` when a handler's time is over, unless the result is passed to `delete` first. */
-  timeHandler(onTimeout: (error: Error) => void): Ticking {
+  timeHandler(onTimeout: (error: Error) => void, limitSeconds = HANDLER_SECONDS): Ticking {
     let seconds = 0;
     const deadline = {
       tick: (): void => {
         seconds++;
-        if (seconds <= HANDLER_SECONDS) return;
+        if (seconds <= limitSeconds) return;
         this.delete(deadline);
-        onTimeout(new Error(`it has not returned within ${HANDLER_SECONDS} s`));
+        onTimeout(new Error(`it has not returned within ${limitSeconds} s`));
       },
     };
     this.add(deadline);

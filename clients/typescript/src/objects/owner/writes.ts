@@ -231,7 +231,7 @@ export class Writes {
   #check(more: Amount): void {
     const limit = this.#exceededLimit(more);
     if (!limit) return;
-    const message = `a turn may have at most ${limit}; do the rest in another turn`;
+    const message = `a turn may have at most ${limit}${SPLIT_ADVICE}`;
     throw new ObjectError("INVALID_STATE", markTooLarge(message));
   }
 
@@ -242,6 +242,9 @@ export class Writes {
     return this.#bytes + bytes > MAX_BYTES ? `${MAX_BYTES} bytes of entries and arguments` : undefined;
   }
 }
+
+/** Ends the message of a turn that exceeds a limit. */
+export const SPLIT_ADVICE = "; do the rest in another turn";
 
 const COLLECTIONS = ["log", "map"] as const;
 
