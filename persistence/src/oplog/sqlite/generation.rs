@@ -120,7 +120,9 @@ pub(super) fn is_refusal(error: &sqlx::Error) -> bool {
 pub(super) fn is_busy(error: &sqlx::Error) -> bool {
     const BUSY: i32 = 5;
     const LOCKED: i32 = 6;
-    matches!(primary_code(error), Some(BUSY | LOCKED))
+    // SQLite gives this after it has waited in vain for a lock of the write-ahead log, which a frozen process can hold.
+    const PROTOCOL: i32 = 15;
+    matches!(primary_code(error), Some(BUSY | LOCKED | PROTOCOL))
 }
 
 impl Directory {
