@@ -164,7 +164,7 @@ impl<'a, V> Log<'a, V> {
     }
 }
 
-impl<'a, V: Serialize + DeserializeOwned> Log<'a, V> {
+impl<V: Serialize + DeserializeOwned> Log<'_, V> {
     /// Adds `value`, and returns its number. An object may have 100 logs.
     pub fn append(&mut self, value: &V) -> Result<u64, Error> {
         let number = self.last() + 1;
@@ -199,7 +199,9 @@ impl<'a, V: Serialize + DeserializeOwned> Log<'a, V> {
     pub async fn page(&self, page: Page<u64>) -> Result<Vec<(u64, V)>, Error> {
         self.decode(&self.0.read(page.range()).await?)
     }
+}
 
+impl<'a, V: Serialize + DeserializeOwned> Log<'a, V> {
     /// Streams the entries of `page` and of all pages after it, in its direction and within its bounds.
     pub fn entries(&self, page: Page<u64>) -> impl Stream<Item = Result<(u64, V), Error>> + Unpin + use<'_, 'a, V> {
         page::entries(page.range(), |range| self.0.read(range), |listing| self.decode(listing))
@@ -236,7 +238,7 @@ impl<'a, V> Map<'a, V> {
     }
 }
 
-impl<'a, V: Serialize + DeserializeOwned> Map<'a, V> {
+impl<V: Serialize + DeserializeOwned> Map<'_, V> {
     /// Stores `value` under `key`.
     pub fn put(&mut self, key: &str, value: &V) -> Result<(), Error> {
         self.0.put(&Position::Key(key.into()), value)
@@ -251,7 +253,9 @@ impl<'a, V: Serialize + DeserializeOwned> Map<'a, V> {
     pub async fn page(&self, page: Page<&str>) -> Result<Vec<(String, V)>, Error> {
         self.decode(&self.0.read(page.range()).await?)
     }
+}
 
+impl<'a, V: Serialize + DeserializeOwned> Map<'a, V> {
     /// Streams the entries of `page` and of all pages after it, in its direction and within its bounds.
     pub fn entries(&self, page: Page<&str>) -> impl Stream<Item = Result<(String, V), Error>> + Unpin + use<'_, 'a, V> {
         page::entries(page.range(), |range| self.0.read(range), |listing| self.decode(listing))
