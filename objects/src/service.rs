@@ -141,10 +141,8 @@ impl Service {
         let mut store = database.start(&shards).await?;
         store.make_strict();
 
-        let layer = self.key_sources.iter().try_fold(shards.layer(), |layer, source| layer.key_from(source));
-        let prepared = layer.map_err(ServiceError::from).and_then(|layer| Ok((layer, store.serve(self.methods)?)));
-        match prepared {
-            Ok((layer, ())) => Ok(Running { shards, store, layer, listener }),
+        match prepare(&shards, &store, self.methods, &self.key_sources) {
+            Ok(layer) => Ok(Running { shards, store, layer, listener }),
             Err(error) => {
                 if let Err(error) = shards.leave().await {
                     tracing::warn!(%error, "the cluster was not left in order");
@@ -205,6 +203,22 @@ impl Running {
         let routes = self.layer.layer(self.store.layer().layer(routes));
         Ok(self.shards.serve_until_signal(self.listener, routes).await?)
     }
+}
+
+/// Serves the methods, and returns the layer for the routes.
+fn prepare(
+    shards: &Shards<()>,
+    store: &Store,
+    methods: Methods,
+    key_sources: &[String],
+) -> Result<ShardLayer<()>, ServiceError> {
+    let mut layer = shards.layer();
+    for source in key_sources {
+        layer = layer.key_from(source)?;
+    }
+
+    store.serve(methods)?;
+    Ok(layer)
 }
 
 /// Without a subscriber, a method's failure would be logged nowhere.

@@ -52,8 +52,7 @@ impl Registries {
 
     /// Each registry has a client, which has the registries. This breaks that cycle.
     pub fn clear(&self) {
-        let registries = std::mem::take(&mut *lock(&self.0));
-        drop(registries);
+        lock(&self.0).clear();
     }
 }
 
