@@ -98,7 +98,13 @@ export interface Live<Value = unknown> {
    */
   readonly changed: () => void;
   /** Like {@link LiveConnection.send}, for all connections. */
-  broadcast(data: LiveData, options?: { except?: LiveConnection<Value> }): void;
+  broadcast(
+    data: LiveData,
+    options?: {
+      /** The one connection that does not get it. */
+      except?: LiveConnection<Value>;
+    },
+  ): void;
   /**
    * Runs `cleanUp` once, however the instance ends. The latest runs first. An error is logged. If it is async, the
    * key's next instance and a hand-over wait for it, for 1 s at most.
