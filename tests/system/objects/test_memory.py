@@ -99,5 +99,8 @@ def test_metrics_count_each_outcome_and_are_those_of_the_manual(fresh: Cluster) 
     documented = re.findall(r"`(leasehold_objects_\w+?)(?:_total)?`", (ROOT / "docs/reference/metrics.md").read_text())
     # It has series only while a callback is slow; test_alarms.py waits for one.
     documented.remove("leasehold_objects_alarm_running_seconds")
+    # These appear only if a kind is live, and this application has no such kind.
+    documented.remove("leasehold_objects_live_instances")
+    documented.remove("leasehold_objects_live_connections")
     assert sorted(re.findall(r"# TYPE (leasehold_objects_\w+)", text)) == sorted(documented)
     assert text.partition("# EOF")[1:] == ("# EOF", "\n")
