@@ -112,12 +112,13 @@ fn read_kind(options: TokenStream, block: &ItemImpl, functions: Vec<Function>) -
     if let Some((_, path, _)) = &block.trait_ {
         return Err(Error::new_spanned(path, "put `#[object]` on a plain `impl TYPE`, and not on that of a trait"));
     }
-    let Some(segment) = signature::last_segment(&state).filter(|_| block.generics.params.is_empty()) else {
-        return Err(Error::new_spanned(
-            &state,
-            "a kind has one type of state; name a struct or an enum without generics",
-        ));
-    };
+
+    let not_one_type =
+        || Error::new_spanned(&state, "a kind has one type of state; name a struct or an enum without generics");
+    if !block.generics.params.is_empty() {
+        return Err(not_one_type());
+    }
+    let segment = signature::last_segment(&state).ok_or_else(not_one_type)?;
 
     let ident = segment.ident.unraw();
     let options = Options::read(options, &KIND_OPTIONS)?;
