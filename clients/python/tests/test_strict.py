@@ -64,15 +64,15 @@ async def settings_in_force(test, carts, look):
 CASES = [
     ({}, {}, (False, False, False)),
     ({"strict": True}, {}, (True, True, True)),
-    ({"strict": True}, {"strict": False}, (False, True, True)),
-    ({"strict": True}, {"strict_values": False}, (True, False, True)),
-    ({"strict": True, "strict_idempotency": False}, {}, (True, True, False)),
+    ({"strict": True, "strict_idempotency": False}, {"strict": False, "strict_values": False}, (True, True, True)),
+    ({}, {"strict": True}, (True, False, False)),
+    ({}, {"strict_values": True}, (False, True, False)),
     ({"strict": False, "strict_idempotency": True}, {"strict": True, "strict_values": True}, (True, True, True)),
 ]
 
 
 @pytest.mark.parametrize(("of_join", "of_kind", "expected"), CASES)
-async def one_option_of_join_turns_on_each_strict_setting_that_is_not_given(of_join, of_kind, expected):
+async def one_option_of_join_turns_on_each_strict_setting(of_join, of_kind, expected):
     carts, look = cart_kind(**of_kind)
     with without_manager(leasehold.join(kinds=[carts], **of_join)) as test:
         async with test:

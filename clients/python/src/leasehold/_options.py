@@ -146,12 +146,12 @@ class Options(TypedDict, total=False):
     strict: bool | None
     """Turns on `strict_idempotency`, and the options `strict` and `strict_values` of every kind.
 
-    Each of them turns a logged warning into an error. One that you set yourself keeps your value. Default: `False`.
+    Each of them turns a logged warning into an error. Default: `False`.
     """
     strict_idempotency: bool | None
     """Refuses a call that reuses an idempotency key with other arguments.
 
-    Otherwise it gets the first outcome, and the owner logs a warning. Default: the value of `strict`.
+    Otherwise it gets the first outcome, and the owner logs a warning. Default: `False`, unless `strict` is set.
     """
     cache_objects: int | None
     """The most objects in memory, by default 100,000. Objects in use always stay."""
@@ -189,7 +189,7 @@ class WorkerOptions(TypedDict, total=False):
     calls_over_https: bool | None
     """Whether executors serve HTTPS at their addresses. Default: `False`."""
     strict: bool | None
-    """Turns on `strict_values` of every kind that does not set it, for the arguments of calls. Default: `False`."""
+    """Turns on `strict_values` of every kind, for the arguments of calls. Default: `False`."""
 
 
 _EXECUTOR_TYPES = {"managers": Addresses | None, **get_type_hints(Options)}
@@ -202,7 +202,7 @@ def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
     """Checks the options' names and types, and fills in the package's defaults. The holder checks the ranges."""
     checked = _checked(given, _EXECUTOR_TYPES)
     if checked.get("strict"):
-        checked.setdefault("strict_idempotency", True)
+        checked["strict_idempotency"] = True
 
     if checked.keys().isdisjoint(("managers", "via", "address", "name")) and not os.environ.get(JOIN_VARIABLE):
         # No cluster is known, as when a test imports a program that is meant for `up`. The program may still declare

@@ -71,7 +71,7 @@ class TestShards(Generic[S]):
         grace: float = 10,
         timeout: float = 30,
         strict: bool = False,
-        strict_idempotency: bool | None = None,
+        strict_idempotency: bool = False,
         exact_time: bool = False,
     ) -> None: ...
     @overload
@@ -84,7 +84,7 @@ class TestShards(Generic[S]):
         grace: float = 10,
         timeout: float = 30,
         strict: bool = False,
-        strict_idempotency: bool | None = None,
+        strict_idempotency: bool = False,
         exact_time: bool = False,
     ) -> None: ...
     def __init__(
@@ -96,7 +96,7 @@ class TestShards(Generic[S]):
         grace: float = 10,
         timeout: float = 30,
         strict: bool = False,
-        strict_idempotency: bool | None = None,
+        strict_idempotency: bool = False,
         exact_time: bool = False,
     ) -> None:
         """Makes a process without shards, which joins in an `async with`.
@@ -109,7 +109,6 @@ class TestShards(Generic[S]):
             timeout: How many seconds a step may take.
             strict: Turns on `strict_idempotency`, and `strict` and `strict_values` of every kind, as in `join`.
             strict_idempotency: Refuses a call that reuses an idempotency key with other arguments, as in `join`.
-                Default: the value of `strict`.
             exact_time: Uses the same timing as production. `advance` then also stops at each alarm. A message whose
                 commit had an unknown outcome is repeated after a pause, and not at once.
         """
@@ -120,7 +119,7 @@ class TestShards(Generic[S]):
         options = {"name": "test", "store": "memory", "grace_ms": grace * 1000, "strict": strict}
         flushes = callback(handler, "on_revoked") is not None
         self._holder = PretendHolder(shard_count, holders_grace_ms(options, flushes=flushes))
-        self._holder.database.strict_idempotency = strict if strict_idempotency is None else strict_idempotency
+        self._holder.database.strict_idempotency = strict or strict_idempotency
         self._holder.database.exact_time = exact_time
 
         self.shards: Shards[S] = Shards(handler, options, self._holder.attach)

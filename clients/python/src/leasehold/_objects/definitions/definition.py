@@ -57,9 +57,9 @@ class Definition:
         max_alarms: int,
         *,
         migrate: Callable[[Any], object] | None,
-        strict: bool | None,
+        strict: bool,
         store_initial: bool,
-        strict_values: bool | None,
+        strict_values: bool,
     ) -> None:
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise InvalidOption(f"kind must be 1 to 128 letters, digits, '.', '_' or '-', not {name!r}")
@@ -72,10 +72,8 @@ class Definition:
         if type(max_alarms) is not int or not 1 <= max_alarms <= MAX_ALARMS:
             raise InvalidOption(f"max_alarms must be a whole number from 1 to {MAX_ALARMS}, not {max_alarms!r}")
         self._parse = parser(migrate)
-        if not isinstance(store_initial, bool):
-            raise InvalidOption(f"store_initial must be True or False, not {store_initial!r}")
-        for option, value in (("strict", strict), ("strict_values", strict_values)):
-            if not isinstance(value, bool | None):
+        for option, value in (("strict", strict), ("store_initial", store_initial), ("strict_values", strict_values)):
+            if not isinstance(value, bool):
                 raise InvalidOption(f"{option} must be True or False, not {value!r}")
 
         self.name = name

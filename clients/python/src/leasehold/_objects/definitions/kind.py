@@ -102,9 +102,9 @@ class Kind(Objects[T]):
         on_alarm: Callable[[str], object] | None = None,
         max_alarms: int = 256,
         migrate: Callable[[Any], object] | None = None,
-        strict: bool | None = None,
+        strict: bool = False,
         store_initial: bool = False,
-        strict_values: bool | None = None,
+        strict_values: bool = False,
     ) -> None:
         """Takes the options of [`Shards.objects`][leasehold.Shards.objects]. Raises `InvalidOption`.
 
@@ -116,13 +116,13 @@ class Kind(Objects[T]):
             max_alarms: How many calls of `on_alarm` run at a time.
             migrate: Gets each row as JSON before it is decoded, to rename or remove fields.
             strict: Stored JSON may have fields that the state's type lacks. If this is set, a turn that would drop such
-                a field fails. Default: the option `strict` of `join`.
+                a field fails. The option `strict` of `join` turns it on too.
             store_initial: Whether a new object's first turn stores its state even if the turn changes nothing. Set it
                 if `initial` generates an id or reads the clock.
             strict_values: Refuses to write two sorts of value: one that would read back differently as its declared
                 type, and one that breaks a constraint in a dataclass, a `TypedDict` or a parameter's default. Without
-                this option, such a value is written, and that is logged once. Default: the option `strict` of `join` or
-                `connect`.
+                this option, such a value is written, and that is logged once. The option `strict` of `join` or
+                `connect` turns it on too.
         """
         definition = Definition(
             name,

@@ -37,22 +37,21 @@ class Rules:
     The parameters `key` and `what` only name the object and the value in warnings.
     """
 
-    def __init__(self, kind: str, *, strict: bool | None, strict_values: bool | None) -> None:
-        """An option that is `None` follows `is_strict_by_default`."""
+    def __init__(self, kind: str, *, strict: bool, strict_values: bool) -> None:
         self._kind = kind
         self._own_strict = strict
         self._own_strict_values = strict_values
         # The option `strict` of the `join` or `connect` that got the kind last.
-        self.is_strict_by_default = False
+        self.is_process_strict = False
         self._warned: dict[str, set[str]] = {}
 
     @property
     def _strict(self) -> bool:
-        return self.is_strict_by_default if self._own_strict is None else self._own_strict
+        return self._own_strict or self.is_process_strict
 
     @property
     def _strict_values(self) -> bool:
-        return self.is_strict_by_default if self._own_strict_values is None else self._own_strict_values
+        return self._own_strict_values or self.is_process_strict
 
     def check_read_back(self, key: str, value: object, read: object) -> None:
         """Refuses `value` unless it is the same as `read`, which is what a reader would get."""
