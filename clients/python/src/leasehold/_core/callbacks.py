@@ -9,6 +9,14 @@ from concurrent.futures import Future
 from typing import Any
 
 
+def is_failure(error: BaseException) -> bool:
+    """Whether `error` means that the service's code has failed, and not that its task or the process is ending.
+
+    That includes errors that are no `Exception`, such as the panic of a library that is written in Rust.
+    """
+    return not isinstance(error, asyncio.CancelledError | GeneratorExit | SystemExit | KeyboardInterrupt)
+
+
 async def call(function: Callable[..., Any], *arguments: object) -> Any:
     """Awaits an `async def` on the event loop, or runs a plain function in a thread of its own."""
     if inspect.iscoroutinefunction(function):

@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ..._core.callbacks import is_failure
 from ..._core.errors import InvalidOption
 from ..errors import ObjectError, mark_too_large
 from ..values.codec import Codec, RecordCodec, codec_of
@@ -112,7 +113,7 @@ class Definition:
             if isinstance(data, bytes):
                 raise BadValue("the row holds bytes, and the kind has no codec")
             return self._parse(data)
-        except Exception as error:
+        except BaseException as error:
             raise self._failed(key, "state", "decoded", error) from error
 
     def encode(self, key: str, state: object) -> Encoded:
@@ -121,7 +122,7 @@ class Definition:
                 return to_json(state)
             value = self.codec.encode(state)
             return bytes(value) if isinstance(value, bytes | bytearray | memoryview) else to_json(value)
-        except Exception as error:
+        except BaseException as error:
             raise self._failed(key, "state", "encoded", error) from error
 
     def unknown_fields(self, key: str, state: object, data: Encoded, row: Encoded) -> Node | None:
@@ -134,7 +135,7 @@ class Definition:
         assert isinstance(data, str) and isinstance(row, str)
         try:
             return unknown_fields(state, from_json(data), self._parse(row))
-        except Exception as error:
+        except BaseException as error:
             raise self._failed(key, "state", "decoded", error) from error
 
     def row_for(self, key: str, state: object, data: Encoded, unknown: Node | None) -> Encoded:
@@ -158,7 +159,7 @@ class Definition:
                 return None
             if not is_same_json(to_json(self._parse(data)), data):
                 raise BadValue("migrate changes its own result; it must leave a new row as it is")
-        except Exception as error:
+        except BaseException as error:
             raise self._failed(key, "state", "migrated", error) from error
 
         self._check_size(key, "state", data, MAX_STATE_BYTES)
@@ -173,7 +174,7 @@ class Definition:
             self.rules.check_read_back(key, state, read)
             if is_written:
                 self.rules.check_constraints(key, "state", self.codec, read)
-        except Exception as error:
+        except BaseException as error:
             raise self._failed(key, "state", "encoded", error) from error
 
     def _carry(self, key: str, state: object, data: Encoded, before: Node) -> Encoded:
@@ -228,7 +229,10 @@ class Definition:
         if (size := size_of(data)) > limit:
             raise self.invalid(key, field, mark_too_large(f" has {size} bytes; the limit is {limit}"))
 
-    def _failed(self, key: str, field: str, verb: str, error: Exception) -> ObjectError:
+    def _failed(self, key: str, field: str, verb: str, error: BaseException) -> ObjectError:
+        """The error for a codec that has failed. It raises an `error` that is no failure."""
+        if not is_failure(error):
+            raise error
         if isinstance(error, BadValue):
             return self.invalid(key, field, f"{error.path} cannot be {verb}: {error}")
         return self.invalid(key, field, f" cannot be {verb}: {type(error).__name__}: {error}")

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from traceback import format_exception_only
 from typing import TYPE_CHECKING
 
-from ..._core.callbacks import call
+from ..._core.callbacks import call, is_failure
 from ..._core.caller import without_caller
 from ..._core.channel import Message
 from ..._core.errors import LeaseholdError
@@ -101,7 +101,9 @@ class Alarms:
                 await assignment.guard(_run(access, due, outcome))
         except ShardLeft:
             return False
-        except (Exception, asyncio.CancelledError) as error:
+        except BaseException as error:
+            if not is_failure(error) and not isinstance(error, asyncio.CancelledError):
+                raise
             if not assignment.ending or not _is_interruption(error):
                 log.exception("the alarm of %s %r failed, and will run again", kind.name, key)
             described = "".join(format_exception_only(error)).strip()
@@ -139,11 +141,11 @@ async def _run(access: Access, due: int, outcome: _Outcome) -> None:
     access.task = asyncio.current_task()
     try:
         await job.run(call(cached.kind.on_alarm, cached.key))
-    except Exception:
-        outcome.finished = not access.assignment.ending
-        raise
     except (SystemExit, KeyboardInterrupt):
         outcome.ends_process = True
+        raise
+    except BaseException as error:
+        outcome.finished = is_failure(error) and not access.assignment.ending
         raise
     finally:
         access.task = None

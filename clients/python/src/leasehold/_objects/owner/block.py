@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any, Protocol
 
+from ..._core.callbacks import is_failure
 from ..definitions.definition import Encoded
 from ..errors import ObjectError
 from ..values.outline import Node
@@ -85,7 +86,7 @@ class TurnAccess(Access):
         if isinstance(error, asyncio.CancelledError):
             if is_only_ours:
                 raise self.too_late() from error
-        elif error is None or isinstance(error, Exception):
+        elif error is None or is_failure(error):
             if self.assignment.must_wait():
                 await self.assignment.confirm()
             if self.cancelled or self.cached.shard.turns_are_over():

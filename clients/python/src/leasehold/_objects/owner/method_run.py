@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from ..._core.callbacks import is_failure
 from ..._core.channel import Message
 from ..._core.clock import now
 from ..._core.errors import LeaseholdError, LeaseOver, QuotaError
@@ -180,7 +181,9 @@ class Run:
             outcome = self._returned(access)
             self.change = change_of(turn)
             self.outcome = outcome
-        except Exception as error:  # noqa: BLE001 - the caller gets it
+        except BaseException as error:
+            if not is_failure(error):
+                raise
             self._raised(access, error)
         finally:
             block.is_over = True
@@ -192,7 +195,7 @@ class Run:
         signature = self.method._signature
         return result_outcome(signature.encode_result(access.cached.key, self._result, signature.result))
 
-    def _raised(self, access: TurnAccess, error: Exception) -> None:
+    def _raised(self, access: TurnAccess, error: BaseException) -> None:
         if isinstance(error, Rejected):
             self._rejected(access, error)
         elif refusal := _refusal_for(error):
@@ -216,7 +219,7 @@ class Run:
             self.outcome = rejected_outcome(rejected, data)
 
 
-def _refusal_for(error: Exception) -> ObjectError | None:
+def _refusal_for(error: BaseException) -> ObjectError | None:
     """The refusal to report for `error`, or `None` if it is the method's own error.
 
     A refusal is not stored under an idempotency key, so a retry runs the method again.
