@@ -7,7 +7,7 @@ from dataclasses import asdict
 from datetime import timedelta
 from typing import Any
 
-from leasehold import Kind, Live, Rejected, Task, TaskFailure
+from leasehold import Kind, Rejected, Task, TaskFailure
 
 MS = timedelta(milliseconds=1)
 
@@ -16,65 +16,18 @@ class Broken(Exception):
     pass
 
 
+def numbered(value, count):
+    text = json.dumps(value)
+    return [json.loads(text.replace("#", str(it + 1))) for it in range(count)]
+
+
 def collection(box, of):
     form, name = of.split(":")
     return getattr(box, form)(name)
 
 
-class LiveBox(Live):
-    boxes: "Boxes"
-
-    async def load(self, box):
-        self.boxes.marks.append("load")
-        if self.key == "refused":
-            raise Rejected("refused")
-        self.notes = [note for _, note in await box.log("notes").all()]
-        self.unsaved = []
-        self.on_end(lambda: self.boxes.marks.append("end"))
-
-    def save(self, box):
-        for note in self.unsaved:
-            box.log("notes").append(note)
-        self.unsaved = []
-
-    def connect(self, connection):
-        self.boxes.marks.append(f"connect {connection.value}")
-        if connection.value == "broken":
-            raise Broken("connect")
-
-    def message(self, connection, data):
-        self.play(connection, json.loads(data))
-
-    def disconnect(self, connection):
-        self.boxes.marks.append(f"disconnect {connection.value}")
-
-    def play(self, connection, script):
-        for action in script:
-            self.act(connection, action)
-        return list(self.notes)
-
-    def act(self, connection, action):
-        match action:
-            case ["edit", value]:
-                self.notes.append(self.boxes.value(self, value))
-                self.unsaved.append(self.notes[-1])
-                self.changed()
-            case ["reply", value]:
-                connection.send(json.dumps(self.boxes.value(self, value)))
-            case ["broadcast", value]:
-                self.broadcast(json.dumps(self.boxes.value(self, value)))
-            case ["notes"]:
-                connection.send(json.dumps(self.notes))
-            case ["who"]:
-                connection.send(json.dumps([it.value for it in self.connections]))
-            case ["close", code]:
-                connection.close(code)
-            case ["throw"]:
-                raise Broken("message")
-            case ["reject", code]:
-                raise Rejected("refused", code)
-            case _:
-                raise ValueError(f"unknown action: {action}")
+class Panic(BaseException):
+    pass
 
 
 class Boxes:
@@ -103,8 +56,6 @@ class Boxes:
             "brief": task(name="brief", tries=1, on_failure=ends["on_failure"], output=Any, keep_output=10)(self.work),
             "echo": task(then=self.methods["keep"])(self.echo),
         }
-        self.live = self.kind.live(type("OwnLiveBox", (LiveBox,), {"boxes": self}), idle=0.2, max_message_bytes=10_000)
-        self.clients = {}
 
     def run(self, box, script):
         return [given for action in script for given in self.act(box, action, script)]
@@ -176,8 +127,14 @@ class Boxes:
             case ["fail", flag]:
                 if not self.flags[flag].is_set():
                     raise Broken(flag)
+            case ["throw"]:
+                raise Broken("thrown")
+            case ["panic"]:
+                raise Panic
             case ["reject", code]:
                 raise Rejected("refused", code)
+            case ["reject", code, message]:
+                raise Rejected(message, code)
             case ["note", value]:
                 actor.state.append(self.value(actor, value))
             case ["clear"]:
@@ -208,8 +165,7 @@ class Boxes:
             case ["remove", of, position]:
                 collection(actor, of).delete(position)
             case ["repeat", count, repeated]:
-                text = json.dumps(repeated)
-                return self.run(actor, [json.loads(text.replace("#", str(it + 1))) for it in range(count)])
+                return self.run(actor, numbered(repeated, count))
             case ["return", result]:
                 return result
             case _:

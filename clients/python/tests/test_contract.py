@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 from contract_boxes import MS, Boxes, collection
+from contract_live import STEP_S, Rooms
 from leasehold import LeaseholdError
 from leasehold.testkit import TestShards
+from simulated_clock import simulate_time
 from support import PATIENCE_S, until
 
 SCENARIOS = {
@@ -39,7 +41,7 @@ async def read_output(boxes, key, step):
     return list(map(described, events))
 
 
-async def perform(test, boxes, step):
+async def perform(test, boxes, rooms, step):
     kind = boxes.kind
     match step:
         case {"call": key, "do": script}:
@@ -82,22 +84,8 @@ async def perform(test, boxes, step):
             await until(lambda: len(boxes.marks) >= count)
             marks, boxes.marks = boxes.marks, []
             return sorted(marks) if step.get("sorted") else marks
-        case {"connect": name, "to": key}:
-            boxes.clients[name] = test.connect(boxes.live, key, name)
-        case {"say": name, "do": script}:
-            boxes.clients[name].send(json.dumps(script) + " " * step.get("pad", 0))
-        case {"hear": name}:
-            return json.loads(await boxes.clients[name].receive())
-        case {"closed": name}:
-            with pytest.raises(ConnectionError):
-                await boxes.clients[name].receive()
-            return boxes.clients[name].close_code
-        case {"leave": name}:
-            boxes.clients[name].close()
-        case {"use": key, "do": script}:
-            return await boxes.live.use(key, lambda box: box.play(None, script))
         case _:
-            raise ValueError("unknown step")
+            return await rooms.perform(step)
     return None
 
 
@@ -120,20 +108,31 @@ async def check(step, work):
     assert "count" not in step or len(given) == step["count"]
 
 
-@pytest.mark.parametrize("name", SCENARIOS)
-async def the_testkit_keeps_the_contract(name):
+@pytest.mark.parametrize("name", SCENARIOS, ids=list(SCENARIOS))
+async def the_testkit_keeps_the_contract(name, monkeypatch, caplog):
     scenario, background = SCENARIOS[name], {}
+    is_live = name.startswith("live-")
+    if is_live:
+        simulate_time(monkeypatch)
+
     boxes = Boxes(scenario.get("on_alarm", []))
-    async with TestShards(shard_count=1, kinds=[boxes.kind], exact_time=True) as test:
+    test = TestShards(shard_count=1, kinds=[boxes.kind], exact_time=True)
+    rooms = Rooms(test, boxes, scenario.get("live", {}), caplog)
+    async with test, aclosing(rooms):
         await test.assign(0)
         boxes.start = boxes.kind.now()
         for number, step in list(enumerate(scenario["steps"], 1)) * scenario.get("times", 1):
-            work = background.pop(step["await"]) if "await" in step else asyncio.create_task(perform(test, boxes, step))
+            if "await" in step:
+                work = background.pop(step["await"])
+            else:
+                work = asyncio.create_task(perform(test, boxes, rooms, step))
             if "as" in step:
                 background[step["as"]] = work
                 continue
+
+            patience = STEP_S + step.get("pass", 0) / 1000 if is_live else 2 * PATIENCE_S
             try:
-                await check(step, asyncio.wait_for(work, 2 * PATIENCE_S))
+                await check(step, asyncio.wait_for(work, patience))
             except BaseException as error:
                 error.add_note(f"in step {number}: {json.dumps(step)}")
                 raise

@@ -1,4 +1,4 @@
-"""N6: the bounds of live objects. And N2 and N3 as a seeded property."""
+"""N6: the bounds of live objects that the contract cannot say. And N2 and N3 as a seeded property."""
 
 import asyncio
 import gc
@@ -7,8 +7,8 @@ import random
 import sys
 
 import pytest
-from leasehold._objects.live import pump, registry, saving
-from live_boards import Board, boards, is_quiet, settle
+from leasehold._objects.live import back_off, pump, saver
+from live_boards import Board, boards, settle
 from support import PATIENCE_S, forever, until
 
 # The long form has 100,000.
@@ -47,21 +47,6 @@ class Flood:
         pass
 
 
-async def n6_two_large_edits_do_not_share_a_save():
-    class Pasting(Board):
-        def message(self, connection, data):
-            for at in range(0, len(data), 1_000_000):
-                super().message(connection, data[at : at + 1_000_000])
-
-    async with boards(Pasting, max_message_bytes=3_000_000) as world:
-        clients = [await world.join(name) for name in ("ann", "bob")]
-        for client in clients:
-            client.send("x" * 3_000_000)
-        for _ in range(6):
-            await clients[0].receive()
-        assert len(world.database.notes()) == 6 and world.marks.count("save") == 2
-
-
 async def n6_a_socket_is_not_read_while_unsaved_input_is_at_its_bound():
     async with boards() as world:
         world.database.hold_commits()
@@ -78,45 +63,12 @@ async def n6_a_socket_is_not_read_while_unsaved_input_is_at_its_bound():
         route.cancel()
 
 
-async def n6_input_waits_while_8_mib_of_output_are_held():
-    class Loud(Board):
-        def message(self, connection, data):
-            self.marks.append("message")
-            self.changed()
-            self.unsaved.append("note")
-            connection.send("x" * 2**20)
-
-    async with boards(Loud) as world:
-        world.database.hold_commits()
-        ann = world.connect("ann")
-        for _ in range(12):
-            ann.send("more")
-        await until(lambda: world.database.held)
-        assert await is_quiet(ann) and world.marks.count("message") == 8
-        world.database.answer_commits()
-        for _ in range(12):
-            await ann.receive()
-
-
 async def n6_the_limit_of_a_message_is_in_bytes_and_earlier_messages_are_handled():
     async with boards(max_message_bytes=4) as world:
         ann = world.connect("ann")
         for message in ("éé", "ééé", "late"):
             ann.send(message)
         assert (await ann.receive(), await ann.closed(), world.database.notes()) == ("éé", 1009, ["éé"])
-
-
-async def n6_a_reader_that_falls_16_mib_behind_is_closed_and_holds_up_nobody():
-    async with boards() as world:
-        stuck = StuckSocket()
-        route = asyncio.create_task(world.live.accept("a", stuck, "slow"))
-        ann = await world.join("ann")
-        for _ in range(18):
-            assert await world.names() == ["slow", "ann"]
-            await world.live.use("a", lambda board: board.broadcast(bytes(2**20)))
-            await ann.receive()
-        await route
-        assert stuck.code == 1013 and await world.names() == ["ann"] and "disconnect slow" in world.marks
 
 
 async def n6_a_reader_without_progress_is_closed_but_a_large_message_gets_more_time(monkeypatch):
@@ -147,17 +99,11 @@ async def n5_messages_that_arrived_before_a_write_found_the_socket_closed_are_ha
         assert len(world.database.notes()) == 200
 
 
-async def n6_instances_and_connections_are_in_the_metrics_and_messages_in_the_load():
-    async def gauges():
-        return [await world.gauge(f'live_{it}{{kind="board"}}') for it in ("instances", "connections")]
-
+async def n6_messages_count_in_the_load_of_their_shard():
     async with boards() as world:
-        assert await gauges() == [0, 0]
         for key in "aab":
             await world.join("ann", key)
-        assert await gauges() == [2, 3] and world.test.load_of(0) == 3
-        await world.test.revoke(0)
-        assert await gauges() == [0, 0]
+        assert world.test.load_of(0) == 3
 
 
 async def n6_memory_is_flat_over_rooms_that_open_and_close():
@@ -196,8 +142,8 @@ async def n6_memory_is_flat_over_rooms_that_open_and_close():
 
 @pytest.mark.parametrize("seed", range(12))
 async def n2_n3_whatever_a_client_has_received_is_stored_through_any_faults(seed, monkeypatch):
-    monkeypatch.setattr(registry, "FIRST_PAUSE_S", 0)
-    monkeypatch.setattr(saving, "RETRY_PAUSE_S", 0)
+    monkeypatch.setattr(back_off, "FIRST_PAUSE_S", 0)
+    monkeypatch.setattr(saver, "RETRY_PAUSE_S", 0)
     chance = random.Random(seed)
     received, unstored = set(), []
 

@@ -3,15 +3,12 @@
 A client may be anybody, so a reason never quotes an error, except for a `Rejected`.
 """
 
-import logging
 from typing import NamedTuple
 
 from ..._core.errors import LeaseholdError, LeaseOver
 from ..._core.not_mine import NotMine
 from ..errors import NotFound, Rejected
 from ..owner.access import ShardLeft
-
-log = logging.getLogger("leasehold")
 
 MAX_REASON_BYTES = 123
 REJECTED_CODE = 4403
@@ -25,13 +22,14 @@ class Close(NamedTuple):
 
 TOO_LARGE = Close(1009, "the message is too large")
 FAILED = Close(1011, "the service has failed")
-RESTARTING = Close(1012, "the object is moving or restarting")
+MOVED = Close(1012, "the object is moving or restarting")
+STALE = Close(1012, "the object must be loaded again")
 UNAVAILABLE = Close(1013, "the service is unavailable or overloaded")
 TOO_SLOW = Close(1013, "the client reads too slowly")
 NOT_FOUND = Close(4404, "the object does not exist")
 DELETED = Close(4410, "the object was deleted")
 NOT_ROUTED = Close(4421, "the request was not routed by its key; give `up` or `dev` the flag --key, or set route.key")
-CANNOT_SAVE = Close(4422, "the change cannot be saved")
+UNSAVABLE = Close(4422, "the change cannot be saved")
 
 
 def checked_close(code: int, reason: str) -> Close:
@@ -41,28 +39,26 @@ def checked_close(code: int, reason: str) -> Close:
     return Close(code, reason.encode(errors="replace")[:MAX_REASON_BYTES].decode(errors="ignore"))
 
 
-def is_refusal(error: Exception) -> bool:
-    """Whether `error` turns a client away on purpose."""
-    return isinstance(error, Rejected | NotFound)
-
-
-def has_shard_left(error: Exception) -> bool:
+def has_shard_left(error: BaseException) -> bool:
     if isinstance(error, ShardLeft | NotMine | LeaseOver):
         return True
     return isinstance(error, LeaseholdError) and error.code == "TURN_CANCELLED"
 
 
-def report(error: Exception, subject: object, step: str, otherwise: Close = FAILED) -> Close:
-    """Logs an error of `step` unless it is an ordinary one, and returns how to close the connections that it hits."""
-    if isinstance(error, Rejected):
+def close_for(error: BaseException, step: str) -> Close:
+    """How to close the connections that an error of `step` hits."""
+    if step != "save" and isinstance(error, Rejected):
         return checked_close(REJECTED_CODE, error.message)
-    if isinstance(error, NotFound):
+    # In any other step, the object that was not found is another one.
+    if step == "load" and isinstance(error, NotFound):
         return NOT_FOUND
     if has_shard_left(error):
-        return RESTARTING
+        return MOVED
     if isinstance(error, LeaseholdError) and error.code in UNAVAILABLE_CODES:
-        log.warning("%s: %s failed with %s: %s", subject, step, error.code, error)
         return UNAVAILABLE
+    return UNSAVABLE if step == "save" else FAILED
 
-    log.error("%s: %s failed", subject, step, exc_info=error)
-    return otherwise
+
+def is_refusal(close: Close) -> bool:
+    """Whether the application has turned the client away on purpose."""
+    return close.code in (REJECTED_CODE, NOT_FOUND.code)

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from ..._core.callbacks import is_failure
 from ..scheduler import note_activity
-from .closing import TOO_LARGE, Close, checked_close, report
-from .handlers import run_handler
-from .pump import Outbox, Pump
+from .closing import TOO_LARGE, Close, checked_close, close_for
+from .handlers import HandlerRun, running
+from .newcomer import Newcomer, Origin
+from .pump import Pump
 from .sockets import Data
 
 if TYPE_CHECKING:
@@ -34,8 +37,9 @@ class Connection(Generic[V]):
         self._is_dismissed = False
         # Whether `connect` and all messages that will ever be handled have been.
         self._is_drained = False
-        # While `connect` runs, the messages that events have caused.
-        self._postponed: Outbox | None = None
+        self._is_connecting = False
+        # It is set from the start of `connect` until all that this has sent has left the gate.
+        self._newcomer: Newcomer | None = None
         pump.on_gone = self._client_gone
 
     @property
@@ -52,6 +56,24 @@ class Connection(Generic[V]):
         """Queues a message, which leaves once the model's changes are stored. It does nothing after a close."""
         self._instance.send([self] if self._is_open else [], data)
 
+    async def drain(self) -> None:
+        """Waits until the socket has taken all that was sent to it, or the connection is closed.
+
+        Await it between the parts of a long history. It stops the clock of the calling handler, which has 30 seconds
+        again afterwards.
+        """
+        is_taken = False
+
+        def note_taken() -> None:
+            nonlocal is_taken
+            is_taken = True
+            self._pump.changes.notify()
+
+        self._instance.gate.add(partial(self._pump.after_output, note_taken))
+        run = running.get()
+        with nullcontext() if run is None else run.without_limit():
+            await self._pump.changes.until(lambda: is_taken or not self._is_open)
+
     def close(self, code: int = 1000, reason: str = "") -> None:
         """Closes the connection behind what was sent. No further message of it is handled.
 
@@ -63,42 +85,40 @@ class Connection(Generic[V]):
 
     def _close_in_order(self, close: Close) -> None:
         if not self._is_dismissed:
-            self._send_postponed()
             self._dismiss()
             self._instance.gate.add(partial(self._pump.close, close))
 
     def _dismiss(self) -> None:
         self._is_dismissed = True
-        self._pump.stop_input()
+        self._pump.drop_input()
         self._unlist()
 
     def _client_gone(self) -> None:
         self._unlist()
-        self._pump.input_changes.notify()
+        self._pump.changes.notify()
         if not self._has_begun and not self._pump.takes_input and not self._pump.inbox:
             self._instance.remove(self)
 
     def _unlist(self) -> None:
         self._is_open = False
-        self._postponed = None
+        if self._is_connecting and self._newcomer is not None:
+            self._newcomer.refuse()
         self._instance.unlist(self)
 
-    def _postpone(self, data: Data, size: int) -> bool:
-        """Keeps an event's message until `connect` has ended, and returns `True`, if `connect` is running."""
-        if self._postponed is None:
-            return False
+    def _write(self, data: Data, size: int, sender: HandlerRun | None) -> None:
+        """Takes a message that has left the gate."""
+        burst = self._instance.gate.burst
+        if self._newcomer is None:
+            self._pump.write(data, size, burst)
+        else:
+            self._newcomer.write(data, size, burst, self._origin_of(sender))
 
-        self._postponed.add(data, size)
-        if self._postponed.is_too_full():
-            self._pump.give_up()
-        return True
-
-    def _send_postponed(self) -> None:
-        postponed = self._postponed
-        self._postponed = None
-        if postponed is not None:
-            for data, size in postponed.messages:
-                self._instance.gate.add(partial(self._pump.write, data, size), size)
+    def _origin_of(self, sender: HandlerRun | None) -> Origin:
+        if sender is None:
+            return Origin.OTHER
+        if sender.step == "connect" and sender.connection is self:
+            return Origin.OWN_CONNECT
+        return Origin.EVENT if sender.step == "event" else Origin.OTHER
 
     def _begin(self) -> None:
         """Call it once the instance has loaded."""
@@ -108,53 +128,68 @@ class Connection(Generic[V]):
     async def _serve(self) -> None:
         instance = self._instance
         try:
-            if self._is_dismissed or not await self._connect():
+            if self._is_dismissed or instance.is_obsolete or not await self._connect():
                 return
             await self._handle_messages()
 
             # An instance that stops keeps its connections open until their last messages are saved and answered.
             self._is_drained = True
             instance.note_progress()
-            await self._pump.input_changes.until(lambda: not self._is_open)
+            await self._pump.changes.until(lambda: not self._is_open)
             await self._run("disconnect", instance.model.disconnect)
         finally:
             instance.remove(self)
 
     async def _connect(self) -> bool:
+        instance = self._instance
         if self._is_open:
-            self._instance.enlist(self)
-            self._postponed = Outbox()
+            instance.enlist(self)
+        newcomer = self._newcomer = Newcomer(self._pump)
 
-        has_returned = await self._run("connect", self._instance.model.connect)
-        self._send_postponed()
+        self._is_connecting = True
+        has_returned = await self._run("connect", instance.model.connect)
+        self._is_connecting = False
+
+        if self._is_open:
+            instance.gate.add(partial(self._admit, newcomer))
         return has_returned
+
+    def _admit(self, newcomer: Newcomer) -> None:
+        self._newcomer = None
+        newcomer.admit(self._instance.gate.burst)
 
     async def _handle_messages(self) -> None:
         instance = self._instance
         pump = self._pump
-        while not self._is_dismissed and (pump.inbox or pump.takes_input):
+        while pump.inbox or pump.takes_input:
             if not pump.inbox:
-                await pump.input_changes.until(lambda: pump.inbox or not pump.takes_input)
+                await pump.changes.until(lambda: pump.inbox or not pump.takes_input)
                 continue
 
             _, size = pump.inbox[0]
             share = await instance.budget.take(size)
-            if not self._is_dismissed:
-                instance.assignment.count_call()
-                note_activity()
-                await self._run("message", instance.model.message, pump.take_message())
-            instance.budget.give_back(share)
+            try:
+                # The input may have been dropped during that wait.
+                if pump.inbox:
+                    instance.assignment.count_call()
+                    note_activity()
+                    await self._run("message", instance.model.message, pump.take_message())
+            finally:
+                instance.budget.give_back(share)
 
         if pump.has_read_too_much:
             self._close_in_order(TOO_LARGE)
 
     async def _run(self, step: str, handler: Callable[..., object], *arguments: object) -> bool:
         """Runs a handler, and returns whether it has returned. If it raises, the connection is closed."""
+        instance = self._instance
         try:
-            await run_handler(handler, self, *arguments)
-        except Exception as error:  # noqa: BLE001 - it is reported, and fails only this connection
-            # A client that `connect` refuses must not hear the events that came meanwhile.
-            self._postponed = None
-            self._close_in_order(report(error, self._instance, step))
+            await HandlerRun(step, self).call(handler, self, *arguments)
+        except BaseException as error:
+            if not is_failure(error):
+                raise
+            close = close_for(error, step)
+            instance.reporter.failed(instance.key, step, error, close)
+            self._close_in_order(close)
             return False
         return True

@@ -44,6 +44,8 @@ class Gate:
         self.waits_for_saves = True
         # Whether the model has a change that no save has taken yet.
         self.is_changed = False
+        # How often output has left. What leaves together is one burst.
+        self.burst = 0
         self._is_saving = False
         self._is_closed = False
 
@@ -158,6 +160,7 @@ class Gate:
 
         releases = self._ready.releases
         self._ready.clear()
+        self.burst += 1
         for release in releases:
             release()
         self._on_release()

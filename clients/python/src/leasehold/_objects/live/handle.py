@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import inspect
-import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
+from ..._core.callbacks import is_failure
 from ..._core.caller import current, noted
 from ..._core.not_mine import NotMine
 from ..definitions.definition import MAX_KEY_BYTES, check_key
@@ -14,7 +14,7 @@ from ..errors import ObjectError, OutcomeUnknown
 from ..owner.access import ShardLeft
 from ..owner.block import refuse_inside_turn
 from ..scheduler import note_activity
-from .closing import NOT_FOUND, NOT_ROUTED, RESTARTING, Close, checked_close
+from .closing import MOVED, NOT_FOUND, NOT_ROUTED, Close, checked_close
 from .instance import Instance, Stage
 from .model import Live, LiveDefinition
 from .pump import Pump
@@ -22,8 +22,6 @@ from .sockets import Socket, WebSocket, opened
 
 if TYPE_CHECKING:
     from ..owner.store import Store
-
-log = logging.getLogger("leasehold")
 
 L_co = TypeVar("L_co", bound=Live[Any], covariant=True)
 V = TypeVar("V")
@@ -49,7 +47,8 @@ class LiveObjects(Generic[L_co]):
             value: Becomes the connection's `value`.
         """
         store = self._store()
-        pump = Pump(await opened(socket), self._definition.max_message_bytes)
+        definition = self._definition
+        pump = Pump(await opened(socket), key, definition.max_message_bytes, definition.reporter)
         caller = current.get()
         if caller is not None:
             caller.begin_connection(pump)
@@ -71,7 +70,7 @@ class LiveObjects(Generic[L_co]):
                 return NOT_ROUTED
             return await store.live.find(self._definition, key, is_socket=True)
         except (ShardLeft, NotMine):
-            return RESTARTING
+            return MOVED
         except ObjectError as bad_key:
             return checked_close(NOT_FOUND.code, bad_key.message)
 
@@ -120,9 +119,7 @@ class LiveObjects(Generic[L_co]):
         if caller.new_key_shards and store.membership.shard_of(key) in caller.new_key_shards:
             return False
 
-        kind = self._definition.kind
-        if kind.rules.is_first_warning("routed without key"):
-            log.error("%s: a live object is refused: %s", kind.name, NOT_ROUTED.reason)
+        self._definition.reporter.not_routed()
         return True
 
     def __repr__(self) -> str:
@@ -133,6 +130,8 @@ async def _has_loaded(instance: Instance) -> bool:
     """Waits for the load, and raises its error. Returns `False` if the key's next instance is worth a try."""
     await instance.changes.until(lambda: instance.stage is not Stage.LOADING)
     await instance.assignment.confirm()
+    if instance.stage is Stage.OBSOLETE:
+        return False
     if not instance.has_ended:
         return True
 
@@ -152,9 +151,10 @@ async def _run(instance: Instance, function: Callable[[Any], Any]) -> Any:
         result = function(instance.model)
         if inspect.isawaitable(result):
             result = await result
-    except Exception:
+    except BaseException as error:
         # An error can show unsaved changes just as a result can.
-        await _pass_gate(instance)
+        if is_failure(error):
+            await _pass_gate(instance)
         raise
     else:
         await _pass_gate(instance)

@@ -3,12 +3,14 @@
 An instance stops when it has been unused for a while, when a hand-over begins, or when `event` or a spawned task fails.
 It then handles the input that it has, saves, closes its connections, and saves once more. A failure of one of its
 turns, or half the grace, ends it at once in any stage.
+
+An instance is obsolete when a commit has made its model wrong. It then handles nothing more, and ends as soon as its
+unsaved changes are stored. After a delete, they are dropped.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import Context
@@ -16,6 +18,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ..._core.callbacks import is_failure
 from ..._core.caller import Caller, current
 from ..._core.errors import LeaseholdError
 from ..._core.interface import HeldShard
@@ -26,19 +29,17 @@ from ..owner.access import Access
 from ..values.binary import BYTES, from_json_with_bytes
 from ..values.json import size_of
 from .budget import Budget
-from .closing import DELETED, FAILED, RESTARTING, Close
+from .closing import DELETED, FAILED, MOVED, STALE, Close
 from .connection import Connection
 from .gate import Gate
-from .handlers import run_handler, run_plain_handler
+from .handlers import HandlerRun, run_plain_handler, running
 from .model import Live, LiveDefinition
 from .pump import Pump
-from .saving import Saver
+from .saver import Saver
 from .sockets import Data
 
 if TYPE_CHECKING:
     from ..owner.store import Store
-
-log = logging.getLogger("leasehold")
 
 # After its end, an instance waits this long for its connections' last handlers, and then as long for its clean-ups.
 WIND_DOWN_S = 1.0
@@ -50,6 +51,7 @@ class Stage(Enum):
     LOADING = auto()
     RUNNING = auto()
     STOPPING = auto()
+    OBSOLETE = auto()
     ENDED = auto()
 
 
@@ -67,11 +69,11 @@ class ShardEntry(Access):
 
     def wake(self) -> None:
         """A hand-over has begun."""
-        self._instance.stop(RESTARTING)
+        self._instance.stop(MOVED)
 
     def cancel(self) -> None:
         """Half the grace has passed, or the lease is over."""
-        self._instance.end(RESTARTING)
+        self._instance.end(MOVED)
         self.close()
 
     def close(self) -> None:
@@ -93,6 +95,7 @@ class Instance:
         self.store = store
         self.assignment = assignment
         self.definition = definition
+        self.reporter = definition.reporter
         self.key = key
         self.stage = Stage.LOADING
         self.changes = Changes()
@@ -101,8 +104,6 @@ class Instance:
         # Whether the clean-ups are over, so that the key's next instance may begin.
         self._is_gone = False
         self._has_failed = False
-        # Whether a commit has made the instance obsolete. It then ends after the step.
-        self.is_obsolete = False
 
         self._entry = ShardEntry(self)
         # The context begins empty, so that nothing of the first request stays.
@@ -120,7 +121,6 @@ class Instance:
         # The sockets that are open. One may be waiting for its close in the gate after its handlers have run.
         self._pumps: set[Pump] = set()
         self._uses = 0
-        self._is_in_event = False
         # Whether `event` has failed. No later event is handed on then, so that nobody sees a gap.
         self._has_missed_event = False
         self._idle_timer: asyncio.TimerHandle | None = None
@@ -136,6 +136,10 @@ class Instance:
     @property
     def has_ended(self) -> bool:
         return self.stage is Stage.ENDED
+
+    @property
+    def is_obsolete(self) -> bool:
+        return self.stage is Stage.OBSOLETE
 
     @property
     def takes_arrivals(self) -> bool:
@@ -173,7 +177,7 @@ class Instance:
         if error is None:
             return
 
-        log.error("%s: a spawned task failed", self, exc_info=error)
+        self.reporter.failed(self.key, "a spawned task", error, FAILED)
         if self.has_ended:
             return
 
@@ -187,7 +191,7 @@ class Instance:
         """Makes the key's next instance back off. Several tasks may fail together, so an instance counts once."""
         if not self._has_failed:
             self._has_failed = True
-            self.store.live.count_failure(self)
+            self.store.live.back_off.note_failure((self.definition, self.key))
 
     async def serve(self, pump: Pump, value: object) -> None:
         """Makes a connection of a socket, and returns when that socket has closed."""
@@ -241,7 +245,7 @@ class Instance:
             self._cancel_idle_timer()
         elif self._idle_timer is None:
             loop = self.store.membership.loop
-            self._idle_timer = loop.call_later(self.definition.idle, self.stop, RESTARTING, context=self._context)
+            self._idle_timer = loop.call_later(self.definition.idle, self.stop, MOVED, context=self._context)
 
     def _cancel_idle_timer(self) -> None:
         if self._idle_timer is not None:
@@ -251,8 +255,13 @@ class Instance:
     def changed(self) -> None:
         if not self.definition.has("save"):
             raise TypeError(f"changed() needs a save, and {self.definition.model.__name__} has none")
-        if not self.has_ended:
-            self._saver.changed()
+        if self.has_ended:
+            return
+
+        self._saver.changed()
+        run = running.get()
+        if run is not None and run.step == "message" and run.connection and run.connection._instance is self:
+            self._saver.authors.add(run.connection._pump)
 
     def send(self, receivers: list[Connection[Any]], data: Data) -> None:
         if isinstance(data, BYTES):
@@ -260,33 +269,31 @@ class Instance:
         elif not isinstance(data, str):
             raise TypeError(f"a message must be str or bytes, not {type(data).__name__}")
 
-        size = size_of(data)
-        if self._is_in_event:
-            receivers = [it for it in receivers if not it._postpone(data, size)]
         if receivers:
-            self.gate.add(partial(_write_to_all, receivers, data, size), size)
+            size = size_of(data)
+            self.gate.add(partial(_write_to_all, receivers, data, size, running.get()), size)
 
     def hand_on_events(self, events: Sequence[str]) -> None:
         """Gives the JSON texts of committed events to the model."""
-        self._is_in_event = True
-        try:
-            for text in events:
-                self._context.copy().run(self._hand_on_event, text)
-        finally:
-            self._is_in_event = False
+        for text in events:
+            self._context.copy().run(self._hand_on_event, text)
 
     def _hand_on_event(self, text: str) -> None:
         if self._has_missed_event:
             return
+
+        running.set(HandlerRun("event"))
         if not self.definition.has("event"):
             self.send(list(self.listed), text)
             return
 
         try:
             run_plain_handler(self.model.event, from_json_with_bytes(text))
-        except Exception:
+        except BaseException as error:
+            if not is_failure(error):
+                raise
             # The error must not fail the turn that has published.
-            log.exception("%s: event failed", self)
+            self.reporter.failed(self.key, "event", error, FAILED)
             self._has_missed_event = True
             self.count_failure()
             self.stop(FAILED)
@@ -295,9 +302,9 @@ class Instance:
         """Hands on the events of a turn that deletes the object, and ends once what may still leave has left."""
         if self.definition.has("event"):
             self.hand_on_events(events)
-            self.end_after_step(DELETED)
+            self.end_without_save(DELETED)
         else:
-            self._become_obsolete()
+            self._give_up_saver()
             self.gate.after_step(partial(self._end_with_events, events))
 
     def _end_with_events(self, events: Sequence[str]) -> None:
@@ -307,16 +314,42 @@ class Instance:
         self.gate.release_newest()
         self.end(DELETED)
 
-    def end_after_step(self, close: Close) -> None:
+    def end_without_save(self, close: Close) -> None:
         """Saves nothing more, and ends when the end of the step has shown which output may still leave."""
-        self._become_obsolete()
+        self._give_up_saver()
         self.gate.after_step(partial(self.end, close))
 
-    def _become_obsolete(self) -> None:
-        self.is_obsolete = True
+    def _give_up_saver(self) -> None:
+        self._become_obsolete()
+        self._stop_observing()
         self._saving.cancel()
-        if not self.has_ended:
-            self._stop_input()
+
+    def end_after_save(self, cause: str) -> None:
+        """Ends once the unsaved changes are stored, because another turn has made the model stale."""
+        if self.is_obsolete or self.has_ended:
+            return
+
+        self.reporter.obsolete(self.key, cause)
+        self._become_obsolete()
+        self.gate.waits_for_saves = True
+        self.spawn(self._end_when_saved())
+
+    async def _end_when_saved(self) -> None:
+        await self.gate.passed()
+        self.end(STALE)
+
+    def _become_obsolete(self) -> None:
+        if self.has_ended:
+            return
+
+        self.stage = Stage.OBSOLETE
+        self._cancel_idle_timer()
+        for connection in self._connections:
+            connection._pump.drop_input()
+
+    def _stop_observing(self) -> None:
+        if self._entry.cached.observer is self._saver:
+            self._entry.cached.observer = None
 
     def begin_running(self) -> None:
         if self.has_ended:
@@ -328,7 +361,7 @@ class Instance:
         self.changes.notify()
         self.note_progress()
         if self.assignment.ending:
-            self.stop(RESTARTING)
+            self.stop(MOVED)
 
     def stop(self, close: Close) -> None:
         """Begins an orderly end. An instance that is loading notices a hand-over when it has loaded."""
@@ -346,12 +379,12 @@ class Instance:
 
     async def _stop_in_time(self, close: Close) -> None:
         """The key's next instance waits for this one, so a `use` that never returns would block the key."""
-        limit = None if self.assignment.ending else STOP_S + self.definition.retry
+        limit = STOP_S + self.definition.retry
         try:
-            async with asyncio.timeout(limit):
+            async with asyncio.timeout(None if self.assignment.ending else limit):
                 await self._stop(close)
         except TimeoutError:
-            log.error("%s: the instance has not stopped within %g s, so it ends at once", self, limit)
+            self.reporter.stop_overdue(self.key, limit)
             self.end(close)
 
     async def _stop(self, close: Close) -> None:
@@ -378,8 +411,7 @@ class Instance:
 
         self.stage = Stage.ENDED
         self._cancel_idle_timer()
-        if self._entry.cached.observer is self._saver:
-            self._entry.cached.observer = None
+        self._stop_observing()
         for task in self._spawned:
             task.cancel()
 
@@ -427,11 +459,13 @@ class Instance:
 
     async def _clean_up(self, clean_up: Callable[[], object]) -> None:
         try:
-            await run_handler(clean_up)
-        except Exception:
-            log.exception("%s: a clean-up failed", self)
+            await HandlerRun("a clean-up").call(clean_up)
+        except BaseException as error:
+            if not is_failure(error):
+                raise
+            self.reporter.failed(self.key, "a clean-up", error, FAILED)
 
 
-def _write_to_all(receivers: list[Connection[Any]], data: Data, size: int) -> None:
+def _write_to_all(receivers: list[Connection[Any]], data: Data, size: int, sender: HandlerRun | None) -> None:
     for connection in receivers:
-        connection._pump.write(data, size)
+        connection._write(data, size, sender)

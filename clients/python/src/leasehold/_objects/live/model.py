@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ..._core.errors import InvalidOption, milliseconds
 from ..definitions.definition import Definition
 from ..owner.turn import Turn
 from ..values.binary import to_json_with_bytes
+from .reporter import Reporter
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -54,20 +55,25 @@ class Live(Generic[V]):
     def save(self, turn: Turn[Any], /) -> None:
         """Writes what has changed, after `changed`. It is a turn, and is never run again for the same changes.
 
-        If it raises, or writes more than a turn may, the instance ends and closes its connections with 4422.
-        One save may put or delete 10,000 entries, have 1,000 sends and events, and write 4 MiB of entries, arguments
-        and events. Refuse a larger change in `message`.
+        If it raises, or writes more than a turn may, the instance ends. The connections whose messages have made its
+        changes are closed with 4422, or all if there are none. One save covers at most 125 messages. It may put or
+        delete 10,000 entries, have 1,000 sends and events, and write 4 MiB of entries, arguments and events. Refuse a
+        larger change in `message`.
         """
 
     def reload(self, turn: Turn[Any], /) -> Awaitable[None] | None:
         """Reads what another turn has changed in the state or the entries, in a turn that must not write.
 
-        It runs before the next save. Without it, the instance ends if another turn changes what `save` writes.
+        It runs before the next save. Without it, the instance ends if another turn changes what `save` writes, or
+        changes a log or map that `load` has read and publishes nothing to `event`.
         """
         return None
 
     def connect(self, connection: Connection[V], /) -> Awaitable[None] | None:
-        """A client has arrived, and is listed in `connections`."""
+        """A client has arrived, and is listed in `connections`. It hears nothing until this sends to it or returns.
+
+        Take a snapshot of the model and send it with no `await` in between.
+        """
         return None
 
     def message(self, connection: Connection[V], data: str | bytes, /) -> Awaitable[None] | None:
@@ -138,8 +144,11 @@ class LiveDefinition:
     retry: float
     instances: int = 0
     connections: int = 0
+    reporter: Reporter = field(init=False)
 
     def __post_init__(self) -> None:
+        self.reporter = Reporter(self.kind)
+
         if not isinstance(self.model, type) or not issubclass(self.model, Live):
             raise InvalidOption(f"live takes a subclass of leasehold.Live, not {self.model!r:.128}")
         for handler in ("save", "event"):

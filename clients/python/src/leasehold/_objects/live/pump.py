@@ -5,26 +5,24 @@ queues, and so never waits for a client.
 """
 
 import asyncio
-import logging
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
+from ..._core.callbacks import is_failure
 from ..._core.clock import now
 from ..._core.scope import Changes
 from ..._core.tasks import start_task
 from ..values.json import size_of
 from .closing import TOO_SLOW, Close
+from .outbox import Outbox
+from .reporter import Reporter
 from .sockets import Data, Socket
-
-log = logging.getLogger("leasehold")
 
 # The socket is not read while this many messages or bytes wait for their handler.
 MAX_INBOX_MESSAGES = 64
 MAX_INBOX_BYTES = 64 * 1024
-# The most unwritten output of one connection, apart from its largest message.
-MAX_OUTBOX_BYTES = 16 * 1024 * 1024
 # A write may take this long, and a second more for each `MIN_BYTES_PER_S` bytes.
 WRITE_S = 30.0
 MIN_BYTES_PER_S = 16 * 1024
@@ -32,37 +30,13 @@ MIN_BYTES_PER_S = 16 * 1024
 LAST_MOMENT_S = 1.0
 
 
-class Outbox:
-    """Unwritten messages with their sizes. The message that is being written is still the first."""
-
-    def __init__(self) -> None:
-        self.messages: deque[tuple[Data, int]] = deque()
-        self._size = 0
-        # The sizes of the messages that no larger one follows. So the first is the largest of all.
-        self._largest: deque[int] = deque()
-
-    def is_too_full(self) -> bool:
-        return self._size > MAX_OUTBOX_BYTES and self._size - self._largest[0] > MAX_OUTBOX_BYTES
-
-    def add(self, data: Data, size: int) -> None:
-        self.messages.append((data, size))
-        self._size += size
-        while self._largest and self._largest[-1] < size:
-            self._largest.pop()
-        self._largest.append(size)
-
-    def remove_first(self) -> None:
-        _, size = self.messages.popleft()
-        self._size -= size
-        if self._largest[0] == size:
-            self._largest.popleft()
-
-
 class Pump:
     """Implements `caller.LiveSocket`."""
 
-    def __init__(self, socket: Socket, max_message_bytes: int) -> None:
+    def __init__(self, socket: Socket, key: str, max_message_bytes: int, reporter: Reporter) -> None:
         self._socket = socket
+        self._key = key
+        self._reporter = reporter
         self._max_message_bytes = max_message_bytes
         # Is called when the client has gone or is given up, and again when the last of its input has been read.
         self.on_gone: Callable[[], None] = lambda: None
@@ -73,7 +47,7 @@ class Pump:
         self.takes_input = True
         # Whether a message beyond the limit has followed those in the inbox.
         self.has_read_too_much = False
-        self.input_changes = Changes()
+        self.changes = Changes()
         self.paused_until = math.inf
 
         self._outbox = Outbox()
@@ -89,22 +63,32 @@ class Pump:
     def take_message(self) -> Data:
         data, size = self.inbox.popleft()
         self._inbox_bytes -= size
-        self.input_changes.notify()
+        self.changes.notify()
         return data
 
     def stop_input(self) -> None:
         """Keeps the messages that have arrived, and takes no more."""
         self.takes_input = False
-        self.input_changes.notify()
+        self.changes.notify()
 
-    def write(self, data: Data, size: int) -> None:
+    def drop_input(self) -> None:
+        """Drops the messages that have arrived, and takes no more."""
+        self.inbox.clear()
+        self._inbox_bytes = 0
+        self.stop_input()
+
+    def write(self, data: Data, size: int, burst: int) -> None:
         if self._close is not None or self._is_gone:
             return
 
-        self._outbox.add(data, size)
+        self._outbox.add(data, size, burst)
         self._has_output.set()
         if self._outbox.is_too_full():
             self.give_up()
+
+    def after_output(self, action: Callable[[], None]) -> None:
+        """Calls `action` once the socket has taken all messages so far, or never if those are dropped."""
+        self._outbox.after_all(action)
 
     def close(self, close: Close) -> None:
         """Closes the socket behind what was written. Only the first call counts."""
@@ -117,6 +101,8 @@ class Pump:
 
     def give_up(self) -> None:
         """Drops the output of a client that is too slow, and closes its socket."""
+        if self._close is None and not self._is_gone:
+            self._reporter.too_slow(self._key)
         self._drop_output()
         self.close(TOO_SLOW)
         self.on_gone()
@@ -148,10 +134,10 @@ class Pump:
                 self._add_input(data)
                 if self._is_inbox_full():
                     await self._pause()
-        except OSError as error:
-            log.debug("a live object's socket cannot be read: %r", error)
-        except Exception:
-            log.exception("a live object's socket has failed")
+        except BaseException as error:
+            if not is_failure(error):
+                raise
+            self._reporter.socket_failed(self._key, error)
         self.stop_input()
         self._note_gone()
 
@@ -161,12 +147,13 @@ class Pump:
 
         size = size_of(data)
         if size > self._max_message_bytes:
+            self._reporter.too_large(self._key, size, self._max_message_bytes)
             self.has_read_too_much = True
             self.stop_input()
         else:
             self.inbox.append((data, size))
             self._inbox_bytes += size
-            self.input_changes.notify()
+            self.changes.notify()
 
     def _is_inbox_full(self) -> bool:
         return self.takes_input and (len(self.inbox) >= MAX_INBOX_MESSAGES or self._inbox_bytes >= MAX_INBOX_BYTES)
@@ -174,7 +161,7 @@ class Pump:
     async def _pause(self) -> None:
         self.paused_until = math.inf
         try:
-            await self.input_changes.until(lambda: not self._is_inbox_full())
+            await self.changes.until(lambda: not self._is_inbox_full())
         finally:
             self.paused_until = now()
 
@@ -217,7 +204,7 @@ class Pump:
             # The limit raises `TimeoutError`, which is an `OSError` too.
             if limit.expired():
                 return False
-            log.debug("a live object's socket cannot be written: %r", error)
+            self._reporter.socket_failed(self._key, error)
             self._limit = None
             self._note_gone()
         finally:

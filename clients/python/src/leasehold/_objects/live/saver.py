@@ -2,34 +2,38 @@
 
 A save has usually taken the model's pending changes, so it is never run again. Only its commit is repeated.
 
-A save must not overwrite what another turn has stored. A model with `reload` reads that first. For any other model, the
-parts (the state, and each log and map) that its saves write are compared with those that other turns have changed.
+A save must not overwrite what another turn has stored. A model with `reload` reads that first. For any other model,
+`Parts` compares what it reads and writes with what other turns have changed.
+
+A save that writes back an equal state does not show that it writes the state. So another turn's change of the state is
+followed by a probe: a save for which the model has reported no change.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 from collections.abc import Callable
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
+from ..._core.callbacks import is_failure
 from ..._core.clock import now
 from ..._core.errors import LeaseholdError
 from ..._core.scope import Changes
 from ..errors import MethodError, NotFound, ObjectError
 from ..owner.access import Access
 from ..owner.block import Block, TurnAccess
-from ..owner.change import STATE, Change, Part
+from ..owner.change import Change
+from ..owner.evidence import text_of
 from ..owner.turn import Turn, begin_turn, change_of, writes_besides_state
-from .closing import CANNOT_SAVE, RESTARTING, has_shard_left, is_refusal, report
-from .handlers import run_handler, run_plain_handler
+from .closing import MOVED, STALE, UNSAVABLE, close_for, has_shard_left, is_refusal
+from .handlers import HandlerRun, run_plain_handler
+from .parts import Parts
+from .pump import Pump
 
 if TYPE_CHECKING:
     from .instance import Instance
-
-log = logging.getLogger("leasehold")
 
 # After a failure with one of these codes nothing is stored, and the same request may succeed later.
 TEMPORARY = ("STORE_UNAVAILABLE", "OVERLOADED")
@@ -37,8 +41,6 @@ RETRY_PAUSE_S = 0.2
 # A message that has arrived needs this many iterations of the event loop to reach its handler. A save waits for those,
 # so that edits which arrive together share it.
 ITERATIONS_TO_HANDLER = 3
-MAX_FOREIGN_PARTS = 256
-SAVE_ADVICE = "refuse such a change in message, or lower max_message_bytes"
 
 
 class Saver:
@@ -55,16 +57,22 @@ class Saver:
         self._committing: Access | None = None
         self._is_stored = False
 
+        # The sockets whose messages have made the changes of the next save, and of the one under way.
+        self.authors: set[Pump] = set()
+        self._saving_authors: set[Pump] = set()
+
+        self._parts = Parts()
         self._must_reload = False
-        # Whether a save must run even without a change, to show whether it writes the state.
         self._must_probe = False
-        self._has_saved = False
-        # The parts that `load` has opened, that saves have written, and that other turns have changed.
-        self._opened: set[Part] = set()
-        self._written: set[Part] = set()
-        self._foreign: set[Part] = set()
+        # Whether the model has reported a change since the last save began. The gate also counts a probe as one.
+        self._has_change = False
+        self._may_probe = True
 
     def changed(self) -> None:
+        self._has_change = True
+        self._hold_output()
+
+    def _hold_output(self) -> None:
         if not self._gate.is_changed:
             self._gate.is_changed = True
             self._changed_at = now()
@@ -74,12 +82,12 @@ class Saver:
         """Loads the model no sooner than `not_before`, and then saves and reloads it."""
         instance = self._instance
         if now() < not_before and await self.changes.until(lambda: instance.assignment.ending, not_before - now()):
-            instance.end(RESTARTING)
+            instance.end(MOVED)
             return
 
         try:
             await self._load()
-        except Exception as error:  # noqa: BLE001 - it is reported, and ends the instance
+        except BaseException as error:  # noqa: BLE001 - it is reported, and ends the instance
             self._fail(error, "load")
             return
         instance.begin_running()
@@ -89,32 +97,33 @@ class Saver:
             try:
                 with closing(await self._take_turn()) as access:
                     await self._use_turn(access)
-            except Exception as error:  # noqa: BLE001 - it is reported, and ends the instance
+            except BaseException as error:  # noqa: BLE001 - it is reported, and ends the instance
                 self._fail(error, "waiting for a turn")
 
-    def _fail(self, error: Exception, step: str) -> None:
+    def _fail(self, error: BaseException, step: str) -> None:
+        """Ends the instance after an error of one of its turns. It raises an error that is no failure."""
         instance = self._instance
+        if not is_failure(error):
+            raise error
         if instance.assignment.ending and has_shard_left(error):
-            instance.end(RESTARTING)
+            instance.end(MOVED)
             return
 
-        if step == "save" and isinstance(error, ObjectError) and error.too_large:
-            log.error("%s: save failed: %s; %s", instance, error.message, SAVE_ADVICE)
-            close = CANNOT_SAVE
-        elif step == "save" and is_refusal(error):
-            log.error("%s: save failed", instance, exc_info=error)
-            close = CANNOT_SAVE
-        elif step == "save":
-            close = report(error, instance, step, otherwise=CANNOT_SAVE)
-        else:
-            close = report(error, instance, step)
-
-        if step == "save" or not is_refusal(error):
+        close = close_for(error, step)
+        instance.reporter.failed(instance.key, step, error, close)
+        if not is_refusal(close):
             instance.count_failure()
+
+        # Those who have only read can use the next instance.
+        if close is UNSAVABLE and self._saving_authors:
+            for pump in self._saving_authors:
+                pump.close(UNSAVABLE)
+            close = STALE
+
         if isinstance(error, LeaseholdError):
             instance.end(close, error)
         else:
-            instance.end(close, MethodError(type(error).__name__, str(error)))
+            instance.end(close, MethodError(type(error).__name__, text_of(error)))
 
     def _new_access(self) -> TurnAccess:
         instance = self._instance
@@ -141,9 +150,9 @@ class Saver:
         outcome = "failed"
         try:
             turn = _begin(access)
-            turn._block.opened = self._opened if step == "load" else None
+            turn._block.opened = self._parts.opened if step == "load" else None
             try:
-                await run_handler(handler, turn)
+                await HandlerRun(step).call(handler, turn)
             except BaseException as error:
                 await _end(turn, error)
                 raise
@@ -202,24 +211,29 @@ class Saver:
             step = "save"
             if self._time_until_save() <= 0 and not instance.has_ended:
                 await self._save(access)
-        except Exception as error:  # noqa: BLE001 - it is reported, and ends the instance
+        except BaseException as error:  # noqa: BLE001 - it is reported, and ends the instance
             self._fail(error, step)
 
     async def _save(self, access: TurnAccess) -> None:
         instance = self._instance
         self._is_stored = False
         outcome = "committed"
+        is_only_probe = not self._has_change
         try:
             change = await self._run_save(access)
             if instance.has_ended:
                 return
-            if not self._foreign.isdisjoint(change.parts()):
-                self._end_after_foreign_change()
+            if cause := self._parts.note_save(change.parts()):
+                self._end_after_conflict(cause)
                 return
-            self._written |= change.parts()
+
+            # A save that always writes might cause itself, for example through a task whose end changes the state.
+            is_empty = change.is_empty(access.cached.alarm)
+            if is_only_probe and (change.events or not is_empty):
+                self._may_probe = False
 
             self._committing = access
-            if change.is_empty(access.cached.alarm):
+            if is_empty:
                 outcome = "unchanged"
                 if change.sets_alarm:
                     access.cached.alarm_sets += 1
@@ -227,6 +241,7 @@ class Saver:
             else:
                 await self._commit(access, change)
             self._gate.end_save()
+            self._saving_authors = set()
         finally:
             self._committing = None
             self._kind.turns[outcome if self._is_stored else "failed"] += 1
@@ -234,7 +249,9 @@ class Saver:
     async def _run_save(self, access: TurnAccess) -> Change:
         turn = _begin(access)
         self._must_probe = False
-        self._has_saved = True
+        self._has_change = False
+        self._saving_authors = self.authors
+        self.authors = set()
         self._gate.begin_save()
         self._instance.budget.begin_save()
 
@@ -264,9 +281,6 @@ class Saver:
 
     def committed(self, change: Change, by: Access) -> None:
         instance = self._instance
-        if instance.is_obsolete:
-            return
-
         is_own = by is self._committing
         if is_own:
             self._is_stored = True
@@ -278,31 +292,38 @@ class Saver:
             return
 
         instance.hand_on_events(change.events)
-        if not is_own and (parts := change.parts()):
-            self._note_foreign_change(parts)
+        if not is_own and change.parts():
+            self._note_foreign_change(change)
 
     def row_dropped(self) -> None:
         if self._committing is not None:
-            log.warning("%s: a save may not have been stored, so the instance ends", self._instance)
+            self._instance.reporter.save_unknown(self._instance.key)
             self._instance.count_failure()
-        self._instance.end(RESTARTING)
+        self._instance.end(STALE)
 
-    def _note_foreign_change(self, parts: set[Part]) -> None:
-        if self._definition.has("reload"):
+    def _note_foreign_change(self, change: Change) -> None:
+        definition = self._definition
+        if definition.has("reload"):
             self._must_reload = True
-        elif self._definition.has("save"):
-            self._foreign |= parts
-            # Until the first save, assume that saves write the logs and maps that the load has opened.
-            own = self._written if self._has_saved else self._opened
-            if not own.isdisjoint(parts) or len(self._foreign) > MAX_FOREIGN_PARTS:
-                self._end_after_foreign_change()
-            elif STATE in parts and not self._has_saved:
-                self._must_probe = True
+        elif definition.has("save"):
+            tells_model = bool(change.events) and definition.has("event")
+            if cause := self._parts.note_foreign(change.parts(), tells_model=tells_model):
+                self._instance.end_after_save(cause)
+            elif change.changes_state and self._may_probe:
+                # The turn's own events need not wait for the probe.
+                self._gate.after_step(self._probe)
         self.changes.notify()
 
-    def _end_after_foreign_change(self) -> None:
-        log.info("%s: another turn has changed what the instance saves, so it ends; it has no reload", self._instance)
-        self._instance.end_after_step(RESTARTING)
+    def _probe(self) -> None:
+        self._must_probe = True
+        self._hold_output()
+        self.changes.notify()
+
+    def _end_after_conflict(self, cause: str) -> None:
+        instance = self._instance
+        if not instance.is_obsolete:
+            instance.reporter.obsolete(instance.key, cause)
+        instance.end_without_save(STALE)
 
 
 def _begin(access: TurnAccess) -> Turn[Any]:
