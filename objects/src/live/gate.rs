@@ -1,31 +1,35 @@
-//! Holds an instance's output until what it shows is stored (N2), and its input while too much is unsaved (N6).
+//! Holds an instance's output until what it shows is stored (N2).
 //!
 //! Output waits in one of two lists: that of the save under way, or that of the next save. A send joins the second list.
 //! After the step, [`Gate::settle`] decides whether it may move on. So a send also waits for a change that its step
 //! reports after it.
 
-use super::link::Link;
+use super::handler::{self, Origin};
+use super::outbox::Outbox;
 use super::{Close, LiveOptions, Payload};
 use crate::lock;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
-/// The most bytes of messages that share a save. A larger message has a save to itself.
-const INPUT_BUDGET: u32 = 256 << 10;
-/// The least that a message counts, so that a save also has a bounded number of them.
-const SMALLEST_INPUT: u32 = 256;
 /// Input waits while this much output is held.
 const MAX_HELD_BYTES: usize = 8 << 20;
 
 pub(super) enum Output {
-    Send(Arc<Link>, Payload),
-    Close(Arc<Link>, Close),
+    Send(Arc<Outbox>, Payload, Origin),
+    /// Follows all that was sent while the connection's `connect` ran.
+    Welcome(Arc<Outbox>),
+    /// The sender is dropped once the client has taken the output before it.
+    Drain(Arc<Outbox>, oneshot::Sender<()>),
+    Close(Arc<Outbox>, Close),
     /// Lets a route return its result.
     Release(oneshot::Sender<()>),
 }
+
+/// The connections whose `message` handlers have reported the changes of one save, by id.
+pub(super) type Authors = BTreeMap<u64, Arc<Outbox>>;
 
 #[derive(Default)]
 struct Held {
@@ -35,16 +39,19 @@ struct Held {
 
 impl Held {
     fn push(&mut self, output: Output) {
-        let payload_bytes = if let Output::Send(_, payload) = &output { payload.size() } else { 0 };
+        let payload_bytes = if let Output::Send(_, payload, _) = &output { payload.size() } else { 0 };
         self.bytes += payload_bytes + size_of::<Output>();
         self.outputs.push(output);
     }
 
-    fn release(self) {
+    /// `burst` is a number that no other release of this gate has.
+    fn release(self, burst: u64) {
         for output in self.outputs {
             match output {
-                Output::Send(link, payload) => link.push(payload),
-                Output::Close(link, close) => link.close(close),
+                Output::Send(outbox, payload, origin) => outbox.push(payload, origin, burst),
+                Output::Welcome(outbox) => outbox.welcome(burst),
+                Output::Drain(outbox, drained) => outbox.drop_when_taken(drained),
+                Output::Close(outbox, close) => outbox.close(close),
                 // This fails only if the route's caller has left.
                 Output::Release(release) => _ = release.send(()),
             }
@@ -59,20 +66,23 @@ struct State {
     of_next_save: Held,
     /// When the oldest unsaved change was reported.
     changed_at: Option<Instant>,
-    /// The input budget that the unsaved changes use.
-    unsaved_input: Vec<OwnedSemaphorePermit>,
+    /// Of the changes that the next save takes.
+    authors: Authors,
     /// Whether the next save must not wait for its delay.
     is_urgent: bool,
     /// Whether no further save may wait for its delay.
     is_stopping: bool,
     saves_begun: u64,
-    /// The events for each connection whose `connect` still runs, by the address of its link.
-    deferred: HashMap<usize, Vec<Payload>>,
-    is_in_event: bool,
+    releases: u64,
     is_shut: bool,
 }
 
 impl State {
+    fn release(&mut self, held: Held) {
+        self.releases += 1;
+        held.release(self.releases);
+    }
+
     fn saves_done(&self) -> u64 {
         self.saves_begun - u64::from(self.of_this_save.is_some())
     }
@@ -85,7 +95,6 @@ impl State {
 pub(super) struct Gate {
     state: Mutex<State>,
     save_delay: Option<Duration>,
-    input: Arc<Semaphore>,
     /// Wakes [`Self::keep_settling`].
     has_output: Notify,
     /// Wakes all that wait in [`Self::until`].
@@ -97,7 +106,6 @@ impl Gate {
         Self {
             state: Mutex::default(),
             save_delay: options.save_delay,
-            input: Arc::new(Semaphore::new(INPUT_BUDGET as usize)),
             has_output: Notify::new(),
             progress: Notify::new(),
         }
@@ -106,13 +114,6 @@ impl Gate {
     pub fn hold(&self, output: Output) {
         let state = &mut *lock(&self.state);
         if state.is_shut {
-            return;
-        }
-        if state.is_in_event
-            && let Output::Send(link, payload) = &output
-            && let Some(deferred) = state.deferred.get_mut(&Arc::as_ptr(link).addr())
-        {
-            deferred.push(payload.clone());
             return;
         }
 
@@ -124,10 +125,18 @@ impl Gate {
 
     pub fn changed(&self) {
         let mut state = lock(&self.state);
+        if let Some(author) = handler::author() {
+            state.authors.insert(author.id, author);
+        }
         if state.changed_at.is_none() {
             state.changed_at = Some(Instant::now());
             self.progress.notify_waiters();
         }
+    }
+
+    /// Whether a change waits for a save to begin.
+    pub fn is_changed(&self) -> bool {
+        lock(&self.state).changed_at.is_some()
     }
 
     /// Settles after each step that has sent something. It must run in the instance's task, and so between steps.
@@ -153,7 +162,7 @@ impl Gate {
                 held.outputs.extend(settled.outputs);
             }
             Some(_) | None => {
-                settled.release();
+                state.release(settled);
                 self.progress.notify_waiters();
             }
         }
@@ -170,20 +179,21 @@ impl Gate {
     }
 
     /// Call this in the step that runs the user's `save`, before it.
-    pub fn begin_save(&self) {
+    pub fn begin_save(&self) -> Authors {
         self.settle();
         let state = &mut *lock(&self.state);
         state.of_this_save = Some(std::mem::take(&mut state.of_next_save));
         state.saves_begun += 1;
         state.changed_at = None;
         state.is_urgent = false;
-        state.unsaved_input.clear();
+        std::mem::take(&mut state.authors)
     }
 
     /// The save is durable.
     pub fn end_save(&self) {
         let state = &mut *lock(&self.state);
-        state.of_this_save.take().unwrap_or_default().release();
+        let held = state.of_this_save.take().unwrap_or_default();
+        state.release(held);
         self.progress.notify_waiters();
     }
 
@@ -203,53 +213,9 @@ impl Gate {
         self.wait_for(|state| state.saves_done() >= needed).await;
     }
 
-    /// Waits until a message of this size may be handled. Give the result to [`Self::handled`]. `None` once the instance
-    /// has ended.
-    pub async fn admit(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let share = u32::try_from(bytes).unwrap_or(u32::MAX).clamp(SMALLEST_INPUT, INPUT_BUDGET);
-        let permit = match Arc::clone(&self.input).try_acquire_many_owned(share) {
-            Ok(permit) => permit,
-            Err(_) => {
-                self.hurry();
-                Arc::clone(&self.input).acquire_many_owned(share).await.ok()?
-            }
-        };
-
+    /// Waits until the held output is below its bound.
+    pub async fn has_room(&self) {
         self.wait_for(|state| state.held_bytes() < MAX_HELD_BYTES).await;
-        if self.input.is_closed() { None } else { Some(permit) }
-    }
-
-    /// A message has been handled. If changes are unsaved, it keeps its share of the budget until their save begins.
-    pub fn handled(&self, permit: OwnedSemaphorePermit) {
-        let mut state = lock(&self.state);
-        if state.changed_at.is_none() {
-            return;
-        }
-        state.unsaved_input.push(permit);
-        drop(state);
-
-        // A waiting message takes all permits that are free, even if they are too few for it.
-        if self.input.available_permits() == 0 {
-            self.hurry();
-        }
-    }
-
-    /// Keeps events from `link` until [`Self::connected`].
-    pub fn connecting(&self, link: &Arc<Link>) {
-        lock(&self.state).deferred.insert(Arc::as_ptr(link).addr(), Vec::new());
-    }
-
-    /// Returns the events that were kept from `link`.
-    pub fn connected(&self, link: &Arc<Link>) -> Vec<Payload> {
-        lock(&self.state).deferred.remove(&Arc::as_ptr(link).addr()).unwrap_or_default()
-    }
-
-    /// Runs the user's handler of an event.
-    pub fn in_event<R>(&self, handler: impl FnOnce() -> R) -> R {
-        lock(&self.state).is_in_event = true;
-        let result = handler();
-        lock(&self.state).is_in_event = false;
-        result
     }
 
     /// Drops the output that waits for a save, because none will follow. A connection whose close was held gets `close`.
@@ -260,8 +226,8 @@ impl Gate {
 
         let lists = [state.of_this_save.take().unwrap_or_default(), std::mem::take(&mut state.of_next_save)];
         for output in lists.into_iter().flat_map(|held| held.outputs) {
-            if let Output::Close(link, _) = output {
-                link.close(close.clone());
+            if let Output::Close(outbox, _) = output {
+                outbox.close(close.clone());
             }
         }
     }
@@ -270,12 +236,11 @@ impl Gate {
     pub fn shut(&self, close: &Close) {
         self.give_up_saving(close);
         lock(&self.state).is_shut = true;
-        self.input.close();
         self.progress.notify_waiters();
     }
 
     /// Ends the delay of the next save, if there are changes for one.
-    fn hurry(&self) {
+    pub fn hurry(&self) {
         let mut state = lock(&self.state);
         if state.changed_at.is_some() && !state.is_urgent {
             state.is_urgent = true;

@@ -1,12 +1,12 @@
 //! How a route reaches the instance of a key.
 
-use super::attending::Arrival;
-use super::end::End;
+use super::closing::End;
 use super::gate::Output;
-use super::link::{Link, Subscription};
+use super::lifecycle::Arrival;
+use super::outbox::Outbox;
+use super::pump::{self, Frame, ReadError};
 use super::registry::Registry;
-use super::socket::{self, Frame};
-use super::{Instance, Live};
+use super::{Instance, Live, Subscription, reporter};
 use crate::turn::check_not_nested;
 use crate::{Client, Error, Object};
 use futures::{Sink, Stream};
@@ -38,7 +38,7 @@ impl Client {
 
         let kind = L::Object::KIND.name();
         let advice = format!("name {} in `#[object(live = …)]`, and add that kind to the service", type_name::<L>());
-        tracing::error!(kind, advice, "this process serves no such live object");
+        reporter::not_served(kind, &advice);
         End::of(Error::InvalidField(format!("live: {kind} is not served here; {advice}")))
     }
 }
@@ -55,21 +55,28 @@ pub struct LiveObject<L: Live> {
 impl<L: Live> LiveObject<L> {
     /// Connects a socket that the route has accepted, and returns once that has closed. `peer` is the connection's value.
     ///
-    /// The socket must answer a [`Frame::Ping`]. For one that cannot, use [`subscribe`](Self::subscribe).
+    /// The socket must answer a [`Frame::Ping`]. For one that cannot, use [`subscribe`](Self::subscribe). An error of
+    /// its stream closes the connection with 1002, so give the socket a higher limit than `max_message_bytes`.
     pub async fn accept<S, M, E>(self, socket: S, peer: L::Peer)
     where
         S: Stream<Item = Result<M, E>> + Sink<M>,
         M: From<Frame> + Into<Frame>,
     {
-        socket::carry(socket, self.subscribe(peer)).await;
+        pump::run(socket, self.subscribe(peer), |_| ReadError::Other).await;
     }
 
     /// Connects a client that the route serves itself, such as an event stream.
     pub fn subscribe(self, peer: L::Peer) -> Subscription {
-        let link = Arc::<Link>::default();
+        let reporter = self.registry.as_ref().ok().map(|it| Arc::clone(&it.reporter));
+        let outbox = Arc::new(Outbox::new(Arc::clone(&self.key), reporter));
         let (sender, input) = mpsc::channel(QUEUED_INPUT);
-        self.admit(Arrival::Connect { link: Arc::clone(&link), peer, input });
-        Subscription::new(link, sender, L::options().max_message_bytes)
+        self.admit(Arrival::Connect { outbox: Arc::clone(&outbox), peer, input });
+        Subscription::new(outbox, sender, self.max_message_bytes())
+    }
+
+    /// A client that is refused may send nothing.
+    pub(super) fn max_message_bytes(&self) -> usize {
+        self.registry.as_ref().map_or(0, |it| it.options.max_message_bytes)
     }
 
     /// Runs `function` on the instance, like a handler without a connection. Its result waits like a send, until the
@@ -78,6 +85,9 @@ impl<L: Live> LiveObject<L> {
     /// # Errors
     /// [`Error::OutcomeUnknown`] if it has run, and the instance has ended before its save was known to be stored. After
     /// any other error it has not run.
+    ///
+    /// # Panics
+    /// If `function` panics. The instance goes on.
     pub async fn with<R: Send + 'static>(
         self,
         function: impl FnOnce(&Instance<L>) -> R + Send + 'static,

@@ -1,44 +1,89 @@
-//! What the user's handlers see: the instance, and its connections.
+//! The instance of one key: its model, its connections, and the stage of its life.
 
-use super::end::End;
-use super::gate::{Gate, Output};
-use super::link::Link;
-use super::{Close, Live, Payload};
+use super::budget::{Budget, Share};
+use super::closing::End;
+use super::gate::Gate;
+use super::handler::{Origin, Step};
+use super::outbox::Outbox;
+use super::registry::Registry;
+use super::{Close, Connection, Live, Payload};
 use crate::declared::Shared;
-use crate::{Client, Error, MethodError, lock};
+use crate::{Client, Error, MethodResult, lock};
 use hashlink::LinkedHashMap;
 use leasehold_objects_storage::ObjectId;
+use leasehold_shards::Lease;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use tokio::sync::SetOnce;
+use tokio::sync::watch;
+
+/// Where an instance is in its life. It may skip a stage, but never goes back. While its model loads, there is only a
+/// [`Loading`].
+pub(super) enum Stage {
+    Running,
+    /// It takes no arrivals. It handles the input that it has, saves every change, and ends.
+    Stopping(End),
+    /// Another turn has made its model stale. It begins no `connect` or `message`, saves once if need be, and ends.
+    Obsolete(End),
+    Ended(End),
+}
+
+impl Stage {
+    const fn rank(&self) -> u8 {
+        match self {
+            Self::Running => 1,
+            Self::Stopping(_) => 2,
+            Self::Obsolete(_) => 3,
+            Self::Ended(_) => 4,
+        }
+    }
+
+    /// Why the instance takes no arrivals, from `Stopping` on.
+    pub const fn end(&self) -> Option<&End> {
+        match self {
+            Self::Running => None,
+            Self::Stopping(end) | Self::Obsolete(end) | Self::Ended(end) => Some(end),
+        }
+    }
+
+    /// Why the instance handles no input, from `Obsolete` on.
+    pub const fn refusal(&self) -> Option<&End> {
+        match self {
+            Self::Running | Self::Stopping(_) => None,
+            Self::Obsolete(end) | Self::Ended(end) => Some(end),
+        }
+    }
+
+    pub const fn ended(&self) -> Option<&End> {
+        if let Self::Ended(end) = self { Some(end) } else { None }
+    }
+}
 
 /// The model of one key in memory, with its connections.
 pub struct Instance<L: Live> {
     pub(super) id: ObjectId,
+    pub(super) lease: Lease,
+    pub(super) registry: Arc<Registry<L>>,
     pub(super) gate: Arc<Gate>,
-    /// Set if the model's `event` or `run` has failed. The instance then stops in order.
-    pub(super) failure: SetOnce<End>,
+    pub(super) budget: Budget,
+    stage: watch::Sender<Stage>,
     model: Mutex<L>,
     connections: Mutex<LinkedHashMap<u64, Connection<L::Peer>>>,
     client: Client,
-    shared: Arc<Shared>,
 }
 
 impl<L: Live> Instance<L> {
-    pub(super) fn new(id: ObjectId, model: L, client: Client, loading: Loading) -> Self {
-        let gate = Arc::new(Gate::new(&L::options()));
-        if loading.is_changed {
-            gate.changed();
-        }
+    pub(super) fn new(registry: Arc<Registry<L>>, id: ObjectId, lease: Lease, model: L) -> Self {
+        let gate = Arc::new(Gate::new(&registry.options));
         Self {
             id,
+            lease,
+            client: registry.client.clone(),
+            registry,
+            budget: Budget::new(Arc::clone(&gate)),
             gate,
-            failure: SetOnce::new(),
+            stage: watch::Sender::new(Stage::Running),
             model: Mutex::new(model),
             connections: Mutex::default(),
-            client,
-            shared: loading.shared,
         }
     }
 
@@ -67,14 +112,14 @@ impl<L: Live> Instance<L> {
     /// # Panics
     /// If the model has no `save`.
     pub fn changed(&self) {
-        assert!(L::options().has_save, "changed() was called, but the model has no `save`");
+        assert!(self.registry.options.has_save, "changed() was called, but the model has no `save`");
         self.gate.changed();
     }
 
     /// The open connections, the oldest first.
     #[must_use]
     pub fn connections(&self) -> Vec<Connection<L::Peer>> {
-        lock(&self.connections).values().filter(|it| !it.link().is_stopped()).cloned().collect()
+        lock(&self.connections).values().filter(|it| !it.outbox().is_stopped()).cloned().collect()
     }
 
     /// [Sends](Connection::send) to all open connections.
@@ -98,35 +143,79 @@ impl<L: Live> Instance<L> {
     /// # Errors
     /// There is none.
     pub fn shared<V: Send + Sync + 'static>(&self) -> Result<Arc<V>, Error> {
-        self.shared.get("a live object")
+        self.registry.shared.get("a live object")
     }
 
-    pub(super) fn fail(&self, function: &str, error: &MethodError) {
-        // The first failure counts.
-        self.failure.set(End::logged(&self.id, function, error)).ok();
+    /// Moves on to `next`, unless the instance is that far already.
+    pub(super) fn enter(&self, next: Stage) {
+        self.stage.send_if_modified(|stage| {
+            let is_later = next.rank() > stage.rank();
+            if is_later {
+                *stage = next;
+            }
+            is_later
+        });
+    }
+
+    pub(super) fn stage(&self) -> watch::Ref<'_, Stage> {
+        self.stage.borrow()
+    }
+
+    /// Waits for a stage in which `find` finds an end.
+    pub(super) async fn until(&self, find: fn(&Stage) -> Option<&End>) -> End {
+        let mut stage = self.stage.subscribe();
+        loop {
+            if let Some(end) = find(&stage.borrow_and_update()) {
+                return end.clone();
+            }
+            stage.changed().await.expect("the instance has the sender");
+        }
+    }
+
+    /// Waits until input of `size` bytes may be handled. Fails once the instance handles no input.
+    pub(super) async fn admit(&self, size: usize) -> Result<Share<'_>, End> {
+        let share = tokio::select! {
+            biased;
+            share = self.budget.take(size) => share,
+            end = self.until(Stage::refusal) => return Err(end),
+        };
+        if let Some(end) = self.stage().refusal() {
+            return Err(end.clone());
+        }
+
+        self.lease.add_cost(1);
+        Ok(share)
+    }
+
+    /// Tells the reporter how `step` has ended, and passes that on.
+    pub(super) fn reported(&self, step: Step, result: MethodResult) -> Result<(), End> {
+        let result = result.map_err(|error| End::of_step(step, &error));
+        self.registry.reporter.step_ended(self.key(), step, result.as_ref().err());
+        result
     }
 
     fn send_to(&self, payload: Payload, is_receiver: impl Fn(&Connection<L::Peer>) -> bool) {
+        let origin = Origin::current();
         for connection in lock(&self.connections).values() {
             if is_receiver(connection) {
-                connection.send(payload.clone());
+                connection.send_from(origin, payload.clone());
             }
         }
     }
 
-    pub(super) fn add(&self, link: Arc<Link>, peer: L::Peer) -> Connection<L::Peer> {
-        static LAST_ID: AtomicU64 = AtomicU64::new(0);
-        let id = LAST_ID.fetch_add(1, Ordering::Relaxed) + 1;
-        let connection = Connection(Arc::new(Parts { id, link, gate: Arc::clone(&self.gate), peer }));
-        lock(&self.connections).insert(id, connection.clone());
+    pub(super) fn add(&self, outbox: Arc<Outbox>, peer: L::Peer) -> Connection<L::Peer> {
+        let connection = Connection::new(outbox, Arc::clone(&self.gate), peer);
+        lock(&self.connections).insert(connection.id(), connection.clone());
         connection
     }
 
-    /// Closes every connection, behind the output that has been released.
-    pub(super) fn close_all(&self, close: &Close) {
-        for connection in lock(&self.connections).values() {
-            connection.link().close(close.clone());
+    /// Closes every connection, behind the output that has been released. Returns their outboxes.
+    pub(super) fn close_all(&self, close: &Close) -> Vec<Arc<Outbox>> {
+        let outboxes = Vec::from_iter(lock(&self.connections).values().map(|it| Arc::clone(it.outbox())));
+        for outbox in &outboxes {
+            outbox.close(close.clone());
         }
+        outboxes
     }
 
     pub(super) fn remove(&self, connection: &Connection<L::Peer>) {
@@ -150,72 +239,6 @@ impl Loading {
     /// See [`Instance::shared`].
     pub fn shared<V: Send + Sync + 'static>(&self) -> Result<Arc<V>, Error> {
         self.shared.get("a live object")
-    }
-}
-
-/// One client of an [`Instance`]. Cheap to clone. `P` is what its route knows of it.
-pub struct Connection<P>(Arc<Parts<P>>);
-
-struct Parts<P> {
-    id: u64,
-    link: Arc<Link>,
-    gate: Arc<Gate>,
-    peer: P,
-}
-
-impl<P> Connection<P> {
-    /// A number that no other connection of this process has.
-    #[must_use]
-    pub fn id(&self) -> u64 {
-        self.0.id
-    }
-
-    /// The value that the route has given.
-    #[must_use]
-    pub fn peer(&self) -> &P {
-        &self.0.peer
-    }
-
-    /// Queues a message, which leaves once the model's changes are stored. It neither waits nor fails. After the
-    /// connection has closed, it does nothing.
-    pub fn send(&self, payload: impl Into<Payload>) {
-        if !self.0.link.is_stopped() {
-            self.0.gate.hold(Output::Send(Arc::clone(&self.0.link), payload.into()));
-        }
-    }
-
-    /// Closes the connection, after what was sent to it. None of its further messages is handled.
-    pub fn close(&self, code: u16, reason: &str) {
-        self.close_with(Close::new(code, reason));
-    }
-
-    pub(super) fn close_with(&self, close: Close) {
-        self.0.link.stop();
-        self.0.gate.hold(Output::Close(Arc::clone(&self.0.link), close));
-    }
-
-    pub(super) fn link(&self) -> &Arc<Link> {
-        &self.0.link
-    }
-}
-
-impl<P> Clone for Connection<P> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
-
-impl<P> PartialEq for Connection<P> {
-    fn eq(&self, other: &Self) -> bool {
-        self.id() == other.id()
-    }
-}
-
-impl<P> Eq for Connection<P> {}
-
-impl<P: fmt::Debug> fmt::Debug for Connection<P> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection").field("id", &self.id()).field("peer", self.peer()).finish()
     }
 }
 

@@ -1,26 +1,48 @@
-//! Takes one instance through its states: loading, running, stopping and ended (N1).
+//! Takes one instance from its load through its stages to its end (N1).
 //!
-//! An instance *stops* in order when it is unused, its shard is handed over, or its `event` or `run` fails. A failed
-//! turn, a delete or the end of the grace ends it at once, from any state.
+//! An instance *stops* in order when it is unused, its shard is handed over, or its `event` or `run` fails. An obsolete one
+//! is ended by its saver. A failed turn, a delete or the end of the grace ends it at once, from any stage.
 
-use super::attending::{Arrival, Attendant, caught};
-use super::end::End;
+use super::closing::End;
+use super::handler::{Step, call, caught};
+use super::instance::Stage;
+use super::outbox::Outbox;
+use super::pump::CLOSE_DELAY;
 use super::registry::Registry;
-use super::saving::Saver;
-use super::{Close, Instance, Live, Loading};
+use super::saver::Saver;
+use super::subscription::Input;
+use super::{Instance, Live, Loading};
 use crate::alarm::holding_shard;
 use crate::cache::InUse;
-use futures::StreamExt;
+use crate::{Error, MethodError};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{AnyEntry, LeaseExt};
 use leasehold_shards::Lease;
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
-use tokio::sync::{SetOnce, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::unconstrained;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// The function of a route. It gets the instance, or why there is none.
+pub(super) type Use<L> = Box<dyn FnOnce(Result<&Instance<L>, Error>) + Send>;
+
+pub(super) enum Arrival<L: Live> {
+    Connect { outbox: Arc<Outbox>, peer: L::Peer, input: mpsc::Receiver<Input> },
+    Use(Use<L>),
+}
+
+impl<L: Live> Arrival<L> {
+    pub fn refuse(self, end: &End) {
+        match self {
+            Self::Connect { outbox, .. } => outbox.close(end.close.clone()),
+            Self::Use(function) => function(Err(*end.error.clone())),
+        }
+    }
+}
 
 pub(super) type Arrivals<L> = mpsc::UnboundedReceiver<Arrival<L>>;
 
@@ -32,79 +54,110 @@ pub(super) async fn serve<L: Live>(
     mut arrivals: Arrivals<L>,
 ) {
     let id = object.id.clone();
+    let key = Arc::clone(&id.key);
     let lease = object.lease.clone();
-    let saver = Saver::new(Arc::clone(&registry.kind), object);
+    let saver = Saver::new(Arc::clone(&registry.kind), registry.options, object);
 
     let mut loading = Loading { is_changed: false, shared: Arc::clone(&registry.shared) };
     let load = async {
-        sleep(registry.pause_of(&id.key)).await;
-        saver.load::<L>(&mut loading).await.map_err(|error| End::logged(&id, "load", &error))
+        sleep(registry.back_off.pause_of(&key)).await;
+        saver.load::<L>(&mut loading).await.map_err(|error| End::of_step(Step::Load, &error))
     };
-    let model = match within(&lease, lease.ending(), load).await {
+    let loaded = within(&lease, lease.ending(), load).await;
+    let loaded = loaded.unwrap_or_else(|panic| Err(End::of_step(Step::Load, &panic)));
+    registry.reporter.step_ended(&key, Step::Load, loaded.as_ref().err());
+    let model = match loaded {
         Ok(model) => model,
         Err(end) => {
-            for arrival in registry.remove(&id.key, &end, arrivals) {
-                arrival.refuse(&end);
+            for arrival in registry.remove(&key, &end, arrivals) {
+                clean_up(&registry, &key, || arrival.refuse(&end));
             }
             return;
         }
     };
 
-    let instance = Instance::new(id, model, registry.client.clone(), loading);
-    let attendant =
-        Attendant { instance: &instance, lease: &lease, connections: &registry.connections, end: SetOnce::new() };
-    let mut attended = Attended { attendant: &attendant, all: FuturesUnordered::new() };
+    let instance = Instance::new(Arc::clone(&registry), id, lease.clone(), model);
+    if loading.is_changed {
+        instance.gate.changed();
+    }
+    let mut attended =
+        Attended { instance: &instance, all: FuturesUnordered::new(), with_input: watch::Sender::new(()) };
     registry.instances.inc();
 
     let life = holding_shard(live(&saver, &mut attended, &mut arrivals));
-    let Err(end) = within(&lease, lease.half_the_grace(), life).await;
-    attendant.end.set(end.clone()).ok();
+    let lived = within(&lease, lease.half_the_grace(), life).await;
+    let Err(end) = lived.unwrap_or_else(|panic| Err(clean_up_failed(&registry, &key, &panic)));
+    instance.enter(Stage::Ended(end.clone()));
     instance.gate.shut(&end.close);
     instance.close_all(&end.close);
     saver.close();
     drop(entry);
 
     // Those who have arrived meanwhile get the next instance. The handlers that are left do not delay it.
-    for arrival in registry.remove(instance.key(), &end, arrivals) {
-        registry.admit(instance.key(), arrival);
+    for arrival in registry.remove(&key, &end, arrivals) {
+        clean_up(&registry, &key, || registry.admit(&key, arrival));
     }
     attended.finish().await;
+    drop(attended);
     registry.instances.dec();
+    clean_up(&registry, &key, || drop(instance));
 }
 
-/// Runs `work` until `deadline`, and only while the lease is valid.
+/// Runs `work` until `deadline`, and only while the lease is valid. The outer error is a panic in a `Drop` of the user's.
 async fn within<T>(
     lease: &Lease,
     deadline: impl Future<Output = ()>,
     work: impl Future<Output = Result<T, End>> + Send,
-) -> Result<T, End> {
-    let moved = || Err(End::restart(&format!("{lease} is leaving this process")));
-    tokio::select! {
-        biased;
-        () = deadline => moved(),
-        ended = lease.guard(lease.watched(work)) => ended.unwrap_or_else(|_| moved()),
+) -> Result<Result<T, End>, MethodError> {
+    caught(async {
+        tokio::select! {
+            biased;
+            () = deadline => Ok(Err(End::moved(lease))),
+            ended = lease.guard(lease.watched(work)) => Ok(ended.unwrap_or_else(|_| Err(End::moved(lease)))),
+        }
+    })
+    .await
+}
+
+/// Runs `work`, which may drop values of the user's.
+fn clean_up<L: Live>(registry: &Registry<L>, key: &str, work: impl FnOnce()) {
+    let ran = call(|| {
+        work();
+        Ok(())
+    });
+    if let Err(panic) = ran {
+        clean_up_failed(registry, key, &panic);
     }
 }
 
-/// Runs the instance and stops it in order, unless something fails first.
+fn clean_up_failed<L: Live>(registry: &Registry<L>, key: &str, panic: &MethodError) -> End {
+    let end = End::of_step(Step::CleanUp, panic);
+    registry.reporter.step_ended(key, Step::CleanUp, Some(&end));
+    end
+}
+
+/// Runs the instance and stops it in order, unless its saver ends it first.
 async fn live<L: Live>(
     saver: &Saver,
     attended: &mut Attended<'_, L>,
     arrivals: &mut Arrivals<L>,
 ) -> Result<Infallible, End> {
-    let instance = attended.attendant.instance;
+    let instance = attended.instance;
     let background = async {
-        if let Err(error) = caught(async { L::run(instance).await }).await {
-            instance.fail("run", &error);
+        let result = caught(async { L::run(instance).await }).await;
+        if let Err(end) = instance.reported(Step::Run, result) {
+            instance.enter(Stage::Stopping(end));
         }
         pending().await
     };
-    let in_order = async {
-        let (stopping, _) = watch::channel(());
-        attended.run(arrivals, &stopping).await;
-        let end = instance.failure.get().cloned().unwrap_or_else(|| End::restart("the instance has stopped"));
-        attended.stop(stopping, &end.close).await;
-        Err(end)
+    let handlers = async {
+        tokio::select! {
+            biased;
+            _ = instance.until(Stage::refusal) => {}
+            end = attended.run_and_stop(arrivals) => return Err(end),
+        }
+        // The instance is obsolete. Its running handlers go on, but the saver does not wait for them.
+        attended.during(pending()).await
     };
 
     // The handlers come before the save, so that the messages which have arrived together share it. They may use up
@@ -112,7 +165,7 @@ async fn live<L: Live>(
     tokio::select! {
         biased;
         ended = saver.keep_listening(instance) => ended,
-        ended = in_order => ended,
+        ended = handlers => ended,
         ended = background => ended,
         never = instance.gate.keep_settling() => match never {},
         ended = unconstrained(saver.keep_saving(instance)) => ended,
@@ -121,58 +174,105 @@ async fn live<L: Live>(
 
 /// The arrivals that an instance is attending to.
 struct Attended<'a, L: Live> {
-    attendant: &'a Attendant<'a, L>,
+    instance: &'a Instance<L>,
     all: FuturesUnordered<BoxFuture<'a, ()>>,
+    /// Each arrival has a receiver, until its input is handled.
+    with_input: watch::Sender<()>,
 }
 
 impl<L: Live> Attended<'_, L> {
-    /// Takes arrivals, until the instance has been unused for its idle time, has failed, or a hand-over begins.
-    async fn run(&mut self, arrivals: &mut Arrivals<L>, stopping: &watch::Sender<()>) {
-        let attendant = self.attendant;
-        loop {
-            let is_unused = self.all.is_empty();
-            tokio::select! {
-                biased;
-                () = attendant.lease.ending() => return,
-                _ = attendant.instance.failure.wait() => return,
-                Some(arrival) = arrivals.recv() => self.all.push(Box::pin(attendant.attend(arrival, stopping.subscribe()))),
-                Some(()) = self.all.next() => {}
-                () = sleep(L::options().idle), if is_unused => return,
-            }
-        }
-    }
-
-    async fn stop(&mut self, stopping: watch::Sender<()>, close: &Close) {
-        let instance = self.attendant.instance;
+    async fn run_and_stop(&mut self, arrivals: &mut Arrivals<L>) -> End {
+        let instance = self.instance;
+        let end = self.run(arrivals).await;
+        instance.enter(Stage::Stopping(end.clone()));
 
         // A handler may outlast the grace, so what clients have seen must not wait for it.
         instance.gate.stop_delaying();
 
         // Handle the input that has arrived, and let the clients hear what follows from it.
-        stopping.send_replace(());
-        self.during(stopping.closed()).await;
+        let with_input = self.with_input.clone();
+        self.during(with_input.closed()).await;
         self.during(instance.gate.saved()).await;
 
         // A `disconnect` may change the model again.
-        instance.close_all(close);
+        let closed = instance.close_all(&end.close);
+        let written_by = Instant::now() + 2 * CLOSE_DELAY;
         self.finish().await;
         instance.gate.saved().await;
+
+        // The process may exit after a hand-over, so the close frames get their time first.
+        for outbox in closed {
+            timeout_at(written_by, outbox.writing.lock()).await.ok();
+        }
+        end
+    }
+
+    /// Takes arrivals, until the instance has been unused for its idle time, has failed, or a hand-over begins.
+    async fn run(&mut self, arrivals: &mut Arrivals<L>) -> End {
+        let instance = self.instance;
+        loop {
+            let is_unused = self.all.is_empty();
+            tokio::select! {
+                biased;
+                end = instance.until(Stage::end) => return end,
+                () = instance.lease.ending() => return End::moved(&instance.lease),
+                Some(arrival) = arrivals.recv() => self.add(arrival),
+                Some(()) = self.all.next() => {}
+                () = sleep(instance.registry.options.idle), if is_unused => return End::unused(),
+            }
+        }
+    }
+
+    fn add(&mut self, arrival: Arrival<L>) {
+        let instance = self.instance;
+        // Handlers have their own errors. What is left to panic is the `Drop` of a peer, or of a route's result.
+        let attending = caught(attend(instance, arrival, self.with_input.subscribe()).map(Ok));
+        self.all.push(Box::pin(async move {
+            if let Err(panic) = attending.await {
+                clean_up_failed(&instance.registry, instance.key(), &panic);
+            }
+        }));
     }
 
     /// Lets the handlers run until `work` is done.
-    async fn during(&mut self, work: impl Future<Output = ()>) {
+    async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let handlers = async {
             self.finish().await;
             pending().await
         };
         tokio::select! {
             biased;
-            () = handlers => {}
-            () = work => {}
+            never = handlers => never,
+            done = work => done,
         }
     }
 
     async fn finish(&mut self) {
         while self.all.next().await.is_some() {}
+    }
+}
+
+/// Runs the user's code for one arrival: the handlers of a connection, or the function of a route.
+async fn attend<L: Live>(instance: &Instance<L>, arrival: Arrival<L>, has_input: watch::Receiver<()>) {
+    let refusal = instance.stage().refusal().cloned();
+    if let Some(end) = refusal {
+        return arrival.refuse(&end);
+    }
+
+    match arrival {
+        Arrival::Use(function) => match instance.admit(0).await {
+            Ok(_share) => function(Ok(instance)),
+            Err(end) => function(Err(*end.error)),
+        },
+        Arrival::Connect { outbox, peer, input } => {
+            let connection = instance.add(outbox, peer);
+            instance.registry.connections.inc();
+            tokio::select! {
+                biased;
+                () = connection.serve(instance, input, has_input) => {}
+                never = connection.outbox().keep_deadline() => match never {},
+            }
+            instance.registry.connections.dec();
+        }
     }
 }

@@ -5,38 +5,50 @@
 //!
 //! | Module | Its job |
 //! | --- | --- |
-//! | `registry` | Finds or starts the instance of a key |
-//! | `lifecycle` | Takes an instance from its load to its end |
-//! | `attending` | Runs the handlers of one connection, or the function of one route |
-//! | `saving` | Runs the instance's turns, and follows what other turns change |
-//! | `gate` | Holds output until it is stored, and input while too much is unsaved |
-//! | `link`, `socket` | Carry messages between the instance and one client |
+//! | `registry`, `back_off` | Find or start the instance of a key, and delay it after a failure |
+//! | `instance`, `lifecycle` | Hold the model, and take it through its stages from its load to its end |
+//! | `connection`, `handler` | Run the handlers of one client, each within its time |
+//! | `saver`, `notices`, `parts` | Run the instance's turns, and judge what other turns change |
+//! | `gate` | Holds output until it is stored |
+//! | `budget` | Holds input while too much is unsaved |
+//! | `newcomer` | Holds a connection's output while its `connect` runs |
+//! | `outbox`, `subscription`, `pump`, `sockets` | Carry messages between the instance and one client |
+//! | `closing`, `reporter` | Name why something ends, and log it |
 
-mod attending;
-mod end;
+mod back_off;
+mod budget;
+mod closing;
+mod connection;
 mod gate;
 mod handle;
+mod handler;
 mod instance;
 mod lifecycle;
-mod link;
+mod newcomer;
 mod notices;
 mod options;
+mod outbox;
+mod parts;
 mod payload;
+mod pump;
 mod registry;
-mod saving;
-mod socket;
+mod reporter;
+mod saver;
 #[cfg(feature = "websocket")]
-mod websocket;
+mod sockets;
+mod subscription;
 
-pub use end::Close;
+pub use closing::Close;
+pub use connection::Connection;
 pub use handle::LiveObject;
-pub use instance::{Connection, Instance, Loading};
-pub use link::Subscription;
-pub(crate) use notices::{News, Notices, Part};
+pub use instance::{Instance, Loading};
+pub(crate) use notices::{News, Notices};
 pub use options::LiveOptions;
+pub(crate) use parts::{Changed, Part};
 pub use payload::Payload;
+pub use pump::Frame;
 pub(crate) use registry::Registries;
-pub use socket::Frame;
+pub use subscription::Subscription;
 
 use crate::{Effects, MethodResult, Object, State};
 
@@ -54,7 +66,7 @@ pub trait Live: Sized + Send + 'static {
     /// What the route knows of each connection, such as its user. Default: `()`.
     type Peer: Send + Sync + 'static;
 
-    /// The attribute `#[live]` writes this.
+    /// The attribute `#[live]` writes this. It is called once, when the service starts.
     fn options() -> LiveOptions;
 
     /// Builds the model, once for all who arrive meanwhile. It is a turn that may only read. A rejection refuses those
@@ -79,7 +91,10 @@ pub trait Live: Sized + Send + 'static {
     }
 
     /// Updates the model after another turn has changed the state or entries. It is a turn that may only read, and comes
-    /// before the next save. Without it, the instance ends if another turn changes what `save` writes.
+    /// before the next save.
+    ///
+    /// Without it, an instance that saves ends if another turn changes what `save` writes. It also ends if that turn
+    /// changes a log or a map that `load` has opened, unless the turn publishes to the model's own [`event`](Self::event).
     fn reload(
         instance: &Instance<Self>,
         state: &Self::Object,
@@ -96,7 +111,8 @@ pub trait Live: Sized + Send + 'static {
         async { Ok(()) }
     }
 
-    /// A client has connected, and is among [`Instance::connections`].
+    /// A client has connected, and is among [`Instance::connections`]. It hears nothing until this sends to it or returns
+    /// `Ok`. Take a snapshot of the model and send it with no `await` in between.
     fn connect(
         instance: &Instance<Self>,
         connection: &Connection<Self::Peer>,

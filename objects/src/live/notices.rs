@@ -2,28 +2,20 @@
 //!
 //! A turn leaves its notice before it gives the object up. So a save that has the turn has seen all earlier commits.
 
-use super::end::End;
+use super::closing::End;
+use super::parts::Changed;
 use crate::{Error, lock};
-use leasehold_objects_storage::entries::Collection;
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 /// The most bytes of events that wait for their instance.
 const MAX_EVENT_BYTES: usize = 16 << 20;
 
-/// Something of an object that a turn can change.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
-    State,
-    Entries(Collection),
-}
-
 /// What one commit means for an instance.
 #[derive(Default)]
 pub(crate) struct News {
     pub events: Vec<Arc<str>>,
-    pub parts: BTreeSet<Part>,
+    pub changed: Changed,
     pub is_deleted: bool,
 }
 
@@ -32,7 +24,7 @@ pub(crate) struct News {
 pub(super) struct Unread {
     pub events: Vec<Arc<str>>,
     event_bytes: usize,
-    pub parts: BTreeSet<Part>,
+    pub changed: Changed,
     /// Why the instance must end, after those events.
     pub end: Option<End>,
 }
@@ -50,7 +42,7 @@ impl Notices {
             return;
         }
 
-        unread.parts.extend(news.parts.iter().cloned());
+        unread.changed.add(&news.changed);
         unread.events.extend(news.events.iter().cloned());
         unread.event_bytes += news.events.iter().map(|it| it.len()).sum::<usize>();
         if news.is_deleted {
@@ -63,7 +55,7 @@ impl Notices {
 
     /// The database may have another row than the one that the instance knows.
     pub fn row_dropped(&self) {
-        lock(&self.unread).end.get_or_insert_with(|| End::restart("the object's row must be loaded again"));
+        lock(&self.unread).end.get_or_insert_with(|| End::rewound());
         self.arrived.notify_one();
     }
 

@@ -1,26 +1,19 @@
-//! Finds or starts the instance of a key, and makes a key whose instances fail back off.
+//! Finds or starts the instance of a key.
 
-use super::Live;
-use super::attending::Arrival;
-use super::end::End;
-use super::lifecycle::{self, Arrivals};
+use super::back_off::BackOff;
+use super::closing::End;
+use super::lifecycle::{self, Arrival, Arrivals};
+use super::reporter::Reporter;
+use super::{Live, LiveOptions};
 use crate::declared::Shared;
 use crate::objects::Declared;
 use crate::{Client, Error, Object, Store, limits, lock};
-use hashlink::LinkedHashMap;
 use leasehold_objects_storage::AnyShards;
 use prometheus_client::metrics::gauge::Gauge;
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, Once};
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
-
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-/// A key's failures are forgotten this long after the last of them.
-const REMEMBER_FAILURES: Duration = Duration::from_secs(30);
 
 /// The [`Registry`] of each live model that a process serves.
 #[derive(Default)]
@@ -34,13 +27,14 @@ impl Registries {
         let registry = Registry::<L> {
             shards: store.shards.clone(),
             kind,
+            options: L::options(),
+            reporter: Arc::new(Reporter::new(L::Object::KIND.name())),
             client: client.clone(),
             shared: Arc::new(shared.clone()),
             instances,
             connections,
+            back_off: BackOff::default(),
             by_key: Mutex::default(),
-            failures: Mutex::default(),
-            unrouted_warning: Once::new(),
         };
         lock(&client.registries.0).insert(TypeId::of::<L>(), Arc::new(registry));
         Ok(())
@@ -56,24 +50,19 @@ impl Registries {
     }
 }
 
-struct Failures {
-    count: u32,
-    last: Instant,
-}
-
 /// The instances of one model.
 pub(super) struct Registry<L: Live> {
     pub shards: AnyShards,
     pub kind: Arc<Declared>,
+    pub options: LiveOptions,
+    pub reporter: Arc<Reporter>,
     pub client: Client,
     pub shared: Arc<Shared>,
     pub instances: Gauge,
     pub connections: Gauge,
+    pub back_off: BackOff,
     /// The channels need no bound, because each arrival stands for a request that the server has taken already.
     by_key: Mutex<HashMap<Arc<str>, mpsc::UnboundedSender<Arrival<L>>>>,
-    /// The key whose last failure is the oldest comes first.
-    failures: Mutex<LinkedHashMap<Arc<str>, Failures>>,
-    unrouted_warning: Once,
 }
 
 impl<L: Live> Registry<L> {
@@ -84,14 +73,8 @@ impl<L: Live> Registry<L> {
             return Ok(());
         }
 
-        self.unrouted_warning.call_once(|| {
-            let kind = L::Object::KIND.name();
-            tracing::error!(
-                kind,
-                "a request for a live object has no key; give `up` or `dev` a --key that fits its path"
-            );
-        });
-        Err(End::unrouted())
+        self.reporter.not_routed();
+        Err(End::not_routed())
     }
 
     /// Passes `arrival` to the instance of `key`, which is started if need be.
@@ -131,32 +114,11 @@ impl<L: Live> Registry<L> {
 
     /// Forgets the instance of `key`, which has ended. Returns the arrivals that it has not taken.
     pub fn remove(&self, key: &str, end: &End, mut arrivals: Arrivals<L>) -> Vec<Arrival<L>> {
-        if end.is_failure {
-            self.note_failure(key);
+        self.reporter.instance_ended(key, end);
+        if end.is_failure() {
+            self.back_off.note_failure(key);
         }
         lock(&self.by_key).remove(key);
         std::iter::from_fn(|| arrivals.try_recv().ok()).collect()
-    }
-
-    /// How long the next instance of `key` must wait before it loads.
-    pub fn pause_of(&self, key: &str) -> Duration {
-        let failures = self.recent_failures();
-        let Some(Failures { count, last }) = failures.get(key) else { return Duration::ZERO };
-        let pause = FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(count - 1)).min(LONGEST_PAUSE);
-        pause.saturating_sub(last.elapsed())
-    }
-
-    fn note_failure(&self, key: &str) {
-        let mut failures = self.recent_failures();
-        let earlier = failures.remove(key).map_or(0, |it| it.count);
-        failures.insert(key.into(), Failures { count: earlier.saturating_add(1), last: Instant::now() });
-    }
-
-    fn recent_failures(&self) -> std::sync::MutexGuard<'_, LinkedHashMap<Arc<str>, Failures>> {
-        let mut failures = lock(&self.failures);
-        while failures.front().is_some_and(|(_, it)| it.last.elapsed() >= REMEMBER_FAILURES) {
-            failures.pop_front();
-        }
-        failures
     }
 }

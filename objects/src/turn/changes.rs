@@ -1,7 +1,7 @@
 //! What one commit writes: the changes of one turn, or of several plain methods that share the commit.
 
 use super::draft::{Draft, TooMuch};
-use crate::live::{News, Part};
+use crate::live::{Changed, News, Part};
 use leasehold_objects_storage::{Change, Row};
 use std::collections::BTreeSet;
 
@@ -13,6 +13,8 @@ pub(crate) struct Changes {
     pub is_state_changed: bool,
     /// Whether a turn has deleted the object, even if that had no row.
     pub is_deleted: bool,
+    /// The logs and maps that a turn has changed without publishing an event.
+    pub unpublished: BTreeSet<Part>,
     pub draft: Draft,
 }
 
@@ -23,6 +25,7 @@ impl Changes {
             is_alarm_set: false,
             is_state_changed: false,
             is_deleted: false,
+            unpublished: BTreeSet::new(),
             draft: Draft::default(),
         }
     }
@@ -37,7 +40,8 @@ impl Changes {
         if self.is_state_changed {
             parts.insert(Part::State);
         }
-        News { events: self.draft.take_events(), parts, is_deleted: self.is_deleted }
+        let changed = Changed { parts, unpublished: std::mem::take(&mut self.unpublished) };
+        News { events: self.draft.take_events(), changed, is_deleted: self.is_deleted }
     }
 
     /// The row as the next method must see it: `committed` with these changes.
@@ -53,6 +57,7 @@ impl Changes {
         self.is_alarm_set |= later.is_alarm_set;
         self.is_state_changed |= later.is_state_changed;
         self.is_deleted |= later.is_deleted;
+        self.unpublished.extend(later.unpublished);
         match later.change {
             Change::Save { state, alarm } => {
                 let state = state.or_else(|| self.change.state().cloned());

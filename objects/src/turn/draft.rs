@@ -4,6 +4,7 @@
 
 use crate::error::too_large;
 use crate::limits::{MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS};
+use crate::live::Part;
 use leasehold_objects_storage::entries::{Collection, EntryChanges, Place};
 use leasehold_objects_storage::{self as storage, NewOutput, Outgoing};
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,6 +107,14 @@ impl Draft {
     /// The logs and maps that it changes.
     pub fn collections(&self) -> impl Iterator<Item = &Collection> {
         self.entries.keys()
+    }
+
+    /// The same, unless it publishes an event.
+    pub fn unpublished(&self) -> BTreeSet<Part> {
+        if !self.events.is_empty() {
+            return BTreeSet::new();
+        }
+        self.collections().cloned().map(Part::Entries).collect()
     }
 
     /// Adds a task and its output. The output stays even if the task is cancelled in this commit, so that its readers

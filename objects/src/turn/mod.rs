@@ -225,7 +225,7 @@ impl<T: State> Turn<T> {
 
         let (change, is_state_changed) = self.compare(before)?;
         let Effects { is_alarm_set, is_deleted, draft, .. } = self.effects;
-        Ok(Changes { change, is_alarm_set, is_state_changed, is_deleted, draft })
+        Ok(Changes { change, is_alarm_set, is_state_changed, is_deleted, unpublished: draft.unpublished(), draft })
     }
 
     /// The change of the row, and whether the state differs from `before`.

@@ -1,54 +1,53 @@
 //! The turns of an instance: its load, its saves, and its reloads. Also follows what other turns do to its object.
-//!
-//! A save must not overwrite another turn's change (N3). The instance learns which *parts* its saves write by watching
-//! them, and remembers the parts that other turns have changed. A part in both sets ends the instance.
 
-use super::attending::limited;
-use super::end::End;
-use super::notices::{Notices, Part};
-use super::{Instance, Live, Loading, Payload};
+use super::closing::{Cause, End};
+use super::gate::Authors;
+use super::handler::{Step, call, in_event, limited};
+use super::instance::Stage;
+use super::notices::Notices;
+use super::parts::{Changed, Parts, Verdict};
+use super::{Close, Instance, Live, LiveOptions, Loading, Payload};
 use crate::cache::InUse;
 use crate::object::{Answers, Object, Prepared, TurnGuard};
 use crate::objects::Declared;
 use crate::turn::{Base, Changes, IN_TURN};
 use crate::{Error, MethodError, MethodResult, Turn, lock};
 use leasehold_objects_storage::Row;
-use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The most parts that an instance remembers, of its own and of other turns.
-const MAX_PARTS: usize = 256;
-
-#[derive(Default)]
-struct Parts {
-    /// The logs and maps that `load` has opened. They stand in for `written`, until a save has written something.
-    loaded: Option<BTreeSet<Part>>,
-    /// What this instance's saves have written.
-    written: BTreeSet<Part>,
-    /// What other turns have changed since the load. A model with a `reload` needs only `is_stale`.
-    foreign: BTreeSet<Part>,
-    /// Whether another turn has changed something since the last load or reload.
-    is_stale: bool,
-}
 
 /// The stored side of one instance.
 pub(super) struct Saver {
     kind: Arc<Declared>,
+    options: LiveOptions,
     object: InUse,
     notices: Arc<Notices>,
     parts: Mutex<Parts>,
+    /// Whether a model with a `reload` has missed another turn's change.
+    is_stale: AtomicBool,
     needs_reload: Notify,
+    /// After an event has failed, later ones would show the clients a gap.
+    has_lost_event: AtomicBool,
 }
 
 impl Saver {
-    pub fn new(kind: Arc<Declared>, object: InUse) -> Self {
-        Self { kind, object, notices: Arc::default(), parts: Mutex::default(), needs_reload: Notify::new() }
+    pub fn new(kind: Arc<Declared>, options: LiveOptions, object: InUse) -> Self {
+        Self {
+            kind,
+            options,
+            object,
+            notices: Arc::default(),
+            parts: Mutex::default(),
+            is_stale: AtomicBool::new(false),
+            needs_reload: Notify::new(),
+            has_lost_event: AtomicBool::new(false),
+        }
     }
 
     /// Rooms come and go, and the rows of those that have gone would fill the cache.
@@ -62,7 +61,7 @@ impl Saver {
         self.object.tell(&self.notices);
 
         let row = self.object.row().await?;
-        if L::options().must_exist && row.version == 0 {
+        if self.options.must_exist && row.version == 0 {
             return Err(MethodError::not_found(self.object.about("it does not exist")));
         }
 
@@ -71,7 +70,7 @@ impl Saver {
         let model = limited(IN_TURN.scope((), async move { L::load(&*state, effects, loading).await })).await?;
 
         let opened = turn.end_reading()?;
-        lock(&self.parts).loaded = Some(opened.into_iter().map(Part::Entries).collect());
+        *lock(&self.parts) = Parts::new(opened, self.options.has_event);
         self.kind.turns.unchanged.inc();
         Ok(model)
     }
@@ -84,96 +83,105 @@ impl Saver {
         }
     }
 
-    /// Saves whenever the model has changed, until that fails.
+    /// Saves whenever the model has changed, until that fails or the instance is obsolete.
     pub async fn keep_saving<L: Live>(&self, instance: &Instance<L>) -> Result<Infallible, End> {
-        let id = &instance.id;
         loop {
             let is_due = tokio::select! {
                 biased;
                 () = instance.gate.save_is_due() => true,
                 () = self.needs_reload.notified() => false,
+                end = instance.until(Stage::refusal) => {
+                    if !instance.gate.is_changed() {
+                        return Err(end);
+                    }
+                    true
+                }
             };
 
-            let take_turn = || self.object.take_turn(&self.kind.cache.metrics.waiting);
-            let turn = retried(L::options().retry, take_turn).await.map_err(End::of)?;
+            let (turn, row) = self.take_turn().await.inspect_err(|end| {
+                let step = if is_due { Step::Save } else { Step::Reload };
+                instance.registry.reporter.step_ended(instance.key(), step, Some(end));
+            })?;
             self.read_notices(instance)?;
-            let row = self.object.row().await.map_err(End::of)?;
 
-            let is_stale = std::mem::take(&mut lock(&self.parts).is_stale);
-            if is_stale {
-                self.reload(instance, row.clone()).await.map_err(|error| End::logged(id, "reload", &error))?;
+            if self.is_stale.swap(false, Ordering::Relaxed) {
+                instance.reported(Step::Reload, self.reload(instance, row.clone()).await)?;
             }
+            let obsolete = instance.stage().refusal().cloned();
             if is_due {
-                let saved = self.save(instance, turn, row).await;
-                saved.inspect_err(|_| _ = self.kind.turns.failed.inc())?;
+                self.save(instance, turn, row).await?;
+                // The save's own events and its delete come before the end.
+                self.read_notices(instance)?;
+            }
+            if let Some(end) = obsolete {
+                return Err(end);
             }
         }
     }
 
+    async fn take_turn(&self) -> Result<(TurnGuard, Row), End> {
+        let take_turn = || self.object.take_turn(&self.kind.cache.metrics.waiting);
+        let turn = retried(self.options.retry, take_turn).await.map_err(End::of)?;
+        Ok((turn, self.object.row().await.map_err(End::of)?))
+    }
+
+    /// Fails if the instance must end without another save.
     fn read_notices<L: Live>(&self, instance: &Instance<L>) -> Result<(), End> {
         let unread = self.notices.take();
         // The default handler sends only the event, which is committed. So it need not wait for changes that are lost.
         if let Some(end) = &unread.end
-            && !L::options().has_event
+            && !self.options.has_event
         {
             instance.gate.give_up_saving(&end.close);
         }
 
         for event in unread.events {
-            // After a failure, later events would show the clients a gap.
-            if instance.failure.initialized() {
-                break;
-            }
-
-            let handled = instance.gate.in_event(|| call(|| L::event(instance, Payload::Text(event))));
-            if let Err(error) = handled {
-                instance.fail("event", &error);
-            }
+            self.handle_event(instance, event);
         }
 
         if let Some(end) = unread.end {
+            if end.is_failure() {
+                instance.registry.reporter.step_ended(instance.key(), Step::Event, Some(&end));
+            }
             return Err(end);
         }
-        self.note_foreign(instance, unread.parts)
-    }
-
-    fn note_foreign<L: Live>(&self, instance: &Instance<L>, changed: BTreeSet<Part>) -> Result<(), End> {
-        let mut parts = lock(&self.parts);
-        if changed.is_empty() || !(L::options().has_save || L::options().has_reload) {
-            return Ok(());
+        if !unread.changed.parts.is_empty() {
+            self.follow(instance, unread.changed);
         }
-        if L::options().has_reload {
-            parts.is_stale = true;
-            self.needs_reload.notify_one();
-            return Ok(());
-        }
-
-        // Only a save can show whether it writes the state. The turn's events need not wait for that one.
-        if parts.loaded.is_some() && changed.contains(&Part::State) && !parts.foreign.contains(&Part::State) {
-            instance.gate.settle();
-            instance.gate.changed();
-        }
-
-        let is_conflict = !changed.is_disjoint(parts.loaded.as_ref().unwrap_or(&parts.written));
-        parts.foreign.extend(changed);
-        if is_conflict || parts.foreign.len() > MAX_PARTS { Err(conflict()) } else { Ok(()) }
-    }
-
-    fn note_written(&self, written: BTreeSet<Part>) -> Result<(), End> {
-        let mut parts = lock(&self.parts);
-        if !written.is_disjoint(&parts.foreign) {
-            return Err(conflict());
-        }
-
-        if !written.is_empty() {
-            parts.loaded = None;
-        }
-        // A part that is forgotten here is still protected: the save that writes it again finds it in `foreign`.
-        if parts.written.len() > MAX_PARTS {
-            parts.written.clear();
-        }
-        parts.written.extend(written);
         Ok(())
+    }
+
+    fn handle_event<L: Live>(&self, instance: &Instance<L>, event: Arc<str>) {
+        if self.has_lost_event.load(Ordering::Relaxed) {
+            return;
+        }
+
+        let handled = in_event(|| L::event(instance, Payload::Text(event)));
+        if let Err(end) = instance.reported(Step::Event, handled) {
+            self.has_lost_event.store(true, Ordering::Relaxed);
+            instance.enter(Stage::Stopping(end));
+        }
+    }
+
+    /// Acts on what other turns have changed.
+    fn follow<L: Live>(&self, instance: &Instance<L>, changed: Changed) {
+        if self.options.has_reload {
+            self.is_stale.store(true, Ordering::Relaxed);
+            return self.needs_reload.notify_one();
+        }
+        if !self.options.has_save {
+            return;
+        }
+
+        match lock(&self.parts).changed_by_others(changed) {
+            Verdict::GoOn => {}
+            Verdict::Probe => {
+                // The turn's own events need not wait for that save.
+                instance.gate.settle();
+                instance.gate.changed();
+            }
+            Verdict::Obsolete(conflict) => instance.enter(Stage::Obsolete(End::obsolete(conflict))),
+        }
     }
 
     async fn reload<L: Live>(&self, instance: &Instance<L>, row: Row) -> MethodResult {
@@ -186,27 +194,38 @@ impl Saver {
     }
 
     async fn save<L: Live>(&self, instance: &Instance<L>, turn: TurnGuard, row: Row) -> Result<(), End> {
-        let failed = |error: Error| End::of_save(&instance.id, error);
-        instance.gate.begin_save();
-        let changes = self.run_save(instance, row.clone()).map_err(|error| failed(error.to_error()))?;
+        let authors = instance.gate.begin_save();
+        instance.budget.begin_save();
+        let saved = self.store(instance, turn, row).await;
+        instance.registry.reporter.step_ended(instance.key(), Step::Save, saved.as_ref().err());
+
+        let Err(end) = saved else { return Ok(()) };
+        self.kind.turns.failed.inc();
+        Err(blame(end, &authors))
+    }
+
+    async fn store<L: Live>(&self, instance: &Instance<L>, turn: TurnGuard, row: Row) -> Result<(), End> {
+        let changes = self.run_save(instance, row.clone()).map_err(|error| End::of_save(error.to_error()))?;
         let counter = if changes.is_empty() { &self.kind.turns.unchanged } else { &self.kind.turns.committed };
 
-        let mut prepared = self.object.prepare(&row, changes, Answers::default()).map_err(failed)?;
+        let mut prepared = self.object.prepare(&row, changes, Answers::default()).map_err(End::of_save)?;
         let mut news = std::mem::take(&mut prepared.news);
-        self.note_written(std::mem::take(&mut news.parts))?;
+        let written = std::mem::take(&mut news.changed).parts;
+        lock(&self.parts).written_by_save(written).map_err(End::obsolete)?;
 
         // A commit must not be cancelled. So it has a task of its own, which keeps the turn even if the instance ends.
         let (answer, answered) = oneshot::channel();
         let object = self.kind.cache.object(&self.object.lease, &self.object.id);
+        let patience = self.options.retry;
         tokio::spawn(async move {
-            let committed = commit(&object, &turn, &row, &prepared, L::options().retry, &answer).await;
+            let committed = commit(&object, &turn, &row, &prepared, patience, &answer).await;
             drop(object);
             answer.send(committed.map(|()| turn)).ok();
         });
 
         let unfinished = |_| Err(Error::OutcomeUnknown("a commit did not finish".to_owned()));
         let committed = answered.await.unwrap_or_else(unfinished);
-        let _turn = committed.map_err(failed)?;
+        let _turn = committed.map_err(End::of_save)?;
         counter.inc();
 
         // The output comes before the save's own events and its delete, and those before any other turn's.
@@ -229,13 +248,16 @@ impl Saver {
     }
 }
 
-fn conflict() -> End {
-    End::restart("another turn has changed what the instance saves")
-}
+/// Closes the authors of a save that can never succeed. The other connections may return, unless there is no author.
+fn blame(end: End, authors: &Authors) -> End {
+    if end.cause != Cause::Unsavable || authors.is_empty() {
+        return end;
+    }
 
-/// Runs a function of the user's that does not wait. A panic becomes its error.
-fn call<R>(function: impl FnOnce() -> MethodResult<R>) -> MethodResult<R> {
-    catch_unwind(AssertUnwindSafe(function)).unwrap_or_else(|why| Err(MethodError::panic(&*why)))
+    for author in authors.values() {
+        author.close(Close::unsavable());
+    }
+    End { close: Close::stale(), ..end }
 }
 
 /// Sends the same commit until the database takes it, for as long as the instance waits for the `answer`.

@@ -1,12 +1,13 @@
 //! Connects axum's WebSockets to live objects.
 
+use super::pump::{self, ReadError};
 use super::{Close, Frame, Live, LiveObject, Payload};
 use axum::extract::ws::{CloseFrame, Message, WebSocketUpgrade};
 use axum::response::Response;
 
 /// The default of 128 KiB would be most of an idle connection's memory.
 const READ_BUFFER_BYTES: usize = 4 << 10;
-const SMALLEST_SOCKET_LIMIT: usize = 16 << 20;
+const SMALLEST_SOCKET_LIMIT: usize = 1 << 20;
 
 impl<L: Live> LiveObject<L> {
     /// Accepts a WebSocket, and connects it. Return the result from the route. `peer` is the connection's value.
@@ -15,10 +16,16 @@ impl<L: Live> LiveObject<L> {
     pub fn upgrade(self, upgrade: WebSocketUpgrade, peer: L::Peer) -> Response {
         // The socket stops reading at its own limit, and a client that still sends may then miss the close code. So that
         // limit is higher than the model's, and only bounds the memory.
-        let most = L::options().max_message_bytes.saturating_mul(2).max(SMALLEST_SOCKET_LIMIT);
+        let most = self.max_message_bytes().saturating_mul(2).max(SMALLEST_SOCKET_LIMIT);
         let upgrade = upgrade.max_message_size(most).max_frame_size(most);
-        upgrade.read_buffer_size(READ_BUFFER_BYTES).on_upgrade(|socket| self.accept(socket, peer))
+        let upgrade = upgrade.read_buffer_size(READ_BUFFER_BYTES);
+        upgrade.on_upgrade(|socket| pump::run(socket, self.subscribe(peer), read_error))
     }
+}
+
+fn read_error(error: axum::Error) -> ReadError {
+    // Only the text tells. The type inside is tungstenite's, whose version changes between compatible versions of axum.
+    if error.to_string().contains("Message too long") { ReadError::TooLarge } else { ReadError::Other }
 }
 
 impl From<Message> for Frame {

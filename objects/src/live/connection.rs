@@ -1,0 +1,216 @@
+//! One client of an instance: what the user's handlers can do with it, and the order in which they run.
+
+use super::closing::Limit;
+use super::gate::{Gate, Output};
+use super::handler::{self, Draining, Origin, Step, caught};
+use super::instance::Stage;
+use super::outbox::Outbox;
+use super::subscription::Input;
+use super::{Close, Instance, Live, Payload};
+use crate::MethodResult;
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::yield_now;
+use tokio::time::sleep;
+
+/// How long a running handler may go on after its instance has ended.
+const WIND_DOWN: Duration = Duration::from_secs(1);
+
+/// One client of an [`Instance`]. Cheap to clone. `P` is what its route knows of it.
+pub struct Connection<P>(Arc<Inner<P>>);
+
+struct Inner<P> {
+    outbox: Arc<Outbox>,
+    gate: Arc<Gate>,
+    peer: P,
+}
+
+impl<P> Connection<P> {
+    pub(super) fn new(outbox: Arc<Outbox>, gate: Arc<Gate>, peer: P) -> Self {
+        Self(Arc::new(Inner { outbox, gate, peer }))
+    }
+
+    /// A number that no other connection of this process has.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.0.outbox.id
+    }
+
+    /// The value that the route has given.
+    #[must_use]
+    pub fn peer(&self) -> &P {
+        &self.0.peer
+    }
+
+    /// Queues a message, which leaves once the model's changes are stored. It neither waits nor fails. After the
+    /// connection has closed, it does nothing.
+    pub fn send(&self, payload: impl Into<Payload>) {
+        self.send_from(Origin::current(), payload.into());
+    }
+
+    /// Waits until the client's socket has taken all that was sent to it, or the connection has closed. Call it between
+    /// the parts of a long history, so that they do not pile up.
+    ///
+    /// The wait does not count towards the 30 s of a `connect` or a `message`, which has them anew afterwards.
+    pub async fn drain(&self) {
+        let outbox = self.outbox();
+        if outbox.is_closed() {
+            // A handler that sends and drains in a loop must still let others run, and still time out.
+            return yield_now().await;
+        }
+
+        let _draining = Draining::begin();
+        let (drained, is_drained) = oneshot::channel();
+        self.0.gate.hold(Output::Drain(Arc::clone(outbox), drained));
+        tokio::select! {
+            _ = is_drained => {}
+            () = outbox.closed() => {}
+        }
+    }
+
+    /// Closes the connection, after what was sent to it. None of its further messages is handled.
+    ///
+    /// A WebSocket can send the codes 1000 to 1003, 1007 to 1014, and 3000 to 4999. Any other is logged as an error, and
+    /// the client gets 1011.
+    pub fn close(&self, code: u16, reason: &str) {
+        if Close::can_be_sent(code) {
+            return self.close_with(Close::new(code, reason));
+        }
+        self.outbox().report(|reporter, key| reporter.invalid_close_code(key, code));
+        self.close_with(Close::failed());
+    }
+
+    pub(super) fn send_from(&self, origin: Origin, payload: Payload) {
+        if !self.outbox().is_stopped() {
+            self.0.gate.hold(Output::Send(Arc::clone(self.outbox()), payload, origin));
+        }
+    }
+
+    fn close_with(&self, close: Close) {
+        self.outbox().stop();
+        self.0.gate.hold(Output::Close(Arc::clone(self.outbox()), close));
+    }
+
+    pub(super) fn outbox(&self) -> &Arc<Outbox> {
+        &self.0.outbox
+    }
+
+    /// Runs all handlers of this connection. `has_input` is dropped once no `connect` or `message` is left to run.
+    pub(super) async fn serve<L: Live<Peer = P>>(
+        &self,
+        instance: &Instance<L>,
+        input: mpsc::Receiver<Input>,
+        has_input: watch::Receiver<()>,
+    ) {
+        let outbox = self.outbox();
+        if !self.handle(instance, Step::Connect, async { L::connect(instance, self).await }).await {
+            return instance.remove(self);
+        }
+        outbox.admit();
+        self.0.gate.hold(Output::Welcome(Arc::clone(outbox)));
+
+        let is_open = self.handle_messages(instance, input).await;
+        drop(has_input);
+        if is_open {
+            // The connection stays open for its held output, until the instance closes it.
+            outbox.stopped().await;
+        }
+
+        instance.remove(self);
+        let disconnect = async { L::disconnect(instance, self).await };
+        let result = handler::for_connection(Step::Disconnect, outbox, disconnect).await;
+        // The connection is closed already, so a failure has no further effect.
+        instance.reported(Step::Disconnect, result).ok();
+    }
+
+    /// Handles the client's messages until there are no more. Returns whether the instance has ended the input, and so
+    /// will close the connection.
+    async fn handle_messages<L: Live<Peer = P>>(
+        &self,
+        instance: &Instance<L>,
+        mut input: mpsc::Receiver<Input>,
+    ) -> bool {
+        let mut stopping = pin!(instance.until(Stage::end));
+        let mut is_stopping = false;
+        loop {
+            let received = tokio::select! {
+                biased;
+                () = self.outbox().stopped() => return false,
+                _ = &mut stopping, if !is_stopping => {
+                    // What has been received already can still be read from a closed channel.
+                    input.close();
+                    is_stopping = true;
+                    continue;
+                }
+                received = input.recv() => received,
+            };
+            let payload = match received {
+                Some(Input::Message(payload)) => payload,
+                Some(Input::TooLarge) => {
+                    instance.registry.reporter.closed_for(instance.key(), Limit::TooLarge);
+                    self.close_with(Limit::TooLarge.close());
+                    return false;
+                }
+                None => return is_stopping,
+            };
+
+            let share = tokio::select! {
+                biased;
+                () = self.outbox().stopped() => return false,
+                share = instance.admit(payload.size()) => share,
+            };
+            let Ok(share) = share else { return true };
+
+            let message = async { L::message(instance, self, payload).await };
+            share.during(self.handle(instance, Step::Message, message)).await;
+        }
+    }
+
+    /// Runs a handler, and closes the connection if it fails. Returns whether it has succeeded.
+    async fn handle<L: Live>(
+        &self,
+        instance: &Instance<L>,
+        step: Step,
+        function: impl Future<Output = MethodResult>,
+    ) -> bool {
+        let wound_down = async {
+            instance.until(Stage::ended).await;
+            sleep(WIND_DOWN).await;
+        };
+        let ran = caught(async {
+            tokio::select! {
+                biased;
+                result = handler::for_connection(step, self.outbox(), function) => result.map(Some),
+                () = wound_down => Ok(None),
+            }
+        });
+        let Some(result) = ran.await.transpose() else { return false };
+
+        let Err(end) = instance.reported(step, result) else { return true };
+        self.close_with(end.close);
+        false
+    }
+}
+
+impl<P> Clone for Connection<P> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<P> PartialEq for Connection<P> {
+    fn eq(&self, other: &Self) -> bool {
+        self.id() == other.id()
+    }
+}
+
+impl<P> Eq for Connection<P> {}
+
+impl<P: fmt::Debug> fmt::Debug for Connection<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").field("id", &self.id()).field("peer", self.peer()).finish()
+    }
+}
