@@ -19,6 +19,10 @@ mod agents_program;
 mod calls_program;
 mod format_3;
 #[rustfmt::skip]
+#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
+#[path = "../compat/6d4bd46/program.rs"]
+mod live_program;
+#[rustfmt::skip]
 #[allow(clippy::all, reason = "frozen with its release")]
 #[path = "../compat/b1b0871/program.rs"]
 mod moves_program;
@@ -344,5 +348,15 @@ mod release_65584b7 {
     #[test]
     fn its_program_builds_and_runs() {
         super::outputs_program::main();
+    }
+}
+
+/// `tests/system/up` opens its outputs, refusals and links. It stores all else as 65584b7 does.
+mod release_6d4bd46 {
+    release!("6d4bd46": sample_configurations_are_accepted);
+
+    #[test]
+    fn its_program_builds_and_runs() {
+        super::live_program::main();
     }
 }

@@ -23,7 +23,7 @@ once = pytest.mark.parametrize("world", ["python"], indirect=True)
 
 COMPAT = ROOT / "tests/compat"
 # Its surface includes those of the earlier releases.
-LATEST = COMPAT / "65584b7"
+LATEST = COMPAT / "6d4bd46"
 PACKAGE = ROOT / "clients/typescript"
 SURFACE = json.loads((LATEST / "surface.json").read_text())
 POST = ("curl", "-sS", "--noproxy", "*", "-X", "POST")
@@ -152,7 +152,7 @@ def test_the_access_log_and_the_problem_of_a_parked_shard_keep_their_released_fi
     origin = "https://app.example.com"
     gateway = world.gateway("route.access_log=true", f"route.cors_origins={origin}")
     log = world.processes["gateway"].log
-    assert call(gateway, "GET /keys/a").status == 200
+    assert call(gateway, "GET /keys/a", X_Request_Id="7").status == 200
     line = wait_for("the access log", lambda: re.search(r"(.*leasehold::access.*)\n", log.read_text()))[1]
     assert list(differences(json.loads(line), SURFACE["a line of the access log"])) == []
     world.admin("park", 0)

@@ -1,4 +1,4 @@
-"""What two killed units of 65584b7 left still counts: their rows, and their files in `--state-dir`.
+"""What two killed units of a release left still counts: their rows, and their files in `--state-dir`.
 
 Nobody could reach the unit `aside`, so `serving` had all shards. Their leases outlast the tests.
 """
@@ -23,17 +23,19 @@ from testbed.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
-RELEASE = ROOT / "tests/compat/65584b7"
-STORED = json.loads((RELEASE / "outputs.json").read_text())
-LINKED = STORED["linked"]
-UNIT_IDS = STORED["given"]["linked"]
+RELEASES = ("65584b7", "6d4bd46")
 
 
 class ReleasedLinks(Released):
-    release, kind_names = RELEASE, ("room",)
+    kind_names = ("room",)
 
-    def __init__(self, folder: str, postgres: str) -> None:
-        super().__init__(folder, postgres, LINKED["cluster"])
+    def __init__(self, commit: str, folder: str, postgres: str) -> None:
+        self.release = ROOT / "tests/compat" / commit
+        stored = json.loads((self.release / "outputs.json").read_text())
+        self.linked = stored["linked"]
+        self.unit_ids = stored["given"]["linked"]
+
+        super().__init__(folder, postgres, self.linked["cluster"])
         self.state = self.folder / "state"
         self.cluster_port = free_port(len(PARTS))
         self.addresses: dict[str, str] = {}
@@ -48,13 +50,15 @@ class ReleasedLinks(Released):
         """The folders are made to look as if this user's units had left them on this machine, since a copy proves nothing."""
         self.unpack("postgres-links", 0)
         self.state.mkdir()
-        commands.run("tar", "--no-same-owner", "-xmf", RELEASE / "state-dir.tar.xz", "-C", self.state)
+        commands.run("tar", "--no-same-owner", "-xmf", self.release / "state-dir.tar.xz", "-C", self.state)
 
         for folder in list(self.state.iterdir()):
             assert folder.stem == self.folder_stem(0, CLUSTER_PORT)
             record = json.loads((folder / "identity").read_text())
             record["place"] = place_of(folder / "identity")
             record["alive_place"] = place_of(folder / "identity.alive")
+            for process in record.keys() & {"writer", "application"}:
+                record[process][0] = os.readlink("/proc/self/ns/pid")
             (folder / "identity").write_text(json.dumps(record))
             folder.rename(folder.with_stem(self.folder_stem(os.geteuid(), self.cluster_port)))
 
@@ -64,8 +68,8 @@ class ReleasedLinks(Released):
 
     def start_unit(self) -> Unit:
         variables = {"LEASEHOLD_STATE_DIR": self.state, "LEASEHOLD_CLUSTER_PORT": self.cluster_port}
-        variables["LEASEHOLD__LEASE__DURATION"] = LINKED["lease"]
-        return self.up("unit", "--key", "path:/rooms/{key}", "--", PYTHON, RELEASE / "rooms.py", **variables)
+        variables["LEASEHOLD__LEASE__DURATION"] = self.linked["lease"]
+        return self.up("unit", "--key", "path:/rooms/{key}", "--", PYTHON, self.release / "rooms.py", **variables)
 
     def status(self) -> str:
         return " ".join(self.run("status").stdout.split())
@@ -73,7 +77,7 @@ class ReleasedLinks(Released):
     @contextlib.contextmanager
     def revived(self, role: str) -> Iterator[Callable[[], None]]:
         """Holds the lock of that unit's row. The caller renews the row with what this yields."""
-        unit_id = UNIT_IDS[role]
+        unit_id = self.unit_ids[role]
         with contextlib.closing(Postgres(self.store)) as session:
 
             def renew() -> None:
@@ -89,9 +93,9 @@ def place_of(file: Path) -> str:
     return f"{boot}/{file.stat().st_dev}/{file.stat().st_ino}"
 
 
-@pytest.fixture
-def old(server: PostgresServer, folder: str) -> Iterator[ReleasedLinks]:
-    with ReleasedLinks(folder, postgres_url(server.port, server.create_database())) as old:
+@pytest.fixture(params=RELEASES)
+def old(request: pytest.FixtureRequest, server: PostgresServer, folder: str) -> Iterator[ReleasedLinks]:
+    with ReleasedLinks(request.param, folder, postgres_url(server.port, server.create_database())) as old:
         old.restore()
         # A unit removes the rows that have been dead for an hour.
         old.sql("UPDATE leasehold.units SET seen = now()")
@@ -105,7 +109,7 @@ def test_released_identity_files_free_the_shards_and_only_a_live_row_is_quoted(o
     old.await_balance(1)
     wait_for("the folders to go", lambda: not any(it.exists() for it in folders))
 
-    problem = LINKED["problem"].replace(LINKED["aside"], old.moved(LINKED["aside"]))
+    problem = old.linked["problem"].replace(old.linked["aside"], old.moved(old.linked["aside"]))
     assert problem not in old.status()
     with old.revived("aside") as renew:
         wait_for("`status` to quote the problem", lambda: renew() or problem in old.status(), 0.2)
@@ -115,7 +119,7 @@ def test_released_identity_files_free_the_shards_and_only_a_live_row_is_quoted(o
 def test_a_unit_that_cannot_reach_a_released_unit_stays_out_until_that_is_gone(old: ReleasedLinks) -> None:
     with old.revived("serving") as renew:
         unit = old.start_unit()
-        wait_for("it to name that unit", lambda: renew() or old.moved(LINKED["serving"]) in unit.health(), 0.2)
+        wait_for("it to name that unit", lambda: renew() or old.moved(old.linked["serving"]) in unit.health(), 0.2)
 
     unit.await_ready()
     old.await_balance(1)

@@ -1,4 +1,4 @@
-"""The outputs of tasks and the details of failures that 65584b7 stored open whole.
+"""The outputs of tasks, the details of failures and the values of refusals that a release stored open whole.
 
 outputs.json has the events of each output in three parts: `stored`, what a new service adds `by_itself`, and what follows
 a retry or a cancel (`mended`).
@@ -20,22 +20,27 @@ from testbed.paths import BIN, ROOT
 from testbed.stores.postgres import postgres_url
 from testbed.waiting import PATIENCE, wait_for
 
-RELEASE = ROOT / "tests/compat/65584b7"
-STORED = json.loads((RELEASE / "outputs.json").read_text())
-OUTPUTS = STORED["outputs"]
-FAILURES = STORED["failures"]
+# It recorded neither the definition of an output nor the value of a refusal.
+BEFORE_DEFINITIONS = "65584b7"
+RELEASES = (BEFORE_DEFINITIONS, "6d4bd46")
 PAUSE_MS = 1_800_000
 
 Event = list[Any]
 
 
 class ReleasedOutputs(Released):
-    release, kind_names = RELEASE, ("room",)
+    kind_names = ("room",)
 
-    def __init__(self, folder: str, postgres: str | None, backend: str) -> None:
-        super().__init__(folder, postgres, STORED["cluster"])
+    def __init__(self, commit: str, folder: str, postgres: str | None, backend: str) -> None:
+        self.release = ROOT / "tests/compat" / commit
+        stored = json.loads((self.release / "outputs.json").read_text())
+        self.outputs = stored["outputs"]
+        self.failures = stored["failures"]
+        self.refusals = stored.get("refusals", {})
+        self.given = stored["given"][backend]
         self.backend = backend
-        self.given = STORED["given"][backend]
+
+        super().__init__(folder, postgres, stored["cluster"])
 
     def restore(self) -> None:
         """The outputs are made as young as they were. The pauses after failures outlast the test."""
@@ -56,26 +61,32 @@ class ReleasedOutputs(Released):
 
     async def read(self, title: str, count: int, task: str | None = None, **options: str) -> list[Event]:
         """The first events of an output, as outputs.json has them. `task` names another definition than its own."""
-        output = OUTPUTS[title]
+        output = self.outputs[title]
         reader = await self.program["TASKS"][task or output["task"]].output(output["key"], **options)
         async with contextlib.aclosing(reader), asyncio.timeout(2 * PATIENCE):
             return [plain(await anext(reader), self.given["ids"][title]) for _ in range(count)]
 
 
 @pytest.fixture(params=["postgres", "partitions", "sqlite"])
-def old(request: pytest.FixtureRequest, folder: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[ReleasedOutputs]:
+def old(
+    request: pytest.FixtureRequest, commit: str, folder: str, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[ReleasedOutputs]:
     monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
     server = None if request.param == "sqlite" else request.getfixturevalue("server")
-    with ReleasedOutputs(folder, server and postgres_url(server.port, server.create_database()), request.param) as old:
+    postgres = server and postgres_url(server.port, server.create_database())
+    with ReleasedOutputs(commit, folder, postgres, request.param) as old:
         old.restore()
         yield old
         old.print_logs(25)
 
 
+def plain_value(value: Any) -> Any:
+    return {"File": vars(value)} if type(value).__name__ == "File" else value
+
+
 def plain(event: Any, task_id: str) -> Event:
     if event.type == "item":
-        is_file = type(event.value).__name__ == "File"
-        return ["item", {"File": vars(event.value)} if is_file else event.value]
+        return ["item", plain_value(event.value)]
     if event.type == "restart":
         return ["restart", event.attempt]
     if event.failure is None:
@@ -91,7 +102,7 @@ def last_attempt(events: list[Event]) -> list[Event]:
 
 def ways_to_name(old: ReleasedOutputs, title: str) -> list[dict[str, str]]:
     by_id = {"id": old.given["ids"][title]}
-    name = OUTPUTS[title]["name"]
+    name = old.outputs[title]["name"]
     return [by_id, {"name": name}] if name else [by_id]
 
 
@@ -109,7 +120,7 @@ async def check_output(old: ReleasedOutputs, title: str, events: list[Event]) ->
 
 async def check_mended(old: ReleasedOutputs, title: str) -> None:
     """A reader that had the last stored event gets what a retry or a cancel has added."""
-    mended = OUTPUTS[title]["mended"]
+    mended = old.outputs[title]["mended"]
     cursors = list(old.given["cursors"][title].values())
     after = {"after": cursors[-1]} if cursors else {}
     for way in ways_to_name(old, title):
@@ -122,15 +133,41 @@ async def check_gone(old: ReleasedOutputs, title: str) -> None:
             await old.read(title, 1, **way)
         with pytest.raises(leasehold.CursorLost) as lost:
             await old.read(title, 1, after=old.given["cursors"][title]["0"], **way)
-        assert lost.value.code == OUTPUTS[title]["gone"]
+        assert lost.value.code == old.outputs[title]["gone"]
+
+
+async def check_another_definition(old: ReleasedOutputs) -> None:
+    task_id = old.given["ids"]["retried"]
+    if old.release.name == BEFORE_DEFINITIONS:
+        by_another = await old.read("retried", 2, task="single", id=task_id)
+        assert by_another == last_attempt(old.outputs["retried"]["stored"])
+        return
+
+    for after in ({}, {"after": old.given["cursors"]["retried"]["0"]}):
+        with pytest.raises(leasehold.NotFound):
+            await old.read("retried", 1, task="single", id=task_id, **after)
+
+
+async def check_refusals(old: ReleasedOutputs) -> None:
+    """The method refuses only while the service is broken, so a second run would return."""
+    for key, (sent, value) in old.refusals.items():
+        refuse = old.program["REFUSE"]["typed" if key == "typed" else "plain"]
+        with pytest.raises(leasehold.Rejected) as refused:
+            await refuse.call(key, with_bytes(sent), idempotency_key="once", timeout=PATIENCE)
+        assert (refused.value.code, refused.value.message) == ("SOLD_OUT", "kein Tee ☕")
+        assert exactly(plain_value(refused.value.data)) == exactly(value), key
+
+
+def with_bytes(value: Any) -> Any:
+    return json.loads(json.dumps(value), object_hook=lambda it: bytes.fromhex(it["hex"]) if "hex" in it else it)
 
 
 def check_evidence(old: ReleasedOutputs) -> None:
     # Without a service, each command waits for a manager in vain.
-    with ThreadPoolExecutor(len(FAILURES)) as commands:
-        reports = list(commands.map(old.shown, FAILURES))
+    with ThreadPoolExecutor(len(old.failures)) as commands:
+        reports = list(commands.map(old.shown, old.failures))
 
-    for (key, failure), report in zip(FAILURES.items(), reports, strict=True):
+    for (key, failure), report in zip(old.failures.items(), reports, strict=True):
         shown = report[failure["in"]]
         evidence = (shown if failure["in"] == "alarm" else shown["items"][0])["evidence"]
         assert {name: evidence[name] for name in failure["evidence"]} == failure["evidence"], key
@@ -138,12 +175,12 @@ def check_evidence(old: ReleasedOutputs) -> None:
 
 def shows_problems(old: ReleasedOutputs) -> bool:
     shown = {(it["what"], it["object"]["key"]) for it in old.report("status")["problems"] if it.get("object")}
-    return shown == {(it["problem"], key) for key, it in FAILURES.items()}
+    return shown == {(it["problem"], key) for key, it in old.failures.items()}
 
 
 async def mend(old: ReleasedOutputs) -> None:
     (old.folder / "broken").unlink()
-    for key in FAILURES.keys() - {"timed out"}:
+    for key in old.failures.keys() - {"timed out"}:
         old.admin("objects", "retry", "room", key)
     old.admin("objects", "drop", "room", "timed out", "--task", "late")
     assert await old.edit("waiting", ["cancel", "job"]) == ["return", None]
@@ -153,24 +190,23 @@ async def mend(old: ReleasedOutputs) -> None:
 
 
 async def check_notes(old: ReleasedOutputs) -> None:
-    for key, failure in FAILURES.items():
+    for key, failure in old.failures.items():
         receiver = old.kinds["room"].at("receiver" if key == "sender" else key)
         assert [value for _, value in await receiver.log("notes").page()] == failure["notes"], key
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("commit", RELEASES)
 def test_released_outputs_cursors_and_evidence_hold(old: ReleasedOutputs) -> None:
     async def check() -> None:
         async with old.worker():
-            for title, output in OUTPUTS.items():
+            for title, output in old.outputs.items():
                 if output["gone"]:
                     await check_gone(old, title)
                 else:
                     await check_output(old, title, output["stored"] + output["by_itself"])
 
-            # That release did not record the definition of an output.
-            by_another = await old.read("retried", 2, task="single", id=old.given["ids"]["retried"])
-            assert by_another == last_attempt(OUTPUTS["retried"]["stored"])
+            await check_another_definition(old)
 
             wait_for("the problems", lambda: shows_problems(old), 0.2)
             assert "no water" in old.run("status").stdout
@@ -178,7 +214,8 @@ def test_released_outputs_cursors_and_evidence_hold(old: ReleasedOutputs) -> Non
 
             await mend(old)
             await check_notes(old)
-            for title, output in OUTPUTS.items():
+            await check_refusals(old)
+            for title, output in old.outputs.items():
                 if output["mended"]:
                     await check_mended(old, title)
 
