@@ -62,7 +62,8 @@ impl Status {
             }
             (None, _) => {
                 "the application has not joined; it must call join() without managers, and reach the database. \
-                 In Python it joins through ShardMiddleware, or in `async with`"
+                 In Python it joins in `async with`, or through ShardMiddleware if the server sends lifespan events, \
+                 as uvicorn does and Daphne does not"
                     .to_owned()
             }
             (Some(_), Some(obstacle)) => obstacle.clone(),

@@ -2,9 +2,11 @@
 
 import asyncio
 import socket
+import time
 from contextlib import asynccontextmanager, suppress
 
 import pytest
+import uvicorn
 from leasehold.asgi import ShardMiddleware, key_from_path
 from live_boards import Board, boards, settle
 from starlette.applications import Starlette
@@ -13,11 +15,13 @@ from starlette.routing import Route, WebSocketRoute
 from support import until
 from web import client_of, serving
 from websockets.asyncio.client import connect
+from websockets.asyncio.server import serve
 from websockets.exceptions import ConnectionClosed
 
 either_middleware = pytest.mark.parametrize("key", [None, key_from_path("/{key}")], ids=["no key", "key"])
 with_each_protocol = pytest.mark.parametrize("ws", ["websockets-sansio", "wsproto"])
-# A healthy client must answer in time even on a busy machine.
+MANUALS_SETTINGS = {"ws_ping_timeout": None, "ws_per_message_deflate": False, "ws_max_size": 1024 * 1024}
+# The pings of a service that has kept their timeout. A healthy client must answer in time even on a busy machine.
 PINGS = {"ws_ping_interval": 0.05, "ws_ping_timeout": 1}
 
 
@@ -66,11 +70,29 @@ def application(world):
     return Starlette(routes=[*routes, Route("/", create, methods=["POST"])])
 
 
+def instrumented(app, sent_at):
+    """Wraps `receive` and `send`, as OpenTelemetry does. It notes when each type of event was last sent."""
+
+    async def outer(scope, receive, send):
+        async def noting(event):
+            sent_at[event["type"]] = time.monotonic()
+            await send(event)
+
+        await app(scope, lambda: receive(), noting)
+
+    return outer
+
+
 @asynccontextmanager
-async def served(key=None, model=Board, **options):
+async def served(key=None, model=Board, *, is_instrumented=False, **options):
     async with boards(model) as world:
         app = ShardMiddleware(application(world), world.test.shards, key=key)
-        async with serving(app, lifespan="off", **options) as server, client_of(server.port) as world.http:
+        if is_instrumented:
+            world.sent_at = {}
+            app = instrumented(app, world.sent_at)
+
+        settings = MANUALS_SETTINGS | options
+        async with serving(app, lifespan="off", **settings) as server, client_of(server.port) as world.http:
             world.port = server.port
             yield world
 
@@ -217,9 +239,12 @@ async def n6_case_115_a_dead_client_leaves_the_list_and_an_idle_one_stays(ws, un
 
 
 @with_each_protocol
-@either_middleware
-async def n6_paused_input_is_not_silence(ws, key):
-    async with served(key, ws=ws, **PINGS) as world, socket_of(world, "ann", max_queue=None) as ann:
+@pytest.mark.parametrize(("key", "is_instrumented"), [(None, False), (key_from_path("/{key}"), True)])
+async def n6_paused_input_is_not_silence(ws, key, is_instrumented):
+    async with (
+        served(key, is_instrumented=is_instrumented, ws=ws, **PINGS) as world,
+        socket_of(world, "ann", max_queue=None) as ann,
+    ):
         world.database.hold_commits()
         notes = [letter * 300_000 for letter in "abcde"]
         sending = asyncio.create_task(send_all(ann, notes))
@@ -246,3 +271,68 @@ async def n6_a_reader_without_progress_does_not_hold_up_a_hand_over(messages):
             await world.live.use("a", lambda board: board.broadcast(bytes(10_000_000)))
         # The grace is a minute, and a write has longer than the test's patience too.
         assert (await world.test.revoke(0)).handed_over
+
+
+async def warnings_with(caplog, **options):
+    async with served(**options) as world, socket_of(world, "ann"), socket_of(world, "bob"):
+        await until(lambda: {"connect ann", "connect bob"} <= set(world.marks))
+    return [it.getMessage() for it in caplog.records if it.name == "leasehold" and it.levelname == "WARNING"]
+
+
+@pytest.mark.filterwarnings("ignore:.*(websockets|ws_handler)")  # uvicorn's oldest protocol is deprecated.
+@pytest.mark.parametrize("ws", ["websockets-sansio", "wsproto", "websockets"])
+@pytest.mark.parametrize("is_instrumented", [False, True])
+async def n6_one_warning_names_the_settings_that_uvicorns_defaults_lack(ws, is_instrumented, caplog):
+    defaults = {name: getattr(uvicorn.Config(None, log_config=None), name) for name in MANUALS_SETTINGS}
+    (warning,) = await warnings_with(caplog, is_instrumented=is_instrumented, ws=ws, **defaults)
+    assert [name for name, value in MANUALS_SETTINGS.items() if f"{name}={value}" not in warning] == []
+
+
+@pytest.mark.parametrize(
+    ("options", "named"),
+    [
+        ({}, []),
+        ({"ws_ping_timeout": 300}, []),
+        ({"ws_ping_timeout": 20, "ws_ping_interval": None}, []),
+        ({"ws_ping_timeout": 299}, ["ws_ping_timeout"]),
+        ({"ws_per_message_deflate": True}, ["ws_per_message_deflate"]),
+        ({"ws_max_size": 512 * 1024}, []),
+        ({"ws_max_size": 512 * 1024 - 1}, ["ws_max_size"]),
+        ({"ws_max_size": None}, ["ws_max_size"]),
+    ],
+)
+async def n6_the_warning_names_only_a_setting_that_does_not_suit(options, named, caplog):
+    warnings = await warnings_with(caplog, **options)
+    assert [name for name in MANUALS_SETTINGS for warning in warnings if name in warning] == named
+
+
+class LastWord(Board):
+    def message(self, connection, data):
+        connection.send(data)
+        connection.close(4000)
+
+
+@either_middleware
+async def n6_the_close_frame_follows_the_last_message_by_100_ms(key):
+    async with served(key, LastWord, is_instrumented=True) as world, socket_of(world, "ann") as ann:
+        await ann.send("bye")
+        assert await rest_of(ann) == (["bye"], 4000)
+        assert world.sent_at["websocket.close"] - world.sent_at["websocket.send"] >= 0.099
+
+
+async def n5_a_connection_of_the_package_websockets_is_heard_and_may_leave(caplog):
+    async with boards(LastWord) as world:
+
+        async def route(connection):
+            await world.live.accept("a", connection, "ann")
+
+        async with serve(route, "127.0.0.1", 0) as server:
+            world.port = server.sockets[0].getsockname()[1]
+            async with socket_of(world, "ann"):
+                await until(lambda: "connect ann" in world.marks)
+            await until(lambda: "disconnect ann" in world.marks)
+
+            async with socket_of(world, "ann") as ann:
+                await ann.send(b"bye")
+                assert await rest_of(ann) == ([b"bye"], 4000)
+    assert not [it for it in caplog.records if it.levelname in ("WARNING", "ERROR")]

@@ -14,11 +14,12 @@ from ._core.responses import PROBLEM_HEADERS, problem_body
 from ._http import calls, django, probes, starlette
 from ._http.entered import EnteredRequest
 from ._http.keys import KEY_HEADER, BadKey, gateway_key, header_values, one_key, paths
-from ._http.lifespan import Lifespan
+from ._http.lifespan import Lifespan, warn_under_daphne
 from ._http.probes import PROBE_PATH
 from ._http.reply import MEMBER_HEADER, Reply
 from ._http.request import Request, answerable_in
 from ._http.types import App, Receive, Scope, Send
+from ._http.uvicorn import UvicornSocket
 from ._shards import Shards
 
 __all__ = ["ShardMiddleware", "key_from_cookie", "key_from_header", "key_from_path", "key_from_query"]
@@ -173,6 +174,7 @@ class ShardMiddleware:
         django.install_hooks()
         starlette.install_hooks()
         probes.hide_from_access_log()
+        warn_under_daphne()
 
     @property
     def _executor(self) -> Lifecycle:
@@ -189,7 +191,10 @@ class ShardMiddleware:
         membership = self._executor.membership
         # A mounted application may have a middleware of its own, which then shares the outer one's `Request`.
         is_nested = "leasehold.request" in scope
-        request = scope.setdefault("leasehold.request", Request(membership, receive))
+        if not is_nested:
+            uvicorn_socket = UvicornSocket.find(receive) if scope["type"] == "websocket" else None
+            scope["leasehold.request"] = Request(membership, uvicorn_socket)
+        request = scope["leasehold.request"]
         reply = Reply(scope, send, request, membership.id)
         names = {name for name, _ in scope.get("headers", ())}
         request.is_from_gateway |= MEMBER_HEADER in names

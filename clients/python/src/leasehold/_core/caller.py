@@ -31,6 +31,8 @@ class LiveSocket(Protocol):
 
     # Until when the socket's input was left unread. It is infinite while the input is paused.
     paused_until: float
+    # The limit of the kind for a client's message.
+    max_message_bytes: int
 
     def hurry(self) -> None:
         """Gives the socket only a moment to write its last output once it is closed, because a hand-over waits."""

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import os
 import signal
+import sys
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Any
@@ -20,6 +21,17 @@ from .signals import Stop, catching_stop, uvicorn_of
 from .types import App, Event, Receive, Scope, Send
 
 log = logging.getLogger("leasehold")
+
+# The modules of the command `daphne`, and of its `manage.py runserver`. Other servers may import the rest of Daphne.
+DAPHNE_COMMANDS = ("daphne.cli", "daphne.management.commands.runserver")
+
+
+def warn_under_daphne() -> None:
+    """Daphne calls the application only for a request, and a gateway sends none to a process that has not joined."""
+    if any(name in sys.modules for name in DAPHNE_COMMANDS):
+        log.warning(
+            "ShardMiddleware cannot join under Daphne, which sends no lifespan events; run the application with uvicorn"
+        )
 
 
 class Lifespan:

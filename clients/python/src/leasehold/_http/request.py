@@ -9,8 +9,7 @@ from .._core.clock import now
 from .._core.interface import Membership
 from .._core.not_mine import NotMine
 from .._core.responses import ErrorWithResponse
-from .pings import adjust_pings
-from .types import Receive
+from .uvicorn import UvicornSocket
 
 # For how long the leftover tasks of a refused request are barred from entering any shard. The time is limited, because
 # that request may also have started a task that lives as long as the process.
@@ -22,11 +21,10 @@ def _always() -> bool:
 
 
 class Request(Caller):
-    def __init__(self, membership: Membership, receive: Receive) -> None:
-        """`receive` is that of the server."""
+    def __init__(self, membership: Membership, uvicorn_socket: UvicornSocket | None) -> None:
         super().__init__()
         self._membership = membership
-        self._receive = receive
+        self._uvicorn_socket = uvicorn_socket
         self._began = now()
         self.is_from_gateway = False
         # Returns false once the middleware has ended the request.
@@ -42,7 +40,8 @@ class Request(Caller):
     def begin_connection(self, socket: LiveSocket) -> None:
         self.live_socket = socket
         self.live_until = math.inf
-        adjust_pings(self._receive, socket)
+        if self._uvicorn_socket is not None:
+            self._uvicorn_socket.begin_connection(socket)
 
     def end_connection(self) -> None:
         self.live_socket = None

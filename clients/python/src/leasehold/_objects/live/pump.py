@@ -37,7 +37,7 @@ class Pump:
         self._socket = socket
         self._key = key
         self._reporter = reporter
-        self._max_message_bytes = max_message_bytes
+        self.max_message_bytes = max_message_bytes
         # Is called when the client has gone or is given up, and again when the last of its input has been read.
         self.on_gone: Callable[[], None] = lambda: None
 
@@ -146,8 +146,8 @@ class Pump:
             return
 
         size = size_of(data)
-        if size > self._max_message_bytes:
-            self._reporter.too_large(self._key, size, self._max_message_bytes)
+        if size > self.max_message_bytes:
+            self._reporter.too_large(self._key, size, self.max_message_bytes)
             self.has_read_too_much = True
             self.stop_input()
         else:
