@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, join, Kind, MethodError, NotRun, type Objects, Rejected, type Turn } from "leasehold";
-import { withoutManager } from "leasehold/testkit";
+import { TestShards, withoutManager } from "leasehold/testkit";
 import { z } from "zod";
 import { chat, DAY_MS, defineChat, occupy, running } from "./chat.js";
 import { turns } from "./serving.js";
@@ -84,6 +84,17 @@ test("M1: a definition that makes no sense is refused by name", async () => {
   await assert.rejects(say.call("a", "b", "c"), refused(/"room" is not in use/));
   await assert.rejects(running([rooms, defineChat().rooms]), refused(/listed twice/));
   await assert.rejects(join("m:1", { name: "a", kinds: [rooms] }), refused(/^store: /));
+});
+
+test("M1: the error for a kind that has not joined says if another copy of it has", async () => {
+  const define = () => new Kind("copied", { initial: () => 0 });
+  const copy = define();
+  await assert.rejects(copy.keys(), { code: "INVALID_OPTION", message: /is not in use; list it/ });
+
+  const test = new TestShards(undefined, 1, { kinds: [define()] });
+  await test.assignAll();
+  await assert.rejects(copy.keys(), { code: "INVALID_OPTION", message: /another copy of it has joined.*globalThis/ });
+  await test.shards.leave();
 });
 
 test("M2, case 92: a method that throws has run once, stores nothing, and its caller gets the error", async (t) => {

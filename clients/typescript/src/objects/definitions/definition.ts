@@ -24,6 +24,15 @@ import type { OutputTaskOptions } from "./output.js";
 
 const MAX_ARGUMENT_BYTES = 1024 * 1024;
 
+/** The names of the kinds that were ever bound in this process, by any copy of this package. */
+const BOUND_NAMES = Symbol.for("leasehold.boundKinds");
+
+function boundNames(): Set<string> {
+  const shared = globalThis as { [BOUND_NAMES]?: Set<string> };
+  shared[BOUND_NAMES] ??= new Set();
+  return shared[BOUND_NAMES];
+}
+
 /** What connects a kind to one executor or worker. */
 export interface Binding<T> {
   readonly caller: Caller;
@@ -80,6 +89,7 @@ export class KindDefinition<T = unknown> {
     if (binding.local) this.#live?.serve(binding.local as LocalKind<unknown>);
     for (const task of this.#tasks.values()) binding.serveTask?.(task);
     this.#bindings = [...this.#bindings.filter(isOpen), binding];
+    boundNames().add(this.name);
   }
 
   /**
@@ -89,7 +99,13 @@ export class KindDefinition<T = unknown> {
   get binding(): Binding<T> {
     const binding = this.#bindings.findLast(isOpen) ?? this.#bindings.at(-1);
     if (binding) return binding;
-    const advice = "list it in the option kinds of join, connect or TestShards";
+
+    let advice = "list it in the option kinds of join, connect or TestShards";
+    if (boundNames().has(this.name)) {
+      advice =
+        "another copy of it has joined. If its module is evaluated twice, as for a route of Next.js, define the kind " +
+        `once and keep it in globalThis. Otherwise ${advice}`;
+    }
     throw new LeaseholdError("INVALID_OPTION", `kinds: "${this.name}" is not in use; ${advice}`);
   }
 }
