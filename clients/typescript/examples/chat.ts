@@ -10,7 +10,7 @@
 import { readFileSync } from "node:fs";
 import websocket from "@fastify/websocket";
 import Fastify from "fastify";
-import { join, ShardMiddleware } from "leasehold";
+import { join, Rejected, ShardMiddleware } from "leasehold";
 import { chats, Name, post, rooms, users } from "./chat-kinds.js";
 
 interface Route {
@@ -48,9 +48,15 @@ app.post<Route>("/rooms/:room/lines", ({ params, query, headers, body }) =>
   post.with({ idempotencyKey: headers["idempotency-key"] }).call(query.user, params.room, body),
 );
 
-app.get<Route>("/rooms/:room/socket", { websocket: true }, (socket, { params, query: { user } }) => {
-  if (Name.safeParse(user).success) chats.accept(params.room, socket, { user });
-  else socket.close(4403, "a name has 1 to 32 characters");
+/** A real chat looks up the user's session here. `Rejected` closes the socket with 4403. */
+async function checkUser(user: string): Promise<{ user: string }> {
+  if (!Name.safeParse(user).success) throw new Rejected("a name has 1 to 32 characters");
+  return { user };
+}
+
+// Pass the promise, and do not await it: `ws` drops the messages that arrive before `accept`.
+app.get<Route>("/rooms/:room/socket", { websocket: true }, (socket, { params, query }) => {
+  chats.accept(params.room, socket, checkUser(query.user));
 });
 
 // Listen at the given address, or else where `up` or `dev` says.

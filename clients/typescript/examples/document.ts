@@ -62,6 +62,7 @@ app.route<Route>({
   method: "GET",
   url: "/documents/:key",
   handler: (_, reply) => reply.type("text/html").send(page),
+  // To check the user, pass a promise as the third argument. An `await` before `accept` would lose Yjs's first message.
   wsHandler: (socket, { params }) => void editors.accept(params.key, socket),
 });
 

@@ -303,7 +303,7 @@ export class TestShards<State = undefined> {
   connect<Model, Value>(
     live: LiveObjects<Model, Value>,
     key: string,
-    ...value: undefined extends Value ? [Value?] : [Value]
+    ...value: undefined extends Value ? [(Value | PromiseLike<Value>)?] : [Value | PromiseLike<Value>]
   ): TestClient {
     if (typeof live?.accept !== "function") throw new TypeError("live: expected what kind.live returns");
     const accept = (socket: LiveSocket) => (live as LiveObjects<Model>).accept(key, socket, value[0]);

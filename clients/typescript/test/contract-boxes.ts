@@ -1,46 +1,29 @@
 /** The kind that plays the scripts of tests/contract/README.md. */
 
-import {
-  Kind,
-  type Live,
-  type LiveConnection,
-  type LiveObjects,
-  type OutputTask,
-  Rejected,
-  type Task,
-  type TaskFailure,
-  type Turn,
-} from "leasehold";
-import type { TestClient } from "leasehold/testkit";
+import { Kind, type Live, type OutputTask, Rejected, type Task, type TaskFailure, type Turn } from "leasehold";
 import { unlessAborted } from "#internal/core/waiting";
 import { gate } from "./support.js";
 
 // biome-ignore lint/suspicious/noExplicitAny: The scenario files give it its shape.
 export type Json = any;
-type Script = [string, ...Json[]][];
-type Box = Turn<unknown[]>;
+export type Script = [string, ...Json[]][];
+export type Box = Turn<unknown[]>;
 /** Each gives its value, if it has one. */
-type Actions = Record<string, (...args: Json[]) => unknown>;
-
-/** The model of a live box. */
-interface Notes {
-  readonly all: unknown[];
-  readonly unsaved: unknown[];
-}
+export type Actions = Record<string, (...args: Json[]) => unknown>;
 
 export function collection(box: { log(name: string): unknown; map(name: string): unknown }, of: string): Json {
   const [form, name] = of.split(":") as ["log" | "map", string];
   return box[form](name);
 }
 
-function act(actions: Actions, [name, ...args]: Script[number]): unknown {
+export function act(actions: Actions, [name, ...args]: Script[number]): unknown {
   const action = actions[name];
   if (!action) throw new Error(`unknown action: ${name}`);
   return action(...args);
 }
 
 /** Writes each `repeat` out. */
-function expanded(script: Script): Script {
+export function expanded(script: Script): Script {
   return script.flatMap((action) => {
     const [name, length, inner] = action;
     if (name !== "repeat") return [action];
@@ -48,7 +31,7 @@ function expanded(script: Script): Script {
   });
 }
 
-async function play(actions: Actions, script: Script): Promise<unknown[]> {
+export async function play(actions: Actions, script: Script): Promise<unknown[]> {
   const given = [];
   for (const action of expanded(script)) given.push(await act(actions, action));
   return given.filter((value) => value !== undefined);
@@ -58,9 +41,7 @@ async function play(actions: Actions, script: Script): Promise<unknown[]> {
 export class Boxes {
   readonly marks: unknown[] = [];
   readonly attempts: Task[] = [];
-  readonly clients = new Map<string, TestClient>();
   readonly kind: Kind<unknown[]>;
-  readonly live: LiveObjects<Notes, string>;
   readonly methods: Record<string, Json>;
   /** The scenario's time 0. */
   start = 0;
@@ -75,7 +56,7 @@ export class Boxes {
   constructor(onAlarm: Script = []) {
     const kind = new Kind<unknown[]>("box", { initial: () => [], onAlarm: (key) => this.open(key, onAlarm) });
     const plain = (box: Box, script: Script): unknown[] => {
-      const actions = this.#inTurn(box, script);
+      const actions = this.inTurn(box, script);
       return expanded(script)
         .map((action) => act(actions, action))
         .filter((value) => value !== undefined);
@@ -94,11 +75,10 @@ export class Boxes {
       return (await play(this.#inTask(task), script)).flat() as Script;
     };
     this.kind = kind;
-    this.live = this.#defineLive();
     this.methods = {
       run,
       keep,
-      run_async: kind.method("run_async", async (box, script: Script) => play(this.#inTurn(box, script), script)),
+      run_async: kind.method("run_async", async (box, script: Script) => play(this.inTurn(box, script), script)),
       run_existing: kind.method("run_existing", { mustExist: true }, plain),
       relay: kind.method("relay", (box, parts: Uint8Array[]) => {
         box.send(keep, "b", parts);
@@ -116,72 +96,18 @@ export class Boxes {
   }
 
   open(key: string, script: Script): Promise<unknown[]> {
-    return this.kind.open(key, (box) => play(this.#inTurn(box, script), script));
-  }
-
-  use(key: string, script: Script): Promise<unknown[]> {
-    return this.live.use(key, (notes, live) => {
-      for (const action of script) act(this.#inInstance(notes, live), action);
-      return [...notes.all];
-    });
+    return this.kind.open(key, (box) => play(this.inTurn(box, script), script));
   }
 
   set(flag: string): void {
-    Object.assign(this.#flag(flag), { isSet: true }).open();
+    Object.assign(this.flag(flag), { isSet: true }).open();
   }
 
   sinceStart(time: Date | null): number | null {
     return time && time.getTime() - this.start;
   }
 
-  #defineLive(): LiveObjects<Notes, string> {
-    return this.kind.live<Notes, string>({
-      idleMs: 200,
-      maxMessageBytes: 10_000,
-      load: async (box, live) => {
-        this.marks.push("load");
-        const stored = await box.log("notes").all();
-        if (box.key === "refused") throw new Rejected("refused");
-        live.onEnd(() => this.marks.push("end"));
-        return { all: stored.map(([, note]) => note), unsaved: [] };
-      },
-      save: (box, notes) => {
-        for (const note of notes.unsaved.splice(0)) box.log("notes").append(note);
-      },
-      connect: (_, { value: name }) => {
-        this.marks.push(`connect ${name}`);
-        if (name === "broken") throw new Error("broken");
-      },
-      message: (notes, connection, data) => {
-        for (const action of JSON.parse(String(data)))
-          act(this.#inInstance(notes, connection.live, connection), action);
-      },
-      disconnect: (_, { value: name }) => this.marks.push(`disconnect ${name}`),
-    });
-  }
-
-  #inInstance(notes: Notes, live: Live<string>, connection?: LiveConnection<string>): Actions {
-    const reply = (value: unknown) => connection?.send(JSON.stringify(value));
-    return {
-      ...this.#anywhere(live),
-      edit: (value) => {
-        const note = this.#value(live, value);
-        notes.all.push(note);
-        notes.unsaved.push(note);
-        live.changed();
-      },
-      reply: (value) => reply(this.#value(live, value)),
-      broadcast: (value) => live.broadcast(JSON.stringify(this.#value(live, value))),
-      notes: () => reply(notes.all),
-      who: () => reply(live.connections.map(({ value }) => value)),
-      close: (code) => connection?.close(code),
-      throw: () => {
-        throw new Error("thrown");
-      },
-    };
-  }
-
-  #flag(name: string): ReturnType<typeof gate> & { isSet?: true } {
+  flag(name: string): ReturnType<typeof gate> & { isSet?: true } {
     const flag = this.#flags.get(name) ?? gate();
     this.#flags.set(name, flag);
     return flag;
@@ -191,7 +117,7 @@ export class Boxes {
     return this.#ids.indexOf(id) + 1 || this.#ids.push(id);
   }
 
-  #value(actor: Box | Task | Live<string>, value: unknown): unknown {
+  value(actor: Pick<Live, "key">, value: unknown): unknown {
     if (typeof value !== "string" || !value.startsWith("$")) return value;
     const [box, task] = [actor as Box, actor as Task];
     const values: Actions = {
@@ -213,28 +139,34 @@ export class Boxes {
     return { afterMs: after, at: at === undefined ? at : new Date(this.start + at), name };
   }
 
-  #anywhere(actor: Box | Task | Live<string>): Actions {
+  anywhere(actor: Pick<Live, "key">): Actions {
     return {
-      mark: (value) => void this.marks.push(this.#value(actor, value)),
+      mark: (value) => void this.marks.push(this.value(actor, value)),
       fail: (flag) => {
-        if (!this.#flag(flag).isSet) throw Object.assign(new Error(flag), { name: "Broken" });
+        if (!this.flag(flag).isSet) throw Object.assign(new Error(flag), { name: "Broken" });
       },
-      reject: (code) => {
-        throw new Rejected("refused", { code });
+      reject: (code, message = "refused") => {
+        throw new Rejected(message, { code });
+      },
+      throw: () => {
+        throw Object.assign(new Error("thrown"), { name: "Broken" });
+      },
+      panic: () => {
+        throw undefined;
       },
       call: async (key, script) => void (await this.methods.run.call(key, script)),
     };
   }
 
-  #inTurn(box: Box, script: Script): Actions {
+  inTurn(box: Box, script: Script): Actions {
     return {
-      ...this.#anywhere(box),
-      wait: (flag) => unlessAborted(box.signal, this.#flag(flag).opened),
-      note: (value) => void box.state.push(this.#value(box, value)),
+      ...this.anywhere(box),
+      wait: (flag) => unlessAborted(box.signal, this.flag(flag).opened),
+      note: (value) => void box.state.push(this.value(box, value)),
       clear: () => void box.state.splice(0),
-      give: (value) => this.#value(box, value),
+      give: (value) => this.value(box, value),
       delete: () => box.delete(),
-      publish: (value) => box.publish(this.#value(box, value)),
+      publish: (value) => box.publish(this.value(box, value)),
       cancel: (name) => box.cancel(name),
       alarm: (ms) => {
         box.alarm = ms === null ? null : new Date(box.now().getTime() + ms);
@@ -248,8 +180,8 @@ export class Boxes {
         const id = this.tasks[task].with(this.#timing(when)).start(box, sent);
         if (id !== undefined) this.started.push(id);
       },
-      append: (of, value) => collection(box, of).append(this.#value(box, value)),
-      put: (of, position, value) => collection(box, of).put(position, this.#value(box, value)),
+      append: (of, value) => collection(box, of).append(this.value(box, value)),
+      put: (of, position, value) => collection(box, of).put(position, this.value(box, value)),
       remove: (of, position) => collection(box, of).delete(position),
       get: async (of, position) => (await collection(box, of).get(position)) ?? null,
       page: (of, range) => collection(box, of).page(range),
@@ -259,14 +191,14 @@ export class Boxes {
 
   #inTask(task: Task): Actions {
     return {
-      ...this.#anywhere(task),
+      ...this.anywhere(task),
       wait: (flag) =>
-        unlessAborted(task.signal, this.#flag(flag).opened).catch((error) => {
+        unlessAborted(task.signal, this.flag(flag).opened).catch((error) => {
           this.marks.push("stopped");
           throw error;
         }),
       own_call: async (script) => void this.marks.push(...((await task.call(this.methods.run, script)) as unknown[])),
-      emit: (value) => (task as OutputTask).emit(this.#value(task, value)),
+      emit: (value) => (task as OutputTask).emit(this.value(task, value)),
       emit_many: async (count) => {
         for (let item = 1; item <= count; item++) await (task as OutputTask).emit(item);
       },

@@ -2,15 +2,17 @@
 
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
-import { test } from "node:test";
+import { type TestContext, test } from "node:test";
 import type { OutputEvent, OutputTask } from "leasehold";
 import type { TestShards } from "leasehold/testkit";
 import { running } from "./chat.js";
-import { Boxes, collection, type Json } from "./contract-boxes.js";
+import { type Actions, Boxes, collection, type Json } from "./contract-boxes.js";
+import { Rooms } from "./contract-live.js";
 import { collect, until } from "./support.js";
 
 /** This file runs from build/test. */
 const FOLDER = new URL("../../../../tests/contract/", import.meta.url);
+const GRACE_MS = 10_000;
 
 function toHex(bytes: unknown): string {
   assert.ok(bytes instanceof Uint8Array);
@@ -28,12 +30,11 @@ async function readOutput(boxes: Boxes, step: Json): Promise<unknown[]> {
   });
 }
 
-async function perform(cluster: TestShards, boxes: Boxes, step: Json): Promise<unknown> {
+function stepsOf(cluster: TestShards, boxes: Boxes, step: Json): Actions {
   const { kind, methods, marks, attempts } = boxes;
   const { method = "run", idempotency_key: idempotencyKey, timeout: timeoutMs } = step;
   const fromHex = (text: string) => Uint8Array.from(Buffer.from(text, "hex"));
-  const client = (name: string) => boxes.clients.get(name) ?? assert.fail("no such connection");
-  const steps: Record<string, (value: Json) => unknown> = {
+  return {
     call: (key) =>
       methods[method]?.with({ idempotencyKey, timeoutMs }).call(key, step.do) ?? kind.at(key).call(method, step.do),
     open: (key) => boxes.open(key, step.do),
@@ -55,17 +56,14 @@ async function perform(cluster: TestShards, boxes: Boxes, step: Json): Promise<u
     lose_commits: (commits: boolean[]) => commits.map((stored) => cluster.failNextCommit({ stored })),
     interrupt: (key) => cluster.interruptTasks(kind, key),
     set: (flag) => boxes.set(flag),
-    connect: (name) => boxes.clients.set(name, cluster.connect(boxes.live, step.to, name)),
-    say: (name) => client(name).send(JSON.stringify(step.do) + " ".repeat(step.pad ?? 0)),
-    hear: async (name) => JSON.parse(String(await client(name).receive())),
-    closed: (name) => client(name).closed(),
-    leave: (name) => client(name).close(),
-    use: (key) => boxes.use(key, step.do),
     async marks(count) {
       await until(() => marks.length >= count);
       return step.sorted ? marks.splice(0).sort() : marks.splice(0);
     },
   };
+}
+
+async function perform(steps: Actions, step: Json): Promise<unknown> {
   const [name, run] = Object.entries(steps).find(([name]) => name in step) ?? assert.fail("unknown step");
   return run(step[name]);
 }
@@ -80,7 +78,7 @@ function narrowed(given: Json, expected: Json): unknown {
 async function check(step: Json, [ended]: PromiseSettledResult<Json>[] = []): Promise<void> {
   assert.ok(ended, "no step has that name");
   if (ended.status === "rejected") {
-    const { code, message } = ended.reason;
+    const { reason, code = reason, message } = ended.reason;
     if (!step.fails || code !== step.fails || !message.includes(step.saying ?? "")) throw ended.reason;
     return;
   }
@@ -89,30 +87,44 @@ async function check(step: Json, [ended]: PromiseSettledResult<Json>[] = []): Pr
   if ("count" in step) assert.equal(ended.value.length, step.count);
 }
 
-async function play({ steps, times = 1, on_alarm }: Json): Promise<void> {
+async function play(t: TestContext, isLive: boolean, { steps, times = 1, on_alarm, live }: Json): Promise<void> {
   const boxes = new Boxes(on_alarm);
-  const { cluster } = await running([boxes.kind], { exactTime: true });
+  const rooms = isLive ? new Rooms(t, boxes, live) : undefined;
+  const kit = await running([boxes.kind], { exactTime: true, ...(isLive && { graceMs: GRACE_MS }) });
+  const { cluster } = kit;
+  const timedSteps = rooms?.timedSteps(kit) ?? {};
+  const begin = (step: Json) =>
+    perform({ ...stepsOf(cluster, boxes, step), ...rooms?.steps(step), ...timedSteps }, step);
   const background = new Map<string, Promise<PromiseSettledResult<unknown>[]> | undefined>();
   boxes.start = boxes.kind.now().getTime();
   for (let round = 0; round < times; round++) {
     for (const [at, step] of steps.entries()) {
-      const work = step.await ? background.get(step.await) : Promise.allSettled([perform(cluster, boxes, step)]);
+      const work = step.await ? background.get(step.await) : Promise.allSettled([begin(step)]);
       const explain = (cause: unknown): never => {
         throw new Error(`step ${at + 1}: ${JSON.stringify(step)}`, { cause });
       };
       background.delete(step.await);
-      if (step.as) background.set(step.as, work);
-      else await check(step, await work).catch(explain);
+      if (step.as) {
+        background.set(step.as, work);
+        await rooms?.clock.pass(0);
+        continue;
+      }
+
+      const checked = Promise.resolve(work).then((ended) => check(step, ended));
+      const movesClock = Object.keys(timedSteps).some((name) => name in step);
+      await (rooms && !movesClock ? rooms.clock.wait(checked) : checked).catch(explain);
     }
   }
   assert.equal(background.size, 0);
-  await cluster.shards.leave();
+  rooms?.setDatabase("well");
+  const leaving = cluster.shards.leave();
+  await (rooms?.clock.wait(leaving, 2 * GRACE_MS) ?? leaving);
 }
 
 const files = readdirSync(FOLDER).filter((file) => file.endsWith(".json"));
 assert.ok(files.length > 0);
 for (const file of files) {
   for (const [name, scenario] of Object.entries(JSON.parse(readFileSync(new URL(file, FOLDER), "utf8")))) {
-    test(`${file.replace(".json", "")}: ${name}`, () => play(scenario));
+    test(`${file.replace(".json", "")}: ${name}`, (t) => play(t, file.startsWith("live-"), scenario));
   }
 }

@@ -2,11 +2,14 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import type { IncomingMessage } from "node:http";
-import type { Socket } from "node:net";
+import type { IncomingMessage, Server } from "node:http";
+import type { AddressInfo, Socket } from "node:net";
 import { finished } from "node:stream";
 import { type TestContext, test } from "node:test";
-import { keyFromQuery, type LiveData, type MiddlewareOptions, ShardMiddleware } from "leasehold";
+import { createAdaptorServer, upgradeWebSocket } from "@hono/node-server";
+import { Hono } from "hono";
+import { WSContext } from "hono/ws";
+import { keyFromQuery, type LiveData, type LiveInput, type MiddlewareOptions, ShardMiddleware } from "leasehold";
 import { WebSocket, WebSocketServer } from "ws";
 import { defineRoom, edit, interceptCommits, type Options, room, roundTrip } from "./live.js";
 import { listening, read, turns } from "./serving.js";
@@ -15,14 +18,20 @@ import { gate, LONG_MS, mockIntervals, recorder, ScriptedHolder, until } from ".
 const WITH_KEY = { key: keyFromQuery("key") };
 const MIB = 2 ** 20;
 
-/** `check` stands for the route's check of its user. */
+/** `route.check` stands for the route's check of its user. `route.onSocket` replaces the route of WebSockets. */
 async function served(t: TestContext, middleware: MiddlewareOptions = {}, options: Options = {}) {
   const kit = await room(options);
   const http = await listening(t);
-  const route = { check: undefined as Promise<unknown> | undefined, accepted: [] as WebSocket[], streams: 0 };
+  const route = {
+    check: undefined as Promise<unknown> | undefined,
+    onSocket: undefined as ((socket: WebSocket) => unknown) | undefined,
+    accepted: [] as WebSocket[],
+    streams: 0,
+  };
   new ShardMiddleware(kit.shards, middleware).attach(http.server);
 
-  new WebSocketServer({ server: http.server }).on("connection", async (socket) => {
+  new WebSocketServer({ server: http.server, perMessageDeflate: true }).on("connection", async (socket) => {
+    if (route.onSocket) return void route.onSocket(socket);
     if (route.check !== undefined) {
       socket.pause();
       await route.check;
@@ -47,7 +56,7 @@ async function served(t: TestContext, middleware: MiddlewareOptions = {}, option
   });
 
   async function open(settings: WebSocket.ClientOptions = {}) {
-    const socket = new WebSocket(`${http.url}/?key=a`, settings);
+    const socket = new WebSocket(`${http.url}/?key=a`, { perMessageDeflate: false, ...settings });
     const heard: unknown[] = [];
     socket.on("message", (data: Buffer, isBinary) => heard.push(isBinary ? [...data] : String(data)));
     const closed = once(socket, "close").then(([code, reason]) => ({ code, reason: String(reason) }));
@@ -185,6 +194,192 @@ test("N6: a ws message beyond the limit, or a broken one, closes only its socket
   await other.echo();
 });
 
+for (const [how, perMessageDeflate] of Object.entries({ plain: false, compressed: true })) {
+  test(`N6: a ${how} ws message far beyond the limit is not collected, and its close follows earlier answers`, async (t) => {
+    const database = interceptCommits(t);
+    const { open, route, logs } = await served(t, {}, { maxMessageBytes: 100, closeCode: (code) => code + 3000 });
+    const { socket, heard, closed } = await open({ perMessageDeflate });
+    const collected: unknown[] = [];
+    route.accepted[0]?.on("message", (data: Buffer) => collected.push(data.length)).on("error", assert.fail);
+
+    const release = database.hold();
+    socket.send("+1");
+    socket.send("x".repeat(8 * MIB));
+    await until(() => logs.length > 0);
+    release();
+    assert.deepEqual([(await closed).code, heard, collected], [4009, ["+1"], [2]]);
+    assert.match(logs.join(), /^warn leasehold: room "a": .*1009.*maxMessageBytes/);
+  });
+}
+
+test("N6: if the limit of a ws socket cannot be lowered, one warning names maxPayload", async (t) => {
+  const { rooms, open, route, logs } = await served(t);
+  route.onSocket = (socket) => {
+    delete Reflect.get(socket, "_receiver")._maxPayload;
+    rooms.accept("a", socket, "ann");
+  };
+  for (const client of [await open(), await open()]) await client.echo();
+  assert.deepEqual(
+    logs.map((line) => line.includes("maxPayload")),
+    [true],
+  );
+});
+
+test("N6, case 124: a history of 24 MB in parts reaches a ws reader, and drain waits for that reader", async (t) => {
+  const history = {
+    async message(_, connection) {
+      for (let part = 0; part < 240; part++) connection.send("x".repeat(100_000));
+      await connection.drain();
+      connection.close(4000);
+    },
+  } satisfies Options;
+  const { open, route, who } = await served(t, {}, history);
+  const { socket, heard, closed } = await open();
+  socket.pause();
+  socket.send("history");
+  await until(() => route.accepted[0]?.bufferedAmount);
+  assert.deepEqual(await who(), ["ann"]);
+
+  socket.resume();
+  assert.deepEqual([(await closed).code, heard.length], [4000, 240]);
+});
+
+test("N5: the close of a ws socket follows its last message by 100 ms", async (t) => {
+  const times: number[] = [];
+  const { rooms, open, route } = await served(t, {}, { connect: (_, { send, close }) => [send("bye"), close()] });
+  route.onSocket = (socket) => {
+    for (const name of ["send", "close"] as const) {
+      const call = socket[name].bind(socket) as (...args: unknown[]) => void;
+      socket[name] = (...args: unknown[]) => times.push(performance.now()) && call(...args);
+    }
+    rooms.accept("a", socket, "ann");
+  };
+
+  await (await open()).closed;
+  const [sentAt = 0, closedAt = 0] = times;
+  assert.ok(closedAt - sentAt >= 100, `${closedAt - sentAt} ms`);
+});
+
+test("N5: a promise of the value keeps a ws socket's early messages, pauses them at the bound, and needs routing", async (t) => {
+  const { rooms, open, route, marks } = await served(t, WITH_KEY);
+  const checked = gate();
+  route.onSocket = (socket) =>
+    route.accepted.push(socket) &&
+    rooms.accept(
+      "a",
+      socket,
+      checked.opened.then(() => "ann"),
+    );
+  const { socket, heard, member } = await open();
+  for (const text of ["first", "x".repeat(5000)]) socket.send(text);
+  await until(() => route.accepted[0]?.isPaused);
+  assert.equal((await (await open({ headers: { "leasehold-member": member } })).closed).code, 4421);
+
+  checked.open();
+  await until(() => heard.length === 2);
+  assert.deepEqual([heard[0], marks], ["first", ["load", "connect ann"]]);
+});
+
+const streamOf = (socket: WebSocket): Socket => Reflect.get(socket, "_socket");
+const hasRead = (socket: WebSocket): Promise<unknown> => once(streamOf(socket), "data");
+
+test("N5: one warning names the cure if ws has dropped messages before accept", async (t) => {
+  const { rooms, open, route, logs } = await served(t);
+  route.onSocket = (socket) => hasRead(socket).then(() => route.accepted.push(socket) && rooms.accept("a", socket, ""));
+  for (const { socket } of [await open(), await open()]) socket.send("lost");
+
+  await until(() => route.accepted.length === 2);
+  assert.deepEqual(
+    logs.map((line) => /^warn .*a promise of the value.*pause/.test(line)),
+    [true],
+  );
+});
+
+type Check = (socket: WebSocket, accept: () => void) => unknown;
+const HEALTHY_CHECKS: Record<string, [Check, (client: WebSocket) => void]> = {
+  "takes a token in its listener": [(socket, accept) => socket.once("message", accept), (it) => it.send("token")],
+  "takes a token, and pauses": [
+    (socket, accept) => socket.once("message", () => socket.pause()).once("message", () => setImmediate(accept)),
+    (it) => it.send("token"),
+  ],
+  "keeps listening": [(socket, accept) => hasRead(socket.on("message", () => {})).then(accept), (it) => it.send("own")],
+  "has got only a ping": [(socket, accept) => hasRead(socket).then(accept), (it) => it.ping()],
+  "has got only a part of a message": [
+    (socket, accept) => hasRead(socket).then(accept),
+    (it) => it.send("a", { fin: false }),
+  ],
+};
+for (const [what, [check, speak]] of Object.entries(HEALTHY_CHECKS)) {
+  test(`N5: a route that ${what} before accept gets no warning`, async (t) => {
+    const { rooms, open, route, marks, logs } = await served(t);
+    route.onSocket = (socket) => check(socket, () => rooms.accept("a", socket, "ann"));
+    speak((await open()).socket);
+    await until(() => marks.includes("connect ann"));
+    assert.deepEqual(logs, []);
+  });
+}
+
+test("N5: a socket of ws 7, which cannot pause and gives text as a string, works and is bounded", async (t) => {
+  const database = interceptCommits(t);
+  const { rooms, open, route } = await served(t);
+  route.onSocket = (socket) => {
+    const emit = socket.emit.bind(socket);
+    socket.emit = (event, data, isBinary) => emit(event, isBinary === false ? String(data) : data);
+    rooms.accept("a", Object.assign(socket, { pause: undefined, resume: undefined }), "ann");
+    route.accepted.push(socket);
+  };
+  const { socket, heard } = await open();
+  const release = database.hold();
+  socket.send(Uint8Array.of(1));
+  for (let count = 0; count < 10; count++) socket.send("+".repeat(300_000));
+
+  const stream = streamOf(await until(() => route.accepted[0]));
+  await until(() => database.commits.length > 0 && stream.bytesRead > 900_000 && stream.isPaused());
+  // The parser of `ws` does this when it has caught up.
+  await once(stream.resume(), "resume");
+  assert.ok(stream.isPaused());
+
+  release();
+  await until(() => heard.length === 11);
+  assert.deepEqual([heard[0], typeof heard[1]], [[1], "string"]);
+});
+
+test("N5: Hono's socket is heard once, also if the route reports its input, and leaves with its client", async (t) => {
+  const { rooms, marks } = await room();
+  let input: LiveInput | undefined;
+  const route = upgradeWebSocket(() => ({
+    onOpen(_, socket) {
+      input = rooms.accept("a", socket, "ann");
+    },
+    onMessage: ({ data }) => input?.receive(`reported ${data}`),
+  }));
+  const websocket = { server: new WebSocketServer({ noServer: true }) };
+  const server = createAdaptorServer({ fetch: new Hono().get("/", route).fetch, websocket }) as Server;
+  await once(server.listen(0, "127.0.0.1"), "listening");
+
+  const client = new WebSocket(`ws://127.0.0.1:${(server.address() as AddressInfo).port}`);
+  t.after(() => server.close() && client.terminate());
+  const heard: string[] = [];
+  await once(
+    client.on("message", (data) => heard.push(String(data))),
+    "open",
+  );
+  for (const text of ["one", "two"]) client.send(text);
+  await until(() => heard.length >= 2);
+  assert.deepEqual(heard, ["one", "two"]);
+
+  client.close();
+  await until(() => marks.includes("disconnect ann"));
+});
+
+test("N5: Hono's socket without one of ws is refused with its cure, and another object with raw is accepted", async () => {
+  const { rooms, who } = await room();
+  const socket = { send() {}, close() {}, raw: {}, readyState: 1 as const };
+  assert.throws(() => rooms.accept("a", new WSContext(socket), "ann"), /^TypeError: socket: .*@hono\/node-server/);
+  rooms.accept("a", socket, "bob");
+  assert.deepEqual(await who(), ["bob"]);
+});
+
 test("N6: a ws reader that falls 16 MiB behind is closed with 1013, and holds up nobody", async (t) => {
   const { rooms, open, enter, who } = await served(t);
   const [slow, bob] = [await open(), await enter("bob")];
@@ -201,14 +396,14 @@ test("N6: a ws reader that falls 16 MiB behind is closed with 1013, and holds up
   assert.equal((await slow.closed).code, 1013);
 });
 
-test("N6: a write has 30 s plus 1 s for each 16 KiB, and each message is written after the one before", async (t) => {
+test("N6: a write has 30 s plus 1 s for each 16 KiB of its own message, and follows the one before", async (t) => {
   const pass = mockIntervals(t);
   const { rooms, enter, who } = await room();
   const [writes, codes] = [[] as (() => void)[], [] as number[]];
   const send = () => new Promise<void>((written) => writes.push(written));
   const input = rooms.accept("a", { send, close: (code) => codes.push(code) }, "slow");
   const bob = await enter("bob");
-  for (const size of [160 * 1024, 16 * 1024]) input.receive(new Uint8Array(size));
+  for (const size of [160 * 1024, 16 * 1024, 400 * 1024]) input.receive(new Uint8Array(size));
   await turns();
 
   pass(40_000);
@@ -260,6 +455,23 @@ test("N6, case 115: a ping behind much output has 1 s more for each 16 KiB", asy
   assert.deepEqual(await who(), ["ann"]);
   pass(1000);
   assert.deepEqual(await who(), []);
+});
+
+test("N6: a slow upload is not silence, and one that stops is", async (t) => {
+  const pass = mockIntervals(t);
+  const { open, route, who, logs } = await served(t);
+  const { socket } = await open({ autoPong: false });
+  await who();
+
+  for (let part = 0; part < 10; part++) {
+    socket.send("x", { fin: false });
+    await hasRead(route.accepted[0] as WebSocket);
+    pass(10_000);
+    assert.deepEqual(await who(), ["ann"]);
+  }
+  pass(6000);
+  assert.deepEqual(await who(), []);
+  assert.match(logs.join(), /^warn leasehold: room "a": .*1013.*ping/);
 });
 
 test("N6: a socket whose messages wait is not read, and paused input is not silence", async (t) => {

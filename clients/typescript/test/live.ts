@@ -2,7 +2,15 @@
 
 import assert from "node:assert/strict";
 import type { TestContext } from "node:test";
-import { Kind, type Live, type LiveConnection, type LiveData, type LiveOptions, ObjectError } from "leasehold";
+import {
+  Kind,
+  type Live,
+  type LiveConnection,
+  type LiveData,
+  type LiveOptions,
+  ObjectError,
+  type Shards,
+} from "leasehold";
 import type { TestClient, TestOptions } from "leasehold/testkit";
 import { Store } from "#internal/objects/store";
 import type { Commit } from "#internal/objects/wire";
@@ -64,11 +72,13 @@ export async function room(overrides: Options = {}, options: TestOptions = {}) {
     return client;
   };
   const who = () => defined.rooms.use("a", (_, live) => live.connections.map(({ value }) => value));
-  const metric = async (name: string): Promise<number> => {
-    const lines = (await kit.shards.metrics()).split("\n");
-    return Number(lines.find((line) => line.startsWith(`leasehold_objects_${name} `))?.split(" ")[1]);
-  };
+  const metric = (name: string) => metricOf(kit.shards, name);
   return { ...defined, ...kit, connect, enter, who, metric };
+}
+
+export async function metricOf(shards: Shards, name: string): Promise<number> {
+  const lines = (await shards.metrics()).split("\n");
+  return Number(lines.find((line) => line.startsWith(`leasehold_objects_${name} `))?.split(" ")[1]);
 }
 
 /** Also shows that no other message was on its way to the client. */

@@ -154,6 +154,20 @@ export function describe(error: unknown): string {
   return cutMessage(typeof text === "string" && text ? text : inspect(text), MAX_REASON_LENGTH);
 }
 
+/**
+ * @internal Returns what was thrown, or an error in its place if reading it throws. Code that reports a failure must not
+ * fail itself, because somebody waits for that report.
+ */
+export function readable(thrown: unknown): unknown {
+  try {
+    inspect(thrown);
+    if (thrown instanceof LeaseholdError || thrown instanceof Error) inspect(`${thrown.name}: ${thrown.message}`);
+    return thrown;
+  } catch {
+    return new Error("it has thrown a value that cannot be inspected");
+  }
+}
+
 /** @internal */
 export function checkCount(name: string, value: number, max: number = Number.MAX_SAFE_INTEGER): void {
   if (!Number.isInteger(value) || value < 0 || value > max) {

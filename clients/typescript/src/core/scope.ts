@@ -26,10 +26,12 @@ interface Context {
   /** The stopwatch of the running task, or of a method that a task has called. */
   readonly stopwatch?: Stopwatch;
   /**
-   * Set for a task, or a method that a task has called, to `BACKGROUND` or `HOLDING`. Such work cannot run in those
-   * shared contexts themselves, because its context must hold its own stopwatch.
+   * `BACKGROUND` or `HOLDING`, for work that cannot run in those shared contexts themselves, because its context must
+   * hold its own stopwatch or actor.
    */
   readonly base?: Context;
+  /** The run of a live connection's handler that has started the running code. */
+  readonly actor?: object;
 }
 
 /** Requests and turns share one `AsyncLocalStorage`, because each further one slows every promise down. */
@@ -223,7 +225,7 @@ export function blockAssignment(): object | undefined {
  */
 export function holding<T>(work: () => T): T {
   const context = contexts.getStore();
-  if (context?.scope || context?.blockAssignment) return work();
+  if (context?.scope || context?.blockAssignment || context?.actor) return work();
   if (context?.stopwatch) return contexts.run({ ...context, base: HOLDING }, work);
   return contexts.run(isBackground(context) ? HOLDING : STRAY_HOLDING, work);
 }
@@ -231,6 +233,15 @@ export function holding<T>(work: () => T): T {
 /** Like `holding`, for work that belongs to no request or turn, even if one caused it. */
 export function inHeldShard<T>(work: () => T): T {
   return contexts.run(HOLDING, work);
+}
+
+/** Like `inHeldShard`. For `work`, and for what it starts, `actor` is the current one. */
+export function inHeldShardAs<T>(actor: object, work: () => T): T {
+  return contexts.run({ scope: undefined, base: HOLDING, actor }, work);
+}
+
+export function currentActor(): object | undefined {
+  return contexts.getStore()?.actor;
 }
 
 /** Whether a hand-over may be waiting for the caller. */

@@ -23,7 +23,8 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
   load?: (turn: Turn<T, E>, live: Live<Value>) => Awaitable<Model>;
   /**
    * Writes the model's changes after {@link Live.changed}. It is a turn that must not return a promise, and is never
-   * run again for the same changes. If it throws or writes too much, all connections are closed with 4422.
+   * run again for the same changes. If it throws or writes too much, the instance ends. The connections whose messages
+   * made the changes are closed with 4422 and the others with 1012, or all with 4422 if no message made any.
    *
    * One save may put or delete 10,000 entries, have 1,000 sends and events, and write 4 MiB of entries, arguments and
    * events. Refuse a larger change in `message`.
@@ -31,10 +32,11 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
   save?: (turn: Turn<T, E>, model: Model) => unknown;
   /**
    * Updates the model after another turn has changed the state or entries, and before the next save. It is a turn like
-   * `load`. Without it, the instance ends when another turn changes something that `save` writes.
+   * `load`. Without it, the instance ends when another turn changes something that `save` writes. It also ends for a
+   * log or map that `load` has opened, unless that turn publishes to the handler `event`.
    */
   reload?: (turn: Turn<T, E>, model: Model) => unknown;
-  /** Runs first for each connection. */
+  /** Runs first for each connection. The client hears nothing of the instance until this sends to it or returns. */
   connect?: (model: Model, connection: LiveConnection<Value>) => unknown;
   /** Runs for each message. Default: messages are ignored. */
   message?: (model: Model, connection: LiveConnection<Value>, data: LiveData) => unknown;
@@ -72,9 +74,19 @@ export interface LiveObjects<Model = undefined, Value = unknown> {
    * Connects an open socket to the key's instance, which is loaded if necessary. Any failure closes the socket, and the
    * code says whether the client should return: not after 1009, or after a code from 4000.
    *
-   * A WebSocket of the package `ws` needs nothing more. For any other socket, report its input to the result.
+   * A WebSocket of the package `ws` needs nothing more, nor does Hono's socket on Node.js. For any other socket, report
+   * its input to the result.
+   *
+   * Call it before the route's first `await`, because `ws` drops the messages that arrive earlier. To check the user,
+   * pass a promise of the value. The connection reaches its instance once that is fulfilled, for which it has 30 s. A
+   * rejection closes the socket as an error of `connect` does.
    */
-  accept(key: string, socket: LiveSocket, ...value: undefined extends Value ? [Value?] : [Value]): LiveInput;
+  accept(
+    key: string,
+    // The second type fits Hono's socket. With a `send` of its own, an inline socket's parameters would lose their types.
+    socket: LiveSocket | { raw?: unknown; binaryType: string; readyState: number; url: unknown; protocol: unknown },
+    ...value: undefined extends Value ? [(Value | PromiseLike<Value>)?] : [Value | PromiseLike<Value>]
+  ): LiveInput;
   /**
    * Runs `work` on the key's instance, and returns its result once the model's changes are stored. The key's shard must
    * be served here, as for {@link Objects.open}.
@@ -114,7 +126,7 @@ export interface Live<Value = unknown> {
 
 /** One socket of an instance. `send` and `close` can be passed as callbacks. */
 export interface LiveConnection<Value = unknown> {
-  /** What was given to `accept`. */
+  /** What was given to `accept`, or what its promise gave. */
   value: Value;
   /** The connection's instance. */
   readonly live: Live<Value>;
@@ -128,6 +140,11 @@ export interface LiveConnection<Value = unknown> {
    * @param reason It is cut to 123 bytes.
    */
   readonly close: (code?: number, reason?: string) => void;
+  /**
+   * Waits until the socket has taken all that was sent to it so far, or the connection is closed. It never fails. Await
+   * it between the parts of a large output. The calling handler has its 30 s anew afterwards.
+   */
+  drain(): Promise<void>;
 }
 
 /** What {@link LiveObjects.accept} takes: a WebSocket of the package `ws`, or anything that can send and close. */

@@ -3,34 +3,55 @@
  *
  * A message takes its "share" of the instance's budget before its handler runs, first come, first served. If the model
  * has unsaved changes when the handler ends, the share stays taken until the next save begins.
+ *
+ * A slow handler lends its share to the messages that wait, so that it holds up nobody. Two slow large edits could then
+ * share a save. So large messages are handled one at a time, and wait for each other outside the budget's queue.
  */
 
+import { unscoped } from "../../core/scope.js";
 import type { Gate } from "./gate.js";
 
 const BUDGET_BYTES = 256 * 1024;
-/** This bounds the number of small messages in one save. */
-const MIN_SHARE_BYTES = 256;
+/** A turn may have 1,000 sends and events, which leaves eight for each message. */
+const MAX_MESSAGES_PER_SAVE = 125;
+const MIN_SHARE_BYTES = Math.floor(BUDGET_BYTES / MAX_MESSAGES_PER_SAVE);
+const LARGE_BYTES = BUDGET_BYTES / 2;
+const SLOW_MS = 500;
 /** Input also waits while the gate holds this much output. */
 const MAX_HELD_BYTES = 8 * 1024 * 1024;
 
 export interface Taker {
   /** The share that it has waited for is now taken. */
-  onGranted(): void;
+  onGranted(share: Share): void;
 }
 
-/** What a message of `size` bytes counts towards a bound. */
-export function weightOf(size: number): number {
-  return Math.max(size, MIN_SHARE_BYTES);
-}
+export class Share {
+  readonly bytes: number;
+  readonly taker: Taker;
+  /** Whether the share is free for others, though its handler still runs. */
+  isLent = false;
 
-export function shareOf(size: number): number {
-  return Math.min(weightOf(size), BUDGET_BYTES);
+  constructor(messageBytes: number, taker: Taker) {
+    this.bytes = Math.min(Math.max(messageBytes, MIN_SHARE_BYTES), BUDGET_BYTES);
+    this.taker = taker;
+  }
+
+  get isLarge(): boolean {
+    return this.bytes > LARGE_BYTES;
+  }
 }
 
 export class Budget {
   readonly #gate: Gate;
   readonly #askForSave: () => void;
-  readonly #waiting: { taker: Taker; share: number }[] = [];
+  readonly #waiting: Share[] = [];
+  /** The shares of large messages. Only the first may be in `#waiting`, or be taken. */
+  readonly #large: Share[] = [];
+  /** When each async handler that has not lent its share becomes slow, earliest first. */
+  readonly #slowAt = new Map<Share, number>();
+  /** It is set only while a message waits. */
+  #slowTimer: NodeJS.Timeout | undefined;
+  /** It is below 0 while shares that were lent are unsaved. */
   #free = BUDGET_BYTES;
   /** The shares that the next save frees. */
   #unsaved = 0;
@@ -41,28 +62,45 @@ export class Budget {
     this.#askForSave = askForSave;
   }
 
-  /** Takes a share. If it returns `false`, then `taker` waits in the queue. */
-  take(share: number, taker: Taker): boolean {
+  /** Takes a share. If it returns `false`, the share waits in a queue. */
+  take(share: Share): boolean {
+    if (share.isLarge) {
+      this.#large.push(share);
+      if (this.#large.length > 1) return false;
+    }
+
     if (this.#waiting.length === 0 && this.#hasRoomFor(share)) {
-      this.#free -= share;
+      this.#free -= share.bytes;
       return true;
     }
 
-    this.#waiting.push({ taker, share });
-    if (this.#unsaved > 0) this.#askForSave();
+    this.#waiting.push(share);
+    this.#makeRoom();
     return false;
   }
 
-  /** Takes `taker` out of the queue. `grant` must follow. */
-  withdraw(taker: Taker): void {
-    const place = this.#waiting.findIndex((waiting) => waiting.taker === taker);
+  /** Takes a share that waits out of its queue. `grant` must follow. */
+  withdraw(share: Share): void {
+    const place = this.#waiting.indexOf(share);
     if (place >= 0) this.#waiting.splice(place, 1);
+    if (share.isLarge) this.#leaveLarge(share);
+  }
+
+  /** Call this when a handler has returned a promise. */
+  noteAsync(share: Share): void {
+    this.#slowAt.set(share, performance.now() + SLOW_MS);
+    this.#makeRoom();
   }
 
   /** Call this when a handler has ended. */
-  giveBack(share: number): void {
-    if (this.#gate.isUnsaved) this.#unsaved += share;
-    else this.#free += share;
+  giveBack(share: Share): void {
+    if (this.#slowAt.size > 0) this.#slowAt.delete(share);
+    if (share.isLent) this.#free -= share.bytes;
+
+    if (this.#gate.isUnsaved) this.#unsaved += share.bytes;
+    else this.#free += share.bytes;
+
+    if (share.isLarge) this.#leaveLarge(share);
     this.grant();
   }
 
@@ -79,17 +117,49 @@ export class Budget {
     if (this.#isGranting || this.#waiting.length === 0) return;
 
     this.#isGranting = true;
-    for (let [first] = this.#waiting; first && this.#hasRoomFor(first.share); [first] = this.#waiting) {
+    for (let [first] = this.#waiting; first && this.#hasRoomFor(first); [first] = this.#waiting) {
       this.#waiting.shift();
-      this.#free -= first.share;
-      first.taker.onGranted();
+      this.#free -= first.bytes;
+      first.taker.onGranted(first);
     }
     this.#isGranting = false;
 
-    if (this.#waiting.length > 0 && this.#unsaved > 0) this.#askForSave();
+    this.#makeRoom();
   }
 
-  #hasRoomFor(share: number): boolean {
-    return share <= this.#free && this.#gate.heldBytes < MAX_HELD_BYTES;
+  #hasRoomFor(share: Share): boolean {
+    return share.bytes <= this.#free && this.#gate.heldBytes < MAX_HELD_BYTES;
+  }
+
+  /** If a message waits, asks for a save, and waits for the next handler to become slow. */
+  #makeRoom(): void {
+    if (this.#waiting.length === 0) return;
+    if (this.#unsaved > 0) this.#askForSave();
+
+    if (this.#slowTimer || this.#slowAt.size === 0) return;
+    const [earliest = 0] = this.#slowAt.values();
+    const leftMs = Math.max(Math.ceil(earliest - performance.now()), 0);
+    this.#slowTimer = unscoped(() => setTimeout(() => this.#lendSlowShares(), leftMs));
+  }
+
+  #lendSlowShares(): void {
+    const now = performance.now();
+    for (const [share, slowAt] of this.#slowAt) {
+      if (slowAt > now) break;
+      this.#slowAt.delete(share);
+      share.isLent = true;
+      this.#free += share.bytes;
+    }
+
+    this.#slowTimer = undefined;
+    this.grant();
+  }
+
+  #leaveLarge(share: Share): void {
+    const place = this.#large.indexOf(share);
+    this.#large.splice(place, 1);
+
+    const [next] = this.#large;
+    if (place === 0 && next) this.#waiting.push(next);
   }
 }

@@ -1,61 +1,73 @@
 /**
  * One socket's part in an instance: it queues the socket's messages, and runs their handlers in order (N5).
  *
- * A connection exists from `accept`, so that no message is lost while its instance loads. It runs `connect`, then
- * `message` for each message, and `disconnect` once it is closed and has nothing left to handle. No handler is started
- * from inside a call that the application makes, such as `close`.
+ * A connection exists from `accept`, so that no message is lost while its user is checked or its instance loads. It
+ * runs `connect`, then `message` for each message, and `disconnect` once it is closed and has nothing left to handle.
+ * No handler is started from inside a call that the application makes, such as `close`.
  */
 
-import { inspect } from "node:util";
-import { inHeldShard } from "../../core/scope.js";
-import { isThenable } from "../../core/waiting.js";
-import type { LiveConnection, LiveData, LiveSocket } from "./api.js";
-import { shareOf, type Taker, weightOf } from "./budget.js";
-import { type Close, closeFor, closeWith, TOO_FAST, TOO_LARGE, TOO_SLOW } from "./closes.js";
-import { Delivery } from "./gate.js";
+import { setImmediate as nextIteration } from "node:timers/promises";
+import { readable } from "../../core/errors.js";
+import { inHeldShardAs } from "../../core/scope.js";
+import { Deferred, isThenable } from "../../core/waiting.js";
+import type { LiveConnection, LiveData } from "./api.js";
+import { Share, type Taker } from "./budget.js";
+import { type Close, closeFor, closeWith, FAILED, TOO_FAST, TOO_LARGE, TOO_SLOW } from "./closing.js";
+import { Delivery, type Recipient } from "./gate.js";
+import { currentRun, HandlerRun, type Origin } from "./handler-run.js";
 import type { Instance } from "./instance.js";
+import { Newcomer } from "./newcomer.js";
+import { type Burst, type Item, Message } from "./outbox.js";
+import { Pump, type PumpOwner } from "./pump.js";
 import type { Registry } from "./registry.js";
-import { type Listener, Message, type Wire, wireFor } from "./sockets.js";
+import type { Socket } from "./sockets.js";
+import type { WsListener } from "./ws-socket.js";
 
 /** The socket is not read while more than this much of its input waits. */
 const PAUSE_AT_BYTES = 4096;
-/** The most input that waits, in case the socket cannot pause. It is also the most output that waits for `connect`. */
+/** The most input that waits, in case the socket cannot pause. */
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
-
-type HandlerName = "connect" | "message" | "disconnect";
+/** What a message counts at least towards those two bounds. */
+const MIN_MESSAGE_BYTES = 256;
 
 interface Received {
   readonly data: LiveData;
   readonly size: number;
 }
 
-export class Connection implements LiveConnection, Listener, Taker {
+export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, WsListener {
   value: unknown;
-  readonly wire: Wire;
+  /** It is unset if the key is invalid. */
+  readonly key: string | undefined;
   readonly #registry: Registry;
+  readonly #pump: Pump;
   /** It is set when the connection has reached its instance, which is before any handler runs. */
   #instance: Instance | undefined;
   readonly #inbox: Received[] = [];
   #inboxBytes = 0;
   #hasBegun = false;
   #takesInput: boolean;
-  /** Whether either side has closed the connection. The wire's close may still wait in the gate. */
+  /** Whether either side has closed the connection. The pump's close may still wait in the gate. */
   #isClosed: boolean;
   /** Whether a message was too large. The messages before it are handled first. */
   #hasSentTooMuch = false;
-  #isInHandler = false;
-  #awaitsShare = false;
+  /** The handler that is running. */
+  #run: HandlerRun | undefined;
+  /** The share for which the oldest message waits. */
+  #awaitedShare: Share | undefined;
   #owesDisconnect = false;
-  /** What `event` has sent while an async `connect` runs. It is set only during that `connect`. */
-  #behindConnect: { messages: Message[]; bytes: number } | undefined;
+  /** It is set from the start of `connect`, until the gate has released all that was sent before it returned. */
+  #newcomer: Newcomer | undefined;
+  /** The calls of `drain` that wait. */
+  #drains: Set<Deferred> | undefined;
   #send: LiveConnection["send"] | undefined;
   #close: LiveConnection["close"] | undefined;
 
-  constructor(registry: Registry, socket: LiveSocket, value: unknown) {
-    this.value = value;
+  constructor(registry: Registry, key: string | undefined, adapt: (listener: WsListener) => Socket) {
     this.#registry = registry;
-    this.wire = wireFor(socket, this, registry.ticker);
-    this.#isClosed = this.wire.isClosed;
+    this.key = key;
+    this.#pump = new Pump(adapt(this), this, registry.ticker);
+    this.#isClosed = this.#pump.isClosed;
     this.#takesInput = !this.#isClosed;
   }
 
@@ -64,17 +76,13 @@ export class Connection implements LiveConnection, Listener, Taker {
   }
 
   /** Whether all that the connection has received is handled. */
-  get isDrained(): boolean {
-    return !this.#isInHandler && this.#inbox.length === 0;
+  get isIdle(): boolean {
+    return !this.#run && this.#inbox.length === 0;
   }
 
   /** Whether the connection needs no instance, because its client has left without a message. */
   get isAbandoned(): boolean {
     return this.#isClosed && this.#inbox.length === 0;
-  }
-
-  get isConnecting(): boolean {
-    return this.#behindConnect !== undefined;
   }
 
   get isOpen(): boolean {
@@ -83,7 +91,7 @@ export class Connection implements LiveConnection, Listener, Taker {
 
   /** It is bound on first use, as is `close`, so that a connection which only hears broadcasts has no closure. */
   get send(): LiveConnection["send"] {
-    this.#send ??= (data) => this.deliver(new Message(data));
+    this.#send ??= (data) => this.#enqueue(new Message(data));
     return this.#send;
   }
 
@@ -92,18 +100,19 @@ export class Connection implements LiveConnection, Listener, Taker {
     return this.#close;
   }
 
-  deliver(message: Message): void {
-    if (this.#isClosed) return;
+  async drain(): Promise<void> {
+    if (!this.#isClosed) {
+      const taken = new Deferred();
+      this.#drains ??= new Set();
+      this.#drains.add(taken);
+      this.#enqueue(() => taken.resolve());
 
-    const waiting = this.#behindConnect;
-    if (!waiting || !this.live.isInEvent) {
-      this.live.gate.add(new Delivery(message, [this]));
-      return;
+      await (currentRun()?.deadline.restartAfter(taken.promise) ?? taken.promise);
+      this.#drains.delete(taken);
     }
 
-    waiting.messages.push(message);
-    waiting.bytes += message.bytes.length;
-    if (waiting.bytes > MAX_QUEUED_BYTES) this.shut(TOO_SLOW);
+    // A loop that sends and drains must not block the event loop if the socket takes everything at once.
+    await nextIteration();
   }
 
   join(instance: Instance): void {
@@ -114,8 +123,13 @@ export class Connection implements LiveConnection, Listener, Taker {
   begin(): void {
     if (this.isAbandoned) return;
     this.#hasBegun = true;
-    if (!this.#isClosed) this.live.list(this);
-    this.#call("connect", 0);
+
+    const run = new HandlerRun("connect", this);
+    if (!this.#isClosed) {
+      this.#newcomer = new Newcomer(run, this.#pump, () => this.#shutForLimit(TOO_SLOW));
+      this.live.list(this);
+    }
+    this.#call(run);
     this.#advance();
   }
 
@@ -123,45 +137,64 @@ export class Connection implements LiveConnection, Listener, Taker {
     this.#takesInput = false;
   }
 
+  /** Drops the messages that wait, and takes no more. */
+  dropInput(): void {
+    if (this.#awaitedShare) this.live.budget.withdraw(this.#awaitedShare);
+    this.#awaitedShare = undefined;
+    this.#takesInput = false;
+    this.#inbox.length = 0;
+    this.#inboxBytes = 0;
+  }
+
   /** Closes the connection without waiting for the gate, and drops its input. */
   shut(close: Close): void {
-    this.#dropInput();
-    this.onGone();
-    this.wire.close(close);
+    this.dropInput();
+    this.#markClosed();
+    this.#pump.close(close);
   }
 
-  onMessage(data: LiveData, size: number): void {
+  write(item: Item, origin: Origin, burst: Burst): void {
+    if (this.#newcomer) this.#newcomer.write(item, origin, burst);
+    else this.#pump.write(item, burst);
+  }
+
+  onMessage(data: LiveData, isText: boolean): void {
     if (!this.#takesInput) return;
 
+    const size = typeof data === "string" ? Buffer.byteLength(data) : data.length;
     if (size > this.#registry.settings.maxMessageBytes) {
-      this.#takesInput = false;
-      this.#hasSentTooMuch = true;
+      this.onTooLarge();
     } else if (this.#inboxBytes > MAX_QUEUED_BYTES) {
-      this.shut(TOO_FAST);
-      return;
+      this.#shutForLimit(TOO_FAST);
     } else {
-      this.#inbox.push({ data, size });
-      this.#inboxBytes += weightOf(size);
+      this.#inbox.push({ data: isText ? data.toString() : data, size });
+      this.#inboxBytes += Math.max(size, MIN_MESSAGE_BYTES);
+      this.#advance();
+      if (this.#inboxBytes > PAUSE_AT_BYTES) this.#pump.setPaused(true);
     }
-
-    this.#advance();
-    if (this.#inboxBytes > PAUSE_AT_BYTES) this.wire.setPaused(true);
   }
 
-  onGone(): void {
-    this.#isClosed = true;
+  onTooLarge(): void {
+    if (!this.#takesInput) return;
     this.#takesInput = false;
-    this.#instance?.unlist(this);
+    this.#hasSentTooMuch = true;
+    this.#registry.reporter.connectionClosed(this.key, TOO_LARGE);
+    this.#advance();
+  }
 
-    queueMicrotask(() => {
-      // A message of this connection may have been the first in the budget's queue.
-      this.#instance?.budget.grant();
-      this.#advance();
-    });
+  onClosed(isTooLarge = false): void {
+    if (isTooLarge) this.#registry.reporter.connectionClosed(this.key, TOO_LARGE);
+    this.#pump.stop();
+    this.#markClosed();
+  }
+
+  onGivenUp(close: Close): void {
+    this.#registry.reporter.connectionClosed(this.key, close);
+    this.#markClosed();
   }
 
   onSocketError(error: unknown): void {
-    this.#registry.log("warn", this.#instance?.key, `a socket failed: ${inspect(error)}`);
+    this.#registry.reporter.socketFailed(this.key, readable(error));
   }
 
   codeFor({ code, isChosen }: Close): number {
@@ -171,15 +204,19 @@ export class Connection implements LiveConnection, Listener, Taker {
     try {
       return closeWith(closeCode(code), "").code;
     } catch (error) {
-      this.#registry.log("error", this.#instance?.key, `closeCode failed: ${inspect(error)}`);
+      this.#registry.reporter.stepEnded(this.key, "closeCode", { error: readable(error), close: FAILED });
       return code;
     }
   }
 
-  onGranted(): void {
-    this.#awaitsShare = false;
-    this.#handleFirst();
+  onGranted(share: Share): void {
+    this.#awaitedShare = undefined;
+    this.#handleFirst(share);
     this.#advance();
+  }
+
+  #enqueue(item: Item): void {
+    if (!this.#isClosed) this.live.gate.add(new Delivery(item, this.live.origin, [this]));
   }
 
   /** Runs the handlers that are due, until one has to wait. */
@@ -191,113 +228,132 @@ export class Connection implements LiveConnection, Listener, Taker {
       return;
     }
 
-    while (!this.#isInHandler && !this.#awaitsShare && this.#inbox[0]) {
-      if (instance.budget.take(shareOf(this.#inbox[0].size), this)) this.#handleFirst();
-      else this.#awaitsShare = true;
+    while (!this.#run && !this.#awaitedShare && this.#inbox[0]) {
+      const share = new Share(this.#inbox[0].size, this);
+      if (instance.budget.take(share)) this.#handleFirst(share);
+      else this.#awaitedShare = share;
     }
-    if (this.#inbox.length === 0) this.wire.setPaused(false);
-    if (!this.isDrained) return;
+    if (this.#inbox.length === 0) this.#pump.setPaused(false);
+    if (!this.isIdle) return;
 
     if (this.#hasSentTooMuch && !this.#isClosed) this.#closeInOrder(TOO_LARGE);
     if (this.#isClosed && this.#owesDisconnect) {
       this.#owesDisconnect = false;
-      this.#call("disconnect", 0);
+      this.#call(new HandlerRun("disconnect", this));
     }
 
-    if (this.#isClosed && !this.#isInHandler) instance.remove(this);
+    if (this.#isClosed && !this.#run) instance.remove(this);
     else instance.onProgress();
   }
 
   /** Handles the oldest message, whose share is taken. */
-  #handleFirst(): void {
+  #handleFirst(share: Share): void {
     const { data, size } = this.#inbox.shift() as Received;
-    this.#inboxBytes -= weightOf(size);
+    this.#inboxBytes -= Math.max(size, MIN_MESSAGE_BYTES);
     this.live.held.addCost(1);
-    this.#call("message", shareOf(size), data);
+    this.#call(new HandlerRun("message", this), share, data);
   }
 
-  #call(name: HandlerName, share: number, data: LiveData = ""): void {
+  #call(run: HandlerRun, share?: Share, data: LiveData = ""): void {
+    const { name } = run;
     const { model } = this.live;
     const { settings } = this.#registry;
 
-    this.#isInHandler = true;
+    this.#run = run;
     try {
-      const result = inHeldShard(() =>
+      const result = inHeldShardAs(run, () =>
         name === "message" ? settings.message?.(model, this, data) : settings[name]?.(model, this),
       );
       if (isThenable(result)) {
-        void this.#await(name, share, result);
+        void this.#await(run, share, result);
         return;
       }
-      if (name === "connect") this.#owesDisconnect = true;
+      this.#onReturned(run);
     } catch (error) {
-      this.#fail(name, error);
+      this.#onFailed(run, error);
     }
     this.#endHandler(share);
   }
 
-  async #await(name: HandlerName, share: number, result: PromiseLike<unknown>): Promise<void> {
-    const { ticker } = this.#registry;
-    if (name === "connect") this.#behindConnect = { messages: [], bytes: 0 };
-
-    let isOverdue = false;
-    const deadline = ticker.timeHandler((error) => {
-      isOverdue = true;
-      this.#fail(name, error);
+  async #await(run: HandlerRun, share: Share | undefined, result: PromiseLike<unknown>): Promise<void> {
+    if (share) this.live.budget.noteAsync(share);
+    run.deadline.start(this.#registry.ticker, (error) => {
+      this.#onFailed(run, error);
       this.#endHandler(share);
     });
 
     try {
       await result;
-      // Even a `connect` that returns too late gets its `disconnect`, which undoes what it has done.
-      if (name === "connect") this.#owesDisconnect = true;
+      this.#onReturned(run);
     } catch (error) {
-      this.#fail(name, error);
+      this.#onFailed(run, error);
     }
 
-    ticker.delete(deadline);
-    if (!isOverdue) this.#endHandler(share);
+    run.deadline.stop();
+    // A handler that was overdue has been ended already.
+    if (this.#run === run) this.#endHandler(share);
     this.#advance();
   }
 
-  #endHandler(share: number): void {
-    this.#isInHandler = false;
-    this.#sendWhatWaitedForConnect();
-    this.live.budget.giveBack(share);
+  #onReturned(run: HandlerRun): void {
+    if (this.#run === run) this.#registry.reporter.stepEnded(this.key, run.name);
+    if (run.name !== "connect") return;
+
+    // Even a `connect` that returns too late gets its `disconnect`, which undoes what it has done.
+    this.#owesDisconnect = true;
+    const newcomer = this.#newcomer;
+    if (!newcomer || this.#isClosed) return;
+
+    const forget = (): void => {
+      this.#newcomer = undefined;
+    };
+    const release = (burst: Burst): void => {
+      newcomer.admit(burst);
+      forget();
+    };
+    this.live.gate.add({ size: 0, release, drop: forget });
   }
 
-  #sendWhatWaitedForConnect(): void {
-    const waiting = this.#behindConnect;
-    if (!waiting) return;
-    this.#behindConnect = undefined;
-    for (const message of waiting.messages) this.deliver(message);
-  }
-
-  #fail(name: HandlerName, error: unknown): void {
+  #onFailed({ name }: HandlerRun, thrown: unknown): void {
+    const error = readable(thrown);
     const close = closeFor(error);
-    this.live.report(name, error, close);
-    // A client whose `connect` has failed must hear no event.
-    this.#behindConnect = undefined;
+    this.live.report(name, { error, close });
     this.#closeInOrder(close);
+  }
+
+  #endHandler(share: Share | undefined): void {
+    this.#run = undefined;
+    if (share) this.live.budget.giveBack(share);
+  }
+
+  #shutForLimit(close: Close): void {
+    this.#registry.reporter.connectionClosed(this.key, close);
+    this.shut(close);
   }
 
   /** Closes the connection at once for the application, and for the client behind what was sent to it. */
   #closeInOrder(close: Close): void {
-    const { wire } = this;
-    this.#dropInput();
+    this.dropInput();
 
     if (!this.#isClosed) {
-      this.#sendWhatWaitedForConnect();
       // If the close is dropped, it may have rested on a change that is lost. The client then gets the instance's code.
-      this.live.gate.add({ size: 0, release: () => wire.close(close), drop: (instead) => wire.close(instead) });
+      const drop = (): void => this.#pump.close(this.live.closeOf(this));
+      this.live.gate.add({ size: 0, release: () => this.#pump.close(close), drop });
     }
-    this.onGone();
+    this.#markClosed();
   }
 
-  #dropInput(): void {
-    if (this.#awaitsShare) this.live.budget.withdraw(this);
-    this.#awaitsShare = false;
-    this.#inbox.length = 0;
-    this.#inboxBytes = 0;
+  #markClosed(): void {
+    this.#isClosed = true;
+    this.#takesInput = false;
+    this.#instance?.unlist(this);
+    if (this.#run?.name === "connect") this.#newcomer?.refuse();
+    for (const drain of this.#drains ?? []) drain.resolve();
+
+    queueMicrotask(() => {
+      // A message of this connection may have been the first in the budget's queue.
+      this.#instance?.budget.grant();
+      this.#advance();
+    });
   }
 }

@@ -7,39 +7,40 @@
  */
 
 import type { HeldShard, StallWait } from "../../core/interface.js";
-import type { Close } from "./closes.js";
-import type { Message, Wire } from "./sockets.js";
+import type { Origin } from "./handler-run.js";
+import { type Burst, type Item, sizeOf } from "./outbox.js";
 
 /** Something that waits in the gate. Exactly one of its methods is called. */
 export interface Output {
   readonly size: number;
-  /** `corked` is as for `Wire.write`. */
-  release(corked: Wire[]): void;
-  /** `close` says why the instance has ended. */
-  drop(close: Close): void;
+  release(burst: Burst): void;
+  /** The instance ends, and will not store what the output may show. */
+  drop(): void;
 }
 
-interface Recipient {
-  readonly wire: Wire;
+export interface Recipient {
+  write(item: Item, origin: Origin, burst: Burst): void;
 }
 
-/** A message, with the connections that were open when it was sent. */
+/** An item, with the connections that were open when it was sent. */
 export class Delivery implements Output {
   readonly size: number;
-  readonly #message: Message;
+  readonly #item: Item;
+  readonly #origin: Origin;
   readonly #recipients: readonly Recipient[];
   readonly #except: unknown;
 
-  constructor(message: Message, recipients: readonly Recipient[], except?: unknown) {
-    this.size = message.bytes.length;
-    this.#message = message;
+  constructor(item: Item, origin: Origin, recipients: readonly Recipient[], except?: unknown) {
+    this.size = sizeOf(item);
+    this.#item = item;
+    this.#origin = origin;
     this.#recipients = recipients;
     this.#except = except;
   }
 
-  release(corked: Wire[]): void {
+  release(burst: Burst): void {
     for (const recipient of this.#recipients) {
-      if (recipient !== this.#except) recipient.wire.write(this.#message, corked);
+      if (recipient !== this.#except) recipient.write(this.#item, this.#origin, burst);
     }
   }
 
@@ -63,7 +64,9 @@ export class Gate {
   #ofStep: Output[] = [];
   #awaitsMicrotask = false;
   #afterStep: (() => void) | undefined;
-  #closed: Close | undefined;
+  /** The change that follows the first `place` outputs of this step. */
+  #laterChange: { readonly place: number; readonly report: () => void } | undefined;
+  #isClosed = false;
 
   constructor(held: HeldShard, stall: StallWait, waitsForSaves: boolean, onReleased: () => void) {
     this.#held = held;
@@ -73,8 +76,8 @@ export class Gate {
   }
 
   add(output: Output): void {
-    if (this.#closed) {
-      output.drop(this.#closed);
+    if (this.#isClosed) {
+      output.drop();
       return;
     }
 
@@ -89,6 +92,12 @@ export class Gate {
     this.#awaitStepEnd();
   }
 
+  /** Makes a change hold only the output from now on. `report` is called when the earlier output has moved on. */
+  changeFromHere(report: () => void): void {
+    this.#laterChange ??= { place: this.#ofStep.length, report };
+    this.#awaitStepEnd();
+  }
+
   /** Waits like a message that is sent now. It gives `false` if the instance ends first. */
   passage(): Promise<boolean> {
     return new Promise((resolve) => this.add({ size: 0, release: () => resolve(true), drop: () => resolve(false) }));
@@ -96,12 +105,17 @@ export class Gate {
 
   /** Moves the newest output on, unless it needs another save. The caller has waited out any stall. */
   endStep(): void {
-    for (const output of this.#takeOfStep()) this.#next.push(output);
-    if (this.#needsSave || this.#next.length === 0) return;
+    const change = this.#laterChange;
+    this.#laterChange = undefined;
+    if (!change) {
+      this.#moveOn(this.#takeOfStep());
+      return;
+    }
 
-    const outputs = this.#takeNext();
-    if (this.#current && this.waitsForSaves) for (const output of outputs) this.#current.push(output);
-    else this.#release(outputs);
+    this.#moveOn(this.#ofStep.splice(0, change.place));
+    change.report();
+    // The release may have run handlers, whose step has not ended.
+    this.#awaitStepEnd();
   }
 
   beginSave(): void {
@@ -117,15 +131,15 @@ export class Gate {
   }
 
   /** Drops the output that may need a save, because none will follow. Later output leaves at the end of its step. */
-  giveUpSaving(close: Close): void {
-    if (this.waitsForSaves) this.#drop([...this.#takeNext(), ...this.#takeOfStep()], close);
+  giveUpSaving(): void {
+    if (this.waitsForSaves) this.#drop([...this.#takeNext(), ...this.#takeOfStep()]);
     this.waitsForSaves = false;
   }
 
   /** Drops all output, now and from now on. */
-  close(close: Close): void {
-    this.#closed = close;
-    this.#drop([...(this.#current ?? []), ...this.#takeNext(), ...this.#takeOfStep()], close);
+  close(): void {
+    this.#isClosed = true;
+    this.#drop([...(this.#current ?? []), ...this.#takeNext(), ...this.#takeOfStep()]);
     this.#current = undefined;
   }
 
@@ -157,6 +171,15 @@ export class Gate {
     action?.();
   }
 
+  #moveOn(ofStep: Output[]): void {
+    for (const output of ofStep) this.#next.push(output);
+    if (this.#needsSave || this.#next.length === 0) return;
+
+    const outputs = this.#takeNext();
+    if (this.#current && this.waitsForSaves) for (const output of outputs) this.#current.push(output);
+    else this.#release(outputs);
+  }
+
   #takeOfStep(): Output[] {
     const outputs = this.#ofStep;
     this.#ofStep = [];
@@ -172,25 +195,25 @@ export class Gate {
   #release(outputs: Output[]): void {
     // If the lease turns out to be over, `check` ends the instance, which closes this gate.
     this.#held.check();
-    if (this.#closed) {
-      this.#drop(outputs, this.#closed);
+    if (this.#isClosed) {
+      this.#drop(outputs);
       return;
     }
 
-    const corked: Wire[] = [];
+    const burst: Burst = [];
     for (const output of outputs) {
       this.heldBytes -= output.size;
-      output.release(corked);
+      output.release(burst);
     }
-    for (const wire of corked) wire.flush();
+    for (const member of burst) member.endBurst();
 
     this.#onReleased();
   }
 
-  #drop(outputs: Output[], close: Close): void {
+  #drop(outputs: Output[]): void {
     for (const output of outputs) {
       this.heldBytes -= output.size;
-      output.drop(close);
+      output.drop();
     }
   }
 }

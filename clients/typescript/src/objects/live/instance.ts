@@ -2,36 +2,44 @@
  * The one instance of a key: its model, its connections, and its life (N1).
  *
  * It belongs to one cached object of one assignment, and holds its own entry of the shard, so a hand-over waits for it.
- * It is loading, running, stopping or ended. `#stop` is the orderly way to the end, on which all input is handled and
- * saved. `end` is the abrupt way, and drops what is not stored.
+ * `#stop` is the orderly way to the end, on which all input is handled and saved. An obsolete instance drops its input,
+ * and saves what it has. `end` is the abrupt way, and drops what is not stored.
  */
 
-import { inspect } from "node:util";
-import { describe } from "../../core/errors.js";
+import { readable } from "../../core/errors.js";
 import type { HeldShard } from "../../core/interface.js";
 import { currentScope, holding, inHeldShard } from "../../core/scope.js";
 import type { Awaitable } from "../../core/service.js";
 import { Deferred, isThenable, sharedController, within } from "../../core/waiting.js";
-import { ObjectError, OutcomeUnknown } from "../errors.js";
+import { OutcomeUnknown } from "../errors.js";
 import type { CachedObject, Committed, Observer } from "../owner/object.js";
 import type { Resident } from "../owner/shard.js";
-import { SPLIT_ADVICE } from "../owner/writes.js";
 import { fromJsonWithBytes } from "../values/json.js";
 import type { Live, LiveConnection, LiveData } from "./api.js";
 import { Budget } from "./budget.js";
-import { type Close, DELETED, FAILED, isFailure, MOVED, STALE, UNSAVABLE } from "./closes.js";
+import { type Close, DELETED, FAILED, MOVED, STALE, UNSAVABLE } from "./closing.js";
 import { Connection } from "./connection.js";
 import { Delivery, Gate } from "./gate.js";
+import { currentRun, type Origin } from "./handler-run.js";
+import { Message } from "./outbox.js";
 import type { Registry } from "./registry.js";
-import { Message } from "./sockets.js";
-import type { Ticking } from "./ticker.js";
-import { Turns } from "./turns.js";
+import type { Failure, Step } from "./reporter.js";
+import { Saver } from "./saver.js";
+import { Deadline } from "./ticker.js";
 
 /** After its end, an instance waits this long for its last handlers, and then as long for its clean-ups. */
 const WIND_DOWN_MS = 1000;
 /** Outside a hand-over, an orderly end may take this much longer than a save's retries. */
 const STOP_SECONDS = 30;
-const SAVE_ADVICE = "refuse such a change in message, or lower maxMessageBytes";
+
+/** An instance is "obsolete" when a commit has deleted its object, or has changed what its model rests on. */
+type Stage = "loading" | "running" | "stopping" | "obsolete" | "ended";
+
+/** The failure of a turn of the instance. */
+interface TurnFailure extends Failure {
+  /** For a save, the connections whose messages made its changes. */
+  readonly authors: ReadonlySet<LiveConnection> | undefined;
+}
 
 export class Instance implements Live, Observer, Resident {
   readonly key: string;
@@ -39,12 +47,14 @@ export class Instance implements Live, Observer, Resident {
   readonly gate: Gate;
   readonly budget: Budget;
   model: unknown;
-  /** Whether the running code is the handler of an event. */
-  isInEvent = false;
   readonly #registry: Registry;
   readonly #object: CachedObject;
-  readonly #turns: Turns;
-  #state: "loading" | "running" | "stopping" | "ended" = "loading";
+  readonly #saver: Saver;
+  #stage: Stage = "loading";
+  /** The close with which an obsolete instance will end, or with which the instance has ended. */
+  #close = STALE;
+  /** Whether the running code is the handler of an event. */
+  #isInEvent = false;
   /** All connections that have a handler to run, now or later. */
   readonly #members = new Set<Connection>();
   readonly #listed = new Set<Connection>();
@@ -60,12 +70,10 @@ export class Instance implements Live, Observer, Resident {
   /** The pause before the load, and later the time for which the instance may be unused. */
   #timer: NodeJS.Timeout | undefined;
   /** The error that has ended the instance. */
-  #failure: { readonly error: unknown } | undefined;
+  #failure: TurnFailure | undefined;
   /** Whether `event` has failed. No later event is passed on then, so that nobody sees a gap. */
   #hasMissedEvent = false;
-  /** Whether a commit has made the instance obsolete. It then ends after the step. */
-  #isObsolete = false;
-  #stopDeadline: Ticking | undefined;
+  #stopDeadline: Deadline | undefined;
   #controller: AbortController | undefined;
   /** It is unset once the clean-ups have run. */
   #cleanUps: (() => unknown)[] | undefined = [];
@@ -78,16 +86,16 @@ export class Instance implements Live, Observer, Resident {
     this.key = object.address.key;
     this.held = shard.held;
     this.gate = new Gate(shard.held, shard.context.stall, waitsForSaves, () => this.budget.grant());
-    this.budget = new Budget(this.gate, () => this.#turns.saveSoon());
+    this.budget = new Budget(this.gate, () => this.#saver.saveSoon());
     this.#registry = registry;
     this.#object = object;
-    this.#turns = new Turns(this, registry, object);
+    this.#saver = new Saver(this, registry, object);
     this.#predecessor = predecessor?.finished;
 
     object.pin();
     shard.held.beginCall();
     shard.residents.add(this);
-    registry.counts.instances++;
+    registry.reporter.instanceBegan();
     void inHeldShard(() => this.#load());
   }
 
@@ -105,9 +113,11 @@ export class Instance implements Live, Observer, Resident {
 
   readonly changed = (): void => {
     if (!this.#registry.settings.save) throw new TypeError("changed: this live object has no save");
-    if (this.gate.isUnsaved || this.#isEnded) return;
-    this.gate.isUnsaved = true;
-    this.#turns.onChanged();
+    if (this.#isEnded) return;
+
+    const run = currentRun();
+    const isAuthor = run?.name === "message" && run.connection.live === this;
+    this.#saver.onChanged(isAuthor ? run.connection : undefined);
   };
 
   broadcast(data: LiveData, options?: { except?: LiveConnection }): void {
@@ -118,11 +128,7 @@ export class Instance implements Live, Observer, Resident {
     }
 
     const { connections } = this;
-    if (this.isInEvent && connections.some(({ isConnecting }) => isConnecting)) {
-      for (const connection of connections) if (connection !== except) connection.deliver(message);
-    } else if (connections.length > 0) {
-      this.gate.add(new Delivery(message, connections, except));
-    }
+    if (connections.length > 0) this.gate.add(new Delivery(message, this.origin, connections, except));
   }
 
   onEnd(cleanUp: () => unknown): void {
@@ -136,27 +142,32 @@ export class Instance implements Live, Observer, Resident {
     return this.#finished.promise;
   }
 
+  /** The origin of what is sent now. */
+  get origin(): Origin {
+    return this.#isInEvent ? "event" : currentRun();
+  }
+
   get takesArrivals(): boolean {
-    return this.#state === "loading" || this.#state === "running";
+    return this.#stage === "loading" || this.#stage === "running";
   }
 
   add(connection: Connection): void {
     this.#members.add(connection);
     connection.join(this);
     this.onProgress();
-    if (this.#state === "running") connection.begin();
+    if (this.#stage === "running") connection.begin();
   }
 
   list(connection: Connection): void {
     this.#listed.add(connection);
     this.#snapshot = undefined;
-    this.#registry.counts.connections++;
+    this.#registry.reporter.connectionListed();
   }
 
   unlist(connection: Connection): void {
     if (!this.#listed.delete(connection)) return;
     this.#snapshot = undefined;
-    this.#registry.counts.connections--;
+    this.#registry.reporter.connectionUnlisted();
   }
 
   remove(connection: Connection): void {
@@ -168,7 +179,7 @@ export class Instance implements Live, Observer, Resident {
   onProgress(): void {
     this.#progress?.resolve();
     this.#progress = undefined;
-    if (this.#state !== "running") return;
+    if (this.#stage !== "running") return;
 
     if (this.#members.size === 0 && this.#uses === 0) {
       const { idleMs } = this.#registry.settings;
@@ -186,9 +197,9 @@ export class Instance implements Live, Observer, Resident {
     this.#uses++;
     this.onProgress();
     try {
-      if (this.#state === "loading") await this.#loaded.promise;
+      if (this.#stage === "loading") await this.#loaded.promise;
       if (this.#failure) throw this.#failure.error;
-      if (this.#isEnded) return undefined;
+      if (this.#isEnded || this.#stage === "obsolete") return undefined;
 
       // From here on the request has entered the shard, so no refusal may promise that nothing ran.
       const entry = this.held.enter(currentScope());
@@ -207,7 +218,7 @@ export class Instance implements Live, Observer, Resident {
   onLoaded(model: unknown): void {
     if (this.#isEnded) return;
     this.model = model;
-    this.#state = "running";
+    this.#stage = "running";
     this.#loaded.resolve();
 
     // Iterate over a copy, because a connection that is added from now on begins by itself.
@@ -218,11 +229,29 @@ export class Instance implements Live, Observer, Resident {
 
   onSaved(save: Committed): void {
     this.gate.endSave();
-    this.#publish(save, true);
+    if (save.deletes) this.#onDeleted(save);
+    else this.#publish(save);
+  }
+
+  /** A save is not committed, because it would overwrite another turn's change. */
+  onSaveRefused(cause: string): void {
+    if (this.#stage !== "obsolete") this.#registry.reporter.instanceObsolete(this.key, cause);
+    this.end(STALE);
   }
 
   onCommit(commit: Committed): void {
-    this.#publish(commit, commit.deletes || this.#turns.survives(commit));
+    if (this.#close === DELETED) return;
+    if (commit.deletes) {
+      this.#onDeleted(commit);
+      return;
+    }
+
+    const cause = this.#saver.noteOtherTurn(commit);
+    this.#publish(commit);
+    if (this.#isEnded || this.#stage === "obsolete") return;
+
+    if (cause) this.#onOutdated(cause);
+    else if (commit.changesState) this.#saver.probe();
   }
 
   onRowDropped(): void {
@@ -231,51 +260,47 @@ export class Instance implements Live, Observer, Resident {
 
   onShardLeaving(): void {
     const { held } = this;
-    const isBackingOff = this.#state === "loading" && this.#timer !== undefined;
+    const isBackingOff = this.#stage === "loading" && this.#timer !== undefined;
     if (held.over.aborted || held.stopTasks.aborted || isBackingOff) this.end(MOVED);
     else void this.#stop(MOVED);
   }
 
-  /** Logs an error of the application's code or of a turn, unless it is a refusal or comes from the instance's end. */
-  report(step: string, error: unknown, close: Close): void {
+  /** Reports a failure, unless it comes from the instance's end. */
+  report(step: Step, failure: Failure): void {
+    const { error } = failure;
     const isInterruption = this.#isEnded && error instanceof Error && error.name === "AbortError";
-    if (isInterruption || !isFailure(close)) return;
+    if (!isInterruption) this.#registry.reporter.stepEnded(this.key, step, failure);
+  }
 
-    if (close === UNSAVABLE && error instanceof ObjectError && error.tooLarge) {
-      // The error's own advice is for other turns. A save cannot be split.
-      this.#registry.log(
-        "error",
-        this.key,
-        `${step} failed: ${error.message.replace(SPLIT_ADVICE, "")}; ${SAVE_ADVICE}`,
-      );
-    } else if (close === FAILED || close === UNSAVABLE) {
-      this.#registry.log("error", this.key, `${step} failed: ${inspect(error)}`);
-    } else {
-      this.#registry.log("warn", this.key, `${step} failed: ${describe(error)}`);
-    }
+  /** The close that the instance's end gives to `connection`. Only the authors of an unsavable change must stay away. */
+  closeOf(connection: Connection): Close {
+    const authors = this.#failure?.authors;
+    const isBystander = this.#close === UNSAVABLE && authors && authors.size > 0 && !authors.has(connection);
+    return isBystander ? STALE : this.#close;
   }
 
   /** Ends the instance at once. It may be called from anywhere, so it runs none of the application's handlers itself. */
-  end(close: Close, failure?: { readonly error: unknown }): void {
+  end(close: Close, failure?: TurnFailure): void {
     this.#end(close, failure);
     this.#releaseEntry();
   }
 
   /** Like `end`, but the entry of the shard is kept for the clean-ups. */
-  #end(close: Close, failure?: { readonly error: unknown }): void {
+  #end(close: Close, failure?: TurnFailure): void {
     if (this.#isEnded) return;
     const object = this.#object;
-    this.#state = "ended";
+    this.#stage = "ended";
+    this.#close = close;
     this.#failure = failure;
     this.#clearTimer();
-    if (this.#stopDeadline) this.#registry.ticker.delete(this.#stopDeadline);
-    this.#turns.close();
+    this.#stopDeadline?.stop();
+    this.#saver.close();
 
-    this.gate.close(close);
-    for (const connection of this.#members) connection.shut(close);
+    this.gate.close();
+    for (const connection of this.#members) connection.shut(this.closeOf(connection));
 
     if (object.observer === this) object.observer = undefined;
-    this.#registry.counts.instances--;
+    this.#registry.reporter.instanceEnded(close);
 
     this.#loaded.resolve();
     this.onProgress();
@@ -288,7 +313,11 @@ export class Instance implements Live, Observer, Resident {
   }
 
   get #isEnded(): boolean {
-    return this.#state === "ended";
+    return this.#stage === "ended";
+  }
+
+  get #isStopping(): boolean {
+    return this.#stage === "stopping";
   }
 
   async #load(): Promise<void> {
@@ -297,96 +326,124 @@ export class Instance implements Live, Observer, Resident {
     if (this.#isEnded) return;
 
     const pauseMs = this.#registry.backOff.pauseFor(this.key);
-    if (pauseMs <= 0) return this.#turns.load();
+    if (pauseMs <= 0) return this.#saver.load();
     if (this.held.ending.aborted) return this.end(MOVED);
 
     this.#timer = setTimeout(() => {
       this.#timer = undefined;
-      void this.#turns.load();
+      void this.#saver.load();
     }, pauseMs);
   }
 
-  /** Passes on the events of a commit (N4), and then ends the instance if the commit has made it obsolete. */
-  #publish({ writes, deletes }: Committed, survives: boolean): void {
-    if (this.#isObsolete) return;
-    const events = writes?.events ?? [];
+  /** Saves the model's changes, lets the output that waits for them leave, and ends. It waits for no handler. */
+  #onOutdated(cause: string): void {
+    this.#registry.reporter.instanceObsolete(this.key, cause);
+    this.#becomeObsolete(STALE);
+    // With a delay of saves, the output of this step must still leave at once.
+    this.gate.afterStep(() => void this.#saveAndEnd());
+  }
 
-    // After a delete, unsaved changes will never be stored. A handler's messages may show them, but events cannot.
-    const skipsSaves = deletes && !this.#registry.settings.event;
-    if (!skipsSaves) for (const event of events) this.#handleEvent(event);
-    if (this.#isEnded || (survives && !deletes)) return;
+  async #saveAndEnd(): Promise<void> {
+    this.gate.waitsForSaves = true;
+    this.#saver.saveSoon();
+    await this.gate.passage();
+    if (this.#close === DELETED) return;
 
-    // Only the end of the step shows which output may still leave. Nothing may be saved or begun meanwhile.
-    this.#isObsolete = true;
-    this.#turns.close();
-    this.#stopInput();
+    // The events of that save leave at the end of their step.
+    this.#saver.close();
+    this.gate.afterStep(() => this.end(STALE));
+  }
+
+  #onDeleted(commit: Committed): void {
+    // Unsaved changes will never be stored. A handler's messages may show them, but events cannot.
+    const skipsSaves = !this.#registry.settings.event;
+    if (!skipsSaves) this.#publish(commit);
+    if (this.#isEnded) return;
+
+    // Only the end of the step shows which output may still leave. Nothing may be saved meanwhile.
+    this.#becomeObsolete(DELETED);
+    this.#saver.close();
     this.gate.afterStep(() => {
       if (skipsSaves) {
-        this.gate.giveUpSaving(DELETED);
-        for (const event of events) this.#handleEvent(event);
+        this.gate.giveUpSaving();
+        this.#publish(commit);
         this.gate.endStep();
       }
-      this.end(deletes ? DELETED : STALE);
+      this.end(DELETED);
     });
+  }
+
+  #becomeObsolete(close: Close): void {
+    this.#stage = "obsolete";
+    this.#close = close;
+    this.#clearTimer();
+    for (const connection of this.#members) connection.dropInput();
+  }
+
+  /** Passes on the events of a commit (N4). */
+  #publish({ writes }: Committed): void {
+    for (const event of writes?.events ?? []) this.#handleEvent(event);
   }
 
   #handleEvent(text: string): void {
     if (this.#isEnded || this.#hasMissedEvent) return;
 
-    const { event } = this.#registry.settings;
-    this.isInEvent = true;
+    const { settings, reporter, backOff } = this.#registry;
+    const { event } = settings;
+    const report = (error: unknown): void => this.report("event", { error: readable(error), close: FAILED });
+
+    this.#isInEvent = true;
     try {
       const result = event ? inHeldShard(() => event(this.model, fromJsonWithBytes(text), this)) : this.broadcast(text);
-      if (!isThenable(result)) return;
-      result.then(undefined, (error) => this.report("event", error, FAILED));
-      throw new TypeError("it returned a promise, but must be synchronous");
+      if (isThenable(result)) {
+        result.then(undefined, report);
+        throw new TypeError("it returned a promise, but must be synchronous");
+      }
+      reporter.stepEnded(this.key, "event");
     } catch (error) {
-      this.report("event", error, FAILED);
+      report(error);
       this.#hasMissedEvent = true;
-      this.#registry.backOff.noteFailure(this.key);
+      backOff.noteFailure(this.key);
       void this.#stop(FAILED);
     } finally {
-      this.isInEvent = false;
+      this.#isInEvent = false;
     }
   }
 
-  /** The orderly end. After an abrupt end, each of its remaining steps does nothing. */
+  /** The orderly end. It gives way if the instance becomes obsolete, or ends abruptly. */
   async #stop(close: Close): Promise<void> {
-    if (this.#state !== "running") return;
-    this.#stopInput();
+    if (this.#stage !== "running") return;
+    this.#stage = "stopping";
+    this.#clearTimer();
+    for (const connection of this.#members) connection.stopInput();
     if (!this.held.ending.aborted) this.#limitStop(close);
 
     // Delay no save from now on, because a slow handler may use up the time of a hand-over.
     this.gate.waitsForSaves = true;
-    this.#turns.saveSoon();
+    this.#saver.saveSoon();
 
-    for (const connection of this.#members) await this.#until(() => connection.isDrained);
+    for (const connection of this.#members) await this.#until(() => connection.isIdle);
     await this.#until(() => this.#uses === 0);
     await this.gate.passage();
-    if (this.#isObsolete) return;
+    if (!this.#isStopping) return;
 
     for (const connection of this.#members) connection.shut(close);
     await this.#until(() => this.#members.size === 0);
 
     // The disconnects may have changed the model. There is one save for that, however often the model changes.
     await this.gate.passage();
-    this.#end(close);
+    if (this.#isStopping) this.#end(close);
   }
 
   /** The key's next instance waits for this one, so a `use` that never returns would block the key. */
   #limitStop(close: Close): void {
-    const { ticker, settings } = this.#registry;
+    const { ticker, settings, reporter } = this.#registry;
     const seconds = STOP_SECONDS + Math.ceil(settings.retryMs / 1000);
-    this.#stopDeadline = ticker.timeHandler(() => {
-      this.#registry.log("error", this.key, `the instance has not stopped within ${seconds} s, so it ends at once`);
+    this.#stopDeadline = new Deadline(seconds);
+    this.#stopDeadline.start(ticker, () => {
+      reporter.stopTimedOut(this.key, seconds);
       this.end(close);
-    }, seconds);
-  }
-
-  #stopInput(): void {
-    this.#state = "stopping";
-    this.#clearTimer();
-    for (const connection of this.#members) connection.stopInput();
+    });
   }
 
   async #until(isDone: () => boolean): Promise<void> {
@@ -413,7 +470,7 @@ export class Instance implements Live, Observer, Resident {
     this.#releaseEntry();
 
     // The last save may still fail, and the next instance must know that to back off.
-    await this.#turns.running;
+    await this.#saver.running;
     await this.#predecessor;
     this.#registry.forget(this);
     this.#finished.resolve();
@@ -423,7 +480,7 @@ export class Instance implements Live, Observer, Resident {
     try {
       await cleanUp();
     } catch (error) {
-      this.report("a clean-up", error, FAILED);
+      this.report("a clean-up", { error: readable(error), close: FAILED });
     }
   }
 

@@ -5,59 +5,71 @@
  * for it. So a key never has two models at once.
  */
 
+import { readable } from "../../core/errors.js";
 import type { HeldShard } from "../../core/interface.js";
 import { blockAssignment, currentScope, noteCaller } from "../../core/scope.js";
-import type { Awaitable, Logger } from "../../core/service.js";
+import type { Awaitable } from "../../core/service.js";
+import { isThenable } from "../../core/waiting.js";
 import { checkKey } from "../checks.js";
 import { ObjectError } from "../errors.js";
 import type { LocalKind } from "../owner/local.js";
-import type { LiveCounts } from "../owner/metrics.js";
-import type { Live, LiveInput, LiveSocket } from "./api.js";
+import type { Live, LiveData, LiveInput, LiveSocket } from "./api.js";
 import { BackOff } from "./back-off.js";
-import { closeWith, MOVED, NOT_FOUND, NOT_ROUTED } from "./closes.js";
+import { closeFor, closeWith, MOVED, NOT_FOUND, NOT_ROUTED } from "./closing.js";
 import { Connection } from "./connection.js";
 import type { Settings } from "./definition.js";
 import { Instance } from "./instance.js";
-import { checkData } from "./sockets.js";
-import { Ticker } from "./ticker.js";
+import { checkData } from "./outbox.js";
+import { Reporter, ROUTING_ADVICE } from "./reporter.js";
+import { PlainSocket } from "./sockets.js";
+import { Deadline, Ticker } from "./ticker.js";
+import { hasReadUnheard, type Ws, type WsListener, WsSocket, wsIn } from "./ws-socket.js";
 
-const ROUTING_ADVICE =
-  "a gateway has sent the request without routing it by a key, so it may not be at the owner of a live object; " +
-  "give up or dev the flag --key, such as --key path:/rooms/{key}, or set the gateway's route.key";
+/** Hono's socket is listened to like any of `ws`. A route that also reports its messages must not double them. */
+const IGNORED = (): void => {};
 
 export class Registry {
   readonly kind: LocalKind<unknown>;
   readonly settings: Settings;
-  readonly counts: LiveCounts;
+  readonly reporter: Reporter;
   readonly ticker = new Ticker();
   readonly backOff = new BackOff();
   readonly #name: string;
   /** The latest instance of each key. */
   readonly #instances = new Map<string, Instance>();
-  #hasLoggedRouting = false;
 
   constructor(name: string, kind: LocalKind<unknown>, settings: Settings) {
     this.kind = kind;
     this.settings = settings;
-    this.counts = kind.context.metrics.addLiveKind(name);
+    this.reporter = new Reporter(name, kind.context.logger, kind.context.metrics.addLiveKind(name));
     this.#name = name;
   }
 
   accept(key: string, socket: LiveSocket, value: unknown): LiveInput {
-    const connection = new Connection(this, socket, value);
-    const fault = faultOf(key);
+    if (typeof socket?.send !== "function" || typeof socket.close !== "function") {
+      throw new TypeError("socket: expected a WebSocket of the package ws, or an object with send and close");
+    }
 
+    const ws = wsIn(socket);
+    const fault = faultOf(key);
+    const validKey = fault ? undefined : key;
+    const connection = new Connection(this, validKey, (it) => (ws ? this.#listenTo(ws, it) : new PlainSocket(socket)));
+
+    const scope = currentScope();
     if (fault) connection.shut(closeWith(NOT_FOUND.code, fault));
     else if (this.#isUnrouted(key)) connection.shut(NOT_ROUTED);
-    else this.#admit(key, connection);
+    else if (scope) scope.isLive = true;
 
-    return {
-      receive(data) {
-        checkData(data);
-        connection.onMessage(data, Buffer.byteLength(data));
-      },
-      closed: () => connection.wire.onClosed(),
+    // A refused connection's promise is awaited too, so that its rejection is handled.
+    if (isThenable(value)) void this.#admitWhenChecked(key, connection, value);
+    else this.#admit(key, connection, value);
+
+    const receive = (data: LiveData): void => {
+      checkData(data);
+      connection.onMessage(data, false);
     };
+    const isWrapped = ws !== undefined && ws !== (socket as unknown);
+    return { receive: isWrapped ? IGNORED : receive, closed: () => connection.onClosed() };
   }
 
   async use<R>(key: string, work: (model: unknown, live: Live) => Awaitable<R>): Promise<R> {
@@ -91,15 +103,34 @@ export class Registry {
     if (this.#instances.get(instance.key) === instance) this.#instances.delete(instance.key);
   }
 
-  log(level: keyof Logger, key: string | undefined, message: string): void {
-    const object = key === undefined ? this.#name : `${this.#name} ${JSON.stringify(key)}`;
-    this.kind.context.logger[level](`leasehold: ${object}: ${message}`);
+  #listenTo(ws: Ws, listener: WsListener): WsSocket {
+    if (hasReadUnheard(ws)) this.reporter.mistakeSeen("lateAccept");
+    const socket = new WsSocket(ws, listener);
+    if (!socket.limitMessages(this.settings.maxMessageBytes)) this.reporter.mistakeSeen("noPayloadLimit");
+    return socket;
   }
 
-  #admit(key: string, connection: Connection): void {
+  /** Keeps the connection from its instance until the route has checked its user. */
+  async #admitWhenChecked(key: string, connection: Connection, check: PromiseLike<unknown>): Promise<void> {
+    const refuse = (thrown: unknown): void => {
+      const error = readable(thrown);
+      const close = closeFor(error);
+      this.reporter.stepEnded(connection.key, "accept", { error, close });
+      connection.shut(close);
+    };
+
+    const deadline = new Deadline();
+    deadline.start(this.ticker, refuse);
+    const [outcome] = await Promise.allSettled([check]);
+    deadline.stop();
+
+    if (outcome.status === "fulfilled") this.#admit(key, connection, outcome.value);
+    else refuse(outcome.reason);
+  }
+
+  #admit(key: string, connection: Connection, value: unknown): void {
     const { membership, stall } = this.kind.context;
-    const scope = currentScope();
-    if (scope) scope.isLive = true;
+    connection.value = value;
 
     stall.whenDecided(() => {
       if (connection.isAbandoned) return;
@@ -128,8 +159,7 @@ export class Registry {
     if (!scope?.isUnrouted || scope.isOver) return false;
     if (scope.newKeyShards?.has(this.kind.context.membership.shardOf(key))) return false;
 
-    if (!this.#hasLoggedRouting) this.log("error", undefined, ROUTING_ADVICE);
-    this.#hasLoggedRouting = true;
+    this.reporter.mistakeSeen("unrouted");
     return true;
   }
 }

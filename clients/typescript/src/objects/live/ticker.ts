@@ -7,7 +7,7 @@
 import { unscoped } from "../../core/scope.js";
 
 const TICK_MS = 1000;
-/** How long a load, a reload or a connection's handler may take. */
+/** How long a load, a reload, a connection's handler or the promise of its value may take. */
 const HANDLER_SECONDS = 30;
 
 export interface Ticking {
@@ -28,26 +28,52 @@ export class Ticker {
     this.#members.delete(member);
   }
 
-  /** Calls `onTimeout` when a handler's time is over, unless the result is passed to `delete` first. */
-  timeHandler(onTimeout: (error: Error) => void, limitSeconds = HANDLER_SECONDS): Ticking {
-    let seconds = 0;
-    const deadline = {
-      tick: (): void => {
-        seconds++;
-        if (seconds <= limitSeconds) return;
-        this.delete(deadline);
-        onTimeout(new Error(`it has not returned within ${limitSeconds} s`));
-      },
-    };
-    this.add(deadline);
-    return deadline;
-  }
-
   #tick(): void {
     for (const member of this.#members) member.tick();
 
     if (this.#members.size > 0) return;
     clearInterval(this.#timer);
     this.#timer = undefined;
+  }
+}
+
+/** The time that one piece of work has. */
+export class Deadline implements Ticking {
+  readonly #limitSeconds: number;
+  #seconds = 0;
+  /** How many waits that do not count are under way. */
+  #waits = 0;
+  #started: { readonly ticker: Ticker; readonly onTimeout: (error: Error) => void } | undefined;
+
+  constructor(limitSeconds = HANDLER_SECONDS) {
+    this.#limitSeconds = limitSeconds;
+  }
+
+  /** Calls `onTimeout` when the time is over, unless `stop` is called first. */
+  start(ticker: Ticker, onTimeout: (error: Error) => void): void {
+    this.#started = { ticker, onTimeout };
+    ticker.add(this);
+  }
+
+  stop(): void {
+    this.#started?.ticker.delete(this);
+    this.#started = undefined;
+  }
+
+  /** No time passes until `wait` is fulfilled, and the work then has all of its time again. */
+  async restartAfter(wait: Promise<void>): Promise<void> {
+    this.#waits++;
+    await wait;
+    this.#waits--;
+    this.#seconds = 0;
+  }
+
+  tick(): void {
+    if (this.#waits === 0) this.#seconds++;
+    if (this.#seconds <= this.#limitSeconds) return;
+
+    const started = this.#started;
+    this.stop();
+    started?.onTimeout(new Error(`it has not returned within ${this.#limitSeconds} s`));
   }
 }

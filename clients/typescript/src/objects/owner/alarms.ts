@@ -6,6 +6,7 @@
  */
 
 import { inspect } from "node:util";
+import { readable } from "../../core/errors.js";
 import type { HeldShard } from "../../core/interface.js";
 import { holding, unscoped } from "../../core/scope.js";
 import { NotMine } from "../../responses/not-mine.js";
@@ -77,7 +78,8 @@ export class Alarms {
     try {
       await run(access, job, due, callback, progress);
       return { finished: progress.returned };
-    } catch (error) {
+    } catch (thrown) {
+      const error = readable(thrown);
       const isShardServed = held.check() && held.admits;
       // An alarm that was only interrupted by its shard's move has not failed.
       if (isShardServed || !(error instanceof NotMine || hasCode(error, "TURN_CANCELLED"))) {

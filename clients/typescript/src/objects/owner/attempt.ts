@@ -6,6 +6,7 @@
  */
 
 import { inspect } from "node:util";
+import { readable } from "../../core/errors.js";
 import type { Stopwatch } from "../../core/stopwatch.js";
 import { Deferred, sharedController, within } from "../../core/waiting.js";
 import { enterCall, resultOf } from "../caller/caller.js";
@@ -118,8 +119,9 @@ export class Attempt {
 
       emitter.throwIfFailed();
       return { verdict: returned(this.#function.encodeResult(value, this.#kind.encoding.defaultPolicy)) };
-    } catch (error) {
+    } catch (caught) {
       if (signal.aborted) return { verdict: thrown(signal.reason) };
+      const error = readable(caught);
       const isFailure = !(error instanceof Rejected || error instanceof AttemptEnded);
       return { verdict: thrown(error, { withEvidence: true }), failure: isFailure ? { error } : undefined };
     } finally {

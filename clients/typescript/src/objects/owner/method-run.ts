@@ -6,7 +6,7 @@
  */
 
 import { inspect } from "node:util";
-import { LeaseOver, QuotaError } from "../../core/errors.js";
+import { LeaseOver, QuotaError, readable } from "../../core/errors.js";
 import { inBlock } from "../../core/scope.js";
 import { NotMine } from "../../responses/not-mine.js";
 import type { MethodDefinition } from "../definitions/definition.js";
@@ -180,7 +180,7 @@ export class MethodRun {
       throw new TypeError(`${method.fullName} returned a promise; declare it async`);
     } catch (error) {
       draft?.close();
-      return this.#threw(error);
+      return this.#threw(readable(error));
     }
   }
 
@@ -189,7 +189,7 @@ export class MethodRun {
       return this.#returned(draft, await access.wait(running));
     } catch (error) {
       draft.close();
-      return this.#threw(error);
+      return this.#threw(readable(error));
     }
   }
 

@@ -44,14 +44,18 @@ export function closeWith(code: number, reason: string): Close {
   return { code, reason: bytes.toString("utf8", 0, length) };
 }
 
-/** The close for an error of a turn or a handler. */
+/** The close for an error of a turn or a handler. `error` must be `readable`. */
 export function closeFor(error: unknown): Close {
-  if (hasCode(error, "REJECTED")) return closeWith(REJECTED_CODE, (error as Error).message);
-  if (hasCode(error, "NOT_FOUND")) return NOT_FOUND;
+  if (hasCode(error, "REJECTED")) return closeWith(REJECTED_CODE, String((error as Error).message));
   if (error instanceof NotMine || error instanceof LeaseOver || hasCode(error, "TURN_CANCELLED")) return MOVED;
   if (hasCode(error, "OUTCOME_UNKNOWN", "VERSION_CONFLICT")) return STALE;
   if (hasCode(error, "STORE_UNAVAILABLE", "OVERLOADED", "BACKLOG_FULL", "UNREACHABLE")) return UNAVAILABLE;
   return FAILED;
+}
+
+/** The close for an error of `load`. Only there does `NotFound` mean the instance's own object. */
+export function closeForLoad(error: unknown): Close {
+  return hasCode(error, "NOT_FOUND") ? NOT_FOUND : closeFor(error);
 }
 
 /** Whether `close` reports a failure. A refusal or a move is none. */

@@ -1,12 +1,12 @@
 /**
  * The turns of one instance: its load, its reloads and its saves (N3). They run one at a time.
  *
- * A save must not overwrite what another turn has written since the load. A "part" of an object is its state, or one of
- * its logs or maps. With `reload`, the model catches up with other turns before each save. Without it, the parts that
- * other turns change are compared with those that saves write, and the instance ends if one part is in both.
+ * A save must not overwrite what another turn has written since the load. With `reload`, the model catches up with
+ * other turns before each save. Without it, `Parts` says when the model is obsolete.
  */
 
 import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
+import { readable } from "../../core/errors.js";
 import { inBlock, inHeldShard } from "../../core/scope.js";
 import type { Awaitable } from "../../core/service.js";
 import { isThenable } from "../../core/waiting.js";
@@ -15,16 +15,17 @@ import type { Access } from "../owner/access.js";
 import { changeBetween, Draft, type Effect } from "../owner/draft.js";
 import { queueFor } from "../owner/local.js";
 import type { CachedObject, Committed, Row } from "../owner/object.js";
-import { type Close, closeFor, FAILED, isFailure, MOVED, STALE, UNSAVABLE } from "./closes.js";
+import type { LiveConnection } from "./api.js";
+import { closeFor, closeForLoad, FAILED, isFailure, MOVED, STALE, UNSAVABLE } from "./closing.js";
 import type { Instance } from "./instance.js";
+import { Parts, partsOf } from "./parts.js";
 import type { Registry } from "./registry.js";
+import type { Failure, Step } from "./reporter.js";
+import { Deadline } from "./ticker.js";
 
 const RETRY_PAUSE_MS = 200;
-/** An instance ends when other turns have changed more parts than this. */
-const MAX_FOREIGN_PARTS = 256;
-const STATE = "state";
 
-export class Turns {
+export class Saver {
   /** The work under way. It never rejects. */
   running: Promise<void> | undefined;
   readonly #instance: Instance;
@@ -36,12 +37,15 @@ export class Turns {
   #isLoaded = false;
   #isSaveDue = false;
   #isReloadDue = false;
+  /** Whether the model has reported a change since the last save began. The gate also counts a probe as one. */
+  #hasChange = false;
+  #mayProbe = true;
   #delay: NodeJS.Timeout | undefined;
-  /** The logs and maps that `load` has opened. They stand in for `#written` until the first save has run. */
-  #opened: Set<string> | undefined;
-  readonly #written = new Set<string>();
-  /** The parts that other turns have changed. */
-  readonly #foreign = new Set<string>();
+  readonly #parts = new Parts();
+  /** The connections whose messages have made the unsaved changes. */
+  #authors = new Set<LiveConnection>();
+  /** The authors of the changes that the save under way has taken. */
+  #authorsOfSave: ReadonlySet<LiveConnection> | undefined;
 
   constructor(instance: Instance, registry: Registry, object: CachedObject) {
     this.#instance = instance;
@@ -50,7 +54,7 @@ export class Turns {
   }
 
   async load(): Promise<void> {
-    const { settings, kind } = this.#registry;
+    const { settings, kind, reporter } = this.#registry;
     const instance = this.#instance;
     const object = this.#object;
 
@@ -66,23 +70,31 @@ export class Turns {
       // No commit can pass while this turn runs, so the instance learns of exactly those that its load has not seen.
       object.observer = instance;
       model = await this.#read(access, draft, () => settings.load?.(draft, instance));
-      this.#opened = new Set(draft.openedParts);
-    } catch (error) {
-      return this.#fail("load", error, closeFor(error));
+      this.#parts.noteLoad(draft.openedParts);
+    } catch (thrown) {
+      const error = readable(thrown);
+      return this.#fail("load", { error, close: closeForLoad(error) });
     } finally {
       this.#leaveTurn();
     }
 
     // The instance must be running before the next turn begins, or it would miss that turn's events.
     this.#isLoaded = true;
+    reporter.stepEnded(instance.key, "load");
     instance.onLoaded(model);
     this.#start();
   }
 
-  /** Call this at the first change since the last save began. */
-  onChanged(): void {
+  /** @param author The connection whose message has made the change. */
+  onChanged(author: LiveConnection | undefined): void {
+    const { gate } = this.#instance;
+    if (author) this.#authors.add(author);
+    if (this.#hasChange) return;
+    this.#hasChange = true;
+    gate.isUnsaved = true;
+
     const { saveDelayMs } = this.#registry.settings;
-    if (this.#instance.gate.waitsForSaves) this.saveSoon();
+    if (gate.waitsForSaves) this.saveSoon();
     else if (!this.#isClosed) this.#delay ??= inHeldShard(() => setTimeout(() => this.saveSoon(), saveDelayMs));
   }
 
@@ -93,29 +105,31 @@ export class Turns {
     this.#start();
   }
 
-  /** Notes what another turn has changed. Returns whether the instance may go on. */
-  survives(commit: Committed): boolean {
-    const { save, reload } = this.#registry.settings;
-    if (!save && !reload) return true;
-    const parts = partsOf(commit);
-    if (parts.length === 0) return true;
-
+  /** Notes what another turn has changed. Returns why the model is obsolete, if it is. */
+  noteOtherTurn(commit: Committed): string | undefined {
+    const { save, reload, event } = this.#registry.settings;
     if (reload) {
-      this.#isReloadDue = true;
+      this.#isReloadDue ||= partsOf(commit).length > 0;
       this.#start();
-      return true;
+      return undefined;
     }
+    if (!save) return undefined;
 
-    const ours = this.#opened ?? this.#written;
-    if (parts.some((part) => ours.has(part))) return false;
-    for (const part of parts) this.#foreign.add(part);
+    return this.#parts.noteOtherTurn(commit, event !== undefined && hasEvents(commit));
+  }
 
-    // Only a save can show whether saves write the state.
-    if (this.#opened && commit.changesState) {
-      this.#instance.changed();
+  /**
+   * Call this when another turn has changed the state. Only a save can show whether the model would overwrite that, so
+   * a "probe" follows: a save without a reported change. The output from now on waits for it.
+   */
+  probe(): void {
+    const { save, reload } = this.#registry.settings;
+    if (!save || reload || !this.#mayProbe) return;
+
+    this.#instance.gate.changeFromHere(() => {
+      this.#instance.gate.isUnsaved = true;
       this.saveSoon();
-    }
-    return this.#foreign.size <= MAX_FOREIGN_PARTS;
+    });
   }
 
   /** From now on, nothing is committed. A commit that has been sent keeps the key's turn until its outcome is known. */
@@ -143,8 +157,8 @@ export class Turns {
   }
 
   async #reloadAndSave(): Promise<void> {
-    const { settings, kind } = this.#registry;
-    let step = "save";
+    const { settings, kind, reporter } = this.#registry;
+    let step: Step = "save";
     try {
       const { access, row } = await this.#retrying(() => this.#takeTurn());
 
@@ -153,38 +167,44 @@ export class Turns {
         this.#isReloadDue = false;
         const draft = new Draft(access, kind, row);
         await this.#read(access, draft, () => settings.reload?.(draft, this.#instance.model));
+        reporter.stepEnded(this.#instance.key, "reload");
         step = "save";
       }
 
       if (this.#isSaveDue) await this.#save(access, row);
-    } catch (error) {
+    } catch (thrown) {
+      const error = readable(thrown);
       const close = closeFor(error);
-      this.#fail(step, error, step === "save" && close === FAILED ? UNSAVABLE : close);
+      this.#fail(step, { error, close: step === "save" && close === FAILED ? UNSAVABLE : close });
     } finally {
+      this.#authorsOfSave = undefined;
       this.#leaveTurn();
     }
   }
 
   async #save(access: Access, row: Row): Promise<void> {
-    const { kind } = this.#registry;
+    const { kind, reporter } = this.#registry;
     const instance = this.#instance;
     const object = this.#object;
     const { stall } = object.shard.context;
 
+    const isOnlyProbe = !this.#hasChange;
     const effect = this.#runSave(access, row);
-    const parts = effect && partsOf(effect);
-    if (!parts || parts.some((part) => this.#foreign.has(part))) {
+    const conflict = effect && this.#parts.noteSave(effect);
+    if (!effect || conflict) {
       kind.turns.failed++;
-      return instance.end(STALE);
+      if (conflict) instance.onSaveRefused(conflict);
+      return;
     }
-    this.#opened = undefined;
-    for (const part of parts) this.#written.add(part);
 
     // The messages that run now belong to the next save.
     instance.budget.onSaveBegun();
 
     const change = changeBetween(row, effect.next, effect.writes);
     const changes = Object.keys(change).length > 0;
+    // A probe that always writes might cause itself, for example through a task whose end changes the state.
+    if (isOnlyProbe && (changes || hasEvents(effect))) this.#mayProbe = false;
+
     try {
       if (changes) await this.#retrying(() => access.commit(change, effect.next));
     } catch (error) {
@@ -194,6 +214,7 @@ export class Turns {
     }
     object.alarmAssigned ||= effect.alarmAssigned;
     kind.turns[changes ? "committed" : "unchanged"]++;
+    reporter.stepEnded(instance.key, "save");
 
     while (stall.mustWait()) await stall.decided;
     instance.onSaved(effect);
@@ -206,8 +227,11 @@ export class Turns {
     const draft = new Draft(access, kind, row);
 
     this.#isSaveDue = false;
+    this.#hasChange = false;
     clearTimeout(this.#delay);
     this.#delay = undefined;
+    this.#authorsOfSave = this.#authors;
+    this.#authors = new Set();
     instance.gate.beginSave();
 
     try {
@@ -216,7 +240,7 @@ export class Turns {
       return draft.finish();
     } catch (error) {
       draft.close();
-      this.#fail("save", error, UNSAVABLE);
+      this.#fail("save", { error: readable(error), close: UNSAVABLE });
       return undefined;
     }
   }
@@ -226,9 +250,9 @@ export class Turns {
    * that state, and a message may change it while the block waits.
    */
   async #read(access: Access, draft: Draft<unknown>, block: () => Awaitable<unknown>): Promise<unknown> {
-    const { ticker } = this.#registry;
     const { stall } = this.#object.shard.context;
-    const deadline = ticker.timeHandler((error) => access.cancel(error));
+    const deadline = new Deadline();
+    deadline.start(this.#registry.ticker, (error) => access.cancel(error));
     try {
       const running = inBlock(this.#instance.held, block);
       const value = running instanceof Promise ? await access.wait(running) : running;
@@ -239,7 +263,7 @@ export class Turns {
       throw new TypeError("it must only read; change the model and call live.changed(), so that save writes it");
     } finally {
       draft.close();
-      ticker.delete(deadline);
+      deadline.stop();
     }
   }
 
@@ -282,18 +306,19 @@ export class Turns {
     }
   }
 
-  #fail(step: string, error: unknown, close: Close): void {
+  #fail(step: Step, failure: Failure): void {
+    const { close } = failure;
     if (isFailure(close)) this.#registry.backOff.noteFailure(this.#instance.key);
-    this.#instance.report(step, error, close);
+    this.#instance.report(step, failure);
 
     // A turn that `close` has cancelled says nothing about why the instance ends.
-    if (!this.#isClosed) this.#instance.end(close, close === MOVED ? undefined : { error });
+    if (this.#isClosed) return;
+    this.#instance.end(close, close === MOVED ? undefined : { ...failure, authors: this.#authorsOfSave });
   }
 }
 
-function partsOf({ changesState, writes }: Committed): string[] {
-  const parts = writes?.changedParts ?? [];
-  return changesState ? [...parts, STATE] : parts;
+function hasEvents({ writes }: Committed): boolean {
+  return Boolean(writes?.events?.length);
 }
 
 function ended(): ObjectError {

@@ -1,0 +1,55 @@
+/**
+ * Decides whether a model without `reload` is still current after another turn's commit (N3). Nothing here does I/O.
+ *
+ * A "part" of an object is its state, or one of its logs or maps. A part is "foreign" once another turn has changed it
+ * since the load. No save may write a foreign part, because it would overwrite a change that the model has not seen.
+ */
+
+import type { Committed } from "../owner/object.js";
+
+const MAX_FOREIGN_PARTS = 256;
+const STATE = "state";
+
+export class Parts {
+  /** The logs and maps that `load` has opened. */
+  readonly #opened = new Set<string>();
+  readonly #written = new Set<string>();
+  readonly #foreign = new Set<string>();
+
+  noteLoad(opened: Iterable<string>): void {
+    for (const part of opened) this.#opened.add(part);
+  }
+
+  /** Returns why the save must not be committed, if that is so. */
+  noteSave(save: Committed): string | undefined {
+    const parts = partsOf(save);
+    const foreign = parts.find((part) => this.#foreign.has(part));
+    if (foreign) return `another turn has changed the ${foreign}, which save writes`;
+
+    for (const part of parts) this.#written.add(part);
+    return undefined;
+  }
+
+  /**
+   * Returns why the model is obsolete, if it is.
+   * @param isHandled Whether the turn has published an event that a handler of the model gets.
+   */
+  noteOtherTurn(commit: Committed, isHandled: boolean): string | undefined {
+    const parts = partsOf(commit);
+    for (const part of parts) this.#foreign.add(part);
+
+    const written = parts.find((part) => this.#written.has(part));
+    if (written) return `another turn has changed the ${written}, which save writes`;
+
+    const opened = parts.find((part) => this.#opened.has(part));
+    if (opened && !isHandled) return `another turn has changed the ${opened}, which load has read`;
+
+    if (this.#foreign.size <= MAX_FOREIGN_PARTS) return undefined;
+    return `other turns have changed more than ${MAX_FOREIGN_PARTS} logs and maps`;
+  }
+}
+
+export function partsOf({ changesState, writes }: Committed): string[] {
+  const parts = writes?.changedParts ?? [];
+  return changesState ? [...parts, STATE] : parts;
+}

@@ -1,0 +1,88 @@
+/** The simulated clock of tests/contract/README.md. It replaces the timers and `performance.now` during one test. */
+
+import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
+import { syncBuiltinESMExports } from "node:module";
+import type { TestContext } from "node:test";
+import timerPromises, { setImmediate as nextIteration } from "node:timers/promises";
+
+const STEP_MS = 3000;
+const MAX_BUSY_ITERATIONS = 100_000;
+
+interface Timer {
+  dueAt: number;
+  readonly everyMs: number | undefined;
+  readonly action: () => void;
+  unref(): Timer;
+}
+
+export class SimulatedClock {
+  #now = Math.ceil(performance.now());
+  readonly #timers = new Set<Timer>();
+
+  constructor(t: TestContext) {
+    const once = (action: (value: unknown) => void, ms = 0, value?: unknown) => this.#add(() => action(value), ms);
+    const clear = (real: typeof clearTimeout) => (timer: never) => this.#timers.delete(timer) || real(timer);
+
+    t.mock.method(performance, "now", () => this.#now);
+    t.mock.method(globalThis, "setTimeout", once);
+    t.mock.method(globalThis, "setInterval", (action: () => void, ms: number) => this.#add(action, ms, ms));
+    t.mock.method(globalThis, "clearTimeout", clear(clearTimeout));
+    t.mock.method(globalThis, "clearInterval", clear(clearInterval));
+    t.mock.method(timerPromises, "setTimeout", (ms: number) => new Promise((resolve) => once(resolve, ms)));
+    syncBuiltinESMExports();
+
+    t.after(() => {
+      t.mock.restoreAll();
+      syncBuiltinESMExports();
+    });
+  }
+
+  /** Moves the clock, and runs what is due on the way. */
+  async pass(ms: number): Promise<void> {
+    const end = this.#now + ms;
+    do await settled();
+    while (this.#runNext(end));
+    this.#now = end;
+  }
+
+  /** Moves the clock only as far as `work` needs. */
+  async wait<T>(work: Promise<T>, limitMs = STEP_MS): Promise<T> {
+    const end = this.#now + limitMs;
+    let isDone = false;
+    void Promise.allSettled([work]).then(() => {
+      isDone = true;
+    });
+
+    for (await settled(); !isDone; await settled()) assert.ok(this.#runNext(end), `it has waited for ${limitMs} ms`);
+    return work;
+  }
+
+  #add(action: () => void, ms: number, everyMs?: number): Timer {
+    const dueAt = this.#now + Math.max(Math.ceil(ms), 1);
+    const timer: Timer = { dueAt, everyMs, action: AsyncResource.bind(action), unref: () => timer };
+    this.#timers.add(timer);
+    return timer;
+  }
+
+  /** Runs the earliest timer. Returns `false` if none is due by `end`. */
+  #runNext(end: number): boolean {
+    const [timer] = [...this.#timers].sort((a, b) => a.dueAt - b.dueAt);
+    if (!timer || timer.dueAt > end) return false;
+
+    this.#now = timer.dueAt;
+    if (timer.everyMs === undefined) this.#timers.delete(timer);
+    else timer.dueAt += timer.everyMs;
+    timer.action();
+    return true;
+  }
+}
+
+/** Waits until only timers can cause further work. */
+async function settled(): Promise<void> {
+  for (let count = 0; count < MAX_BUSY_ITERATIONS; count++) {
+    await nextIteration();
+    if (!process.getActiveResourcesInfo().includes("Immediate")) return;
+  }
+  assert.fail("the event loop never rests");
+}
