@@ -66,6 +66,18 @@ test("N1: a load's change of the state is ignored, even if it could not be store
   assert.deepEqual([await kind.read("a"), await kind.keys()], [{ topic: "" }, []]);
 });
 
+test("N1: a load that cancels a timer fails, and tells the client no internals", async () => {
+  const { connect, logs } = await room({
+    load(turn) {
+      turn.cancel("timer");
+      return empty();
+    },
+  });
+  const ann = connect();
+  assert.deepEqual([await ann.closed(), ann.closeReason], [1011, "the server failed"]);
+  assert.match(logs.join(), /^error leasehold: room "a": load failed: .*must only read/);
+});
+
 test("N1, case 111: the failures of at most 10,000 keys are remembered", (t) => {
   t.mock.method(performance, "now", () => 0);
   const backOff = new BackOff();
