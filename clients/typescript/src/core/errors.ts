@@ -155,8 +155,8 @@ export function describe(error: unknown): string {
 }
 
 /**
- * @internal Returns what was thrown, or an error in its place if reading it throws. Code that reports a failure must not
- * fail itself, because somebody waits for that report.
+ * @internal Returns what was thrown, or an error in its place if reading it throws. Code that reports a failure must
+ * not fail itself, because somebody waits for that report.
  */
 export function readable(thrown: unknown): unknown {
   try {

@@ -83,7 +83,7 @@ export interface LiveObjects<Model = undefined, Value = unknown> {
    */
   accept(
     key: string,
-    // The second type fits Hono's socket. With a `send` of its own, an inline socket's parameters would lose their types.
+    // The second type fits Hono's socket. It has no `send`, so that an inline socket's parameters keep their types.
     socket: LiveSocket | { raw?: unknown; binaryType: string; readyState: number; url: unknown; protocol: unknown },
     ...value: undefined extends Value ? [(Value | PromiseLike<Value>)?] : [Value | PromiseLike<Value>]
   ): LiveInput;

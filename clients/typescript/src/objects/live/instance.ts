@@ -272,14 +272,14 @@ export class Instance implements Live, Observer, Resident {
     if (!isInterruption) this.#registry.reporter.stepEnded(this.key, step, failure);
   }
 
-  /** The close that the instance's end gives to `connection`. Only the authors of an unsavable change must stay away. */
+  /** The close that `connection` gets at the instance's end. Only the authors of an unsavable change stay away. */
   closeOf(connection: Connection): Close {
     const authors = this.#failure?.authors;
     const isBystander = this.#close === UNSAVABLE && authors && authors.size > 0 && !authors.has(connection);
     return isBystander ? STALE : this.#close;
   }
 
-  /** Ends the instance at once. It may be called from anywhere, so it runs none of the application's handlers itself. */
+  /** Ends the instance at once. It may be called from anywhere, so it runs no handler of the application itself. */
   end(close: Close, failure?: TurnFailure): void {
     this.#end(close, failure);
     this.#releaseEntry();
