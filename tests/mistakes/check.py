@@ -1,7 +1,8 @@
 """Compiles each usual mistake with the attribute `object`, and one program without any.
 
 A file in cases/ has one line that ends with `// error: CURE`. The compiler's first error must be at that line, and say
-CURE. No error may point outside the file. healthy.rs must pass clippy's pedantic lints, and lack no documentation.
+CURE. No error may point outside the file. healthy.rs must pass clippy's pedantic lints, and lack no documentation. It
+must also compile in a package that has renamed the dependency.
 
 Each file is compiled against the libraries that the workspace's tests use, so nothing is built for it.
 """
@@ -20,6 +21,11 @@ MARK = "// error: "
 CRATES = ("leasehold_objects", "serde", "thiserror")
 BUILD_WITHIN_S = 3600
 COMPILE_WITHIN_S = 300
+RENAMING_MANIFEST = """
+package = { name = "renaming" }
+lib = { path = "lib.rs" }
+dependencies = { objects = { package = "leasehold-objects", version = "*" } }
+"""
 
 
 def libraries() -> list[str]:
@@ -44,17 +50,28 @@ def libraries() -> list[str]:
     return options
 
 
-def errors_of(compiler: list[str], source: Path) -> list[dict[str, Any]]:
+def errors_of(compiler: list[str], source: Path, variables: dict[str, str] | None = None) -> list[dict[str, Any]]:
     with tempfile.TemporaryDirectory() as output:
         options = ["--edition=2024", "--crate-type=lib", "--emit=metadata", "--error-format=json", "--out-dir", output]
         command = [*compiler, *options, str(source)]
-        ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=COMPILE_WITHIN_S)
+        env = os.environ | (variables or {})
+        ended = subprocess.run(command, capture_output=True, text=True, check=False, timeout=COMPILE_WITHIN_S, env=env)
 
     messages = [json.loads(line) for line in ended.stderr.splitlines()]
     errors = [it for it in messages if it["level"] == "error" and it["spans"]]
     if ended.returncode != 0 and not errors:
         sys.exit(f"{source}: the compiler has failed:\n{ended.stderr}")
     return errors
+
+
+def errors_when_renamed(crates: list[str]) -> list[dict[str, Any]]:
+    """Compiles healthy.rs in a package that calls the library `objects`."""
+    with tempfile.TemporaryDirectory() as package:
+        Path(package, "Cargo.toml").write_text(RENAMING_MANIFEST)
+        source = Path(package, "lib.rs")
+        source.write_text((FOLDER / "healthy.rs").read_text().replace("leasehold_objects::", "objects::"))
+        renamed = [it.replace("leasehold_objects=", "objects=") for it in crates]
+        return errors_of(["rustc", *renamed], source, {"CARGO": "cargo", "CARGO_MANIFEST_DIR": package})
 
 
 def place_of(error: dict[str, Any]) -> tuple[str, int]:
@@ -96,6 +113,7 @@ def main() -> None:
 
     lints = ["-Dwarnings", "-Dmissing_docs", "-Dclippy::pedantic"]
     complaints = errors_of(["clippy-driver", *crates, *lints], FOLDER / "healthy.rs")
+    complaints += errors_when_renamed(crates)
     print(*(it["rendered"] for it in complaints), f"healthy: errors: {len(complaints)}", sep="")
     sys.exit(1 if failed or complaints or not cases else 0)
 

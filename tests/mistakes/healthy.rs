@@ -1,8 +1,8 @@
-//! Uses each form of the attribute, in a library whose own code passes the strictest lints.
+//! Uses each form of the attributes, in a library whose own code passes the strictest lints.
 
 #![allow(clippy::missing_errors_doc, clippy::unused_async, reason = "these concern the functions below")]
 
-use leasehold_objects::{Client, Effects, Error, Failure, MethodResult, Objects, Task, TaskFailure, object};
+use leasehold_objects::{Client, Effects, Error, Failure, Live, MethodResult, Objects, Task, TaskFailure, live, object};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -66,4 +66,34 @@ impl Secret {
     pub fn keep(&mut self, value: Hidden) {
         self.0.push(value);
     }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Mailbox(Vec<Sender>);
+
+#[derive(Serialize, Deserialize)]
+struct Sender;
+
+#[derive(Serialize, Deserialize)]
+struct Returned;
+
+#[derive(Serialize, Deserialize)]
+struct Way;
+
+#[object(live = Reader)]
+impl Mailbox {
+    /// Its types and arguments have names that generated code might use.
+    #[method]
+    fn deliver(&mut self, sender: Sender, (_low, _high): (u8, u8), argument_2: Way) -> (Returned, Way) {
+        self.0.push(sender);
+        (Returned, argument_2)
+    }
+}
+
+#[derive(Default)]
+struct Reader;
+
+#[live(must_exist)]
+impl Live for Reader {
+    type Object = Mailbox;
 }

@@ -1,5 +1,6 @@
 //! Reads an `impl` block into the kind that it declares, and removes our attributes from it.
 
+use crate::conditions;
 use crate::options::{Known, Options};
 use crate::signature::{self, Parameter, Returns};
 use heck::ToSnakeCase;
@@ -161,7 +162,7 @@ fn read_function(function: &mut ImplItemFn, state: &Type) -> Result<Option<Funct
         name: options.stored_name(&ident, ident.unraw().to_string())?,
         ident,
         visibility: function.vis.clone(),
-        conditions: function.attrs.iter().filter(|it| it.path().is_ident("cfg")).cloned().collect(),
+        conditions: conditions::of(&function.attrs).iter().map(|it| parse_quote!(#[cfg(#it)])).collect(),
         is_async: signature.asyncness.is_some(),
         options,
         parameters,
@@ -206,23 +207,26 @@ fn link(functions: &mut [Function], at: usize, option: &str) -> Result<()> {
     let given = if option == "then" { task.returns.value.clone() } else { parse_quote!(TaskFailure) };
 
     let ident = if let Expr::Path(path) = &named { path.path.get_ident() } else { None };
-    let method = functions.iter_mut().find(|it| it.role == Role::Method && Some(&it.ident) == ident);
-    let Some(method) = method else {
+    let is_named = |function: &Function| function.role == Role::Method && Some(&function.ident) == ident;
+    if !functions.iter().any(is_named) {
         let advice = format!("`{option}` takes the bare name of a function in this `impl` that has `#[method]`");
         return Err(Error::new_spanned(named, advice));
-    };
-
-    let is_unit = matches!(&given, Type::Tuple(tuple) if tuple.elems.is_empty());
-    match method.arguments().0.len() {
-        1 => Ok(()),
-        0 if is_unit => {
-            method.ignores_unit = true;
-            Ok(())
-        }
-        _ => {
-            let given = given.to_token_stream();
-            let advice = format!("`{}` follows the task, so give it one argument, of the type `{given}`", method.ident);
-            Err(Error::new_spanned(named, advice))
-        }
     }
+
+    // With `#[cfg]`, several methods may have that name.
+    let is_unit = matches!(&given, Type::Tuple(tuple) if tuple.elems.is_empty());
+    let mut fits = false;
+    for method in functions.iter_mut().filter(|it| is_named(it)) {
+        let arguments = method.arguments().0.len();
+        method.ignores_unit |= arguments == 0 && is_unit;
+        fits |= arguments == 1 || (arguments == 0 && is_unit);
+    }
+    if fits {
+        return Ok(());
+    }
+
+    let given = given.to_token_stream();
+    let method = named.to_token_stream();
+    let advice = format!("`{method}` follows the task, so give it one argument, of the type `{given}`");
+    Err(Error::new_spanned(named, advice))
 }

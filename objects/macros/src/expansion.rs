@@ -1,8 +1,12 @@
 //! Writes the code for a kind: its constants, its handle, and its `impl Object`.
 //!
 //! All that is written for a function is located at that function's name, so the compiler's errors point there.
+//!
+//! Only local variables are hygienic. So the code imports no name, and the items that it declares around the user's types
+//! have names that begin with `__`.
 
 use crate::declaration::{Function, Kind, Role};
+use crate::library;
 use crate::options::Given;
 use crate::signature::Parameter;
 use proc_macro2::{Span, TokenStream};
@@ -45,23 +49,34 @@ fn checks(function: &Function) -> TokenStream {
     let value = &returns.value;
     let (_, mut values) = function.arguments();
     values.push(value);
+    let generated = |span| {
+        let library = library::path(span);
+        quote_spanned!(span=> #library::__generated)
+    };
 
     let last_check = match &returns.error {
-        Some(error) => quote_spanned!(at(error)=> check_error::<#error>()),
+        Some(error) => {
+            let generated = generated(at(error));
+            quote_spanned!(at(error)=> #generated::check_error::<#error>())
+        }
         // An `Err` behind an alias would be stored as a result, and the turn would commit.
-        None => quote_spanned! {at(value)=>
-            assert!(
-                !Returned::<#value>::IS_RESULT,
-                "an alias hides this `Result`; write out `MethodResult<VALUE>` or `Result<VALUE, Failure<REFUSAL>>`",
-            )
-        },
+        None => {
+            let generated = generated(at(value));
+            quote_spanned! {at(value)=>
+                ::std::assert!(
+                    !#generated::Returned::<#value>::IS_RESULT,
+                    "an alias hides this `Result`; write out `MethodResult<VALUE>` or `Result<VALUE, Failure<REFUSAL>>`",
+                )
+            }
+        }
     };
+    let generated = generated(Span::call_site());
     quote! {
         #(#conditions)*
         const _: () = {
             #[allow(unused_imports)]
-            use ::leasehold_objects::__generated::{NoResult as _, Returned, check_error, check_value};
-            #(check_value::<#values>();)*
+            use #generated::NoResult as _;
+            #(#generated::check_value::<#values>();)*
             #last_check;
         };
     }
@@ -90,12 +105,13 @@ fn constant(kind: &Kind, function: &Function) -> TokenStream {
         Role::Task => (quote!(TaskDefinition), quote!(task), "task"),
         Role::Method | Role::Alarm => (quote!(Method), quote!(method), "method"),
     };
+    let library = library::path(at(ident));
     let doc = format!("The definition of the {what} `{}.{name}`.", kind.name);
     quote_spanned! {at(ident)=>
         #(#conditions)*
         #[doc = #doc]
-        #visibility const #constant: ::leasehold_objects::#definition<Self, #arguments, #value> =
-            <Self as ::leasehold_objects::Object>::KIND.#define(#name) #(#options)*;
+        #visibility const #constant: #library::#definition<Self, #arguments, #value> =
+            <Self as #library::Object>::KIND.#define(#name) #(#options)*;
     }
 }
 
@@ -112,6 +128,7 @@ fn handle_name(kind: &Kind) -> Ident {
 fn handle(kind: &Kind) -> TokenStream {
     let state = &kind.state;
     let handle = handle_name(kind);
+    let library = library::path(at(state));
     let doc = format!("The methods and tasks of one `{}`. `Way` says how they are reached.", kind.ident);
     let functions = |role, way| {
         let of_role = kind.functions.iter().filter(move |it| it.role == role);
@@ -124,7 +141,7 @@ fn handle(kind: &Kind) -> TokenStream {
 
     quote_spanned! {at(state)=>
         #[doc = #doc]
-        #[derive(Debug, Clone)]
+        #[derive(::std::fmt::Debug, ::std::clone::Clone)]
         #[must_use = "name the method or the task that is to run"]
         pub struct #handle<Way>(Way);
 
@@ -137,22 +154,22 @@ fn handle(kind: &Kind) -> TokenStream {
         }
 
         #[allow(dead_code)]
-        impl #handle<::leasehold_objects::Remote<#state>> {
+        impl #handle<#library::Remote<#state>> {
             #(#calls)*
         }
 
         #[allow(dead_code)]
-        impl #handle<&::leasehold_objects::Task<#state>> {
+        impl #handle<&#library::Task<#state>> {
             #(#task_calls)*
         }
 
         #[allow(dead_code)]
-        impl<Sender> #handle<::leasehold_objects::Message<'_, Sender, #state>> {
+        impl<__Sender> #handle<#library::Message<'_, __Sender, #state>> {
             #(#messages)*
         }
 
         #[allow(dead_code)]
-        impl #handle<::leasehold_objects::TaskStart<'_, #state>> {
+        impl #handle<#library::TaskStart<'_, #state>> {
             #(#starts)*
         }
     }
@@ -170,14 +187,15 @@ enum Way {
 fn handle_function(kind: &Kind, function: &Function, way: Way) -> TokenStream {
     let Function { ident, visibility, conditions, returns, .. } = function;
     let span = at(ident);
+    let library = library::path(span);
     let state = &kind.state;
     let constant = constant_name(ident);
     let (names, types) = function.arguments();
     let arguments = as_sent(function, &names);
 
     let value = &returns.value;
-    let error = returns.error.as_ref().map_or(quote!(::leasehold_objects::MethodError), ToTokens::to_token_stream);
-    let generated = quote_spanned!(span=> ::leasehold_objects::__generated);
+    let error = returns.error.as_ref().map_or(quote!(#library::MethodError), ToTokens::to_token_stream);
+    let generated = quote_spanned!(span=> #library::__generated);
     let parameters = quote!(#(#names: #types),*);
     let (doc, code) = match way {
         Way::Call => (
@@ -201,7 +219,7 @@ fn handle_function(kind: &Kind, function: &Function, way: Way) -> TokenStream {
         Way::Message => (
             "Runs this method in a later turn, if this turn commits.\n\n# Errors\nAs `Effects::send`.",
             quote_spanned! {span=>
-                fn #ident(self, #parameters) -> ::std::result::Result<(), ::leasehold_objects::Error> {
+                fn #ident(self, #parameters) -> ::std::result::Result<(), #library::Error> {
                     #generated::send(self.0, <#state>::#constant, #arguments)
                 }
             },
@@ -209,7 +227,7 @@ fn handle_function(kind: &Kind, function: &Function, way: Way) -> TokenStream {
         Way::Start => (
             "Starts this task if this turn commits, and returns its id.\n\n# Errors\nAs `Effects::start`.",
             quote_spanned! {span=>
-                fn #ident(self, #parameters) -> ::std::result::Result<::std::string::String, ::leasehold_objects::Error> {
+                fn #ident(self, #parameters) -> ::std::result::Result<::std::string::String, #library::Error> {
                     #generated::start(self.0, <#state>::#constant, #arguments)
                 }
             },
@@ -221,16 +239,18 @@ fn handle_function(kind: &Kind, function: &Function, way: Way) -> TokenStream {
 fn object(kind: &Kind) -> TokenStream {
     let Kind { state, name, .. } = kind;
     let handle = handle_name(kind);
+    let library = library::path(at(state));
     let change = kind.options.value("options").map_or(quote!(|options| options), ToTokens::to_token_stream);
     let live = kind.options.value("live").map(|model| {
-        let serve = quote_spanned!(at(model)=> ::leasehold_objects::__generated::serve_live::<Self, #model>);
+        let library = library::path(at(model));
+        let serve = quote_spanned!(at(model)=> #library::__generated::serve_live::<Self, #model>);
         quote_spanned!(at(state)=> #serve(store, all_shared)?;)
     });
     let registrations = kind.functions.iter().map(|function| registration(kind, function));
     quote_spanned! {at(state)=>
-        impl ::leasehold_objects::Object for #state {
-            const KIND: ::leasehold_objects::Kind<Self> =
-                ::leasehold_objects::Kind::new(#name).options(|| ::leasehold_objects::__generated::options(#change));
+        impl #library::Object for #state {
+            const KIND: #library::Kind<Self> =
+                #library::Kind::new(#name).options(|| #library::__generated::options(#change));
 
             type Handle<Way> = #handle<Way>;
 
@@ -240,12 +260,12 @@ fn object(kind: &Kind) -> TokenStream {
 
             #[allow(unused_variables)]
             fn serve(
-                store: &::leasehold_objects::Store,
-                all_shared: &::leasehold_objects::__generated::Shared,
-            ) -> ::std::result::Result<::leasehold_objects::Methods, ::leasehold_objects::Error> {
-                let objects = ::leasehold_objects::__generated::declare(store, <Self as ::leasehold_objects::Object>::KIND)?;
+                store: &#library::Store,
+                all_shared: &#library::__generated::Shared,
+            ) -> ::std::result::Result<#library::Methods, #library::Error> {
+                let objects = #library::__generated::declare(store, <Self as #library::Object>::KIND)?;
                 #live
-                let methods = ::leasehold_objects::Methods::new();
+                let methods = #library::Methods::new();
                 #(#registrations)*
                 ::std::result::Result::Ok(methods)
             }
@@ -257,6 +277,7 @@ fn object(kind: &Kind) -> TokenStream {
 fn registration(kind: &Kind, function: &Function) -> TokenStream {
     let Function { ident, conditions, returns, .. } = function;
     let span = at(ident);
+    let library = library::path(span);
     let state = &kind.state;
     let constant = constant_name(ident);
     let value = &returns.value;
@@ -266,27 +287,27 @@ fn registration(kind: &Kind, function: &Function) -> TokenStream {
     let (names, types) = function.arguments();
     let parameters = if function.ignores_unit { quote!((): ()) } else { quote!(#(#names: #types),*) };
     let run = run(state, function);
-    let generated = quote_spanned!(span=> ::leasehold_objects::__generated);
+    let generated = quote_spanned!(span=> #library::__generated);
     let with_handler = match function.role {
         Role::Method if function.is_async => quote_spanned! {span=>
-            async fn handler(
-                turn: &mut ::leasehold_objects::Turn<#state>,
+            async fn __handler(
+                turn: &mut #library::Turn<#state>,
                 shared: (#(::std::sync::Arc<#shared>,)*),
                 #parameters
-            ) -> ::leasehold_objects::MethodResult<#value> {
+            ) -> #library::MethodResult<#value> {
                 let (state, context) = turn.split();
                 #run
             }
-            #generated::add_async_method(methods, Self::#constant, shared, handler)
+            #generated::add_async_method(methods, Self::#constant, shared, __handler)
         },
         Role::Method => quote_spanned! {span=>
-            #generated::add_method(methods, Self::#constant, move |turn: &mut ::leasehold_objects::Turn<Self>, #parameters| {
+            #generated::add_method(methods, Self::#constant, move |turn: &mut #library::Turn<Self>, #parameters| {
                 let (state, context) = turn.split();
                 #run
             })
         },
         Role::Task => quote_spanned! {span=>
-            #generated::add_task(methods, Self::#constant, move |context: ::leasehold_objects::Task<Self>, #parameters| {
+            #generated::add_task(methods, Self::#constant, move |context: #library::Task<Self>, #parameters| {
                 let shared = ::std::clone::Clone::clone(&shared);
                 async move { #run }
             })
@@ -325,6 +346,7 @@ fn shared_types(function: &Function) -> Vec<&Type> {
 fn run(state: &Type, function: &Function) -> TokenStream {
     let ident = &function.ident;
     let span = at(ident);
+    let library = library::path(span);
     let mut shared_indexes = (0..).map(Index::from);
     let values = function.parameters.iter().map(|parameter| match parameter {
         Parameter::State => quote_spanned!(span=> state),
@@ -343,8 +365,8 @@ fn run(state: &Type, function: &Function) -> TokenStream {
     match (function.role, &function.returns.error) {
         (Role::Alarm, _) => call,
         (Role::Method | Role::Task, Some(_)) => {
-            quote_spanned!(span=> ::leasehold_objects::__generated::returned(#call))
+            quote_spanned!(span=> #library::__generated::returned(#call))
         }
-        (Role::Method | Role::Task, None) => quote_spanned!(span=> ::leasehold_objects::MethodResult::Ok(#call)),
+        (Role::Method | Role::Task, None) => quote_spanned!(span=> #library::MethodResult::Ok(#call)),
     }
 }

@@ -3,8 +3,10 @@
 //! `declaration` reads an `impl` block, and reports each mistake at the user's own line. `expansion` writes the
 //! constants, the handle and the list of handlers for what was read.
 
+mod conditions;
 mod declaration;
 mod expansion;
+mod library;
 mod live;
 mod options;
 mod signature;

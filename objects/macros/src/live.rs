@@ -1,9 +1,10 @@
 //! Completes an `impl Live`: writes its options, and the items that it may leave out.
 
 use crate::options::{Given, Known, Options};
-use proc_macro2::TokenStream;
+use crate::{conditions, library};
+use proc_macro2::{Span, TokenStream};
 use quote::quote;
-use syn::{Error, ImplItem, ItemImpl, Result, parse_quote};
+use syn::{Error, ImplItem, ImplItemFn, ImplItemType, ItemImpl, Result, Signature, parse_quote};
 
 const OPTIONS: Known =
     Known { with_value: &["save_delay", "idle", "max_message_bytes", "retry"], flags: &["must_exist"] };
@@ -16,35 +17,47 @@ pub fn complete(options: TokenStream, block: &mut ItemImpl) -> Result<()> {
 
     let options = Options::read(options, &OPTIONS);
     let given = options.iter().flat_map(|it| &it.0).map(|Given { name, value }| quote!(.#name(#value)));
+    let library = library::path(Span::call_site());
     let has_save = has(block, "save");
     let has_reload = has(block, "reload");
     let has_event = has(block, "event");
+    let has_peer = has(block, "Peer");
+    let has_load = has(block, "load");
+
     block.items.push(parse_quote! {
-        fn options() -> ::leasehold_objects::LiveOptions {
-            ::leasehold_objects::LiveOptions::new(#has_save, #has_reload, #has_event) #(#given)*
+        fn options() -> #library::LiveOptions {
+            #library::LiveOptions::new(::std::cfg!(#has_save), ::std::cfg!(#has_reload), ::std::cfg!(#has_event))
+                #(#given)*
         }
     });
-
-    if !has(block, "Peer") {
-        block.items.push(parse_quote! { type Peer = (); });
-    }
-    if !has(block, "load") {
-        block.items.push(parse_quote! {
-            fn load(
-                _: &Self::Object,
-                _: &mut ::leasehold_objects::Effects<Self::Object>,
-                _: &mut ::leasehold_objects::Loading,
-            ) -> impl ::std::future::Future<Output = ::leasehold_objects::MethodResult<Self>> + ::std::marker::Send {
-                ::std::future::ready(::std::result::Result::Ok(<Self as ::std::default::Default>::default()))
-            }
-        });
-    }
+    block.items.push(parse_quote! {
+        #[cfg(not(#has_peer))]
+        type Peer = ();
+    });
+    block.items.push(parse_quote! {
+        #[cfg(not(#has_load))]
+        fn load(
+            _: &Self::Object,
+            _: &mut #library::Effects<Self::Object>,
+            _: &mut #library::Loading,
+        ) -> impl ::std::future::Future<Output = #library::MethodResult<Self>> + ::std::marker::Send {
+            ::std::future::ready(::std::result::Result::Ok(<Self as ::std::default::Default>::default()))
+        }
+    });
     options.map(drop)
 }
 
-fn has(block: &ItemImpl, name: &str) -> bool {
-    block.items.iter().any(|item| {
-        matches!(item, ImplItem::Fn(function) if function.sig.ident == name)
-            || matches!(item, ImplItem::Type(ty) if ty.ident == name)
-    })
+/// The predicate of `cfg` under which the block has an item of this name.
+fn has(block: &ItemImpl, name: &str) -> TokenStream {
+    let mut alternatives = Vec::new();
+    for item in &block.items {
+        if let ImplItem::Fn(ImplItemFn { attrs, sig: Signature { ident, .. }, .. })
+        | ImplItem::Type(ImplItemType { attrs, ident, .. }) = item
+            && ident == name
+        {
+            let conditions = conditions::of(attrs);
+            alternatives.push(quote!(all(#(#conditions),*)));
+        }
+    }
+    quote!(any(#(#alternatives),*))
 }

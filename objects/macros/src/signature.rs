@@ -1,6 +1,8 @@
 //! Reads the parameters and the result of one served function.
 
 use crate::declaration::Role;
+use crate::library;
+use proc_macro2::Span;
 use quote::{ToTokens, format_ident};
 use syn::{
     Error, FnArg, GenericArgument, Ident, Pat, PatType, PathArguments, PathSegment, Result, ReturnType, Signature,
@@ -148,7 +150,8 @@ fn argument(typed: &PatType, index: usize) -> Result<Parameter> {
         return Err(Error::new_spanned(&typed.ty, "an argument is decoded from JSON; name its type"));
     }
 
-    let name = if let Pat::Ident(it) = &*typed.pat { it.ident.clone() } else { format_ident!("argument_{index}") };
+    let unnamed = || format_ident!("argument_{index}", span = Span::mixed_site());
+    let name = if let Pat::Ident(it) = &*typed.pat { it.ident.clone() } else { unnamed() };
     Ok(Parameter::Argument(name, (*typed.ty).clone()))
 }
 
@@ -158,7 +161,8 @@ pub fn returns(signature: &Signature) -> Result<Returns> {
     };
     let segment = last_segment(ty);
     let name = segment.map(|it| it.ident.to_string()).unwrap_or_default();
-    let method_error = || Some(parse_quote!(::leasehold_objects::MethodError));
+    let library = library::path(Span::call_site());
+    let method_error = || Some(parse_quote!(#library::MethodError));
 
     let returns = match (&*name, &segment.map(type_arguments).unwrap_or_default()[..]) {
         ("MethodResult", []) => Returns { value: parse_quote!(()), error: method_error() },
