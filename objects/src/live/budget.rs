@@ -5,7 +5,6 @@
 
 use super::gate::Gate;
 use crate::lock;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{self, Notify};
@@ -99,8 +98,7 @@ pub(super) struct Share<'a> {
 
 impl Share<'_> {
     /// Runs the message's handler. The timer is set only if that has to wait.
-    pub async fn during<T>(mut self, handler: impl Future<Output = T>) -> T {
-        let mut handler = pin!(handler);
+    pub async fn during<T>(mut self, mut handler: impl Future<Output = T> + Unpin) -> T {
         if let Ok(result) = timeout(SLOW_HANDLER, &mut handler).await {
             return result;
         }

@@ -7,10 +7,13 @@ use super::instance::Stage;
 use super::outbox::Outbox;
 use super::subscription::Input;
 use super::{Close, Instance, Live, Payload};
-use crate::MethodResult;
+use crate::{MethodResult, lock};
+use futures::future::BoxFuture;
 use std::fmt;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::yield_now;
@@ -97,16 +100,39 @@ impl<P> Connection<P> {
     pub(super) fn outbox(&self) -> &Arc<Outbox> {
         &self.0.outbox
     }
+}
 
-    /// Runs all handlers of this connection. `has_input` is dropped once no `connect` or `message` is left to run.
+impl<P: Send + Sync> Connection<P> {
+    /// Serves the client until it has disconnected. `has_input` is dropped once no `connect` or `message` is left to run.
     pub(super) async fn serve<L: Live<Peer = P>>(
         &self,
         instance: &Instance<L>,
         input: mpsc::Receiver<Input>,
         has_input: watch::Receiver<()>,
     ) {
+        let input = Mutex::new(input);
+        let end_input = async {
+            instance.until(Stage::end).await;
+            // What has been received already can still be read from a closed channel.
+            lock(&input).close();
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            never = end_input => never,
+            () = self.run_handlers(instance, &input, has_input) => {}
+            never = self.outbox().keep_deadline() => match never {},
+        }
+    }
+
+    async fn run_handlers<L: Live<Peer = P>>(
+        &self,
+        instance: &Instance<L>,
+        input: &Mutex<mpsc::Receiver<Input>>,
+        has_input: watch::Receiver<()>,
+    ) {
         let outbox = self.outbox();
-        if !self.handle(instance, Step::Connect, async { L::connect(instance, self).await }).await {
+        if !self.handle(instance, Step::Connect, Box::pin(async { L::connect(instance, self).await })).await {
             return instance.remove(self);
         }
         outbox.admit();
@@ -120,7 +146,7 @@ impl<P> Connection<P> {
         }
 
         instance.remove(self);
-        let disconnect = async { L::disconnect(instance, self).await };
+        let disconnect = Box::pin(async { L::disconnect(instance, self).await });
         let result = handler::for_connection(Step::Disconnect, outbox, disconnect).await;
         // The connection is closed already, so a failure has no further effect.
         instance.reported(Step::Disconnect, result).ok();
@@ -131,21 +157,18 @@ impl<P> Connection<P> {
     async fn handle_messages<L: Live<Peer = P>>(
         &self,
         instance: &Instance<L>,
-        mut input: mpsc::Receiver<Input>,
+        input: &Mutex<mpsc::Receiver<Input>>,
     ) -> bool {
-        let mut stopping = pin!(instance.until(Stage::end));
-        let mut is_stopping = false;
         loop {
+            let next = poll_fn(|cx| {
+                let mut input = lock(input);
+                // `poll_recv` would also wait for a send that has been given room, but will fail.
+                if input.is_closed() && input.is_empty() { Poll::Ready(None) } else { input.poll_recv(cx) }
+            });
             let received = tokio::select! {
                 biased;
                 () = self.outbox().stopped() => return false,
-                _ = &mut stopping, if !is_stopping => {
-                    // What has been received already can still be read from a closed channel.
-                    input.close();
-                    is_stopping = true;
-                    continue;
-                }
-                received = input.recv() => received,
+                received = next => received,
             };
             let payload = match received {
                 Some(Input::Message(payload)) => payload,
@@ -154,7 +177,7 @@ impl<P> Connection<P> {
                     self.close_with(Limit::TooLarge.close());
                     return false;
                 }
-                None => return is_stopping,
+                None => return instance.stage().end().is_some(),
             };
 
             let share = tokio::select! {
@@ -164,18 +187,13 @@ impl<P> Connection<P> {
             };
             let Ok(share) = share else { return true };
 
-            let message = async { L::message(instance, self, payload).await };
-            share.during(self.handle(instance, Step::Message, message)).await;
+            let message = Box::pin(async { L::message(instance, self, payload).await });
+            share.during(pin!(self.handle(instance, Step::Message, message))).await;
         }
     }
 
     /// Runs a handler, and closes the connection if it fails. Returns whether it has succeeded.
-    async fn handle<L: Live>(
-        &self,
-        instance: &Instance<L>,
-        step: Step,
-        function: impl Future<Output = MethodResult>,
-    ) -> bool {
+    async fn handle<L: Live>(&self, instance: &Instance<L>, step: Step, function: BoxFuture<'_, MethodResult>) -> bool {
         let wound_down = async {
             instance.until(Stage::ended).await;
             sleep(WIND_DOWN).await;

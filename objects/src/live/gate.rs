@@ -28,8 +28,14 @@ pub(super) enum Output {
     Release(oneshot::Sender<()>),
 }
 
-/// The connections whose `message` handlers have reported the changes of one save, by id.
-pub(super) type Authors = BTreeMap<u64, Arc<Outbox>>;
+/// Who has asked for one save.
+#[derive(Default)]
+pub(super) struct Reports {
+    /// Whether the model has reported a change. If not, the save is only a probe.
+    pub by_model: bool,
+    /// The connections whose `message` handlers have reported one, by id.
+    pub authors: BTreeMap<u64, Arc<Outbox>>,
+}
 
 #[derive(Default)]
 struct Held {
@@ -66,8 +72,8 @@ struct State {
     of_next_save: Held,
     /// When the oldest unsaved change was reported.
     changed_at: Option<Instant>,
-    /// Of the changes that the next save takes.
-    authors: Authors,
+    /// Of the next save.
+    reports: Reports,
     /// Whether the next save must not wait for its delay.
     is_urgent: bool,
     /// Whether no further save may wait for its delay.
@@ -123,11 +129,24 @@ impl Gate {
         state.of_next_save.push(output);
     }
 
+    /// The model has changed.
     pub fn changed(&self) {
         let mut state = lock(&self.state);
+        state.reports.by_model = true;
         if let Some(author) = handler::author() {
-            state.authors.insert(author.id, author);
+            state.reports.authors.insert(author.id, author);
         }
+        self.need_save(&mut state);
+    }
+
+    /// Asks for a save at once, although the model has not changed. Only later output waits for it.
+    pub fn probe(&self) {
+        self.settle();
+        self.need_save(&mut lock(&self.state));
+        self.hurry();
+    }
+
+    fn need_save(&self, state: &mut State) {
         if state.changed_at.is_none() {
             state.changed_at = Some(Instant::now());
             self.progress.notify_waiters();
@@ -179,14 +198,14 @@ impl Gate {
     }
 
     /// Call this in the step that runs the user's `save`, before it.
-    pub fn begin_save(&self) -> Authors {
+    pub fn begin_save(&self) -> Reports {
         self.settle();
         let state = &mut *lock(&self.state);
         state.of_this_save = Some(std::mem::take(&mut state.of_next_save));
         state.saves_begun += 1;
         state.changed_at = None;
         state.is_urgent = false;
-        std::mem::take(&mut state.authors)
+        std::mem::take(&mut state.reports)
     }
 
     /// The save is durable.

@@ -3,6 +3,7 @@
 use super::outbox::Outbox;
 use crate::{MethodError, MethodResult, lock};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -124,10 +125,12 @@ impl Drop for Draining {
 }
 
 /// Runs a handler of the connection that has `outbox`. A panic or a timeout becomes its error.
+///
+/// `function` is boxed, because each `async fn` that passes a future on doubles its size, for the connection's whole life.
 pub(super) async fn for_connection(
     step: Step,
     outbox: &Arc<Outbox>,
-    function: impl Future<Output = MethodResult>,
+    function: BoxFuture<'_, MethodResult>,
 ) -> MethodResult {
     let clock = Clock { due: Instant::now() + HANDLER_TIMEOUT, drains: 0 };
     let handler = Arc::new(Handler { step, outbox: Arc::clone(outbox), clock: Mutex::new(clock) });
@@ -135,8 +138,8 @@ pub(super) async fn for_connection(
 }
 
 /// Runs a `load` or a `reload`. A panic or a timeout becomes its error.
-pub(super) async fn limited<R>(function: impl Future<Output = MethodResult<R>>) -> MethodResult<R> {
-    before(sleep(HANDLER_TIMEOUT), function).await
+pub(super) fn limited<R>(function: impl Future<Output = MethodResult<R>>) -> impl Future<Output = MethodResult<R>> {
+    before(sleep(HANDLER_TIMEOUT), Box::pin(function))
 }
 
 async fn before<R>(
@@ -155,9 +158,9 @@ async fn before<R>(
 }
 
 /// Turns a panic into an error.
-pub(super) async fn caught<R>(function: impl Future<Output = MethodResult<R>>) -> MethodResult<R> {
-    let ended = AssertUnwindSafe(function).catch_unwind().await;
-    ended.unwrap_or_else(|why| Err(MethodError::panic(&*why)))
+pub(super) fn caught<R>(function: impl Future<Output = MethodResult<R>>) -> impl Future<Output = MethodResult<R>> {
+    let ended = AssertUnwindSafe(function).catch_unwind();
+    ended.map(|ended| ended.unwrap_or_else(|why| Err(MethodError::panic(&*why))))
 }
 
 /// Runs a function that does not wait. A panic becomes its error.

@@ -63,7 +63,7 @@ pub(super) async fn serve<L: Live>(
         sleep(registry.back_off.pause_of(&key)).await;
         saver.load::<L>(&mut loading).await.map_err(|error| End::of_step(Step::Load, &error))
     };
-    let loaded = within(&lease, lease.ending(), load).await;
+    let loaded = within(&lease, lease.ending(), Box::pin(load)).await;
     let loaded = loaded.unwrap_or_else(|panic| Err(End::of_step(Step::Load, &panic)));
     registry.reporter.step_ended(&key, Step::Load, loaded.as_ref().err());
     let model = match loaded {
@@ -85,7 +85,7 @@ pub(super) async fn serve<L: Live>(
     registry.instances.inc();
 
     let life = holding_shard(live(&saver, &mut attended, &mut arrivals));
-    let lived = within(&lease, lease.half_the_grace(), life).await;
+    let lived = within(&lease, lease.half_the_grace(), Box::pin(life)).await;
     let Err(end) = lived.unwrap_or_else(|panic| Err(clean_up_failed(&registry, &key, &panic)));
     instance.enter(Stage::Ended(end.clone()));
     instance.gate.shut(&end.close);
@@ -107,7 +107,7 @@ pub(super) async fn serve<L: Live>(
 async fn within<T>(
     lease: &Lease,
     deadline: impl Future<Output = ()>,
-    work: impl Future<Output = Result<T, End>> + Send,
+    work: BoxFuture<'_, Result<T, End>>,
 ) -> Result<Result<T, End>, MethodError> {
     caught(async {
         tokio::select! {
@@ -227,11 +227,11 @@ impl<L: Live> Attended<'_, L> {
         let instance = self.instance;
         // Handlers have their own errors. What is left to panic is the `Drop` of a peer, or of a route's result.
         let attending = caught(attend(instance, arrival, self.with_input.subscribe()).map(Ok));
-        self.all.push(Box::pin(async move {
-            if let Err(panic) = attending.await {
+        self.all.push(Box::pin(attending.map(|attended| {
+            if let Err(panic) = attended {
                 clean_up_failed(&instance.registry, instance.key(), &panic);
             }
-        }));
+        })));
     }
 
     /// Lets the handlers run until `work` is done.
@@ -264,14 +264,12 @@ async fn attend<L: Live>(instance: &Instance<L>, arrival: Arrival<L>, has_input:
             Ok(_share) => function(Ok(instance)),
             Err(end) => function(Err(*end.error)),
         },
+        // This client has left during the load, without a word.
+        Arrival::Connect { outbox, input, .. } if outbox.is_closed() && input.is_empty() => {}
         Arrival::Connect { outbox, peer, input } => {
             let connection = instance.add(outbox, peer);
             instance.registry.connections.inc();
-            tokio::select! {
-                biased;
-                () = connection.serve(instance, input, has_input) => {}
-                never = connection.outbox().keep_deadline() => match never {},
-            }
+            connection.serve(instance, input, has_input).await;
             instance.registry.connections.dec();
         }
     }

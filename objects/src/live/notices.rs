@@ -55,7 +55,7 @@ impl Notices {
 
     /// The database may have another row than the one that the instance knows.
     pub fn row_dropped(&self) {
-        lock(&self.unread).end.get_or_insert_with(|| End::rewound());
+        lock(&self.unread).end.get_or_insert_with(End::rewound);
         self.arrived.notify_one();
     }
 

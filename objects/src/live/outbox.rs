@@ -92,7 +92,8 @@ struct Queue {
     newcomer: Option<Box<Newcomer>>,
     payloads: VecDeque<Payload>,
     backlog: Backlog,
-    /// How many payloads the client has taken.
+    /// How many payloads have left the queue, and how many of those the client's socket has taken.
+    popped: u64,
     taken: u64,
     /// Each sender is dropped when `taken` reaches its number.
     drains: VecDeque<(u64, oneshot::Sender<()>)>,
@@ -169,8 +170,8 @@ impl Outbox {
     /// Drops `drained` once the client has taken the messages that are queued now.
     pub fn drop_when_taken(&self, drained: oneshot::Sender<()>) {
         let mut queue = lock(&self.queue);
-        if !queue.payloads.is_empty() {
-            let last = queue.taken + queue.payloads.len() as u64;
+        let last = queue.popped + queue.payloads.len() as u64;
+        if last > queue.taken {
             queue.drains.retain(|(_, it)| !it.is_closed());
             queue.drains.push_back((last, drained));
         }
@@ -266,11 +267,17 @@ impl Outbox {
         };
 
         queue.backlog.remove(&payload);
-        queue.taken += 1;
+        queue.popped += 1;
+        queue.due = Some(Instant::now() + WRITE_PATIENCE + transfer_time(payload.size()));
+        Poll::Ready(Ok(payload))
+    }
+
+    /// The client's socket has taken all that [`Self::poll_next`] has given.
+    pub fn note_taken(&self) {
+        let queue = &mut *lock(&self.queue);
+        queue.taken = queue.popped;
         while queue.drains.front().is_some_and(|(last, _)| *last <= queue.taken) {
             queue.drains.pop_front();
         }
-        queue.due = Some(Instant::now() + WRITE_PATIENCE + transfer_time(payload.size()));
-        Poll::Ready(Ok(payload))
     }
 }

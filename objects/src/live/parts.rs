@@ -56,6 +56,7 @@ pub(super) struct Parts {
     foreign: BTreeSet<Part>,
     /// Whether the model has an `event` handler, which can keep it current.
     has_event: bool,
+    has_stopped_probing: bool,
 }
 
 impl Parts {
@@ -73,11 +74,16 @@ impl Parts {
             Verdict::Obsolete(Conflict::Loaded(part.clone()))
         } else if self.foreign.len() > MAX_PARTS {
             Verdict::Obsolete(Conflict::TooManyParts)
-        } else if changed.parts.contains(&Part::State) {
+        } else if changed.parts.contains(&Part::State) && !self.has_stopped_probing {
             Verdict::Probe
         } else {
             Verdict::GoOn
         }
+    }
+
+    /// A probe has written something. Such a save might cause itself, as through a task whose end changes the state.
+    pub const fn stop_probing(&mut self) {
+        self.has_stopped_probing = true;
     }
 
     /// Fails if the save must not be committed.

@@ -55,9 +55,10 @@ pub(super) enum ReadError {
 #[derive(Default)]
 struct Liveness {
     awaits_pong: AtomicBool,
-    /// Whether bytes have arrived, or the socket has gone unread, since the last time for a ping. A pong may then wait
-    /// behind the client's messages.
+    /// Whether bytes have arrived since the last time for a ping. A pong may wait behind the client's messages.
     is_busy: AtomicBool,
+    /// Whether the socket goes unread, because the instance takes no input.
+    is_paused: AtomicBool,
     task: AtomicWaker,
 }
 
@@ -74,9 +75,9 @@ where
     S: Stream<Item = Result<M, E>> + Sink<M>,
     M: From<Frame> + Into<Frame>,
 {
-    let pump = Pump { client, liveness: Arc::default() };
+    let pump = Pump { outbox: Arc::clone(&client.outbox), liveness: Arc::default() };
     let (sink, stream) = socket.split();
-    let mut reading = pin!(pump.read(stream.map(|received| received.map(Into::into).map_err(read_error))));
+    let mut reading = pin!(pump.read(client, stream.map(|received| received.map(Into::into).map_err(read_error))));
     let mut writing = pin!(pump.write(sink));
 
     // Dropping a socket that has unread bytes resets it, and its client might miss the close frame.
@@ -87,13 +88,14 @@ where
 }
 
 struct Pump {
-    client: Subscription,
+    outbox: Arc<Outbox>,
     liveness: Arc<Liveness>,
 }
 
 impl Pump {
-    async fn read(&self, stream: impl Stream<Item = Result<Frame, ReadError>>) {
-        let Self { client, liveness } = self;
+    /// The end of this drops `client`, which tells the instance that no more input comes.
+    async fn read(&self, client: Subscription, stream: impl Stream<Item = Result<Frame, ReadError>>) {
+        let Self { outbox, liveness } = self;
         let mut stream = pin!(stream);
         let waker = Waker::from(Arc::clone(liveness));
         let mut next_ping = Instant::now();
@@ -105,7 +107,9 @@ impl Pump {
             });
             match received.await {
                 Some(Ok(Frame::Payload(payload))) => {
+                    liveness.is_paused.store(true, Ordering::Relaxed);
                     client.send(payload).await;
+                    liveness.is_paused.store(false, Ordering::Relaxed);
                     liveness.is_busy.store(true, Ordering::Relaxed);
                 }
                 Some(Ok(Frame::Ping)) => {
@@ -115,18 +119,19 @@ impl Pump {
                 Some(Ok(Frame::Pong)) => liveness.awaits_pong.store(false, Ordering::Relaxed),
                 Some(Ok(Frame::Close(_))) => {}
                 Some(Err(ReadError::TooLarge)) => {
-                    client.pass(Input::TooLarge).await;
                     // The socket can be read no further. The writer ends the connection, after the earlier answers.
+                    liveness.is_paused.store(true, Ordering::Relaxed);
+                    client.pass(Input::TooLarge).await;
                     return pending().await;
                 }
-                Some(Err(ReadError::Other)) => return client.outbox.end_output(Close::unreadable()),
-                None => return client.outbox.end_output(Close::normal()),
+                Some(Err(ReadError::Other)) => return outbox.end_output(Close::unreadable()),
+                None => return,
             }
         }
     }
 
     async fn write<M: From<Frame>>(&self, sink: impl Sink<M>) {
-        let outbox = &self.client.outbox;
+        let outbox = &self.outbox;
         let _writing = outbox.writing.lock().await;
         let mut sink = pin!(sink);
         let mut ping_time = pin!(sleep(PING_EVERY));
@@ -136,7 +141,7 @@ impl Pump {
         let close = loop {
             let batch = tokio::select! {
                 biased;
-                () = &mut ping_time => {
+                () = &mut ping_time, if !outbox.is_given_up() => {
                     let patience = PING_EVERY + transfer_time(std::mem::take(&mut bytes_since_ping));
                     ping_time.as_mut().reset(Instant::now() + patience);
                     Batch { frames: Vec::from_iter(self.next_ping()), bytes: 0 }
@@ -149,47 +154,37 @@ impl Pump {
             bytes_since_ping += batch.bytes;
 
             let has_messages = matches!(batch.frames.first(), Some(Frame::Payload(_)));
-            if !self.send(sink.as_mut(), batch).await {
-                return;
+            match timeout(WRITE_PATIENCE + transfer_time(batch.bytes), batch.send(sink.as_mut())).await {
+                Ok(Ok(())) => outbox.note_taken(),
+                // The client has gone. What it has sent is still handled.
+                Ok(Err(_)) => return outbox.end_output(Close::normal()),
+                Err(_) => outbox.give_up(Limit::TooSlow),
             }
             if has_messages {
                 earliest_close = Instant::now() + CLOSE_DELAY;
             }
         };
 
+        let mut patience = LINGER;
         if !outbox.is_given_up() {
             sleep_until(earliest_close).await;
+            patience = WRITE_PATIENCE;
         }
-        self.send(sink, Batch { frames: vec![Frame::Close(close)], bytes: 0 }).await;
-    }
-
-    /// Returns whether the socket has taken `batch`. If it has not, the connection is closed.
-    async fn send<M: From<Frame>>(&self, mut sink: Pin<&mut impl Sink<M>>, batch: Batch) -> bool {
-        let sent = async {
-            for frame in batch.frames {
-                sink.feed(frame.into()).await.ok()?;
-            }
-            sink.flush().await.ok()
-        };
-        match timeout(WRITE_PATIENCE + transfer_time(batch.bytes), sent).await {
-            Ok(Some(())) => return true,
-            // The client has gone. What it has sent is still handled.
-            Ok(None) => self.client.outbox.end_output(Close::normal()),
-            Err(_) => self.client.outbox.give_up(Limit::TooSlow),
-        }
-        false
+        // The connection ends, whether or not its client takes this.
+        timeout(patience, sink.send(Frame::Close(close).into())).await.ok();
     }
 
     /// The ping that is due. If the last one has no answer and the client is silent, this closes the connection instead.
     fn next_ping(&self) -> Option<Frame> {
-        let is_busy = self.liveness.is_busy.swap(false, Ordering::Relaxed) || self.client.is_paused();
+        let is_busy =
+            self.liveness.is_busy.swap(false, Ordering::Relaxed) || self.liveness.is_paused.load(Ordering::Relaxed);
         let is_unanswered = self.liveness.awaits_pong.swap(true, Ordering::Relaxed);
         if !is_unanswered {
             return Some(Frame::Ping);
         }
 
         if !is_busy {
-            self.client.outbox.give_up(Limit::Silent);
+            self.outbox.give_up(Limit::Silent);
         }
         None
     }
@@ -213,5 +208,12 @@ impl Batch {
             batch.frames.push(Frame::Payload(payload));
         }
         batch
+    }
+
+    async fn send<M: From<Frame>, S: Sink<M>>(self, mut sink: Pin<&mut S>) -> Result<(), S::Error> {
+        for frame in self.frames {
+            sink.feed(frame.into()).await?;
+        }
+        sink.flush().await
     }
 }

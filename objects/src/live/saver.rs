@@ -1,7 +1,7 @@
 //! The turns of an instance: its load, its saves, and its reloads. Also follows what other turns do to its object.
 
 use super::closing::{Cause, End};
-use super::gate::Authors;
+use super::gate::Reports;
 use super::handler::{Step, call, in_event, limited};
 use super::instance::Stage;
 use super::notices::Notices;
@@ -175,11 +175,7 @@ impl Saver {
 
         match lock(&self.parts).changed_by_others(changed) {
             Verdict::GoOn => {}
-            Verdict::Probe => {
-                // The turn's own events need not wait for that save.
-                instance.gate.settle();
-                instance.gate.changed();
-            }
+            Verdict::Probe => instance.gate.probe(),
             Verdict::Obsolete(conflict) => instance.enter(Stage::Obsolete(End::obsolete(conflict))),
         }
     }
@@ -194,24 +190,35 @@ impl Saver {
     }
 
     async fn save<L: Live>(&self, instance: &Instance<L>, turn: TurnGuard, row: Row) -> Result<(), End> {
-        let authors = instance.gate.begin_save();
+        let reports = instance.gate.begin_save();
         instance.budget.begin_save();
-        let saved = self.store(instance, turn, row).await;
+        let saved = self.store(instance, turn, row, &reports).await;
         instance.registry.reporter.step_ended(instance.key(), Step::Save, saved.as_ref().err());
 
         let Err(end) = saved else { return Ok(()) };
         self.kind.turns.failed.inc();
-        Err(blame(end, &authors))
+        Err(blame(end, &reports))
     }
 
-    async fn store<L: Live>(&self, instance: &Instance<L>, turn: TurnGuard, row: Row) -> Result<(), End> {
+    async fn store<L: Live>(
+        &self,
+        instance: &Instance<L>,
+        turn: TurnGuard,
+        row: Row,
+        reports: &Reports,
+    ) -> Result<(), End> {
         let changes = self.run_save(instance, row.clone()).map_err(|error| End::of_save(error.to_error()))?;
-        let counter = if changes.is_empty() { &self.kind.turns.unchanged } else { &self.kind.turns.committed };
+        let is_empty = changes.is_empty();
+        let counter = if is_empty { &self.kind.turns.unchanged } else { &self.kind.turns.committed };
 
         let mut prepared = self.object.prepare(&row, changes, Answers::default()).map_err(End::of_save)?;
         let mut news = std::mem::take(&mut prepared.news);
         let written = std::mem::take(&mut news.changed).parts;
         lock(&self.parts).written_by_save(written).map_err(End::obsolete)?;
+        let has_effect = !is_empty || !news.events.is_empty();
+        if has_effect && !reports.by_model {
+            lock(&self.parts).stop_probing();
+        }
 
         // A commit must not be cancelled. So it has a task of its own, which keeps the turn even if the instance ends.
         let (answer, answered) = oneshot::channel();
@@ -249,12 +256,12 @@ impl Saver {
 }
 
 /// Closes the authors of a save that can never succeed. The other connections may return, unless there is no author.
-fn blame(end: End, authors: &Authors) -> End {
-    if end.cause != Cause::Unsavable || authors.is_empty() {
+fn blame(end: End, reports: &Reports) -> End {
+    if end.cause != Cause::Unsavable || reports.authors.is_empty() {
         return end;
     }
 
-    for author in authors.values() {
+    for author in reports.authors.values() {
         author.close(Close::unsavable());
     }
     End { close: Close::stale(), ..end }

@@ -51,11 +51,6 @@ impl Subscription {
     pub const fn close(&self) -> Option<&Close> {
         self.close.as_ref()
     }
-
-    /// Whether [`send`](Self::send) would wait.
-    pub(super) fn is_paused(&self) -> bool {
-        self.input.capacity() == 0
-    }
 }
 
 impl Stream for Subscription {
@@ -63,6 +58,7 @@ impl Stream for Subscription {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Payload>> {
         let next = std::task::ready!(self.outbox.poll_next(cx));
+        self.outbox.note_taken();
         Poll::Ready(next.map_err(|close| self.close = Some(close)).ok())
     }
 }
