@@ -2,7 +2,9 @@
 
 #![allow(clippy::missing_errors_doc, clippy::unused_async, reason = "these concern the functions below")]
 
-use leasehold_objects::{Client, Effects, Error, Failure, Live, MethodResult, Objects, Task, TaskFailure, live, object};
+use leasehold_objects::{
+    Client, Effects, Error, Failure, Live, MethodResult, Objects, Task, TaskFailure, live, object,
+};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

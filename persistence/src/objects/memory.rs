@@ -18,6 +18,7 @@ use leasehold_model::poison::abort_or_recover;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::watch;
 
 /// What goes wrong with a batch of writes. The caller gets [`Error::Unknown`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +27,18 @@ pub enum Fault {
     AnswerLost,
     /// The batch arrives only when the test calls [`MemoryObjectStore::deliver_late_writes`].
     Delayed,
+}
+
+/// How a [`MemoryObjectStore`] treats all batches of writes, until the test says otherwise.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Health {
+    /// They are carried out.
+    #[default]
+    Well,
+    /// They wait.
+    Slow,
+    /// They fail with [`Error::Unavailable`].
+    Away,
 }
 
 struct Stored {
@@ -83,6 +96,7 @@ struct State {
 #[derive(Default)]
 pub struct MemoryObjectStore {
     state: Mutex<State>,
+    health: watch::Sender<Health>,
     partitions: Vec<Arc<dyn ObjectStore>>,
 }
 
@@ -90,7 +104,12 @@ impl MemoryObjectStore {
     /// A store whose objects are in `partitions`.
     #[must_use]
     pub fn with_partitions(partitions: &[Arc<Self>]) -> Self {
-        Self { state: Mutex::default(), partitions: partitions.iter().map(|it| Arc::clone(it) as _).collect() }
+        Self { partitions: partitions.iter().map(|it| Arc::clone(it) as _).collect(), ..Self::default() }
+    }
+
+    /// Sets how writes are treated from now on, including those that wait.
+    pub fn set_health(&self, health: Health) {
+        self.health.send_replace(health);
     }
 
     /// Fails the next `batches` that discard a message with [`Error::Unavailable`].
@@ -260,6 +279,13 @@ impl ObjectStore for MemoryObjectStore {
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
+        if *self.health.borrow() == Health::Slow {
+            self.health.subscribe().wait_for(|it| *it != Health::Slow).await.expect("the store has the sender");
+        }
+        if *self.health.borrow() == Health::Away {
+            return Err(Error::Unavailable("the test keeps the database away".to_owned()));
+        }
+
         let write = || self.within(namespace, |it| it.write_batch(writes));
         let Some((fault, hides_outcome)) = self.state().faults.pop_front() else { return write() };
 

@@ -26,7 +26,7 @@ mod sqlite;
 mod stamp;
 pub mod tasks;
 
-pub use memory::{Fault, MemoryObjectStore};
+pub use memory::{Fault, Health, MemoryObjectStore};
 #[cfg(feature = "postgres")]
 pub use postgres::{distribute, script as postgres_script};
 pub use stamp::Stamp;

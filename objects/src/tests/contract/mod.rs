@@ -1,7 +1,9 @@
 //! Plays the scenarios of `tests/contract`, whose README has their format. `ONLY=TEXT` picks those with it in their name.
 
+mod caller;
 mod kind;
-mod live;
+mod live_model;
+mod live_steps;
 mod scripts;
 mod steps;
 
@@ -21,6 +23,8 @@ struct Scenario {
     steps: Vec<Value>,
     times: Option<u32>,
     on_alarm: Option<Value>,
+    #[serde(default)]
+    live: live_model::Options,
 }
 
 /// Each with its name, after that of its file.
@@ -34,9 +38,9 @@ fn scenarios() -> BTreeMap<String, Scenario> {
     all.collect()
 }
 
-fn play(Scenario { steps, times, on_alarm }: &Scenario) -> Result<(), String> {
+fn play(Scenario { steps, times, on_alarm, live }: &Scenario) -> Result<(), String> {
     tokio::task::LocalSet::new().block_on(&paused_runtime(), async {
-        let player = Player::start(on_alarm.clone()).await;
+        let player = Player::start(on_alarm.clone(), live.clone()).await;
         for (step, number) in (0..times.unwrap_or(1)).flat_map(|_| steps.iter().zip(1..)) {
             if let Err(why) = player.play(step).await {
                 // Its testkit might report another failure when it is dropped.

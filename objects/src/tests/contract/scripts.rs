@@ -1,7 +1,7 @@
 //! Plays the actions of a script, in a turn or in an attempt.
 
 use super::kind::{BOXES, Notes, RUN, WITH_OUTPUT};
-use crate::{Client, Error, Objects, Page, Store, Task, Timer, Turn, lock};
+use crate::{Client, Effects, Error, Objects, Page, Store, Task, Timer, Turn, lock};
 use leasehold_objects_storage::{system_time, unix_ms};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -75,6 +75,12 @@ pub fn page<'a, P>(range: &'a Value, position: fn(&'a Value) -> Option<P>) -> Pa
     page.after(position(&range["after"])).before(position(&range["before"]))
 }
 
+/// `count` copies of `pattern`, in which each `#` becomes 1, 2 and so on.
+pub fn numbered(pattern: &Value, count: &Value) -> Vec<Value> {
+    let pattern = pattern.to_string();
+    (1..=number(count)).map(|nth| pattern.replace('#', &nth.to_string()).parse().unwrap()).collect()
+}
+
 /// `log` or `map`, and its name.
 pub fn collection(of: &Value) -> (&str, &str) {
     of.as_str().and_then(|it| it.split_once(':')).unwrap_or_default()
@@ -110,7 +116,8 @@ impl Scripts {
 
     pub fn play(&self, turn: &mut Turn<Notes>, script: &Value) -> Result<Vec<Value>, Error> {
         let mut given = Vec::new();
-        list(script).iter().try_for_each(|action| self.act(turn, script, action, &mut given))?;
+        let (state, turn) = turn.split();
+        list(script).iter().try_for_each(|action| self.act(state, turn, script, action, &mut given))?;
         Ok(given)
     }
 
@@ -119,13 +126,24 @@ impl Scripts {
     }
 
     pub async fn play_async(&self, turn: &mut Turn<Notes>, script: &Value) -> Result<Vec<Value>, Error> {
+        let (state, turn) = turn.split();
+        self.play_on(state, turn, script).await
+    }
+
+    /// Plays a script that may wait, on the two halves of a turn.
+    pub async fn play_on(
+        &self,
+        state: &mut Notes,
+        turn: &mut Effects<Notes>,
+        script: &Value,
+    ) -> Result<Vec<Value>, Error> {
         let mut given = Vec::new();
         for action in list(script) {
             match text(&action[0]) {
                 "wait" => self.wait(&action[1]).await,
                 "call" => self.call(action).await?,
                 "get" | "page" | "trim" => given.push(read_entries(turn, action).await?),
-                _ => self.act(turn, script, action, &mut given)?,
+                _ => self.act(state, turn, script, action, &mut given)?,
             }
         }
         Ok(given)
@@ -162,12 +180,19 @@ impl Scripts {
     }
 
     /// Plays an action that does not wait.
-    fn act(&self, turn: &mut Turn<Notes>, script: &Value, action: &Value, given: &mut Vec<Value>) -> Result<(), Error> {
-        let [first, second, third] = [1, 2, 3].map(|index| self.in_turn(turn, &action[index]));
+    pub fn act(
+        &self,
+        state: &mut Notes,
+        turn: &mut Effects<Notes>,
+        script: &Value,
+        action: &Value,
+        given: &mut Vec<Value>,
+    ) -> Result<(), Error> {
+        let [first, second, third] = [1, 2, 3].map(|index| self.in_turn(state, turn, &action[index]));
         match (text(&action[0]), collection(&action[1])) {
             ("mark", _) => self.mark(first),
-            ("note", _) => turn.state.push(first),
-            ("clear", _) => turn.state.clear(),
+            ("note", _) => state.push(first),
+            ("clear", _) => state.clear(),
             ("give", _) => given.push(first),
             ("publish", _) => turn.publish(&first)?,
             ("delete", _) => turn.delete(),
@@ -195,9 +220,8 @@ impl Scripts {
             ("remove", ("log", log)) => turn.log::<Value>(log).delete(number(&second))?,
             ("remove", ("map", map)) => turn.map::<Value>(map).delete(text(&second))?,
             ("repeat", _) => {
-                let pattern = second.to_string();
-                for nth in 1..=number(&first) {
-                    self.act(turn, script, &pattern.replace('#', &nth.to_string()).parse().unwrap(), given)?;
+                for action in numbered(&second, &first) {
+                    self.act(state, turn, script, &action, given)?;
                 }
             }
             _ => self.fail(action)?,
@@ -210,7 +234,11 @@ impl Scripts {
         match text(&action[0]) {
             "fail" if self.flags.borrow().contains(&word()) => {}
             "fail" => return Err(Error::MethodError { name: "Broken".into(), message: word() }),
-            "reject" => return Err(Error::Rejected { code: word(), message: "refused".into() }),
+            "throw" => return Err(Error::MethodError { name: "Broken".into(), message: "thrown".into() }),
+            "panic" => panic!("as the script says"),
+            "reject" => {
+                return Err(Error::Rejected { code: word(), message: action.get(2).map_or("refused", text).into() });
+            }
             _ => lock(&self.unknown_actions).push(action.clone()),
         }
         Ok(())
@@ -220,11 +248,11 @@ impl Scripts {
         self.marks.send_modify(|marks| marks.push(value));
     }
 
-    async fn wait(&self, flag: &Value) {
+    pub async fn wait(&self, flag: &Value) {
         self.flags.subscribe().wait_for(|flags| flags.contains(text(flag))).await.unwrap();
     }
 
-    async fn call(&self, action: &Value) -> Result<(), Error> {
+    pub async fn call(&self, action: &Value) -> Result<(), Error> {
         self.client.call(RUN, text(&action[1]), (action[2].clone(),)).await.map(drop)
     }
 
@@ -241,9 +269,9 @@ impl Scripts {
         json!(time.map(|it| unix_ms(it) - self.start_ms))
     }
 
-    fn in_turn(&self, turn: &Turn<Notes>, value: &Value) -> Value {
+    fn in_turn(&self, state: &Notes, turn: &Effects<Notes>, value: &Value) -> Value {
         match value.as_str() {
-            Some("$state") => json!(turn.state),
+            Some("$state") => json!(state),
             Some("$due") => self.since_start(turn.due()),
             Some("$alarm") => self.since_start(turn.alarm()),
             _ => self.anywhere(&turn.key(), value),
@@ -271,7 +299,7 @@ impl Scripts {
     }
 }
 
-async fn read_entries(turn: &mut Turn<Notes>, action: &Value) -> Result<Value, Error> {
+async fn read_entries(turn: &mut Effects<Notes>, action: &Value) -> Result<Value, Error> {
     let ((form, of), which) = (collection(&action[1]), &action[2]);
     let (numbers, keys) = (page(which, Value::as_u64), page(which, Value::as_str));
     Ok(match (text(&action[0]), form) {

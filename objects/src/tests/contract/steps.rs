@@ -1,7 +1,8 @@
 //! Takes the steps of a scenario, and compares what each gives with what it expects.
 
 use super::kind::{self, BOXES, RUN, WITH_OUTPUT};
-use super::live::Clients;
+use super::live_model;
+use super::live_steps::{self, Rooms};
 use super::scripts::{Scripts, collection, limit, list, millis, name, number, page, text};
 use crate::testkit::TestStore;
 use crate::tests::{HOUR, start};
@@ -20,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 /// The fields of a step beside the one that says what it does.
 const OPTIONS: &str = "method do idempotency_key timeout parts of range wait_for_tasks sorted task name started after resume \
-    take to pad as gives count fails saying";
+    take to pad reads times skip as gives count fails saying";
 
 type Ended = Result<Value, Error>;
 
@@ -31,14 +32,15 @@ pub struct Player {
     background: RefCell<BTreeMap<String, JoinHandle<Ended>>>,
     /// Of the last event that was read from an output.
     cursor: RefCell<Option<Arc<str>>>,
-    clients: Clients,
+    rooms: Rooms,
 }
 
 impl Player {
-    pub async fn start(on_alarm: Option<Value>) -> Rc<Self> {
+    pub async fn start(on_alarm: Option<Value>, live: live_model::Options) -> Rc<Self> {
         let (cluster, test, _) = start::<()>().await;
         let test = test.exact_time();
         let scripts = Arc::new(Scripts::new(test.store()));
+        live_model::OPTIONS.set(live);
         test.store().serve(kind::methods(&scripts)).unwrap();
         let (own, script) = (Arc::clone(&scripts), on_alarm.unwrap_or(json!([])));
         let callback = move |_, key: String| {
@@ -52,7 +54,7 @@ impl Player {
             scripts,
             background: RefCell::default(),
             cursor: RefCell::default(),
-            clients: Clients::default(),
+            rooms: Rooms::new(),
         })
     }
 
@@ -94,6 +96,11 @@ impl Player {
                 return running.await.unwrap();
             }
             ("keys", _) => return Ok(json!(client.keys(BOXES, value["after"].as_str(), limit(value)).await?)),
+            ("pass", _) => sleep(millis(value)).await,
+            ("marked", _) => {
+                sleep(live_steps::MOMENT).await;
+                return Ok(json!(scripts.marks.borrow().iter().filter(|it| *it == value).count()));
+            }
             ("clock", _) => return Ok(scripts.now()),
             ("marks", _) => return Ok(self.take_marks(number(value) as usize, step["sorted"] == true).await),
             ("advance", _) if step["wait_for_tasks"] == false => {
@@ -105,9 +112,7 @@ impl Player {
             ("shard", Some("assign")) => _ = cluster.assign(0).await.unwrap(),
             ("lose_commits", _) => list(value).iter().for_each(|stored| test.fail_next_commit(stored == true)),
             ("set", Some(flag)) => scripts.flags.send_modify(|flags| _ = flags.insert(flag.to_owned())),
-            (verb @ ("connect" | "say" | "hear" | "closed" | "leave" | "use"), Some(name)) => {
-                return self.clients.take(client, verb, name, step).await;
-            }
+            (verb, _) if live_steps::VERBS.contains(&verb) => return self.rooms.take(test, cluster, verb, step).await,
             (verb, key) => return self.ask(verb, key.unwrap_or_default(), step).await,
         }
         Ok(Value::Null)

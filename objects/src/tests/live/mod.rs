@@ -1,22 +1,27 @@
-//! Live objects, beyond the scenarios of `tests/contract/live.json`. Time is paused, so a `sleep` costs nothing.
+//! What only Rust's live objects have. `tests/contract/live-*.json` has the rest. Time is paused, so a `sleep` costs nothing.
 
-mod bounds;
-mod rules;
+mod attribute;
+mod panics;
+mod runtime;
+#[cfg(feature = "websocket")]
 mod sockets;
 
 use crate::testkit::TestService;
 use crate::{
-    Connection, Effects, Instance, Live, Loading, MethodError, MethodResult, Payload, Service, Subscription, live,
-    lock, object,
+    Connection, Effects, Error, Instance, Live, Loading, MethodError, MethodResult, Payload, Service, Subscription,
+    live, lock, object,
 };
 use futures::StreamExt;
+use leasehold_shards::testkit::TestShards;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::sleep;
 
 const SECOND: Duration = Duration::from_secs(1);
+const MAX_MESSAGE_BYTES: usize = 400_000;
 
 /// Counts what the models have done.
 #[derive(Clone, Default)]
@@ -32,23 +37,35 @@ impl Counts {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct Board {
-    title: String,
+/// Panics when it is dropped.
+struct Fragile;
+
+impl Drop for Fragile {
+    fn drop(&mut self) {
+        panic!("it was dropped");
+    }
 }
+
+#[derive(Default, Serialize, Deserialize)]
+struct Board;
 
 #[object(live = Canvas)]
 impl Board {
     #[method]
-    fn announce(&self, turn: &mut Effects<Self>, text: String) -> MethodResult {
-        Ok(turn.publish(&text)?)
+    fn comment(&self, turn: &mut Effects<Self>, publishes: bool) -> MethodResult {
+        turn.log("comments").append(&0)?;
+        if publishes {
+            turn.publish(&0)?;
+        }
+        Ok(())
     }
 }
 
-/// Each message is a command, or else a stroke that is stored in a log. Its key says how it loads and ticks.
+/// Each message is a command, or else a stroke that is stored in a log. Its key says how it loads and runs.
 struct Canvas {
     unsaved: Vec<String>,
     counts: Counts,
+    _fragile: Option<Fragile>,
 }
 
 impl Drop for Canvas {
@@ -57,66 +74,69 @@ impl Drop for Canvas {
     }
 }
 
-#[live(max_message_bytes = 4 << 20)]
+#[live(max_message_bytes = MAX_MESSAGE_BYTES)]
 impl Live for Canvas {
     type Object = Board;
-    type Peer = &'static str;
+    type Peer = Option<Fragile>;
 
     async fn load(_: &Board, turn: &mut Effects<Board>, loading: &mut Loading) -> MethodResult<Self> {
-        let counts = Counts::clone(&*loading.shared()?);
-        counts.add("load");
-        let mut unsaved = Vec::new();
-        match &*turn.key() {
-            "failing" if counts.of("mended") == 0 => return Err(MethodError::new("Broken", "it cannot load")),
-            "slow" => sleep(SECOND).await,
-            "writing" => _ = turn.log("strokes").append(&0)?,
-            "migrating" => {
-                unsaved.push("migrated".to_owned());
-                loading.changed();
-            }
-            _ => {}
+        let key = turn.key();
+        turn.log::<u32>("comments").all().await?;
+        if key.contains("writing") {
+            turn.log("strokes").append(&0)?;
         }
-        Ok(Self { unsaved, counts })
+        if key.contains("missing") {
+            return Err(Error::NotFound("there is no such board".to_owned()).into());
+        }
+
+        let fragile = if key.contains("fragile model") { Some(Fragile) } else { None };
+        Ok(Self { unsaved: Vec::new(), counts: Counts::clone(&*loading.shared()?), _fragile: fragile })
     }
 
     fn save(&mut self, _: &mut Board, turn: &mut Effects<Board>) -> MethodResult {
         self.counts.add("save");
-        if self.unsaved == ["erase"] {
-            turn.delete();
-            return Ok(());
-        }
         for stroke in std::mem::take(&mut self.unsaved) {
-            for part in stroke.as_bytes().chunks(500_000) {
-                turn.log("strokes").append(&String::from_utf8_lossy(part).into_owned())?;
-            }
+            turn.log("strokes").append(&stroke)?;
         }
         Ok(())
     }
 
     async fn run(board: &Instance<Self>) -> MethodResult {
-        while board.key() == "ticking" {
-            sleep(SECOND / 10).await;
-            board.model().counts.add("tick");
-            draw(board, "tick");
+        match board.key() {
+            "failing run" => {
+                sleep(SECOND).await;
+                draw(board, "last");
+                Err(MethodError::new("Broken", "it cannot go on"))
+            }
+            "fragile run" => {
+                let _fragile = Fragile;
+                pending().await
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
-    async fn connect(board: &Instance<Self>, connection: &Connection<&'static str>) -> MethodResult {
-        if *connection.peer() == "slow" {
-            sleep(SECOND).await;
-            connection.send("welcome");
-        }
-        board.model().counts.add("connect");
-        Ok(())
-    }
-
-    async fn message(board: &Instance<Self>, from: &Connection<&'static str>, payload: Payload) -> MethodResult {
+    async fn message(board: &Instance<Self>, from: &Connection<Self::Peer>, payload: Payload) -> MethodResult {
         match str::from_utf8(payload.as_bytes())? {
-            "who" => from.send(Vec::from_iter(board.connections().iter().map(|it| *it.peer())).join(" ")),
-            "hang" => std::future::pending().await,
-            "flood" => board.broadcast_except(from, vec![0; 1 << 20]),
-            "call" => board.client().to::<Board>(board.key()).announce("called".to_owned()).await?,
+            "hello" => from.send("hello"),
+            "hang" => pending().await,
+            "fragile" => {
+                let _fragile = Fragile;
+                pending::<()>().await;
+            }
+            "download" => from.send(vec![0; 4 << 20]),
+            "history" => {
+                for part in ["first", "second"] {
+                    from.send(part);
+                    from.drain().await;
+                    board.model().counts.add("drained");
+                }
+            }
+            "bye" => {
+                from.send("bye");
+                from.close(4000, "");
+            }
+            "invalid close" => from.close(1005, ""),
             stroke => {
                 draw(board, stroke);
                 board.broadcast(format!("{stroke:.20}"));
@@ -125,14 +145,14 @@ impl Live for Canvas {
         Ok(())
     }
 
-    async fn disconnect(board: &Instance<Self>, connection: &Connection<&'static str>) -> MethodResult {
-        board.model().counts.add("disconnect");
-        if *connection.peer() == "polite" {
-            draw(board, "goodbye");
-        }
-        if *connection.peer() == "curious" {
+    async fn disconnect(board: &Instance<Self>, _: &Connection<Self::Peer>) -> MethodResult {
+        if board.key() == "curious" {
             board.client().live::<Self>(board.key()).with(|_| ()).await?;
         }
+        Ok(())
+    }
+
+    fn event(_: &Instance<Self>, _: Payload) -> MethodResult {
         Ok(())
     }
 }
@@ -142,60 +162,23 @@ fn draw(board: &Instance<Canvas>, stroke: &str) {
     board.changed();
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct Score(u32);
-
-#[object(live = Game)]
-impl Score {
-    #[method]
-    fn set(&mut self, points: u32) {
-        self.0 = points;
-    }
-}
-
-/// Saves its state, and saves it late.
-struct Game(u32);
-
-#[live(must_exist, save_delay = 10 * SECOND)]
-impl Live for Game {
-    type Object = Score;
-
-    async fn load(score: &Score, _: &mut Effects<Score>, _: &mut Loading) -> MethodResult<Self> {
-        Ok(Self(score.0))
-    }
-
-    fn save(&mut self, score: &mut Score, _: &mut Effects<Score>) -> MethodResult {
-        score.0 = self.0;
-        Ok(())
-    }
-
-    async fn message(game: &Instance<Self>, _: &Connection<()>, payload: Payload) -> MethodResult {
-        if payload == "hang".into() {
-            std::future::pending::<()>().await;
-        }
-        game.model().0 += 1;
-        game.changed();
-        game.broadcast(game.model().0.to_string());
-        Ok(())
-    }
-
-    fn event(_: &Instance<Self>, _: Payload) -> MethodResult {
-        Err(MethodError::new("Broken", "it knows no event"))
-    }
-}
-
 async fn start() -> (TestService, Counts) {
     let counts = Counts::default();
-    let service = Service::new("test").object::<Board>().object::<Score>().with(counts.clone());
+    let service = Service::new("test").object::<Board>().with(counts.clone());
     (service.test().await.unwrap(), counts)
 }
 
 /// Connects, and waits until the instance has the connection.
-async fn join(test: &TestService, key: &str, name: &'static str) -> Subscription {
-    let mut client = test.connect::<Canvas>(key, name);
-    client.send("who").await;
-    assert!(hear(&mut client).await.contains(name));
+async fn join(test: &TestService, key: &str) -> Subscription {
+    let mut client = test.connect::<Canvas>(key, None);
+    greet(&mut client).await;
     client
+}
+
+/// Checks that the connection is served.
+async fn greet(client: &mut Subscription) {
+    client.send("hello").await;
+    assert_eq!(hear(client).await, "hello");
 }
 
 async fn hear(client: &mut Subscription) -> String {
@@ -212,9 +195,35 @@ async fn strokes(test: &TestService, key: &str) -> Vec<String> {
     test.to::<Board>(key).log("strokes").all().await.unwrap().into_iter().map(|(_, stroke)| stroke).collect()
 }
 
-/// The value of the gauge `leasehold_objects_live_NAME` for boards.
-fn gauge(test: &TestService, name: &str) -> u32 {
-    let metrics = test.cluster().shards().metrics();
-    let start = format!("leasehold_objects_live_{name}{{kind=\"board\"}} ");
-    metrics.lines().find_map(|line| line.strip_prefix(&start)).unwrap().parse().unwrap()
+/// The metrics' counts of a kind's instances and connections.
+pub fn gauges(cluster: &TestShards<()>, kind: &str) -> [u32; 2] {
+    let metrics = cluster.shards().metrics();
+    ["instances", "connections"].map(|name| {
+        let start = format!("leasehold_objects_live_{name}{{kind=\"{kind}\"}} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&start)).unwrap().parse().unwrap()
+    })
+}
+
+/// The warnings and errors that this thread logs while this lives.
+pub struct Warnings {
+    file: tempfile::NamedTempFile,
+    _collecting: tracing::subscriber::DefaultGuard,
+    /// With only one subscriber in the process, a test on another thread that reaches a line first would turn it off.
+    _second: tracing::Dispatch,
+}
+
+impl Warnings {
+    pub fn collect() -> Self {
+        let second = tracing::Dispatch::new(tracing_subscriber::registry());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let lines = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_ansi(false);
+        let lines = lines.without_time().with_target(false).with_writer(file.reopen().unwrap());
+        Self { file, _collecting: tracing::subscriber::set_default(lines.finish()), _second: second }
+    }
+
+    /// How many of them have all of these texts.
+    pub fn with(&self, texts: &[&str]) -> usize {
+        let log = std::fs::read_to_string(&self.file).unwrap();
+        log.lines().filter(|line| texts.iter().all(|it| line.contains(it))).count()
+    }
 }
