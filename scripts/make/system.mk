@@ -81,6 +81,12 @@ test-apps: $(COMPILER) apps-env ## Hocuspocus, Socket.IO and an MCP server behin
 	$(call build)
 	target/apps/python/bin/python -B -m pytest -q tests/system/apps $(if $(SHORT),$(QUICK))
 
+test-frameworks: $(COMPILER) python-env node-env ## live objects in Express, Hono, Next.js, Django and Python's servers, with slow and vanished clients (root); SHORT=1 needs no root
+	@scripts/install.sh $(POSTGRES) $(if $(SHORT),,$(NGINX) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables)
+	tests/system/frameworks/prepare.sh
+	$(call build)
+	$(PYTEST) tests/system/frameworks $(if $(SHORT),$(QUICK))
+
 test-compat: tools python-env node-env ## open the stores and run the programs of earlier releases; most of it is part of `make test`
 	$(CARGO) nextest run --locked --workspace --test process compat::
 	$(PYTEST) tests/system/clients/test_released.py
@@ -113,5 +119,5 @@ screenshots: page-tools ## take the pictures of the page in docs/images; ONLY="o
 	scripts/node-env.sh node tests/system/page/screenshots.mjs $(ONLY)
 
 .PHONY: test-services test-share test-clients test-objects test-read-order test-up test-task-crowds test-sessions test-partitions
-.PHONY: test-beside-nginx test-psql
+.PHONY: test-beside-nginx test-frameworks test-psql
 .PHONY: build-examples apps-env citus-folder test-citus test-apps test-compat test-upgrade-objects page-tools test-page screenshots

@@ -1,6 +1,5 @@
 """The proxies that the tests call: a unit, nginx, and the load balancers of deploy/up."""
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,8 +9,9 @@ from websockets.sync.client import ClientConnection, connect
 from system.nginx.app import LINE, Record
 from system.nginx.callers import Caller, Http1Caller, Http2Caller, Protocol, Request
 from testbed import calls
+from testbed.balancers import Balancer, run_nginx, run_our_haproxy, run_our_nginx
 from testbed.clusters.units import Unit, Units
-from testbed.paths import PYTHON, ROOT
+from testbed.paths import PYTHON
 from testbed.ports import free_port
 from testbed.processes import Child, Group
 from testbed.waiting import PATIENCE, wait_for
@@ -121,60 +121,15 @@ def start_nginx(group: Group, upstream: str, settings: str = "", connections: in
     http1 = f"{group.host('nginx')}:{free_port()}"
     http2 = f"{group.host('nginx')}:{free_port()}"
     text = NGINX.format(connections=connections, http1=http1, http2=http2, settings=settings, upstream=upstream)
-    return await_listening(Proxy(run_nginx(group, text), http1, http2))
-
-
-def run_nginx(group: Group, text: str) -> Child:
-    """Runs it as one process, which writes only to the group's folder."""
-    name = f"nginx-{len(group.started)}"
-    folders = (f"{it}_temp_path {name}-{it};" for it in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-    file = group.folder / f"{name}.conf"
-    file.write_text(replace(text, r"(?m)^http \{", f"http {{ access_log off; {' '.join(folders)}"))
-
-    options = f"daemon off; master_process off; pid {name}.pid;"
-    return Child(group, "nginx", ["/usr/sbin/nginx", "-e", "stderr", "-p", group.folder, "-c", file, "-g", options])
+    nginx = Balancer(run_nginx(group, text), http1).await_listening()
+    return Proxy(nginx.process, http1, http2)
 
 
 def start_our_nginx(group: Group, units: Sequence[Unit]) -> Proxy:
-    """Runs deploy/up/nginx.conf with other addresses."""
-    address = f"127.0.0.1:{free_port()}"
-    text = (ROOT / "deploy/up/nginx.conf").read_text()
-    text = replace(text, "listen 8080", f"listen {address}")
-    text = replace(text, r"server 10\.0\.0\.1:8080(.*)", "".join(rf"server {it.public}\1" for it in units))
-    text = replace(text, r"server 10\.0\.0\..*", "")
-    return await_listening(Proxy(run_nginx(group, text), address, address))
+    nginx = run_our_nginx(group, units)
+    return Proxy(nginx.process, nginx.address, nginx.address)
 
 
 def start_our_haproxy(group: Group, units: Sequence[Unit]) -> Proxy:
-    """Runs deploy/up/haproxy.cfg with a list of addresses, in place of the name of a Compose service."""
-    address = f"127.0.0.1:{free_port()}"
-    servers = "\n    ".join(rf"server {it.name} {it.public} \1" for it in units)
-    text = (ROOT / "deploy/up/haproxy.cfg").read_text()
-    text = replace(text, "bind :8080", f"bind {address}")
-    text = replace(text, r"server-template .* (check .*) resolvers .*", servers)
-    text = replace(text, r"\nresolvers .*(\n .*)*", "")
-
-    file = group.folder / "haproxy.cfg"
-    file.write_text(text)
-    process = Child(group, "haproxy", ["/usr/sbin/haproxy", "-db", "-n", 100, "-f", file])
-    return await_listening(Proxy(process, address, address))
-
-
-def replace(text: str, pattern: str, replacement: str) -> str:
-    changed, count = re.subn(pattern, replacement, text)
-    assert count, f"the file has no {pattern!r}"
-    return changed
-
-
-def await_listening(proxy: Proxy) -> Proxy:
-    def listens() -> bool:
-        proxy.process.must_run()
-        try:
-            proxy.connect().close()
-        except ConnectionRefusedError:
-            return False
-
-        return True
-
-    wait_for(f"{proxy.process.name} to listen", listens)
-    return proxy
+    haproxy = run_our_haproxy(group, units)
+    return Proxy(haproxy.process, haproxy.address, haproxy.address)

@@ -1,0 +1,1 @@
+"""The samples and tables of docs/build/live-frameworks.md. The frameworks have an environment of their own."""

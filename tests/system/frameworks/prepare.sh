@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Installs the pinned packages of `make test-frameworks` in target/frameworks.
+set -euo pipefail
+cd -P "$(dirname "$0")/../../.."
+readonly project=target/frameworks/node
+
+scripts/python-env.sh target/frameworks/python tests/system/frameworks/requirements.txt
+
+mkdir -p $project
+cp tests/system/frameworks/package{,-lock}.json clients/typescript/.npmrc $project
+if ! cmp -s $project/package-lock.json $project/node_modules/.installed; then
+  scripts/node-env.sh npm ci --prefix $project --loglevel=error
+  cp $project/package-lock.json $project/node_modules/.installed
+fi
+
+# Next.js would bundle a linked package, so this one is copied, as an installation does.
+rm -rf $project/node_modules/leasehold
+mkdir $project/node_modules/leasehold
+cp -r clients/typescript/{package.json,dist} $project/node_modules/leasehold
