@@ -52,7 +52,7 @@ demo-bank: $(COMPILER) python-env node-env ## three languages move money between
 	$(call build,--example bank)
 	$(PYTHON) tests/chaos/bank.py $(if $(SHORT),--short)
 
-test-live: $(COMPILER) python-env node-env ## clients of live objects hear only what is stored, through moves, kills, freezes and lost commits, in three languages; SEED="1 2" for others, ONLY=python, node or rust, SHORT=1 for a part
+test-live: $(COMPILER) python-env node-env ## clients of live objects hear what is stored, through other turns, refusals, errors, moves, kills, freezes and lost commits, in three languages; SEED="1 2" for others, ONLY=python, node or rust, SHORT=1 for a part
 	@scripts/install.sh $(POSTGRES)
 	$(call build,--example live-app)
 	$(PYTHON) tests/chaos/live/run.py $(SEED) --bin "$(BINARIES)" $(if $(SHORT),--short) $(if $(ONLY),--only $(ONLY))

@@ -3,6 +3,7 @@
 import { createServer } from "node:http";
 import { join, Kind, ShardMiddleware } from "../../../clients/typescript/dist/index.js";
 import { WebSocketServer } from "../../../clients/typescript/node_modules/ws/wrapper.mjs";
+import * as boards from "./board_kinds.mjs";
 
 const STORE_TIMEOUT_MS = 2000;
 const { HOST, PORT, SAVE_DELAY_S, UNIT } = process.env;
@@ -42,8 +43,13 @@ const live = rooms.live({
   },
 });
 
-const shards = await join({ kinds: [rooms], storeTimeoutMs: STORE_TIMEOUT_MS });
-const server = createServer((_, response) => response.writeHead(404).end());
+const shards = await join({ kinds: [rooms, ...boards.KINDS], storeTimeoutMs: STORE_TIMEOUT_MS });
+const server = createServer(boards.addValue);
 new ShardMiddleware(shards).attach(server);
-new WebSocketServer({ server }).on("connection", (socket, { url }) => live.accept(url.split("/").at(-1), socket));
+new WebSocketServer({ server }).on("connection", (socket, { url }) => {
+  const [path, query] = url.split("?");
+  const [, , key, kind] = path.split("/");
+  if (kind) boards.accept(kind, key, socket, new URLSearchParams(query));
+  else live.accept(key, socket);
+});
 await shards.runUntilSignal(server.listen(Number(PORT), HOST));

@@ -6,6 +6,8 @@ that saves it.
 
 An instance's id is `UNIT@MS+COUNT`: the variable UNIT, the time at which its load began, and how many entries it read.
 With the variable SAVE_DELAY_S, sends do not wait for saves.
+
+It also serves the boards of board_kinds.py.
 """
 
 import json
@@ -13,6 +15,7 @@ import os
 import time
 from typing import Any
 
+import board_kinds
 import fastapi
 import leasehold.asgi
 import uvicorn
@@ -58,9 +61,10 @@ class Edits(leasehold.Live[None]):
 
 save_delay = os.environ.get("SAVE_DELAY_S")
 live = rooms.live(Edits, save_delay=int(save_delay) if save_delay else None)
-shards = leasehold.join(kinds=[rooms], store_timeout=STORE_TIMEOUT_S)
+shards = leasehold.join(kinds=[rooms, *board_kinds.KINDS], store_timeout=STORE_TIMEOUT_S)
 app = fastapi.FastAPI()
 app.add_middleware(leasehold.asgi.ShardMiddleware, shards=shards)
+app.include_router(board_kinds.routes)
 
 
 @app.websocket("/rooms/{key}")

@@ -1,8 +1,11 @@
 //! app.py in Rust.
 
+mod board_kinds;
+
 use axum::extract::{Path, State, WebSocketUpgrade};
 use axum::response::Response;
 use axum::{Router, routing::get};
+use board_kinds::{Board, EventBoard};
 use leasehold_objects::{
     Client, Connection, Effects, Instance, Live, LiveOptions, Loading, MethodResult, Payload, Service, ServiceError,
     connect_from_env, object,
@@ -102,6 +105,7 @@ async fn socket(State(client): State<Client>, Path(key): Path<String>, upgrade: 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> Result<(), ServiceError> {
     let database = connect_from_env().store_timeout(STORE_TIMEOUT);
-    let routes = Router::new().route("/rooms/{key}", get(socket));
-    Service::new("rooms").database(database).object::<Room>().serve(|client| routes.with_state(client)).await
+    let routes = Router::new().route("/rooms/{key}", get(socket)).merge(board_kinds::routes());
+    let service = Service::new("rooms").database(database).object::<Room>().object::<Board>().object::<EventBoard>();
+    service.serve(|client| routes.with_state(client)).await
 }

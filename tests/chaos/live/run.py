@@ -1,9 +1,11 @@
-"""Show that the clients of live objects hear only what is stored, and that a former owner's save never lands (N2, N3).
+"""Show that the clients of live objects hear what is stored, and that a former owner's save never lands (N2, N3).
 
-In each language, app.py runs as three units of `shard-manager up` on PostgreSQL. Clients in six rooms edit and
-reconnect, through the faults of faults.py. The seed chooses their order, their rooms and the clients' pauses, but
-cannot repeat the timing. The judges are SQL and what the clients have heard. A further row for each language takes the
-gate out, and must lose edits. Exit code 0: every row has shown what it must. The logs of a row that failed are kept.
+In each language, app.py runs as three units of `shard-manager up` on PostgreSQL. Its boards first go through the acts
+of acts.py: other turns, slow and refusing `connect`s, bursts and errors. Clients in six rooms edit and reconnect
+meanwhile, and then through the faults of faults.py. The seed chooses the order of both, their objects and the clients'
+pauses, but cannot repeat the timing. The judges are SQL and what the clients have heard. A further row for each
+language takes the gate out, and must lose edits. Exit code 0: every row has shown what it must. The logs of a row that
+failed are kept.
 """
 
 import sys
@@ -11,15 +13,12 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from chaos.live import faults
-from chaos.live.trial import HEARD_EARLY, LOST, SHARDS, Trial
+from chaos.live import acts, faults
+from chaos.live.trial import HEARD_EARLY, LOST, SHARDS, TRIES, Trial
 from testbed.clusters.units import LocalUnits
 from testbed.paths import LANGUAGES
 from testbed.rows import Finding, Judge, run_rows
 from testbed.script import arguments, exit_on_signals
-
-# How often a fault is tried until it has its effect.
-TRIES = 3
 
 
 def suffer(trial: Trial, judge: Judge, sequence: list[faults.Fault]) -> None:
@@ -39,6 +38,7 @@ def suffer(trial: Trial, judge: Judge, sequence: list[faults.Fault]) -> None:
 def with_the_gate(new_trial: Callable[..., Trial], judge: Judge, sequence: list[faults.Fault]) -> None:
     trial = new_trial()
     trial.start(units=3)
+    acts.play(trial, judge)
     try:
         suffer(trial, judge, trial.draw.sample(sequence, len(sequence)))
     finally:

@@ -17,7 +17,7 @@ from testbed.stores.postgres import PostgresServer, postgres_url
 from testbed.stores.postgres_relay import Fault, Mode, PostgresRelay
 from testbed.unsteady import in_background
 from testbed.waiting import PATIENCE, poll, wait_for
-from testbed.workloads.live_rooms import Entry, Instance, application, late_saves, unstored
+from testbed.workloads.live_rooms import RETURN_CODES, Entry, Instance, application, late_saves, unstored
 
 # Each shard has one room.
 SHARDS = 6
@@ -25,10 +25,10 @@ FLAGS = ("--bind=127.0.0.1", "--key=path:/rooms/{key}", "--set=lease.duration=6s
 # Each room stores so many edits between two faults.
 CALM = 5
 POLL_S = 0.1
-# These close codes tell a client to return, and blame no handler. `None` is a socket that broke.
-RETURN_CODES = (None, 1001, 1012, 1013)
+# How often a fault or an act is tried until it has its effect.
+TRIES = 3
 LOGS = """SELECT coalesce(json_agg(json_build_array(key, value) ORDER BY key, number), '[]')
-    FROM leasehold_objects.entries"""
+    FROM leasehold_objects.entries WHERE kind = 'room'"""
 
 HEARD_EARLY = "entries that a client heard before they were stored"
 LOST = "entries that a client heard, and that are not stored in the end"

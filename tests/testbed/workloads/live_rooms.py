@@ -6,6 +6,9 @@ from typing import NamedTuple, Self
 
 from testbed.paths import BIN, NODE, PYTHON, ROOT
 
+# These close codes tell a client to return, and blame no handler. `None` is a socket that broke.
+RETURN_CODES = (None, 1001, 1012, 1013)
+
 
 def application(language: str, binaries: Path = BIN) -> list[str | Path]:
     """The end of a command line of `up` or `dev`."""
