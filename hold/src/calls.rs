@@ -117,6 +117,8 @@ fn reply(to: u64, answer: Answer) -> Reply {
         | Answer::Statistics(..)
         | Answer::Ends(..)
         | Answer::LastErrors(..)
+        | Answer::LiveSummary(..)
+        | Answer::LiveStatus(_)
         | Answer::Delivered
         | Answer::DeliveredWith(_)
         | Answer::Failed(..)

@@ -25,6 +25,7 @@ pub(crate) const FEATURES: &[&str] = &[
     "keys",
     "stopwatches",
     "outputs",
+    "figures",
 ];
 /// The most bytes in one line, without its newline. A claim of 65,536 shards takes about half of that.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;

@@ -42,6 +42,7 @@ pub(crate) async fn serve(greeted: Greeted) {
             | Request::CacheDropped(_)
             | Request::Serve { .. }
             | Request::LongTurns(_)
+            | Request::Figures(_)
             | Request::Task(_)
             | Request::AttemptCall { .. }
             | Request::Emit { .. }

@@ -2,7 +2,10 @@
 
 use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use leasehold_objects_calls::{Call as MethodCall, Follow, LongTurn, OutputRead, Query, TaskDefinition, WhichTask};
+use leasehold_objects_calls::{
+    Call as MethodCall, Figures, Follow, InstanceChange, LongTurn, OutputRead, Query, StepEnds, TaskDefinition,
+    WhichTask,
+};
 use leasehold_objects_storage::entries::{self, Changes, Collection, EntryChanges, Position, Range};
 use leasehold_objects_storage::{
     Change, Commit, Draft, Encoded, Error, ErrorReport, NewOutput, ObjectId, Outgoing, Row,
@@ -51,6 +54,8 @@ pub(crate) enum Request {
     Peeked(u64, Option<Encoded>),
     /// The complete list of the turns that have been running for a long time. It replaces the previous list.
     LongTurns(Vec<LongTurn>),
+    /// How blocks and the steps of live objects have ended since the last such line, and which instances have changed.
+    Figures(Figures),
     /// A task that the application can run.
     Task(TaskDefinition),
     /// A call by the attempt with this number.
@@ -138,6 +143,7 @@ enum Type {
     Peeked,
     Operate,
     LongTurns,
+    Figures,
     Keys,
     Task,
     AttemptCall,
@@ -210,6 +216,10 @@ struct Fields {
     code: Option<String>,
     message: Option<String>,
     turns: Option<Vec<LongTurn>>,
+    #[serde(default)]
+    ends: Vec<StepEnds>,
+    #[serde(default)]
+    live: Vec<InstanceChange>,
     task: Option<Arc<str>>,
     tries: Option<u32>,
     then: Option<Arc<str>>,
@@ -309,6 +319,7 @@ impl Fields {
             }
             Type::Peeked => return Ok(Request::Peeked(required("run", self.run)?, self.state()?)),
             Type::LongTurns => return Ok(Request::LongTurns(required("turns", self.turns)?)),
+            Type::Figures => return Ok(Request::Figures(Figures { ends: self.ends, live: self.live })),
             Type::Operate => Call::Operate(required("run", self.run)?),
             Type::Load => Call::Load,
             Type::Result => Call::Result(required("idempotency_key", self.idempotency_key)?),

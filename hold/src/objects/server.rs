@@ -157,6 +157,7 @@ impl Server {
         self.asks.abandon_all();
         self.calls.set_runner(None);
         self.calls.note_long_turns(Vec::new());
+        self.calls.forget_instances();
         self.connection.take()
     }
 
@@ -229,6 +230,10 @@ impl Server {
             }
             Request::LongTurns(turns) => {
                 self.calls.note_long_turns(turns);
+                Ok(())
+            }
+            Request::Figures(figures) => {
+                self.calls.note_figures(figures);
                 Ok(())
             }
             Request::Task(definition) => self.calls.tasks().define(definition),

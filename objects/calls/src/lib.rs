@@ -32,7 +32,10 @@ mod tasks;
 mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};
-pub use metrics::{EndCounts, LastError, MethodStatistics, Subject};
+pub use metrics::{
+    BLOCK_STEP, EndCounts, Figures, InstanceChange, InstanceEnd, LastError, LiveCounts, LiveStatus, LiveSummary,
+    MethodStatistics, Room, Sort, StepEnds, StepError, Subject,
+};
 pub use outcome::{NOT_FOUND_CODE, Outcome};
 pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
 pub use secret::{SecretSource, stored_secret};
@@ -207,6 +210,16 @@ impl Calls {
     /// ended.
     pub fn note_long_turns(&self, turns: Vec<LongTurn>) {
         self.owner.note_long_turns(turns);
+    }
+
+    /// Adds a report of the application. Until its first one, operators are told that its live objects are unknown.
+    pub fn note_figures(&self, figures: Figures) {
+        self.owner.metrics.reported.add(figures, self.storage.process());
+    }
+
+    /// Forgets the live instances of an application that has disconnected.
+    pub fn forget_instances(&self) {
+        self.owner.metrics.reported.instances.forget();
     }
 
     /// Answers a POST of the reserved path, whose header `Leasehold-Proof` is `proof`.

@@ -5,7 +5,7 @@
 //! is a request to run a stored message. Its *successors* are the next messages from the same sender to the same
 //! receiver.
 
-use crate::{EndCounts, LastError, MethodStatistics, Subject};
+use crate::{EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Sort, Subject};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_model::ExecutorId;
 use leasehold_objects_storage::entries::{Listing, Range};
@@ -102,11 +102,15 @@ pub(crate) enum Wants {
     Turn,
     /// Asks for the statistics of each method. The request's object only selects an executor.
     Statistics,
-    /// Asks how each method and task has ended lately. The request's object only selects an executor. Owners up to
-    /// 0.1.6 do not know it.
+    /// Asks how each subject has ended lately. The request's object only selects an executor. Owners before 0.1.6 do
+    /// not know it.
     Ends,
-    /// Asks for the last errors of a method or a task. Otherwise it is like `Ends`.
-    LastErrors(Subject),
+    /// Asks for the last errors of a subject. Otherwise it is like `Ends`.
+    LastErrors(SubjectName),
+    /// Asks for the live objects of the executor that the request's object selects. Owners before 0.1.7 do not know it.
+    LiveSummary,
+    /// Asks for the object's connections, and why its last instance has ended. Owners before 0.1.7 do not know it.
+    LiveStatus,
     /// An operator's retry of a method of the kind, or of its alarms if `method` is `None`. The request's key only
     /// selects an executor.
     Retry {
@@ -114,6 +118,43 @@ pub(crate) enum Wants {
         /// `true` ends the pauses of that executor's failing messages. `false` ends the pause of the circuit breaker.
         messages: bool,
     },
+}
+
+/// A [`Subject`] in the form of 0.1.6, which knows only methods and tasks.
+///
+/// The other sorts travel as methods, with a prefix that no method's name can have. So a page of 0.1.6 shows their
+/// failures too, and an owner of 0.1.6 does not mistake the step `save` for a method of that name.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SubjectName {
+    is_task: bool,
+    kind: Arc<str>,
+    name: Arc<str>,
+}
+
+const BLOCK_PREFIX: &str = "block:";
+const LIVE_PREFIX: &str = "live:";
+
+impl From<Subject> for SubjectName {
+    fn from(Subject { sort, kind, name }: Subject) -> Self {
+        let name = match sort {
+            Sort::Method | Sort::Task => name,
+            Sort::Block => format!("{BLOCK_PREFIX}{name}").into(),
+            Sort::Live => format!("{LIVE_PREFIX}{name}").into(),
+        };
+        Self { is_task: sort == Sort::Task, kind, name }
+    }
+}
+
+impl From<SubjectName> for Subject {
+    fn from(SubjectName { is_task, kind, name }: SubjectName) -> Self {
+        if let Some(name) = name.strip_prefix(BLOCK_PREFIX) {
+            return Self { sort: Sort::Block, kind, name: name.into() };
+        }
+        if let Some(name) = name.strip_prefix(LIVE_PREFIX) {
+            return Self { sort: Sort::Live, kind, name: name.into() };
+        }
+        Self { sort: if is_task { Sort::Task } else { Sort::Method }, kind, name }
+    }
 }
 
 /// Identifies one attempt of a task in the whole cluster.
@@ -278,10 +319,14 @@ pub enum Answer {
     Turn(Option<RunningTurn>),
     /// The executor that answers, and the statistics of each method that it has run.
     Statistics(ExecutorId, Vec<MethodStatistics>),
-    /// The executor that answers, and how each method and task has ended there in the last ten minutes.
-    Ends(ExecutorId, Vec<(Subject, EndCounts)>),
-    /// The executor that answers, and its last errors of one method or task.
+    /// The executor that answers, and how each subject has ended there in the last ten minutes.
+    Ends(ExecutorId, Vec<(SubjectName, EndCounts)>),
+    /// The executor that answers, and its last errors of one subject.
     LastErrors(ExecutorId, Vec<LastError>),
+    /// The executor that answers, and its live objects.
+    LiveSummary(ExecutorId, LiveSummary),
+    /// What the owner knows of one live object.
+    LiveStatus(LiveStatus),
 }
 
 /// A committed state, as JSON or as bytes. Both are absent if the object has no row.
@@ -410,5 +455,27 @@ impl Response {
 
     pub fn text(&self) -> String {
         serde_json::to_string(self).expect("it has no map, and nothing that can fail")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn v8_each_sort_of_subject_travels_in_the_released_form() {
+        let forms = [
+            (Sort::Method, false, "save"),
+            (Sort::Task, true, "save"),
+            (Sort::Block, false, "block:save"),
+            (Sort::Live, false, "live:save"),
+        ];
+        for (sort, is_task, name) in forms {
+            let subject = Subject { sort, kind: "room".into(), name: "save".into() };
+            let sent = SubjectName::from(subject.clone());
+            assert_eq!(json!(sent), json!({ "is_task": is_task, "kind": "room", "name": name }));
+            assert_eq!(Subject::from(sent), subject);
+        }
     }
 }

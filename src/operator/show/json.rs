@@ -1,7 +1,8 @@
 //! Describes one object as JSON, for programs. Stored JSON is passed on as it is, so that no number loses digits.
 
 use super::task::Task;
-use super::{Live, Shown};
+use super::{Live, Shown, explain};
+use leasehold_objects_calls::LiveStatus;
 use leasehold_persistence::objects::inspect::{Collection, EntryStart, Output, Sent, Work};
 use leasehold_persistence::objects::outputs::Offset;
 use leasehold_persistence::objects::tasks::task_of;
@@ -141,6 +142,13 @@ fn sent(rows: &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> Listed<'_>
     Listed { fields: json!({ "count": count }), items: first.iter().map(item).collect() }
 }
 
+fn instance(LiveStatus { counts, last_end }: &LiveStatus) -> Value {
+    let last_end = last_end.as_ref().map(|end| {
+        json!({ "at_ms": end.at_ms, "cause": end.cause, "why": explain(end), "step": end.step, "error": end.error })
+    });
+    json!({ "in_memory": counts.instances > 0, "connections": counts.connections, "last_end": last_end })
+}
+
 pub fn of<'a>(shown: &'a Shown<'_>) -> Document<'a> {
     let Shown { namespace, id, shard, stored, live } = shown;
     let row = stored.row.as_ref();
@@ -157,11 +165,13 @@ pub fn of<'a>(shown: &'a Shown<'_>) -> Document<'a> {
         Some(json!({ "name": owner.name, "address": owner.address, "epoch": shard.epoch, "state": shard.state }))
     });
     let turn = live.as_ref().and_then(|it| it.turn.as_ref());
+    let status = live.as_ref().and_then(|it| it.instance.as_ref());
     let fields = json!({
         "namespace": namespace, "kind": &*id.kind, "key": &*id.key, "shard": shard,
         "version": row.map_or(0, |row| row.summary.version), "alarm": alarm,
         "more_entries": stored.has_more_collections, "results": stored.results,
         "owner": owner, "owner_unknown": live.as_ref().err(), "turn": turn.ok(), "turn_unknown": turn.err(),
+        "live": status.ok().and_then(Option::as_ref).map(instance), "live_unknown": status.err(),
         "problems": known.map(|it| &it.problems),
     });
 

@@ -11,10 +11,11 @@ use super::namespace::{HttpsArgs, Namespace, unread};
 use crate::cli::Failure;
 use leasehold_model::message::ShardExplanation;
 use leasehold_model::problem::ProblemStatus;
-use leasehold_objects_calls::RunningTurn;
-use leasehold_objects_storage::{ObjectId, problems};
+use leasehold_objects_calls::{Client, InstanceEnd, LiveStatus, RunningTurn};
+use leasehold_objects_storage::{Error as CallError, ObjectId, problems};
 use leasehold_persistence::objects::inspect::{Details, Extent};
 use leasehold_rpc::manager::Manager;
+use std::time::Duration;
 
 /// What is known about one object.
 pub struct Shown<'a> {
@@ -33,6 +34,8 @@ pub struct Live {
     /// The object's running *turn* (one method call or other exclusive access), if it has one. The error says why the
     /// owner has not answered.
     pub turn: Result<Option<RunningTurn>, String>,
+    /// The object's live instance. `None` if it has none, and its owner remembers none. The error is as for `turn`.
+    pub instance: Result<Option<LiveStatus>, String>,
 }
 
 impl<'a> Shown<'a> {
@@ -63,16 +66,44 @@ async fn ask_cluster(namespace: &Namespace, id: &ObjectId, https: HttpsArgs) -> 
     let (ask, status) = namespace.cluster().await?;
     let shard = ask.answer(ask.manager().explain(namespace.shard_of(&id.key))).await?;
 
-    let turn = async {
-        if shard.owner.is_none() {
-            return Ok(None);
+    let (turn, instance) = if shard.owner.is_none() {
+        (Ok(None), Ok(None))
+    } else {
+        match namespace.ask_owners(&status, https).await {
+            Ok(owners) => tokio::join!(ask_turn(&owners, id, ask.timeout), ask_instance(&owners, id, ask.timeout)),
+            Err(failure) => (Err(failure.message.clone()), Err(failure.message)),
         }
-        let owners = namespace.ask_owners(&status, https).await.map_err(|it| it.message)?;
-        owners.running_turn(id.clone(), ask.timeout).await.map_err(|error| error.to_string())
     };
-    let turn = turn.await;
 
     let name = problems::name(id);
     let problems = status.problems.into_iter().filter(|it| it.problem.object.as_ref() == Some(&name)).collect();
-    Ok(Live { shard, problems, turn })
+    Ok(Live { shard, problems, turn, instance })
+}
+
+async fn ask_turn(owners: &Client, id: &ObjectId, timeout: Duration) -> Result<Option<RunningTurn>, String> {
+    owners.running_turn(id.clone(), timeout).await.map_err(|error| error.to_string())
+}
+
+async fn ask_instance(owners: &Client, id: &ObjectId, timeout: Duration) -> Result<Option<LiveStatus>, String> {
+    match owners.live_status(id.clone(), timeout).await {
+        Ok(status) if status == LiveStatus::default() => Ok(None),
+        Ok(status) => Ok(Some(status)),
+        Err(CallError::UnknownMethod(_)) => Err("its owner does not report live objects".to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Says why an instance has ended, as in "it was unused".
+pub fn explain(end: &InstanceEnd) -> String {
+    let why = match (end.cause.as_str(), &end.step) {
+        ("failed", Some(step)) => return format!("its {step} failed"),
+        ("idle", _) => "it was unused",
+        ("moved", _) => "its shard left the process",
+        ("deleted", _) => "the object was deleted",
+        ("stale", _) => "the stored object changed without it",
+        ("refused", _) => "its load refused",
+        // A newer package may know more causes.
+        (other, _) => other,
+    };
+    why.to_owned()
 }

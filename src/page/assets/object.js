@@ -1,7 +1,8 @@
-// The view of one object: its owner, its work, its tasks' outputs, its state, and its logs and maps.
+// The view of one object: its owner, its live instance, its work, its tasks' outputs, its state, and its logs and maps.
 import { html, useState } from './preact-htm.js';
 import { Action } from './changes.js';
 import { amount, capital, counted, plural, size, span, time, visible } from './format.js';
+import { Instance } from './live.js';
 import { Empty, ObjectLink, Part, Text, Trail, usePart, why } from './parts.js';
 import { Block, Inline, isCut } from './values.js';
 import { ShardLink } from './widgets.js';
@@ -21,7 +22,7 @@ function useLists(id, name) {
 
 function Facts({ stored, live: { data, error } }) {
   const unknown = error ? why(error) : data?.owner_unknown;
-  const { owner, turn, turn_unknown: silence } = (!unknown && data) || {};
+  const { owner, turn, turn_unknown: silence, live_unknown: unreported } = (!unknown && data) || {};
   return html`<div id="facts" class="line faint">
     ${stored?.state && html`<span>Version ${amount(stored.version)}</span>`}
     ${stored && html`<${ShardLink} shard=${stored.shard} />`}
@@ -31,6 +32,7 @@ function Facts({ stored, live: { data, error } }) {
     ${(unknown || silence) && html`<details>
       <summary class="in_doubt">${unknown ? 'Its owner is unknown' : 'Its running turn is unknown'}</summary>${unknown ?? silence}
     </details>`}
+    ${unreported && html`<details><summary class="in_doubt">Its connections are unknown</summary>${unreported}</details>`}
   </div>`;
 }
 
@@ -154,6 +156,7 @@ export function OneObject({ address: { kind, key } }) {
       <${Facts} stored=${stored.data} live=${live} />
     </div>
     <${Problems} id=${id} problems=${otherProblems(live.error ? [] : live.data?.problems)} />
+    ${!live.error && live.data?.live && html`<${Instance} kind=${kind} live=${live.data.live} />`}
     <div class="halves">
       <div><${Work} id=${id} /><${Outputs} id=${id} />${stored.data?.alarm && html`<${Alarm} id=${id} alarm=${stored.data.alarm} />`}</div>
       <div><${Part} id="state" title="State" part=${stored} about=${about} show=${show} /><${Entries} id=${id} /></div>

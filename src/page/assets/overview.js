@@ -1,9 +1,10 @@
-// The overview of objects: what is failing, and the kinds, methods and tasks.
+// The overview of objects: what is failing, and the kinds, methods, blocks, live objects and tasks.
 import { html, useState } from './preact-htm.js';
 import { objectsAt } from './address.js';
 import { Action } from './changes.js';
-import { END_TITLES, EndCells, LeftOut, errorsAt, mostlyFails, nameOf, totalOf } from './ends.js';
+import { END_TITLES, EndCells, EndsTable, LeftOut, SORTS, errorsAt, mostlyFails, nameOf, subjectsOf, totalOf } from './ends.js';
 import { amount, capital, counted, plural, rounded, span } from './format.js';
+import { LiveObjects } from './live.js';
 import { Empty, ObjectLink, Pages, Part, Text, usePart, why } from './parts.js';
 import { Columns } from './widgets.js';
 import { STATES, TaskActions, WorkTable, countOf, groupsOf, otherProblems } from './work.js';
@@ -16,13 +17,13 @@ const BARS = 30;
 // The ends of the last ten minutes, unless they are unknown.
 const endsOf = (figures) => (figures.error ? undefined : figures.data?.ends);
 
-// The headline's sentences about the methods and tasks that mostly fail. Those with the most failures are named.
+// The headline's sentences about the subjects that mostly fail. Those with the most failures are named.
 function mostlyFailing(figures) {
   const failing = (endsOf(figures)?.items ?? []).filter((it) => mostlyFails(it.counts)).sort((a, b) => b.counts.failed - a.counts.failed);
   const sentences = failing.slice(0, NAMED_IN_HEADLINE).map(({ of, counts }) => html`
-    ${of.is_task ? 'The task' : 'Calls of'} <a href=${errorsAt(of)}>${nameOf(of)}</a> failed ${amount(counts.failed)} of ${amount(totalOf(counts))} times in the last 10\u00a0minutes.`);
+    ${SORTS[of.sort].lead} <a href=${errorsAt(of)}>${nameOf(of)}</a> failed ${amount(counts.failed)} of ${amount(totalOf(counts))} times in the last 10\u00a0minutes.`);
   const more = failing.length - sentences.length;
-  return more > 0 ? [...sentences, `${plural(more, 'more method or task mostly fails', 'more methods or tasks mostly fail')}.`] : sentences;
+  return more > 0 ? [...sentences, `${plural(more, 'more mostly fails', 'more mostly fail')}.`] : sentences;
 }
 
 // The headline if nothing is known to fail. It is green only if every executor has said how its work has ended.
@@ -32,6 +33,8 @@ function quietHeadline(figures) {
   if (!figures.data) return ['faint', ['Loading…']];
   const { unknown } = figures.data.ends;
   if (unknown.length > 0) return ['faint', [sentence, `It is unknown how calls and tasks have ended on ${plural(unknown.length, 'executor')}.`]];
+  const silent = figures.data.live.unknown.length;
+  if (silent > 0) return ['faint', [sentence, `It is unknown how blocks and live objects have ended on ${plural(silent, 'executor')}.`]];
   return ['served', [sentence]];
 }
 
@@ -96,7 +99,7 @@ const total = (numbers) => numbers.reduce((sum, it) => sum + it, 0);
 const duration = (ms) => (ms == null ? '–' : ms < 1000 ? `${rounded(ms)} ms` : span(ms));
 
 function Method({ method: it, seconds, ends }) {
-  const subject = { is_task: false, kind: it.kind, name: it.method };
+  const subject = { sort: 'method', kind: it.kind, name: it.method };
   const rates = it.runs.map((count, at) => count / seconds[at]).reverse().slice(0, BARS);
   const most = Math.max(...rates) || 1;
   const isRecent = it.recent?.count > 0;
@@ -149,20 +152,14 @@ function Tasks({ counts }) {
   return html`<${Part} id="tasks" title="Tasks" part=${counts} about=${about} show=${show} />`;
 }
 
-// A task that has ended is usually gone from the database, so only the executors know of it.
-function EndedTasks({ figures }) {
-  const tasks = figures.data?.ends.items.map((it) => it.of).filter((it) => it.is_task) ?? [];
+// The ends of one sort. `unknownIn` names the part of `figures` that lists the executors which are left out.
+function Ended({ figures, sort, id, title, column, unknownIn }) {
+  const subjects = subjectsOf(figures, sort);
   const about = () => html`<span class="faint">at the running processes, in the last 10 min</span>`;
-  const show = ({ ends }) => html`
-    <${LeftOut} reasons=${ends.unknown} />
-    <div class="rows"><table class="figures">
-      <${Columns} titles=${['Task', ...END_TITLES]} />
-      <tbody>${tasks.map((it) => html`<tr key=${nameOf(it)}>
-        <td class="name"><b>${nameOf(it)}</b></td>
-        <${EndCells} ends=${ends} subject=${it} />
-      </tr>`)}</tbody>
-    </table></div>`;
-  return tasks.length > 0 && html`<${Part} id="ended" title="Ended tasks" part=${figures} about=${about} show=${show} />`;
+  const show = (data) => html`
+    <${LeftOut} reasons=${data[unknownIn].unknown} />
+    <${EndsTable} title=${column} subjects=${subjects} ends=${data.ends} />`;
+  return subjects.length > 0 && html`<${Part} id=${id} title=${title} part=${figures} about=${about} show=${show} />`;
 }
 
 export function Overview({ address }) {
@@ -173,6 +170,8 @@ export function Overview({ address }) {
     <${Failures} counts=${counts} />
     <${Kinds} address=${address} />
     <${Methods} figures=${figures} />
+    <${Ended} figures=${figures} sort="block" id="blocks" title="Blocks" column="Block" unknownIn="live" />
+    <${LiveObjects} figures=${figures} />
     <${Tasks} counts=${counts} />
-    <${EndedTasks} figures=${figures} />`;
+    <${Ended} figures=${figures} sort="task" id="ended" title="Ended tasks" column="Task" unknownIn="ends" />`;
 }

@@ -1,16 +1,17 @@
-//! Gathers what executors know of methods and tasks for the local page: rates, durations, ends and last errors.
+//! Gathers what executors know of the user's code for the local page: rates, durations, ends, errors and live objects.
 //!
 //! For rates and durations, executors report only totals since their start. So the page keeps their last answers, and
 //! takes the difference to the next ones. Each difference is an *interval*, and the figures cover the intervals of the
 //! last [`WINDOW`].
 //!
-//! Executors themselves remember the ends of the last ten minutes, and their last errors. The page only merges those.
+//! Executors themselves remember the ends of the last ten minutes, their last errors and their live objects. The page
+//! only merges those.
 
 use super::{Error, Local, Parameters, Shared, parameters};
 use axum::Json;
 use leasehold_model::ExecutorId;
 use leasehold_model::message::RoutingTable;
-use leasehold_objects_calls::{Client, EndCounts, MethodStatistics, Subject};
+use leasehold_objects_calls::{Client, EndCounts, LiveSummary, MethodStatistics, Subject};
 use leasehold_objects_storage::Error as CallError;
 use leasehold_rpc::manager::Manager;
 use serde_json::{Value, json};
@@ -26,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(1500);
 const WINDOW: Duration = Duration::from_secs(60);
 /// How long an executor may take to answer. A silent one delays the figures of all by this long.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The most errors that are shown of one method or task.
+/// The most errors that are shown of one subject.
 const MAX_ERRORS: usize = 20;
 
 /// Statistics by kind and method.
@@ -42,28 +43,25 @@ pub(super) struct Samples {
     /// The oldest is first.
     intervals: VecDeque<Interval>,
     /// The ends of the last ten minutes, by the last answers.
-    ends: Merged<(Subject, EndCounts)>,
+    ends: Merged<Vec<(Subject, EndCounts)>>,
+    /// The live objects, by the last answers.
+    live: Merged<LiveSummary>,
 }
 
-/// The lists with which executors have answered, as one list.
+/// The answers of all executors, as one.
+#[derive(Default)]
 struct Merged<T> {
-    items: Vec<T>,
+    all: T,
     /// For each executor that has not answered, the reason.
     unknown: Vec<String>,
 }
 
-impl<T> Default for Merged<T> {
-    fn default() -> Self {
-        Self { items: Vec::new(), unknown: Vec::new() }
-    }
-}
-
-impl<T> Merged<T> {
-    fn of(answers: BTreeMap<ExecutorId, Result<Vec<T>, CallError>>) -> Self {
+impl<T: Default> Merged<T> {
+    fn of(answers: BTreeMap<ExecutorId, Result<T, CallError>>, add: fn(&mut T, T)) -> Self {
         let mut merged = Self::default();
         for answer in answers.into_values() {
             match answer {
-                Ok(items) => merged.items.extend(items),
+                Ok(part) => add(&mut merged.all, part),
                 Err(CallError::UnknownMethod(_)) => merged.unknown.push("its release does not report them".to_owned()),
                 Err(why) => merged.unknown.push(why.to_string()),
             }
@@ -132,12 +130,15 @@ impl Samples {
             json!({ "kind": name.0, "method": name.1, "total": total, "recent": recent, "runs": runs })
         }));
         let seconds = Vec::from_iter(self.intervals.iter().map(|interval| interval.length.as_secs_f64()));
-        json!({ "methods": methods, "seconds": seconds, "unknown": self.unknown, "ends": self.report_ends() })
+        let Merged { all: LiveSummary { kinds, largest }, unknown } = &self.live;
+        let live = json!({ "kinds": kinds, "largest": largest, "unknown": unknown });
+        let ends = self.report_ends();
+        json!({ "methods": methods, "seconds": seconds, "unknown": self.unknown, "ends": ends, "live": live })
     }
 
     fn report_ends(&self) -> Value {
         let mut sums = BTreeMap::<&Subject, EndCounts>::new();
-        for (subject, counts) in &self.ends.items {
+        for (subject, counts) in &self.ends.all {
             sums.entry(subject).or_default().add(*counts);
         }
 
@@ -160,19 +161,24 @@ pub(super) async fn figures(local: Shared) -> Result<Json<Value>, Error> {
     if samples.taken.is_none_or(|at| at.elapsed() >= PAUSE) {
         let (owners, table) = owners(&local).await?;
         let asked = Instant::now();
-        let (methods, ends) =
-            tokio::join!(owners.method_statistics(&table, PATIENCE), owners.recent_ends(&table, PATIENCE));
+        let (methods, ends, live) = tokio::join!(
+            owners.method_statistics(&table, PATIENCE),
+            owners.recent_ends(&table, PATIENCE),
+            owners.live_summaries(&table, PATIENCE),
+        );
         samples.note(asked, methods);
-        samples.ends = Merged::of(ends);
+        samples.ends = Merged::of(ends, Vec::extend);
+        samples.live = Merged::of(live, LiveSummary::add);
     }
     Ok(Json(samples.report()))
 }
 
-/// The last errors of one method or task, on all executors. The latest is first.
+/// The last errors of one subject, on all executors. The latest is first.
 pub(super) async fn errors(local: Shared, query: Parameters<Subject>) -> Result<Json<Value>, Error> {
     let subject = parameters(query)?;
     let (owners, table) = owners(&local).await?;
-    let Merged { mut items, unknown } = Merged::of(owners.last_errors(&table, subject, PATIENCE).await);
+    let Merged { all: mut items, unknown } =
+        Merged::of(owners.last_errors(&table, subject, PATIENCE).await, Vec::extend);
 
     items.sort_by_key(|error| Reverse(error.evidence.at_ms));
     items.truncate(MAX_ERRORS);

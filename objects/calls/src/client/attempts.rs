@@ -94,6 +94,8 @@ impl<'a> Attempts<'a> {
                 | Wants::Statistics
                 | Wants::Ends
                 | Wants::LastErrors(_)
+                | Wants::LiveSummary
+                | Wants::LiveStatus
         );
         if self.may_have_run && !only_reads {
             if matches!(wants, Wants::Operation(_) | Wants::Retry { .. }) {
@@ -228,12 +230,18 @@ impl Call for Attempts<'_> {
     /// which crashes its owner cannot crash every executor in turn.
     fn repeats_after_unknown(&self) -> u32 {
         match self.request.wants {
-            Wants::Call { .. } | Wants::WouldMigrate(_) | Wants::Statistics | Wants::Ends | Wants::LastErrors(_) => 1,
+            Wants::Call { .. }
+            | Wants::WouldMigrate(_)
+            | Wants::Statistics
+            | Wants::Ends
+            | Wants::LastErrors(_)
+            | Wants::LiveSummary => 1,
             // These are never repeated. A second deletion, for example, could remove what a turn has stored after the
             // first.
             Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
             Wants::Query(_)
             | Wants::Turn
+            | Wants::LiveStatus
             | Wants::MethodTime(_)
             | Wants::Emit(_)
             | Wants::AttemptCall { .. }

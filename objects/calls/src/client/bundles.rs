@@ -95,6 +95,8 @@ impl Shared {
             | Wants::Statistics
             | Wants::Ends
             | Wants::LastErrors(_)
+            | Wants::LiveSummary
+            | Wants::LiveStatus
             | Wants::Retry { .. }
             | Wants::Heartbeat(_) => false,
         };

@@ -16,7 +16,7 @@ mod timing;
 pub(crate) use deliveries::Undelivered;
 pub use network::{Posted, TestNetwork};
 
-use crate::metrics::{EndCounts, LastError, MethodStatistics, Metrics, Subject};
+use crate::metrics::{EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Metrics, Subject};
 use crate::owner::Owner;
 use crate::secret::{Secret, SecretSource};
 use crate::wire::{Answer, LONG_POLL, Operation, Query, Request, RunningTurn, Wants};
@@ -293,18 +293,21 @@ impl Client {
         self.ask_each_owner(table, Wants::Statistics, timeout, read).await
     }
 
-    /// Asks each owner in `table` how its methods and tasks have ended in the last ten minutes. An owner of 0.1.6 or
+    /// Asks each owner in `table` how the user's code has ended there in the last ten minutes. An owner of 0.1.5 or
     /// earlier gives [`Error::UnknownMethod`].
     pub async fn recent_ends(
         &self,
         table: &RoutingTable,
         timeout: Duration,
     ) -> BTreeMap<ExecutorId, Result<Vec<(Subject, EndCounts)>, Error>> {
-        let read = |answer| if let Answer::Ends(from, ends) = answer { Some((from, ends)) } else { None };
+        let read = |answer| {
+            let Answer::Ends(from, ends) = answer else { return None };
+            Some((from, ends.into_iter().map(|(name, counts)| (name.into(), counts)).collect()))
+        };
         self.ask_each_owner(table, Wants::Ends, timeout, read).await
     }
 
-    /// Asks each owner in `table` for its last errors of `subject`. An owner of 0.1.6 or earlier gives
+    /// Asks each owner in `table` for its last errors of `subject`. An owner of 0.1.5 or earlier gives
     /// [`Error::UnknownMethod`].
     pub async fn last_errors(
         &self,
@@ -313,7 +316,18 @@ impl Client {
         timeout: Duration,
     ) -> BTreeMap<ExecutorId, Result<Vec<LastError>, Error>> {
         let read = |answer| if let Answer::LastErrors(from, errors) = answer { Some((from, errors)) } else { None };
-        self.ask_each_owner(table, Wants::LastErrors(subject), timeout, read).await
+        self.ask_each_owner(table, Wants::LastErrors(subject.into()), timeout, read).await
+    }
+
+    /// Asks each owner in `table` for its live objects. An owner that reports neither those nor its blocks, such as one
+    /// of 0.1.6, gives [`Error::UnknownMethod`].
+    pub async fn live_summaries(
+        &self,
+        table: &RoutingTable,
+        timeout: Duration,
+    ) -> BTreeMap<ExecutorId, Result<LiveSummary, Error>> {
+        let read = |answer| if let Answer::LiveSummary(from, live) = answer { Some((from, live)) } else { None };
+        self.ask_each_owner(table, Wants::LiveSummary, timeout, read).await
     }
 
     /// Asks each owner in `table` about its own process. `read` takes an answer apart into the executor that has given
@@ -363,6 +377,16 @@ impl Client {
         limits::check_keys(&object, None)?;
         let answer = self.send(&self.0.calls, object, Wants::Turn, checked(timeout)?).await?;
         if let Answer::Turn(turn) = answer { Ok(turn) } else { Err(mixed_up()) }
+    }
+
+    /// Asks the owner of `object` for its connections, and why its last instance has ended. That loads nothing.
+    ///
+    /// # Errors
+    /// No owner has answered. [`Error::UnknownMethod`] if the owner does not report its live objects.
+    pub async fn live_status(&self, object: ObjectId, timeout: Duration) -> Result<LiveStatus, Error> {
+        limits::check_keys(&object, None)?;
+        let answer = self.send(&self.0.calls, object, Wants::LiveStatus, checked(timeout)?).await?;
+        if let Answer::LiveStatus(status) = answer { Ok(status) } else { Err(mixed_up()) }
     }
 
     /// Sends a new request. While this process waits for its unit to admit it, [`EarlyCalls`] watches the request.

@@ -3,7 +3,7 @@
 //! Looking metrics up by their labels for each run would be slow, so the metrics of a name, its *series*, are cached
 //! together. Only the first run of a declared name allocates, or takes the write lock.
 
-use super::ends::{EndCounts, FinalEnd, LastError, LastErrors, RecentEnds, Subject};
+use super::ends::{EndCounts, FinalEnd, LastError, LastErrors, RecentEnds, Sort, Subject};
 use super::histogram::{Bounds, Times};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::{Family, MetricConstructor};
@@ -43,7 +43,7 @@ impl MetricConstructor<Times> for WithBounds {
 }
 
 pub(crate) struct ByName {
-    is_of_tasks: bool,
+    sort: Sort,
     outcomes: &'static [&'static str],
     pub(super) runs: Family<Labels<3>, Counter>,
     pub(super) durations: Family<Labels<2>, Times, WithBounds>,
@@ -53,10 +53,10 @@ pub(crate) struct ByName {
 }
 
 impl ByName {
-    pub(super) fn new(is_of_tasks: bool, outcomes: &'static [&'static str], bounds: &'static Bounds) -> Self {
+    pub(super) fn new(sort: Sort, outcomes: &'static [&'static str], bounds: &'static Bounds) -> Self {
         let times = || Family::new_with_constructor(WithBounds(bounds));
         Self {
-            is_of_tasks,
+            sort,
             outcomes,
             runs: Family::default(),
             durations: times(),
@@ -81,14 +81,14 @@ impl ByName {
     /// Creates the counter of each outcome at 0, so that a rate shows the first failure.
     fn create(&self, name: &Name) -> Arc<Series> {
         let (kind, name) = name;
-        let label = if self.is_of_tasks { "task" } else { "method" };
+        let label = if self.sort == Sort::Task { "task" } else { "method" };
         let labels = [("kind", kind.clone()), (label, name.clone())];
         let counter = |outcome: &'static str| {
             let [kind, name] = labels.clone();
             (outcome, self.runs.get_or_create(&[kind, name, ("outcome", outcome.into())]).clone())
         };
         Arc::new(Series {
-            subject: Subject { is_task: self.is_of_tasks, kind: kind.clone(), name: name.clone() },
+            subject: Subject { sort: self.sort, kind: kind.clone(), name: name.clone() },
             ends: RecentEnds::default(),
             outcomes: self.outcomes.iter().copied().map(counter).collect(),
             durations: self.durations.get_or_create(&labels).clone(),
@@ -98,7 +98,7 @@ impl ByName {
 
     /// Remembers an end of the method or task of `series`, for the operator's page.
     pub(super) fn note_end(&self, series: &Series, end: FinalEnd) {
-        series.ends.count(Instant::now(), &end);
+        series.ends.add(Instant::now(), end.counts());
         if let FinalEnd::Failed(error) = end {
             self.errors.add(&series.subject, error);
         }

@@ -1,4 +1,4 @@
-//! Remembers how each method and task has ended in the last ten minutes, and its last errors.
+//! Remembers how each part of the user's code has ended in the last ten minutes, and its last errors.
 //!
 //! The operator's page may be opened only after something has failed, so it cannot work these out from counters.
 //!
@@ -16,9 +16,9 @@ use tokio::time::Instant;
 const WINDOW: Duration = Duration::from_secs(600);
 /// The ends of this much time are counted together, and leave the window together.
 const STEP: Duration = Duration::from_secs(10);
-/// The most errors that a process keeps of one method or task.
+/// The most errors that a process keeps of one subject.
 const MAX_ERRORS_OF_ONE: usize = 5;
-/// The most errors that a process keeps of all methods, and of all tasks. Each has at most 16 KiB.
+/// The most errors in one [`LastErrors`]. Each has at most 16 KiB.
 const MAX_ERRORS: usize = 128;
 
 /// How a call, a message or a task has ended for good.
@@ -40,20 +40,44 @@ impl FinalEnd {
             Self::Failed(_) => "failed",
         }
     }
+
+    /// The counts of this one end.
+    pub(super) fn counts(&self) -> EndCounts {
+        let none = EndCounts::default();
+        match self {
+            Self::Succeeded => EndCounts { succeeded: 1, ..none },
+            Self::Rejected => EndCounts { rejected: 1, ..none },
+            Self::Failed(_) => EndCounts { failed: 1, ..none },
+        }
+    }
 }
 
-/// A method or a task, whose ends are counted.
+/// The sorts of the user's code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sort {
+    /// A method, whether a call, a message or a timer runs it.
+    Method,
+    /// A task.
+    Task,
+    /// The blocks of `open`.
+    Block,
+    /// A step of a live object: its load, its save, or a handler.
+    Live,
+}
+
+/// A part of the user's code, whose ends are counted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Subject {
-    /// Whether it is a task.
-    pub is_task: bool,
+    /// What it is.
+    pub sort: Sort,
     /// The kind of object. It is empty in the one subject that collects all names that are not known to be declared.
     pub kind: Arc<str>,
-    /// The name of the method or the task. Empty whenever `kind` is.
+    /// The name of the method, the task or the step. Empty whenever `kind` is.
     pub name: Arc<str>,
 }
 
-/// How many calls, messages or tasks have ended in each way.
+/// How many runs of a subject have ended in each way.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndCounts {
     /// Those that have returned a result.
@@ -73,14 +97,14 @@ impl EndCounts {
     }
 }
 
-/// One failure of a method or a task.
+/// One failure of a subject.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastError {
     /// The kind of its object.
     pub kind: Arc<str>,
     /// The key of its object.
     pub key: Arc<str>,
-    /// What went wrong. The failure of a call has no causes and no traceback, and its attempt is always 1.
+    /// What went wrong. The failure of a call has no causes and no traceback. Only a task's attempt is above 1.
     pub evidence: Evidence,
 }
 
@@ -89,7 +113,7 @@ pub struct LastError {
 pub(super) struct RecentEnds(Mutex<VecDeque<(Instant, EndCounts)>>);
 
 impl RecentEnds {
-    pub fn count(&self, now: Instant, end: &FinalEnd) {
+    pub fn add(&self, now: Instant, ends: EndCounts) {
         let mut steps = lock(&self.0);
         if steps.back().is_none_or(|(began, _)| now - *began >= STEP) {
             steps.retain(|(began, _)| now - *began < WINDOW);
@@ -97,11 +121,7 @@ impl RecentEnds {
         }
 
         let (_, counts) = steps.back_mut().expect("there is a current step");
-        match end {
-            FinalEnd::Succeeded => counts.succeeded += 1,
-            FinalEnd::Rejected => counts.rejected += 1,
-            FinalEnd::Failed(_) => counts.failed += 1,
-        }
+        counts.add(ends);
     }
 
     pub fn sum(&self, now: Instant) -> EndCounts {
@@ -113,7 +133,7 @@ impl RecentEnds {
     }
 }
 
-/// The last errors of all methods of this process, or of all its tasks. The oldest is first.
+/// The last errors of this process's methods, of its tasks, or of its blocks and live objects. The oldest is first.
 #[derive(Default)]
 pub(super) struct LastErrors(Mutex<VecDeque<(Subject, LastError)>>);
 
@@ -144,7 +164,7 @@ mod tests {
     use leasehold_objects_storage::ErrorReport;
 
     fn method(name: &str) -> Subject {
-        Subject { is_task: false, kind: "room".into(), name: name.into() }
+        Subject { sort: Sort::Method, kind: "room".into(), name: name.into() }
     }
 
     fn error(at_ms: i64) -> LastError {
@@ -158,13 +178,13 @@ mod tests {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
 
-        ends.count(start, &FinalEnd::Failed(error(0)));
-        ends.count(after(300), &FinalEnd::Rejected);
+        ends.add(start, FinalEnd::Failed(error(0)).counts());
+        ends.add(after(300), FinalEnd::Rejected.counts());
         assert_eq!(ends.sum(after(599)), EndCounts { succeeded: 0, rejected: 1, failed: 1 });
         assert_eq!(ends.sum(after(600)), EndCounts { succeeded: 0, rejected: 1, failed: 0 });
 
         for second in 1000..5000 {
-            ends.count(after(second), &FinalEnd::Succeeded);
+            ends.add(after(second), FinalEnd::Succeeded.counts());
         }
         assert_eq!(ends.sum(after(4999)), EndCounts { succeeded: 600, rejected: 0, failed: 0 });
         assert_eq!(lock(&ends.0).len(), 60);

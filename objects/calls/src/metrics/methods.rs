@@ -4,7 +4,7 @@
 //! and adds them up.
 
 use super::by_name::ByName;
-use super::ends::{FinalEnd, LastError};
+use super::ends::{FinalEnd, LastError, Sort};
 use super::histogram::{Bounds, Buckets};
 use crate::Outcome;
 use leasehold_objects_storage::{Error, ErrorReport, Evidence, ObjectId, unix_ms};
@@ -97,7 +97,7 @@ pub(crate) struct MethodMetrics(pub(super) ByName);
 
 impl Default for MethodMetrics {
     fn default() -> Self {
-        Self(ByName::new(false, &OUTCOMES, &BOUNDS))
+        Self(ByName::new(Sort::Method, &OUTCOMES, &BOUNDS))
     }
 }
 
@@ -260,7 +260,7 @@ mod tests {
         }
 
         // The failures are the call's error, the call's outage, and the error of the task's call.
-        let say = Subject { is_task: false, kind: "room".into(), name: "say".into() };
+        let say = Subject { sort: Sort::Method, kind: "room".into(), name: "say".into() };
         let errors = Vec::from_iter(metrics.0.last_errors(&say).into_iter().map(|it| it.evidence.report.error));
         assert_eq!(errors, ["TypeError: no", "STORE_UNAVAILABLE: it is away", "TypeError: no"]);
         assert_eq!(metrics.0.recent_ends(), [(say, EndCounts { succeeded: 3, rejected: 3, failed: 3 })]);

@@ -2,16 +2,21 @@
 
 mod by_name;
 mod ends;
+mod figures;
 mod histogram;
+mod instances;
 mod methods;
 
 pub(crate) use by_name::{Name, Series};
 pub(crate) use ends::FinalEnd;
-pub use ends::{EndCounts, LastError, Subject};
+pub use ends::{EndCounts, LastError, Sort, Subject};
+pub use figures::{BLOCK_STEP, Figures, StepEnds, StepError};
+pub use instances::{InstanceChange, InstanceEnd, LiveCounts, LiveStatus, LiveSummary, Room};
 pub use methods::MethodStatistics;
 pub(crate) use methods::{MethodMetrics, MethodRun, Origin, RunTimes};
 
 use by_name::{ByName, Labels};
+use figures::Reported;
 use histogram::Bounds;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -38,6 +43,7 @@ pub(crate) struct Metrics {
     pub tasks_running: Gauge,
     pub methods: Arc<MethodMetrics>,
     pub tasks: Arc<ByName>,
+    pub reported: Arc<Reported>,
     task_ends: Family<Labels<3>, Counter>,
 }
 
@@ -53,7 +59,8 @@ impl Default for Metrics {
             task_attempts: Family::default(),
             tasks_running: Gauge::default(),
             methods: Arc::default(),
-            tasks: Arc::new(ByName::new(true, &TASK_OUTCOMES, &TASK_BOUNDS)),
+            tasks: Arc::new(ByName::new(Sort::Task, &TASK_OUTCOMES, &TASK_BOUNDS)),
+            reported: Arc::default(),
             task_ends: Family::default(),
         }
     }
@@ -80,14 +87,18 @@ impl Metrics {
         self.task_ends.get_or_create(&[("kind", kind), ("task", name), ("outcome", outcome.into())]).clone()
     }
 
-    /// How each method and task has ended in this process in the last ten minutes.
+    /// How each subject has ended in this process in the last ten minutes.
     pub fn recent_ends(&self) -> Vec<(Subject, EndCounts)> {
-        [self.methods.0.recent_ends(), self.tasks.recent_ends()].concat()
+        [self.methods.0.recent_ends(), self.tasks.recent_ends(), self.reported.recent_ends()].concat()
     }
 
-    /// The last errors of a method or a task in this process. The latest is first.
+    /// The last errors of a subject in this process. The latest is first.
     pub fn last_errors(&self, subject: &Subject) -> Vec<LastError> {
-        if subject.is_task { self.tasks.last_errors(subject) } else { self.methods.0.last_errors(subject) }
+        match subject.sort {
+            Sort::Method => self.methods.0.last_errors(subject),
+            Sort::Task => self.tasks.last_errors(subject),
+            Sort::Block | Sort::Live => self.reported.errors.of(subject),
+        }
     }
 
     pub fn register(&self, registry: &mut Registry) {

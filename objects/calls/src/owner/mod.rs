@@ -68,7 +68,7 @@ pub(crate) struct Owner {
     pub runs: Runs,
     pub arguments: Arguments,
     pub stopwatches: Arc<Stopwatches>,
-    metrics: Metrics,
+    pub metrics: Metrics,
     timings: Timings,
     twins: Twins,
     waits: Waits,
@@ -221,8 +221,17 @@ impl Owner {
             // The requests of an operator.
             Wants::Turn => Ok(Answer::Turn(self.long_turns.of(&object, &lease))),
             Wants::Statistics => Ok(Answer::Statistics(self.shards.executor(), self.metrics.methods.statistics())),
-            Wants::Ends => Ok(Answer::Ends(self.shards.executor(), self.metrics.recent_ends())),
-            Wants::LastErrors(of) => Ok(Answer::LastErrors(self.shards.executor(), self.metrics.last_errors(&of))),
+            Wants::Ends => {
+                let ends = self.metrics.recent_ends().into_iter().map(|(subject, counts)| (subject.into(), counts));
+                Ok(Answer::Ends(self.shards.executor(), ends.collect()))
+            }
+            Wants::LastErrors(of) => {
+                Ok(Answer::LastErrors(self.shards.executor(), self.metrics.last_errors(&of.into())))
+            }
+            Wants::LiveSummary => {
+                Ok(Answer::LiveSummary(self.shards.executor(), self.metrics.reported.instances.summary()?))
+            }
+            Wants::LiveStatus => Ok(Answer::LiveStatus(self.metrics.reported.instances.status(&object)?)),
             Wants::Operation(operation) => {
                 self.detached(async move { owner.operate(lease, object, operation, deadline).await }.boxed()).await
             }

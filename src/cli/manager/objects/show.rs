@@ -4,10 +4,10 @@ use super::ObjectArgs;
 use crate::cli::config::ConfigOptions;
 use crate::cli::status::when;
 use crate::cli::{Exit, Failure, show};
-use crate::operator::show::{Live, Shown, Task, json};
+use crate::operator::show::{Live, Shown, Task, explain, json};
 use crate::operator::text::{count, line, quoted};
 use leasehold_model::problem::ProblemStatus;
-use leasehold_objects_calls::RunningTurn;
+use leasehold_objects_calls::{LiveStatus, RunningTurn};
 use leasehold_objects_storage::Evidence;
 use leasehold_persistence::objects::inspect::{Collection, Extent, MAX_COLLECTIONS, Sent, StoredRow};
 
@@ -82,7 +82,7 @@ fn failed(failures: u32, retry_at: Option<i64>) -> String {
     if failures == 0 { String::new() } else { format!("; failures: {failures}{next}") }
 }
 
-fn cluster(Live { shard, problems, turn }: &Live) -> Vec<String> {
+fn cluster(Live { shard, problems, turn, instance }: &Live) -> Vec<String> {
     let owner = shard.owner.as_ref().map_or_else(
         || format!("none; see `shard-manager explain {}`", shard.shard),
         |owner| format!("{} ({}), epoch {}, {}", owner.name, owner.address, shard.epoch, shard.state),
@@ -98,10 +98,26 @@ fn cluster(Live { shard, problems, turn }: &Live) -> Vec<String> {
         Err(why) => format!("unknown: {}", line(why, MAX_ERROR)),
     };
 
+    let instance = match instance {
+        Ok(None) => Vec::new(),
+        Ok(Some(status)) => live_instance(status),
+        Err(why) => vec![field("live", &format!("unknown: {}", line(why, MAX_ERROR)))],
+    };
+
     let problems = problems.iter().map(|ProblemStatus { problem, .. }| {
         field("problem", &line(&format!("{}: {}", problem.what, problem.advice), MAX_ERROR))
     });
-    [field("owner", &owner), field("turn", &turn)].into_iter().chain(problems).collect()
+    [field("owner", &owner), field("turn", &turn)].into_iter().chain(instance).chain(problems).collect()
+}
+
+fn live_instance(LiveStatus { counts, last_end }: &LiveStatus) -> Vec<String> {
+    let place = if counts.instances > 0 { "in memory" } else { "not in memory" };
+    let mut lines = vec![field("live", &format!("{place}; connections: {}", counts.connections))];
+    if let Some(end) = last_end {
+        lines.push(field("last end", &format!("{}: {}", when(end.at_ms), line(&explain(end), MAX_ERROR))));
+        lines.extend(end.error.as_deref().map(error));
+    }
+    lines
 }
 
 /// The heading of a list, such as "timers (25, the first 10)". The list has `all` items, and `shown` of them are

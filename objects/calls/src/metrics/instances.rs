@@ -1,0 +1,250 @@
+//! Knows the application's live instances, their connections, and why the last instance of a key has ended.
+//!
+//! The application reports only the keys that have changed, and this keeps the whole list. So an operator gets an
+//! answer without any work of the application, also while it hangs.
+
+use hashlink::LinkedHashMap;
+use leasehold_objects_storage::{Error, ObjectId, limits, lock};
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex};
+
+/// The most keys whose instances are known. Further ones are not counted.
+const MAX_KEYS: usize = 250_000;
+/// The most keys whose last end is remembered. The oldest end is forgotten first.
+const MAX_LAST_ENDS: usize = 10_000;
+/// The most bytes in each text of an end.
+const MAX_TEXT_BYTES: usize = 500;
+/// How many of the largest rooms are listed.
+const MAX_LARGEST: usize = 10;
+
+/// What a key, or all keys of a kind, have in memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiveCounts {
+    /// A key has more than one only while its former instance is still ending.
+    pub instances: u64,
+    /// The connections of those instances.
+    pub connections: u64,
+}
+
+impl LiveCounts {
+    const fn add(&mut self, other: Self) {
+        self.instances = self.instances.saturating_add(other.instances);
+        self.connections = self.connections.saturating_add(other.connections);
+    }
+}
+
+/// Why an instance has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceEnd {
+    /// One of the words that docs/reference/holder.md lists, such as `idle` or `failed`.
+    pub cause: String,
+    /// The step that has failed, if one has.
+    pub step: Option<String>,
+    /// The type and the text of that step's error.
+    pub error: Option<String>,
+    /// When the end was reported. The application leaves it out.
+    #[serde(default)]
+    pub at_ms: i64,
+}
+
+/// What the application reports of a key that has changed.
+#[derive(Debug, Deserialize)]
+pub struct InstanceChange {
+    /// The object's kind.
+    pub kind: Arc<str>,
+    /// The object's key.
+    pub key: Arc<str>,
+    /// What the key has now.
+    #[serde(flatten)]
+    pub counts: LiveCounts,
+    /// The latest end since the last report, if an instance has ended.
+    pub ended: Option<InstanceEnd>,
+}
+
+/// What an owner knows of one live object.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiveStatus {
+    /// What it has now.
+    #[serde(flatten)]
+    pub counts: LiveCounts,
+    /// Why its last instance in this process has ended.
+    pub last_end: Option<InstanceEnd>,
+}
+
+/// A live object that has connections.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Room {
+    /// Its kind.
+    pub kind: Arc<str>,
+    /// Its key.
+    pub key: Arc<str>,
+    /// How many connections it has.
+    pub connections: u64,
+}
+
+/// The live objects of one executor, or of several.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiveSummary {
+    /// The sums of each kind that has an instance.
+    pub kinds: BTreeMap<Arc<str>, LiveCounts>,
+    /// The objects with the most connections. The largest is first.
+    pub largest: Vec<Room>,
+}
+
+impl LiveSummary {
+    /// Adds the objects of another executor.
+    pub fn add(&mut self, other: Self) {
+        for (kind, counts) in other.kinds {
+            self.kinds.entry(kind).or_default().add(counts);
+        }
+        for room in other.largest {
+            self.rank(room);
+        }
+    }
+
+    /// Lists `room` if it is among the largest. Rooms of one size are ordered by name, so that the list is steady.
+    fn rank(&mut self, room: Room) {
+        fn order(room: &Room) -> (Reverse<u64>, &str, &str) {
+            (Reverse(room.connections), &room.kind, &room.key)
+        }
+        let place = self.largest.partition_point(|other| order(other) < order(&room));
+        self.largest.insert(place, room);
+        self.largest.truncate(MAX_LARGEST);
+    }
+}
+
+#[derive(Default)]
+struct Known {
+    /// `None` until the connected application has reported. A package of 0.1.6 or earlier never does.
+    counts: Option<HashMap<ObjectId, LiveCounts>>,
+    /// The oldest is first.
+    last_ends: LinkedHashMap<ObjectId, InstanceEnd>,
+}
+
+#[derive(Default)]
+pub(crate) struct Instances(Mutex<Known>);
+
+impl Instances {
+    pub(super) fn apply(&self, changes: Vec<InstanceChange>, at_ms: i64) {
+        let known = &mut *lock(&self.0);
+        let all = known.counts.get_or_insert_default();
+
+        for InstanceChange { kind, key, counts, ended } in changes {
+            let id = ObjectId { kind, key };
+            if limits::check_name("kind", &id.kind).and(limits::check_keys(&id, None)).is_err() {
+                continue;
+            }
+
+            if let Some(end) = ended {
+                known.last_ends.insert(id.clone(), bounded(&end, at_ms));
+                if known.last_ends.len() > MAX_LAST_ENDS {
+                    known.last_ends.pop_front();
+                }
+            }
+
+            all.remove(&id);
+            if counts != LiveCounts::default() && all.len() < MAX_KEYS {
+                all.insert(id, counts);
+            }
+        }
+    }
+
+    /// Forgets the instances of an application that has disconnected. The last ends stay.
+    pub fn forget(&self) {
+        lock(&self.0).counts = None;
+    }
+
+    pub fn status(&self, id: &ObjectId) -> Result<LiveStatus, Error> {
+        let known = lock(&self.0);
+        let counts = known.counts.as_ref().ok_or_else(unreported)?.get(id).copied().unwrap_or_default();
+        Ok(LiveStatus { counts, last_end: known.last_ends.get(id).cloned() })
+    }
+
+    pub fn summary(&self) -> Result<LiveSummary, Error> {
+        let mut summary = LiveSummary::default();
+        for (ObjectId { kind, key }, counts) in lock(&self.0).counts.as_ref().ok_or_else(unreported)? {
+            summary.kinds.entry(kind.clone()).or_default().add(*counts);
+            if counts.connections > 0 {
+                summary.rank(Room { kind: kind.clone(), key: key.clone(), connections: counts.connections });
+            }
+        }
+        Ok(summary)
+    }
+}
+
+fn bounded(end: &InstanceEnd, at_ms: i64) -> InstanceEnd {
+    let cut = |text: &str| text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
+    InstanceEnd {
+        cause: cut(&end.cause),
+        step: end.step.as_deref().map(cut),
+        error: end.error.as_deref().map(cut),
+        at_ms,
+    }
+}
+
+/// An owner of an older release answers with the same code.
+fn unreported() -> Error {
+    Error::UnknownMethod("the owner's application does not report its live objects".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn room(key: &str) -> ObjectId {
+        ObjectId { kind: "room".into(), key: key.into() }
+    }
+
+    fn change(key: &str, instances: u64, connections: u64) -> InstanceChange {
+        let counts = LiveCounts { instances, connections };
+        InstanceChange { kind: "room".into(), key: key.into(), counts, ended: None }
+    }
+
+    fn end(key: &str, cause: &str) -> InstanceChange {
+        let ended = Some(InstanceEnd { cause: cause.to_owned(), step: None, error: None, at_ms: 0 });
+        InstanceChange { ended, ..change(key, 0, 0) }
+    }
+
+    #[test]
+    fn v8_the_summary_of_two_executors_has_their_sums_and_the_ten_largest_rooms() {
+        let first = Instances::default();
+        first.apply(Vec::from_iter((0..20).map(|size| change(&format!("a{size}"), 1, size))), 0);
+        first.apply(vec![change("a19", 0, 0), change("a18", 1, 1)], 0);
+        let second = Instances::default();
+        second.apply(vec![change("b", 1, 16)], 0);
+
+        let mut summary = first.summary().unwrap();
+        summary.add(second.summary().unwrap());
+        assert_eq!(summary.kinds["room"], LiveCounts { instances: 20, connections: 170 });
+        let keys = Vec::from_iter(summary.largest.iter().map(|it| &*it.key));
+        assert_eq!(keys, ["a17", "a16", "b", "a15", "a14", "a13", "a12", "a11", "a10", "a9"]);
+    }
+
+    #[test]
+    fn v8_a_last_end_outlives_the_next_instance_and_the_oldest_is_forgotten_first() {
+        let instances = Instances::default();
+        instances.apply(vec![end("first", "idle"), end("second", "idle"), end("first", "deleted")], 7);
+        instances.apply(vec![change("first", 1, 2)], 8);
+        instances.apply(Vec::from_iter((1..MAX_LAST_ENDS).map(|it| end(&it.to_string(), "idle"))), 9);
+
+        let LiveStatus { counts, last_end } = instances.status(&room("first")).unwrap();
+        let last_end = last_end.unwrap();
+        assert_eq!((counts.connections, &*last_end.cause, last_end.at_ms), (2, "deleted", 7));
+        assert_eq!(instances.status(&room("second")), Ok(LiveStatus::default()));
+    }
+
+    #[test]
+    fn v8_instances_are_unknown_unless_the_connected_application_has_reported() {
+        let instances = Instances::default();
+        assert_eq!(instances.summary(), Err(unreported()));
+
+        instances.apply(vec![change("lobby", 1, 1)], 0);
+        instances.forget();
+        assert_eq!(instances.status(&room("lobby")), Err(unreported()));
+
+        instances.apply(Vec::new(), 0);
+        assert_eq!(instances.summary(), Ok(LiveSummary::default()));
+    }
+}
