@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 
 tokio::task_local! {
     static HOLDS_SHARD: ();
+    static IN_ALARM: ();
 }
 
 /// Runs work that a hand-over of its shard waits for, just as it waits for a request that has entered the shard. That is
@@ -29,6 +30,11 @@ pub(crate) fn holding_shard<F: Future>(work: F) -> impl Future<Output = F::Outpu
 /// Whether the current task runs inside [`holding_shard`].
 pub(crate) fn holds_shard() -> bool {
     HOLDS_SHARD.try_with(|()| ()).is_ok()
+}
+
+/// Whether the current task runs the callback of an alarm.
+pub(crate) fn is_in_alarm() -> bool {
+    IN_ALARM.try_with(|()| ()).is_ok()
 }
 
 /// Runs a due alarm, and stores how it has ended. `callback` is polled only if the alarm is still set.
@@ -62,6 +68,7 @@ pub(crate) async fn run(
                 return Ok(());
             }
 
+            let callback = IN_ALARM.scope((), callback);
             let called = AssertUnwindSafe(holding_shard(pass.run(lease.watched(callback)))).catch_unwind().await;
             let called = called.unwrap_or_else(|why| {
                 Err(panic_text(&*why).map_or_else(|| "it panicked".to_owned(), |it| format!("it panicked: {it}")))

@@ -5,6 +5,7 @@
 //! rows.
 
 use crate::background::Background;
+use crate::figures::Figures;
 use crate::lock;
 use crate::metrics::CacheMetrics;
 use crate::object::Object;
@@ -69,6 +70,7 @@ pub(crate) struct Cache {
     pub background: Arc<Background>,
     pub calls: Arc<Calls>,
     pub metrics: CacheMetrics,
+    pub figures: Arc<Figures>,
     pacer: Pacer,
     bounds: Bounds,
     slots: Mutex<Slots>,
@@ -87,6 +89,7 @@ impl Cache {
             background: Background::new(),
             calls,
             metrics,
+            figures: Arc::default(),
             pacer: Pacer::start(),
             bounds,
             slots: Mutex::default(),

@@ -62,6 +62,7 @@ mod codec;
 mod commit_flag;
 mod database;
 mod declared;
+mod figures;
 mod format;
 mod kind_options;
 mod layer;

@@ -2,20 +2,27 @@
 
 use crate::cache::{Cache, InUse};
 use crate::codec::Codec;
+use crate::figures::Tally;
+use crate::methods::outcome::evidence_of;
 use crate::methods::{Returned, migration};
 use crate::metrics::TurnCounters;
 use crate::turn::{Base, Current, while_served};
-use crate::{Encoded, Error, KindOptions, State, Turn, alarm, format, limits, watch};
+use crate::{Encoded, Error, KindOptions, MethodError, State, Turn, alarm, format, limits, watch};
 use futures::{FutureExt, Stream};
+use leasehold_objects_calls::BLOCK_STEP;
 use leasehold_objects_storage::{AnyShards, Due, ObjectId, system_time};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::TypeId;
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
 use std::time::SystemTime;
+
+/// How a block has ended. From the outside in, the errors are a panic, Leasehold's error, and the block's own.
+type BlockEnd<R, E> = std::thread::Result<Result<Result<R, E>, Error>>;
 
 /// A kind of object that this process has declared, with what all its objects share.
 pub(crate) struct Declared {
@@ -25,6 +32,7 @@ pub(crate) struct Declared {
     pub cache: Arc<Cache>,
     pub codec: Codec,
     pub turns: TurnCounters,
+    blocks: Arc<Tally>,
     /// The method that stores an object in its migrated form.
     pub store_migration: fn(Base) -> Returned,
     has_callback: AtomicBool,
@@ -39,6 +47,7 @@ impl Declared {
         Self {
             state: TypeId::of::<T>(),
             turns: cache.metrics.turns(&name),
+            blocks: cache.figures.tally(&name, BLOCK_STEP),
             name,
             codec: Codec::new(options),
             cache: Arc::clone(cache),
@@ -106,10 +115,16 @@ impl<T: State> Objects<T> {
         key: &str,
         block: impl AsyncFnOnce(&mut Turn<T>) -> Result<R, E>,
     ) -> Result<R, E> {
-        let mut turn = Current::wait(&self.shards, &self.kind, key, None).await?;
-        let value = turn.run(block).await?;
-        turn.commit(None).await?;
-        Ok(value)
+        let turn = async {
+            let mut turn = Current::wait(&self.shards, &self.kind, key, None).await?;
+            let value = match turn.run(block).await? {
+                Ok(value) => value,
+                Err(own) => return Ok(Err(own)),
+            };
+            turn.commit(None).await?;
+            Ok(Ok(value))
+        };
+        self.counted(key, AssertUnwindSafe(turn).catch_unwind().await)
     }
 
     /// Like [`open`](Self::open), but also stores the block's value for a day. A later turn with the same
@@ -128,22 +143,43 @@ impl<T: State> Objects<T> {
         R: Serialize + DeserializeOwned,
         E: From<Error>,
     {
-        let mut turn = Current::wait(&self.shards, &self.kind, key, Some(idempotency_key)).await?;
-        let result = match turn.repeated.clone() {
-            Some(stored) => stored,
-            None => {
-                let value = turn.run(block).await?;
-                format::encode(&value).map_err(|why| turn.object.invalid("result", why))?
-            }
-        };
+        let turn = async {
+            let mut turn = Current::wait(&self.shards, &self.kind, key, Some(idempotency_key)).await?;
+            let result = match turn.repeated.clone() {
+                Some(stored) => stored,
+                None => match turn.run(block).await? {
+                    Ok(value) => format::encode(&value).map_err(|why| turn.object.invalid("result", why))?,
+                    Err(own) => return Ok(Err(own)),
+                },
+            };
 
-        // The first caller gets the decoded result too, so that a retry returns exactly the same value.
-        let value =
-            serde_json::from_str(&result).map_err(|why| turn.object.invalid("result: it cannot be decoded", why))?;
-        if turn.repeated.is_none() {
-            turn.commit(Some((idempotency_key.into(), result))).await?;
+            // The first caller gets the decoded result too, so that a retry returns exactly the same value.
+            let value = serde_json::from_str(&result)
+                .map_err(|why| turn.object.invalid("result: it cannot be decoded", why))?;
+            if turn.repeated.is_none() {
+                turn.commit(Some((idempotency_key.into(), result))).await?;
+            }
+            Ok(Ok(value))
+        };
+        self.counted(key, AssertUnwindSafe(turn).catch_unwind().await)
+    }
+
+    /// Counts the end of a block for the operator's page, and passes it on.
+    ///
+    /// Nothing can be known about the block's own error, whose type has no bounds. It counts as a rejection, so that a
+    /// route which answers 404 from its block does not seem to fail.
+    fn counted<R, E: From<Error>>(&self, key: &str, ended: BlockEnd<R, E>) -> Result<R, E> {
+        // A block of an alarm is left out, because the alarm is shown itself.
+        if !alarm::is_in_alarm() {
+            let blocks = &self.kind.blocks;
+            match &ended {
+                Ok(Ok(Ok(_))) => blocks.succeed(),
+                Ok(Ok(Err(_))) => blocks.reject(),
+                Ok(Err(error)) => blocks.count_error(key, error),
+                Err(panic) => blocks.fail(key, || evidence_of(&MethodError::panic(&**panic))),
+            }
         }
-        Ok(value)
+        ended.unwrap_or_else(|panic| resume_unwind(panic))?
     }
 
     /// Returns a copy of the committed state. It does not wait for a running block. It waits for the database only if

@@ -50,6 +50,7 @@ impl Store {
         let loaded = shards.loaded();
         let mut restores = cache.storage.restores();
         // This task drops objects from the cache: when their lease is over, when they are idle, and after a restore.
+        // It also reports what operators see.
         tokio::spawn(async move {
             let cache = &own;
             let forget = loaded.for_each_concurrent(None, |lease| async move {
@@ -58,6 +59,7 @@ impl Store {
             });
             let expire = async {
                 loop {
+                    cache.calls.note_figures(cache.figures.take());
                     sleep(EXPIRE_EVERY).await;
                     cache.expire();
                     cache.calls.note_long_turns(cache.long_turns());

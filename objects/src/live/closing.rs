@@ -2,8 +2,11 @@
 
 use super::handler::Step;
 use super::parts::Conflict;
+use crate::methods::outcome::evidence_of;
 use crate::{Error, MethodError};
+use leasehold_objects_storage::ErrorReport;
 use leasehold_shards::Lease;
+use std::sync::Arc;
 
 /// A WebSocket's close frame has room for a reason of this size.
 const MAX_REASON_BYTES: usize = 123;
@@ -117,11 +120,15 @@ pub(super) struct End {
     pub close: Close,
     /// What a route gets whose function has not run.
     pub error: Box<Error>,
+    /// The step that has ended so, if any.
+    pub step: Option<Step>,
+    /// The error of the user's code, with its causes and its location.
+    evidence: Option<Arc<ErrorReport>>,
 }
 
 impl End {
     fn new(cause: Cause, close: Close, error: Error) -> Self {
-        Self { cause, close, error: Box::new(error) }
+        Self { cause, close, error: Box::new(error), step: None, evidence: None }
     }
 
     pub fn unused() -> Self {
@@ -173,25 +180,38 @@ impl End {
     }
 
     /// The end after `step` has failed.
-    pub fn of_step(step: Step, error: &MethodError) -> Self {
-        let error = error.to_error();
+    pub fn of_step(step: Step, raised: &MethodError) -> Self {
+        let error = raised.to_error();
         // A `?` turns a `NotFound` into the user's error of that name.
         let is_not_found = matches!(&error, Error::NotFound(_))
             || matches!(&error, Error::MethodError { name, .. } if name == "NOT_FOUND");
         // In any step but the load, what was not found is another object.
-        if step == Step::Load && is_not_found {
-            return Self::new(Cause::Refused, Close::not_found(), error);
-        }
-        Self::of(error)
+        let end = if step == Step::Load && is_not_found {
+            Self::new(Cause::Refused, Close::not_found(), error)
+        } else if step == Step::Save {
+            Self::of_save(error)
+        } else {
+            Self::of(error)
+        };
+        Self { evidence: Some(Arc::new(evidence_of(raised))), ..end.in_step(step) }
     }
 
     /// The end after a save has failed. Unless a move or the database is the cause, the same save would fail again.
     pub fn of_save(error: Error) -> Self {
-        let end = Self::of(error);
+        let end = Self::of(error).in_step(Step::Save);
         if matches!(end.cause, Cause::Moved | Cause::Unavailable) {
             return end;
         }
         Self { cause: Cause::Unsavable, close: Close::unsavable(), ..end }
+    }
+
+    pub fn in_step(self, step: Step) -> Self {
+        Self { step: Some(step), ..self }
+    }
+
+    /// The error as operators see it.
+    pub fn report(&self) -> ErrorReport {
+        self.evidence.as_deref().cloned().unwrap_or_else(|| evidence_of(&MethodError::of(*self.error.clone())))
     }
 
     /// Whether something has gone wrong. The key's next instance then backs off.

@@ -32,6 +32,18 @@ pub(super) enum Step {
 }
 
 impl Step {
+    pub const ALL: [Self; 9] = [
+        Self::Load,
+        Self::Reload,
+        Self::Save,
+        Self::Connect,
+        Self::Message,
+        Self::Disconnect,
+        Self::Event,
+        Self::Run,
+        Self::CleanUp,
+    ];
+
     pub const fn name(self) -> &'static str {
         match self {
             Self::Load => "load",

@@ -69,6 +69,7 @@ pub(super) async fn serve<L: Live>(
     let model = match loaded {
         Ok(model) => model,
         Err(end) => {
+            let end = end.in_step(Step::Load);
             for arrival in registry.remove(&key, &end, arrivals) {
                 clean_up(&registry, &key, || arrival.refuse(&end));
             }
@@ -83,6 +84,7 @@ pub(super) async fn serve<L: Live>(
     let mut attended =
         Attended { instance: &instance, all: FuturesUnordered::new(), with_input: watch::Sender::new(()) };
     registry.instances.inc();
+    registry.reporter.record.count(&key, |it| it.instances += 1);
 
     let life = holding_shard(live(&saver, &mut attended, &mut arrivals));
     let lived = within(&lease, lease.half_the_grace(), Box::pin(life)).await;
@@ -100,6 +102,7 @@ pub(super) async fn serve<L: Live>(
     attended.finish().await;
     drop(attended);
     registry.instances.dec();
+    registry.reporter.record.count(&key, |it| it.instances -= 1);
     clean_up(&registry, &key, || drop(instance));
 }
 
@@ -269,8 +272,10 @@ async fn attend<L: Live>(instance: &Instance<L>, arrival: Arrival<L>, has_input:
         Arrival::Connect { outbox, peer, input } => {
             let connection = instance.add(outbox, peer);
             instance.registry.connections.inc();
+            instance.registry.reporter.record.count(instance.key(), |it| it.connections += 1);
             connection.serve(instance, input, has_input).await;
             instance.registry.connections.dec();
+            instance.registry.reporter.record.count(instance.key(), |it| it.connections -= 1);
         }
     }
 }

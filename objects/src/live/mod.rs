@@ -13,7 +13,7 @@
 //! | `budget` | Holds input while too much is unsaved |
 //! | `newcomer` | Holds a connection's output while its `connect` runs |
 //! | `outbox`, `subscription`, `pump`, `sockets` | Carry messages between the instance and one client |
-//! | `closing`, `reporter` | Name why something ends, and log it |
+//! | `closing`, `reporter`, `record` | Name why something ends, log it, and show it to operators |
 
 mod back_off;
 mod budget;
@@ -31,6 +31,7 @@ mod outbox;
 mod parts;
 mod payload;
 mod pump;
+mod record;
 mod registry;
 mod reporter;
 mod saver;

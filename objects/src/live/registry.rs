@@ -3,6 +3,7 @@
 use super::back_off::BackOff;
 use super::closing::End;
 use super::lifecycle::{self, Arrival, Arrivals};
+use super::record::Record;
 use super::reporter::Reporter;
 use super::{Live, LiveOptions};
 use crate::declared::Shared;
@@ -23,12 +24,13 @@ impl Registries {
     pub fn serve<L: Live>(store: &Store, shared: &Shared) -> Result<(), Error> {
         let kind = store.declared(L::Object::KIND)?;
         let (instances, connections) = store.cache.metrics.live(L::Object::KIND.name());
+        let record = Record::new(&store.cache.figures, L::Object::KIND.name());
         let client = store.client();
         let registry = Registry::<L> {
             shards: store.shards.clone(),
             kind,
             options: L::options(),
-            reporter: Arc::new(Reporter::new(L::Object::KIND.name())),
+            reporter: Arc::new(Reporter::new(L::Object::KIND.name(), record)),
             client: client.clone(),
             shared: Arc::new(shared.clone()),
             instances,

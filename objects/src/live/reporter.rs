@@ -1,9 +1,10 @@
 //! Logs what goes wrong with the live objects of one kind, at a bounded rate. No other part of them logs.
 //!
-//! It is told how each step and each instance has ended, also if that is no failure.
+//! It is told how each step and each instance has ended, also if that is no failure, and passes that on to the record.
 
 use super::closing::{Cause, End, Limit};
 use super::handler::Step;
+use super::record::Record;
 use crate::lock;
 use std::collections::HashMap;
 use std::sync::{Mutex, Once};
@@ -38,17 +39,19 @@ struct Line {
 
 pub(super) struct Reporter {
     kind: &'static str,
+    pub record: Record,
     windows: Mutex<HashMap<Topic, Window>>,
     not_routed: Once,
 }
 
 impl Reporter {
-    pub fn new(kind: &'static str) -> Self {
-        Self { kind, windows: Mutex::default(), not_routed: Once::new() }
+    pub fn new(kind: &'static str, record: Record) -> Self {
+        Self { kind, record, windows: Mutex::default(), not_routed: Once::new() }
     }
 
     /// `step` has succeeded, or else has ended in `end`. Refusals and moves are not logged.
     pub fn step_ended(&self, key: &str, step: Step, end: Option<&End>) {
+        self.record.step_ended(key, step, end);
         let Some(end) = end.filter(|it| it.is_failure()) else { return };
         let Some(Line { left_out }) = self.line(Topic::Failure(step)) else { return };
 
@@ -70,6 +73,7 @@ impl Reporter {
 
     /// An instance has ended, or has not loaded. A failure has been logged with its step.
     pub fn instance_ended(&self, key: &str, end: &End) {
+        self.record.instance_ended(key, end);
         let Cause::Obsolete(cause) = &end.cause else { return };
         let Some(Line { left_out }) = self.line(Topic::Obsolete) else { return };
 

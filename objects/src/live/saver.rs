@@ -98,9 +98,10 @@ impl Saver {
                 }
             };
 
-            let (turn, row) = self.take_turn().await.inspect_err(|end| {
+            let (turn, row) = self.take_turn().await.map_err(|end| {
                 let step = if is_due { Step::Save } else { Step::Reload };
-                instance.registry.reporter.step_ended(instance.key(), step, Some(end));
+                instance.registry.reporter.step_ended(instance.key(), step, Some(&end));
+                end.in_step(step)
             })?;
             self.read_notices(instance)?;
 
@@ -142,6 +143,7 @@ impl Saver {
         if let Some(end) = unread.end {
             if end.is_failure() {
                 instance.registry.reporter.step_ended(instance.key(), Step::Event, Some(&end));
+                return Err(end.in_step(Step::Event));
             }
             return Err(end);
         }
@@ -207,7 +209,7 @@ impl Saver {
         row: Row,
         reports: &Reports,
     ) -> Result<(), End> {
-        let changes = self.run_save(instance, row.clone()).map_err(|error| End::of_save(error.to_error()))?;
+        let changes = self.run_save(instance, row.clone()).map_err(|error| End::of_step(Step::Save, &error))?;
         let is_empty = changes.is_empty();
         let counter = if is_empty { &self.kind.turns.unchanged } else { &self.kind.turns.committed };
 
@@ -256,7 +258,7 @@ impl Saver {
 }
 
 /// Closes the authors of a save that can never succeed. The other connections may return, unless there is no author.
-fn blame(end: End, reports: &Reports) -> End {
+fn blame(mut end: End, reports: &Reports) -> End {
     if end.cause != Cause::Unsavable || reports.authors.is_empty() {
         return end;
     }
@@ -264,7 +266,8 @@ fn blame(end: End, reports: &Reports) -> End {
     for author in reports.authors.values() {
         author.close(Close::unsavable());
     }
-    End { close: Close::stale(), ..end }
+    end.close = Close::stale();
+    end
 }
 
 /// Sends the same commit until the database takes it, for as long as the instance waits for the `answer`.

@@ -73,7 +73,7 @@ impl MethodError {
         Self::of(Error::MethodError { name: "panic".to_owned(), message })
     }
 
-    fn of(error: Error) -> Self {
+    pub(crate) fn of(error: Error) -> Self {
         Self(Box::new(Raised { error, causes: Vec::new(), location: None, data: None }))
     }
 

@@ -2,6 +2,7 @@
 
 use crate::{Error, MethodError};
 use leasehold_objects_calls::Outcome;
+use leasehold_objects_storage::ErrorReport;
 use serde_json::value::RawValue;
 use std::sync::Arc;
 
@@ -30,23 +31,34 @@ pub(crate) fn of_refusal(refusal: &MethodError) -> Result<Arc<str>, String> {
 /// operator.
 pub(crate) fn with_evidence(error: &MethodError) -> Arc<str> {
     let raised = &error.0;
-    failed(&raised.error, raised.causes.clone(), raised.location.map(|it| format!("at {it}")))
+    failed(&raised.error, raised.causes.clone(), traceback_of(error))
 }
 
-/// The outcome for an error. One of Leasehold's own errors gets its code as its name.
+/// The same evidence for a block or a step of a live object, which has no outcome.
+pub(crate) fn evidence_of(error: &MethodError) -> ErrorReport {
+    let (name, message) = name_and_message(&error.0.error);
+    ErrorReport::new(&format!("{name}: {message}"), &error.0.causes, traceback_of(error).as_deref())
+}
+
+fn traceback_of(error: &MethodError) -> Option<String> {
+    error.0.location.map(|it| format!("at {it}"))
+}
+
+/// One of Leasehold's own errors gets its code as its name.
+fn name_and_message(error: &Error) -> (String, String) {
+    if let Error::MethodError { name, message } = error.clone() {
+        return (name, message);
+    }
+    (error.code().to_owned(), error.to_string())
+}
+
+/// The outcome for an error.
 fn failed(error: &Error, causes: Vec<String>, traceback: Option<String>) -> Arc<str> {
     let outcome: Outcome<()> = if let Error::Rejected { code, message } = error.clone() {
         Outcome::Rejected { code, message, data: None }
-    } else if let Error::MethodError { name, message } = error.clone() {
-        Outcome::Error { name, message, causes, context: Vec::new(), traceback }
     } else {
-        Outcome::Error {
-            name: error.code().to_owned(),
-            message: error.to_string(),
-            causes,
-            context: Vec::new(),
-            traceback,
-        }
+        let (name, message) = name_and_message(error);
+        Outcome::Error { name, message, causes, context: Vec::new(), traceback }
     };
     serde_json::to_string(&outcome).expect("it has only strings").into()
 }

@@ -58,11 +58,12 @@ impl<'a> Current<'a> {
         Ok(Self { guard, object, entry: None, row, repeated, changes: Changes::none(), shards, kind, outcome })
     }
 
-    /// Enters the shard, runs `block` on a copy of the state, and notes what it has changed.
-    pub async fn run<T: State, R, E: From<Error>>(
+    /// Enters the shard, runs `block` on a copy of the state, and notes what it has changed. The inner error is the
+    /// block's own.
+    pub async fn run<T: State, R, E>(
         &mut self,
         block: impl AsyncFnOnce(&mut Turn<T>) -> Result<R, E>,
-    ) -> Result<R, E> {
+    ) -> Result<Result<R, E>, Error> {
         let base = Base {
             object: self.object.shared(),
             kind: Arc::clone(self.kind),
@@ -72,12 +73,14 @@ impl<'a> Current<'a> {
         };
         let (mut turn, before) = Turn::begin(base)?;
 
-        self.entry = Some(self.shards.enter(self.object.lease.shard()).map_err(Error::from)?);
+        self.entry = Some(self.shards.enter(self.object.lease.shard())?);
         // The turn counts as failed until `commit` has succeeded.
         self.outcome.0 = &self.kind.turns.failed;
-        let value = self.object.until_cancelled(IN_TURN.scope((), async { block(&mut turn).await })).await??;
-        self.changes = turn.end(&before)?;
-        Ok(value)
+        let returned = self.object.until_cancelled(IN_TURN.scope((), async { block(&mut turn).await })).await?;
+        if returned.is_ok() {
+            self.changes = turn.end(&before)?;
+        }
+        Ok(returned)
     }
 
     /// Stores the changes together with `result`, which is an idempotency key and its value.
