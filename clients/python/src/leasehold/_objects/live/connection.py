@@ -190,6 +190,8 @@ class Connection(Generic[V]):
                 raise
             close = close_for(error, step)
             instance.reporter.failed(instance.key, step, error, close)
+            instance.record.raised(step, error, close)
             self._close_in_order(close)
             return False
+        instance.record.succeeded(step)
         return True

@@ -35,6 +35,7 @@ from .gate import Gate
 from .handlers import HandlerRun, run_plain_handler, running
 from .model import Live, LiveDefinition
 from .pump import Pump
+from .record import Record
 from .saver import Saver
 from .sockets import Data
 
@@ -96,6 +97,7 @@ class Instance:
         self.assignment = assignment
         self.definition = definition
         self.reporter = definition.reporter
+        self.record = Record(store.figures, definition.kind.name, key)
         self.key = key
         self.stage = Stage.LOADING
         self.changes = Changes()
@@ -160,10 +162,16 @@ class Instance:
         return task
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
+        """Runs a task of the model."""
         if self.has_ended:
             work.close()
         else:
-            self._start_spawned(work)
+            self._start_spawned(work).add_done_callback(self._count_success, context=self._context)
+
+    def _count_success(self, task: asyncio.Task[object]) -> None:
+        # A task that runs until the instance ends has done its work.
+        if task.cancelled() or task.exception() is None:
+            self.record.succeeded("a spawned task")
 
     def _start_spawned(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
         task = self.start_task(work)
@@ -178,6 +186,7 @@ class Instance:
             return
 
         self.reporter.failed(self.key, "a spawned task", error, FAILED)
+        self.record.raised_fatally("a spawned task", error, FAILED)
         if self.has_ended:
             return
 
@@ -210,11 +219,13 @@ class Instance:
     def enlist(self, connection: Connection[Any]) -> None:
         self.listed[connection] = None
         self.definition.connections += 1
+        self.record.count_connections(1)
 
     def unlist(self, connection: Connection[Any]) -> None:
         if connection in self.listed:
             del self.listed[connection]
             self.definition.connections -= 1
+            self.record.count_connections(-1)
 
     def remove(self, connection: Connection[Any]) -> None:
         """Forgets a connection for which no further handler will run."""
@@ -294,9 +305,12 @@ class Instance:
                 raise
             # The error must not fail the turn that has published.
             self.reporter.failed(self.key, "event", error, FAILED)
+            self.record.raised_fatally("event", error, FAILED)
             self._has_missed_event = True
             self.count_failure()
             self.stop(FAILED)
+        else:
+            self.record.succeeded("event")
 
     def end_after_delete(self, events: Sequence[str]) -> None:
         """Hands on the events of a turn that deletes the object, and ends once what may still leave has left."""
@@ -332,7 +346,7 @@ class Instance:
         self.reporter.obsolete(self.key, cause)
         self._become_obsolete()
         self.gate.waits_for_saves = True
-        self.spawn(self._end_when_saved())
+        self._start_spawned(self._end_when_saved())
 
     async def _end_when_saved(self) -> None:
         await self.gate.passed()
@@ -368,7 +382,7 @@ class Instance:
         if self.stage is Stage.RUNNING:
             self._stop_input()
             self.gate.waits_for_saves = True
-            self.spawn(self._stop_in_time(close))
+            self._start_spawned(self._stop_in_time(close))
         self._saver.changes.notify()
 
     def _stop_input(self) -> None:
@@ -410,6 +424,7 @@ class Instance:
             return
 
         self.stage = Stage.ENDED
+        self.record.ended(close, is_shard_leaving=self.assignment.ending)
         self._cancel_idle_timer()
         self._stop_observing()
         for task in self._spawned:
@@ -464,6 +479,9 @@ class Instance:
             if not is_failure(error):
                 raise
             self.reporter.failed(self.key, "a clean-up", error, FAILED)
+            self.record.raised("a clean-up", error, FAILED)
+        else:
+            self.record.succeeded("a clean-up")
 
 
 def _write_to_all(receivers: list[Connection[Any]], data: Data, size: int, sender: HandlerRun | None) -> None:

@@ -21,7 +21,7 @@ from ..._core.callbacks import is_failure
 from ..._core.clock import now
 from ..._core.errors import LeaseholdError
 from ..._core.scope import Changes
-from ..errors import MethodError, NotFound, ObjectError
+from ..errors import MethodError, NotFound, ObjectError, OutcomeUnknown
 from ..owner.access import Access
 from ..owner.block import Block, TurnAccess
 from ..owner.change import Change
@@ -111,6 +111,7 @@ class Saver:
 
         close = close_for(error, step)
         instance.reporter.failed(instance.key, step, error, close)
+        instance.record.raised_fatally(step, error, close)
         if not is_refusal(close):
             instance.count_failure()
 
@@ -162,6 +163,7 @@ class Saver:
                 why = f"{step} may only read; change the model, call changed(), and write in save"
                 raise ObjectError("INVALID_STATE", f"{access.cached}: {why}")
             outcome = "unchanged"
+            self._instance.record.succeeded(step)
         finally:
             self._kind.turns[outcome] += 1
 
@@ -284,6 +286,7 @@ class Saver:
         is_own = by is self._committing
         if is_own:
             self._is_stored = True
+            instance.record.succeeded("save")
 
         if change.calls_delete:
             if is_own:
@@ -296,10 +299,13 @@ class Saver:
             self._note_foreign_change(change)
 
     def row_dropped(self) -> None:
+        instance = self._instance
         if self._committing is not None:
-            self._instance.reporter.save_unknown(self._instance.key)
-            self._instance.count_failure()
-        self._instance.end(STALE)
+            instance.reporter.save_unknown(instance.key)
+            unknown = OutcomeUnknown("OUTCOME_UNKNOWN", "the save may not have been stored")
+            instance.record.raised_fatally("save", unknown, MOVED if instance.assignment.ending else STALE)
+            instance.count_failure()
+        instance.end(STALE)
 
     def _note_foreign_change(self, change: Change) -> None:
         definition = self._definition

@@ -11,7 +11,6 @@ import asyncio
 import logging
 from contextlib import closing
 from dataclasses import dataclass, field
-from traceback import format_exception_only
 from typing import TYPE_CHECKING
 
 from ..._core.callbacks import call, is_failure
@@ -26,7 +25,7 @@ from ..scheduler import Job
 from .access import Access, ShardLeft
 from .block import last_turn
 from .change import Change
-from .evidence import evidence_fields, well_formed
+from .evidence import error_fields
 
 if TYPE_CHECKING:
     from .store import Store
@@ -35,7 +34,6 @@ log = logging.getLogger("leasehold")
 
 # How long an alarm waits for its shard. The shard is assigned on the other connection, and may still have to load.
 SHARD_PATIENCE_S = 1.0
-MAX_ERROR_CHARS = 1000
 
 
 @dataclass(slots=True)
@@ -106,8 +104,7 @@ class Alarms:
                 raise
             if not assignment.ending or not _is_interruption(error):
                 log.exception("the alarm of %s %r failed, and will run again", kind.name, key)
-            described = "".join(format_exception_only(error)).strip()
-            outcome.failure = {"error": well_formed(described[:MAX_ERROR_CHARS]), **evidence_fields(error)}
+            outcome.failure = error_fields(error)
             return not assignment.ending
         finally:
             assignment.end_work()

@@ -2,14 +2,28 @@
 
 from asyncio import CancelledError
 from collections.abc import Callable
-from traceback import format_exception
+from traceback import format_exception, format_exception_only
 
 from ..._core.channel import Message
 from ..values.json import BadValue
 
+MAX_ERROR_CHARS = 1000
 MAX_CAUSES = 8
 MAX_CAUSE_CHARS = 500
 MAX_TRACEBACK_CHARS = 8000
+
+
+def error_fields(error: BaseException) -> Message:
+    return {"error": summary_of(error), **evidence_fields(error)}
+
+
+def summary_of(error: BaseException) -> str:
+    """The type and the text of `error`."""
+    try:
+        text = "".join(format_exception_only(error)).strip()
+    except Exception as second:  # noqa: BLE001 - the holder must get an answer
+        text = f"{type(error).__name__}: formatting it raised {type(second).__name__}"
+    return well_formed(text[:MAX_ERROR_CHARS])
 
 
 def evidence_fields(error: BaseException) -> Message:

@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from ..._core.caller import noted
 from ..._core.clock import now
 from ..._core.interface import Call
+from ..caller.requests import in_alarm
 from ..definitions.definition import MAX_IDEMPOTENCY_KEY_BYTES, Definition, check_key
 from ..errors import ObjectError
 from ..scheduler import note_activity
 from .access import ShardLeft
 from .block import MAX_WAITING_TURNS, Block, TurnAccess, refuse_inside_turn
+from .block_ends import count_error
 from .change import Change
 from .turn import Turn, begin_turn, change_of
 
@@ -48,6 +50,7 @@ class TurnContext(Generic[T]):
             await self._open()
         except BaseException as error:
             self._kind.turns["refused"] += 1
+            self._count_end(error)
             if isinstance(error, ShardLeft):
                 raise await self._store.refusal(self._key) from None
             noted(error)
@@ -116,13 +119,27 @@ class TurnContext(Generic[T]):
                 outcome = "repeated"
             else:
                 outcome = await self._store_change(self._change())
-        except ObjectError as failure:
-            noted(failure)
+        except BaseException as failure:
+            error = failure
+            if isinstance(failure, ObjectError):
+                noted(failure)
             raise
         finally:
             self._kind.turns[outcome] += 1
             access.close()
             self._call.end()
+            self._count_end(error)
+
+    def _count_end(self, error: BaseException | None) -> None:
+        """Counts the block for the operator's page. One of an alarm is left out, because the alarm is shown itself."""
+        if in_alarm.get():
+            return
+
+        tally = self._store.figures.tallies[self._kind.name, "open"]
+        if error is None:
+            tally.succeeded += 1
+        else:
+            count_error(tally, self._key, error)
 
     def _change(self) -> Change:
         """What to commit. The state, the alarm and the result are stored together."""

@@ -23,6 +23,7 @@ from .alarms import Alarms
 from .attempts import Attempts
 from .block import last_turn
 from .cache import Cache
+from .figures import Figures
 from .long_turns import LongTurns
 from .peeks import answer_peek
 from .run_intake import RunIntake
@@ -62,6 +63,7 @@ class Store:
         self.alarms = Alarms(self)
         self.attempts = Attempts(self)
         self.runs = RunIntake(self)
+        self.figures = Figures(self.channel)
         self.live = Registry(self)
         self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
@@ -80,6 +82,8 @@ class Store:
         self.attempts.connected()
         if "operations" in features:
             self.long_turns.start()
+        if "figures" in features:
+            self.figures.start()
 
     def disconnected(self) -> None:
         self._drop = 0
@@ -88,6 +92,7 @@ class Store:
         self.runs.forget_all()
         self.stopwatches.forget_all()
         self.long_turns.stop()
+        self.figures.stop()
 
     def receive(self, message: Message) -> None:
         if "to" in message:
