@@ -37,6 +37,7 @@ export async function scripted(t: TestContext, features = ["entries", "calls", "
   const greet = () => expect("hello", { ...holder.greeting, features });
   const { runs, operations } = await greet();
   assert.deepEqual([runs, operations], [true, true]);
+  if (features.includes("figures")) await expect("figures");
   await Promise.all([kind.read("a"), expect("load", { type: "object", version: 4, json: "0", logs: { sums: 10 } })]);
   const run = (run: number, method: string, args: unknown[] = [], more: object = {}) => {
     return { type: "run", run, kind: "counter", key: "a", epoch: 7, method, args: JSON.stringify(args), ...more };

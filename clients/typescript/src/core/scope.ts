@@ -41,6 +41,8 @@ const contexts = new AsyncLocalStorage<Context>();
 const BACKGROUND: Context = { scope: undefined };
 /** The context of background work that a hand-over waits for. */
 const HOLDING: Context = { scope: undefined };
+/** The context of an alarm's callback. */
+const ALARM: Context = { scope: undefined, base: HOLDING };
 /** The context of work that a hand-over waits for, and whose origin is unknown. It may belong to a request. */
 const STRAY_HOLDING: Context = { scope: undefined };
 
@@ -242,6 +244,15 @@ export function inHeldShardAs<T>(actor: object, work: () => T): T {
 
 export function currentActor(): object | undefined {
   return contexts.getStore()?.actor;
+}
+
+/** Like `inHeldShard`, for the callback of an alarm. */
+export function inAlarm<T>(callback: () => T): T {
+  return contexts.run(ALARM, callback);
+}
+
+export function isInAlarm(): boolean {
+  return contexts.getStore() === ALARM;
 }
 
 /** Whether a hand-over may be waiting for the caller. */

@@ -21,6 +21,7 @@ const NOTICES = new Set<Outgoing["type"]>([
   "peeked",
   "abandon",
   "long_turns",
+  "figures",
   "task",
   "time_used",
   "emit",

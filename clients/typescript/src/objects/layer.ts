@@ -101,11 +101,13 @@ export class ObjectsLayer implements Endpoint {
     this.#alarms.onConnected();
     this.#tasks.onConnected();
     if (features.includes("operations")) this.#longTurns.start();
+    if (features.includes("figures")) this.#context.figures.start();
   }
 
   disconnect(): void {
     this.store.disconnect();
     this.#longTurns.stop();
+    this.#context.figures.stop();
     this.#runs.onDisconnected();
     this.#tasks.onDisconnected();
     this.stopwatches.forgetAll();

@@ -20,7 +20,8 @@ export type Feature =
   | "tasks"
   | "keys"
   | "stopwatches"
-  | "outputs";
+  | "outputs"
+  | "figures";
 export type Greeting = Omit<Hello, "features"> & { features?: Feature[] };
 
 export interface Address {
@@ -186,7 +187,33 @@ export type Notice =
   | TimeUsed
   | ({ type: "attempt_done"; attempt: number; lost_slots?: true } & Verdict)
   | { type: "abandon"; request: number }
-  | { type: "long_turns"; turns: LongTurn[] };
+  | { type: "long_turns"; turns: LongTurn[] }
+  | { type: "figures"; ends?: StepEnds[]; live?: LiveChange[] };
+/** How the blocks of a kind, or one step of its live objects, have ended. */
+export interface StepEnds {
+  kind: string;
+  step: string;
+  succeeded: number;
+  rejected: number;
+  failed: number;
+  errors: StepError[];
+}
+export type StepError = { key: string; error: string } & Evidence;
+/** What a live object has now. */
+export interface LiveChange {
+  kind: string;
+  key: string;
+  instances: number;
+  connections: number;
+  /** The latest end since the last report. */
+  ended?: InstanceEnd;
+}
+export interface InstanceEnd {
+  cause: "idle" | "moved" | "deleted" | "stale" | "refused" | "failed";
+  /** With `failed`: the step, and the type and text of its error. */
+  step?: string;
+  error?: string;
+}
 export interface LongTurn extends Address {
   ms: number;
   waiting: number;

@@ -169,6 +169,7 @@ export class TestHolder {
 
     switch (line.type) {
       case "cache_dropped":
+      case "figures":
       case "long_turns":
       case "peeked":
         break;

@@ -22,6 +22,7 @@ import { Connection } from "./connection.js";
 import { Delivery, Gate } from "./gate.js";
 import { currentRun, type Origin } from "./handler-run.js";
 import { Message } from "./outbox.js";
+import type { StepFailure } from "./record.js";
 import type { Registry } from "./registry.js";
 import type { Failure, Step } from "./reporter.js";
 import { Saver } from "./saver.js";
@@ -36,7 +37,7 @@ const STOP_SECONDS = 30;
 type Stage = "loading" | "running" | "stopping" | "obsolete" | "ended";
 
 /** The failure of a turn of the instance. */
-interface TurnFailure extends Failure {
+interface TurnFailure extends StepFailure {
   /** For a save, the connections whose messages made its changes. */
   readonly authors: ReadonlySet<LiveConnection> | undefined;
 }
@@ -71,8 +72,8 @@ export class Instance implements Live, Observer, Resident {
   #timer: NodeJS.Timeout | undefined;
   /** The error that has ended the instance. */
   #failure: TurnFailure | undefined;
-  /** Whether `event` has failed. No later event is passed on then, so that nobody sees a gap. */
-  #hasMissedEvent = false;
+  /** Set once `event` has failed. No later event is passed on then, so that nobody sees a gap. */
+  #failedEvent: StepFailure | undefined;
   #stopDeadline: Deadline | undefined;
   #controller: AbortController | undefined;
   /** It is unset once the clean-ups have run. */
@@ -95,7 +96,7 @@ export class Instance implements Live, Observer, Resident {
     object.pin();
     shard.held.beginCall();
     shard.residents.add(this);
-    registry.reporter.instanceBegan();
+    registry.record.count(this.key, "instances", 1);
     void inHeldShard(() => this.#load());
   }
 
@@ -161,13 +162,13 @@ export class Instance implements Live, Observer, Resident {
   list(connection: Connection): void {
     this.#listed.add(connection);
     this.#snapshot = undefined;
-    this.#registry.reporter.connectionListed();
+    this.#registry.record.count(this.key, "connections", 1);
   }
 
   unlist(connection: Connection): void {
     if (!this.#listed.delete(connection)) return;
     this.#snapshot = undefined;
-    this.#registry.reporter.connectionUnlisted();
+    this.#registry.record.count(this.key, "connections", -1);
   }
 
   remove(connection: Connection): void {
@@ -289,6 +290,7 @@ export class Instance implements Live, Observer, Resident {
   #end(close: Close, failure?: TurnFailure): void {
     if (this.#isEnded) return;
     const object = this.#object;
+    const wasUnused = this.#isStopping && !this.held.ending.aborted;
     this.#stage = "ended";
     this.#close = close;
     this.#failure = failure;
@@ -300,7 +302,7 @@ export class Instance implements Live, Observer, Resident {
     for (const connection of this.#members) connection.shut(this.closeOf(connection));
 
     if (object.observer === this) object.observer = undefined;
-    this.#registry.reporter.instanceEnded(close);
+    this.#registry.record.instanceEnded(this.key, { close, failure: this.#failedEvent ?? failure, wasUnused });
 
     this.#loaded.resolve();
     this.onProgress();
@@ -386,7 +388,7 @@ export class Instance implements Live, Observer, Resident {
   }
 
   #handleEvent(text: string): void {
-    if (this.#isEnded || this.#hasMissedEvent) return;
+    if (this.#isEnded || this.#failedEvent) return;
 
     const { settings, reporter, backOff } = this.#registry;
     const { event } = settings;
@@ -402,7 +404,7 @@ export class Instance implements Live, Observer, Resident {
       reporter.stepEnded(this.key, "event");
     } catch (error) {
       report(error);
-      this.#hasMissedEvent = true;
+      this.#failedEvent = { step: "event", error: readable(error), close: FAILED };
       backOff.noteFailure(this.key);
       void this.#stop(FAILED);
     } finally {
@@ -479,6 +481,7 @@ export class Instance implements Live, Observer, Resident {
   async #cleanUp(cleanUp: () => unknown): Promise<void> {
     try {
       await cleanUp();
+      this.#registry.reporter.stepEnded(this.key, "a clean-up");
     } catch (error) {
       this.report("a clean-up", { error: readable(error), close: FAILED });
     }

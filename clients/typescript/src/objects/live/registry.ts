@@ -20,6 +20,7 @@ import { Connection } from "./connection.js";
 import type { Settings } from "./definition.js";
 import { Instance } from "./instance.js";
 import { checkData } from "./outbox.js";
+import { LiveRecord } from "./record.js";
 import { Reporter, ROUTING_ADVICE } from "./reporter.js";
 import { PlainSocket } from "./sockets.js";
 import { Deadline, Ticker } from "./ticker.js";
@@ -31,6 +32,7 @@ const IGNORED = (): void => {};
 export class Registry {
   readonly kind: LocalKind<unknown>;
   readonly settings: Settings;
+  readonly record: LiveRecord;
   readonly reporter: Reporter;
   readonly ticker = new Ticker();
   readonly backOff = new BackOff();
@@ -41,7 +43,9 @@ export class Registry {
   constructor(name: string, kind: LocalKind<unknown>, settings: Settings) {
     this.kind = kind;
     this.settings = settings;
-    this.reporter = new Reporter(name, kind.context.logger, kind.context.metrics.addLiveKind(name));
+    const { figures, metrics, logger } = kind.context;
+    this.record = new LiveRecord(figures, name, metrics.addLiveKind(name));
+    this.reporter = new Reporter(name, logger, this.record);
     this.#name = name;
   }
 

@@ -1,5 +1,5 @@
 /**
- * Tells operators what happens to the live objects of one kind. No other part of them logs or counts.
+ * Tells operators what happens to the live objects of one kind. No other part of them logs.
  *
  * Clients can cause most lines, and return at once. So each cause has a bounded rate of lines (N6).
  */
@@ -8,10 +8,10 @@ import { inspect } from "node:util";
 import { describe } from "../../core/errors.js";
 import type { Logger } from "../../core/service.js";
 import { ObjectError } from "../errors.js";
-import type { LiveCounts } from "../owner/metrics.js";
 import { SPLIT_ADVICE } from "../owner/writes.js";
 import { type Close, FAILED, isFailure, SILENT, TOO_FAST, TOO_LARGE, TOO_SLOW, UNSAVABLE } from "./closing.js";
 import type { HandlerName } from "./handler-run.js";
+import type { LiveRecord } from "./record.js";
 
 const MAX_LINES = 10;
 const WINDOW_MS = 10_000;
@@ -64,34 +64,19 @@ interface Rate {
 export class Reporter {
   readonly #kind: string;
   readonly #logger: Logger;
-  readonly #counts: LiveCounts;
+  readonly #record: LiveRecord;
   readonly #rates = new Map<string, Rate>();
   readonly #mistakes = new Set<keyof typeof MISTAKES>();
 
-  constructor(kind: string, logger: Logger, counts: LiveCounts) {
+  constructor(kind: string, logger: Logger, record: LiveRecord) {
     this.#kind = kind;
     this.#logger = logger;
-    this.#counts = counts;
-  }
-
-  instanceBegan(): void {
-    this.#counts.instances++;
-  }
-
-  instanceEnded(_cause: Close): void {
-    this.#counts.instances--;
-  }
-
-  connectionListed(): void {
-    this.#counts.connections++;
-  }
-
-  connectionUnlisted(): void {
-    this.#counts.connections--;
+    this.#record = record;
   }
 
   /** Call this at the end of each step. A refusal or a move is not logged. */
   stepEnded(key: string | undefined, step: Step, failure?: Failure): void {
+    if (key !== undefined) this.#record.stepEnded(key, step, failure);
     if (!failure || !isFailure(failure.close)) return;
     const level = failure.close === FAILED || failure.close === UNSAVABLE ? "error" : "warn";
     this.#logBounded(step, level, key, () => `${step} failed: ${textOf(failure)}`);

@@ -313,7 +313,7 @@ export class Saver {
 
     // A turn that `close` has cancelled says nothing about why the instance ends.
     if (this.#isClosed) return;
-    this.#instance.end(close, close === MOVED ? undefined : { ...failure, authors: this.#authorsOfSave });
+    this.#instance.end(close, close === MOVED ? undefined : { ...failure, step, authors: this.#authorsOfSave });
   }
 }
 

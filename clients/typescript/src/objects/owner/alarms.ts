@@ -8,14 +8,14 @@
 import { inspect } from "node:util";
 import { readable } from "../../core/errors.js";
 import type { HeldShard } from "../../core/interface.js";
-import { holding, unscoped } from "../../core/scope.js";
+import { inAlarm, unscoped } from "../../core/scope.js";
 import { NotMine } from "../../responses/not-mine.js";
 import type { KindOptions } from "../definitions/api.js";
 import { hasCode } from "../errors.js";
 import type { AlarmOutcome, DueAlarm } from "../wire.js";
 import { Access } from "./access.js";
 import type { OwnerContext } from "./context.js";
-import { evidenceOf } from "./evidence.js";
+import { evidenceOf, summaryOf } from "./evidence.js";
 import type { Job } from "./scheduler.js";
 
 /**
@@ -23,7 +23,6 @@ import type { Job } from "./scheduler.js";
  * unfinished, and the holder sends it again.
  */
 const SHARD_WITHIN_MS = 1000;
-const MAX_ERROR_LENGTH = 1000;
 
 type Callback = NonNullable<KindOptions<unknown>["onAlarm"]>;
 
@@ -132,7 +131,7 @@ async function run(
   access.leaveTurn();
   access.until = "half the grace";
   progress.called = true;
-  const running = job.run(true, () => holding(() => callback(key, access.signal)));
+  const running = job.run(true, () => inAlarm(() => callback(key, access.signal)));
   await access.wait(Promise.resolve(running));
   progress.returned = true;
 
@@ -140,9 +139,4 @@ async function run(
   access.until = "the lease's end";
   const row = await access.takeTurn();
   if (row.alarm === alarm && !object.alarmAssigned) await access.commit({ alarm: null }, { ...row, alarm: null });
-}
-
-function summaryOf(error: unknown): string {
-  const text = error instanceof Error ? `${error.name}: ${error.message}` : inspect(error);
-  return text.slice(0, MAX_ERROR_LENGTH).toWellFormed();
 }

@@ -7,6 +7,7 @@ import type { CacheOptions } from "../definitions/api.js";
 import { Pacer } from "../pacer.js";
 import { Store } from "../store.js";
 import { Cache } from "./cache.js";
+import { Figures } from "./figures.js";
 import { Metrics } from "./metrics.js";
 import { Scheduler } from "./scheduler.js";
 import { ShardObjects } from "./shard.js";
@@ -30,6 +31,7 @@ export class OwnerContext {
   readonly store: Store;
   readonly cache: Cache;
   readonly metrics: Metrics;
+  readonly figures: Figures;
   readonly pacer = new Pacer();
   readonly scheduler: Scheduler;
   readonly stopwatches: Stopwatches;
@@ -46,6 +48,7 @@ export class OwnerContext {
     this.store = new Store(this.logger, setup.storeTimeoutMs);
     this.cache = new Cache(setup, setup.steadyClock);
     this.metrics = new Metrics(this.cache);
+    this.figures = new Figures(this.store);
     this.scheduler = new Scheduler(setup);
     this.stopwatches = new Stopwatches(this.store);
     this.wallClock = setup.wallClock;

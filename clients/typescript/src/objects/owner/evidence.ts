@@ -3,11 +3,22 @@
 import { inspect } from "node:util";
 import type { Evidence } from "../wire.js";
 
+const MAX_ERROR_LENGTH = 1000;
 const MAX_CAUSES = 8;
 const MAX_CAUSE_LENGTH = 500;
 const MAX_TRACEBACK_LENGTH = 8000;
 /** The most causes that are followed. A `cause` that is a getter could make an endless chain. */
 const MAX_DEPTH = 100;
+
+/** The type and the text of `error`. */
+export function summaryOf(error: unknown): string {
+  try {
+    const text = error instanceof Error ? `${error.name}: ${error.message}` : inspect(error);
+    return text.slice(0, MAX_ERROR_LENGTH).toWellFormed();
+  } catch {
+    return "reading the text of the error threw another";
+  }
+}
 
 /** Other properties of an error are left out, since they often hold a request with its credentials. */
 export function evidenceOf(error: unknown): Evidence {

@@ -6,7 +6,7 @@
  */
 
 import type { HeldShard, Membership, OpenCall, StallWait } from "../../core/interface.js";
-import { blockAssignment, currentScope, inBlock, noteCaller } from "../../core/scope.js";
+import { blockAssignment, currentScope, inBlock, isInAlarm, noteCaller } from "../../core/scope.js";
 import type { Awaitable } from "../../core/service.js";
 import { checkKey, checkSignal, idempotencyKeyIn } from "../checks.js";
 import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "../definitions/api.js";
@@ -14,8 +14,10 @@ import { hasCode, noted, ObjectError, OutcomeUnknown } from "../errors.js";
 import { decodeResult, Encoding, encodeResult, storedForm } from "../values/encoding.js";
 import { Warnings } from "../values/warnings.js";
 import { Access } from "./access.js";
+import { countError } from "./block-ends.js";
 import type { OwnerContext } from "./context.js";
 import { changeBetween, Draft, type Effect } from "./draft.js";
+import type { Tally } from "./figures.js";
 import type { MethodRun } from "./method-run.js";
 import type { TurnCounts } from "./metrics.js";
 import type { CachedObject, Row } from "./object.js";
@@ -27,6 +29,7 @@ export class LocalKind<T> implements Objects<T> {
   readonly context: OwnerContext;
   readonly encoding: Encoding<T>;
   readonly turns: TurnCounts;
+  readonly #blocks: Tally;
   readonly #membership: Membership;
   readonly #stall: StallWait;
   readonly #name: string;
@@ -40,9 +43,12 @@ export class LocalKind<T> implements Objects<T> {
     this.#hasOnAlarm = options.onAlarm !== undefined;
     this.encoding = new Encoding(options, new Warnings(context.logger, name), context.isStrictByDefault);
     this.turns = context.metrics.addKind(name);
+    this.#blocks = context.figures.addTally(name, "open");
   }
 
   async open<R>(key: string, block: (turn: Turn<T>) => Awaitable<R>, options?: OpenOptions): Promise<R> {
+    // The operator's page leaves out a block of an alarm, because it shows the alarm itself.
+    const tally = isInAlarm() ? undefined : this.#blocks;
     let access: Access | undefined;
     let call: OpenCall | undefined;
     let draft: Draft<T> | undefined;
@@ -61,7 +67,7 @@ export class LocalKind<T> implements Objects<T> {
       const stored = idempotencyKey && (await access.wait(object.storedResult(idempotencyKey)));
       while (this.#stall.mustWait()) await this.#stall.decided;
       access.check();
-      if (stored) return this.#repeat(access, stored) as R;
+      if (stored) return succeeded(tally, this.#repeat(access, stored) as R);
 
       const begun = new Draft(access, this, row);
       draft = begun;
@@ -72,9 +78,10 @@ export class LocalKind<T> implements Objects<T> {
       const value = running instanceof Promise ? await access.wait(running) : running;
 
       while (this.#stall.mustWait()) await this.#stall.decided;
-      return await this.#commit(access, row, draft.finish(), value, idempotencyKey);
+      return succeeded(tally, await this.#commit(access, row, draft.finish(), value, idempotencyKey));
     } catch (error) {
       this.turns[call ? "failed" : "refused"]++;
+      if (tally) countError(tally, key, error);
       if (call || currentScope()?.entered) throw this.#noted(key, error);
       return this.#fail(key, error);
     } finally {
@@ -223,6 +230,12 @@ export class LocalKind<T> implements Objects<T> {
   #refuse(key: string): Promise<never> {
     return this.#membership.refuse(this.#membership.shardOf(key));
   }
+}
+
+/** Counts a block that has succeeded, and returns its `result`. */
+function succeeded<R>(tally: Tally | undefined, result: R): R {
+  if (tally) tally.succeeded++;
+  return result;
 }
 
 /** Makes an access for a turn of `object`, or throws `OVERLOADED` if too many turns wait for it. */
