@@ -3,7 +3,7 @@
 # With SHORT=1, a suite runs only these tests, as `make test` does.
 QUICK = -m "not (slow or root or citus or old_release or psql)"
 OBJECT_EXAMPLES = --example objects-app --example likes
-UP_EXAMPLES = $(addprefix --example ,visits-up first-service up-crowd hanging-app up-job up-worker live-app bank counter auction)
+UP_EXAMPLES = $(addprefix --example ,visits-up first-service up-crowd up-steps hanging-app up-job up-worker live-app bank counter auction)
 NGINX = nginx-light:/usr/sbin/nginx
 SLOW_TOOLS = bindfs:bindfs faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus
 
@@ -109,7 +109,7 @@ test-upgrade-objects: $(COMPILER) python-env node-env ## executors of 0.1.2 and 
 
 page-tools: $(COMPILER) browser
 	@scripts/install.sh etcd-server:etcd $(POSTGRES)
-	$(call build,--example page-hosts)
+	$(call build,--example page-hosts --example up-crowd --example up-steps)
 
 test-page: page-tools python-env ## drive the operator's page in Chromium against real clusters (a quiet machine)
 	$(PYTEST) tests/system/up/test_page.py

@@ -1,10 +1,12 @@
 // A chat for the page's tests and pictures. `POST /METHOD/KEY` calls a method, with a JSON array of its arguments.
-// While the file `expired` is in the folder FLAGS, its model and its mail server fail.
+// `POST /open/KEY` opens a block instead, and a WebSocket at `/board/KEY` draws on a live board.
+// While the file `expired` is in the folder FLAGS, its model, its mail server, its blocks and the saves of boards fail.
 import { existsSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { json } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { join, Kind, Rejected, ShardMiddleware } from '../../../clients/typescript/dist/index.js';
+import { WebSocketServer } from '../../../clients/typescript/node_modules/ws/wrapper.mjs';
 
 const DAY_MS = 86400e3;
 
@@ -43,7 +45,26 @@ const summarise = rooms.task('summarise', { tries: 2, output: true, onFailure: a
   connect();
 });
 
+const boards = new Kind('board', { initial: () => ({ strokes: 0 }) });
+const drawing = boards.live({
+  load: (board) => ({ ...board.state }),
+  save(board, model) {
+    connect();
+    board.state.strokes = model.strokes;
+  },
+  message(model, { live }) {
+    live.changed();
+    live.broadcast(String(++model.strokes));
+  },
+});
+
 const methods = {
+  open: {
+    call: (key, status) => rooms.open(key, () => {
+      if (status) throw Object.assign(new Error('no such line'), { status });
+      connect();
+    }),
+  },
   sumUp: rooms.method('sumUp', (room, words) => summarise.start(room, words)),
   fail: rooms.method('fail', (_, text) => {
     throw new RangeError(text);
@@ -74,7 +95,7 @@ const methods = {
   }),
 };
 
-const shards = await join({ kinds: [rooms, users, files] });
+const shards = await join({ kinds: [rooms, users, files, boards] });
 const server = createServer(async (request, response) => {
   const [, method, key] = request.url.split('/');
   try {
@@ -85,4 +106,5 @@ const server = createServer(async (request, response) => {
   }
 });
 new ShardMiddleware(shards).attach(server);
+new WebSocketServer({ server }).on('connection', (socket, { url }) => drawing.accept(url.split('/')[2], socket));
 await shards.runUntilSignal(server.listen(Number(process.env.PORT), process.env.HOST));

@@ -266,6 +266,54 @@ test('green means that work succeeds', async (t) => {
   });
 });
 
+test('green means that blocks and live objects succeed too', async (t) => {
+  const service = await units(t, 2), page = await service.tabs.open(await service.page());
+  const times = (count, call) => Promise.all(Array.from({ length: count }, (_, at) => call(at)));
+
+  await t.test('blocks that answer 404 stay green, and the instances and the largest rooms are listed', async () => {
+    await times(20, (at) => assert.rejects(service.call('open', `key-${at}`, 404), /no such line/));
+    await times(6, (at) => service.board(['hall', 'hall', 'hall', 'plan', 'plan', 'desk'][at]));
+    await shows(page, '#blocks', /room\.open 0 20 0$/);
+    await shows(page, '#instances', /board 3 6$/);
+    await shows(page, '#largest', /board\/hall 3 board\/plan 2 board\/desk 1$/);
+    await page.locator('#summary.served').waitFor();
+  });
+
+  service.expire();
+
+  await t.test('a room whose saves fail is in the headline, two clicks from the traceback of its error', async () => {
+    await times(5, async (at) => {
+      const socket = await service.board(at ? `sketch-${at}` : 'plan');
+      socket.send('a stroke');
+      assert.equal((await once(socket, 'close'))[0], 4422);
+    });
+    await shows(page, '#summary.in_doubt #sentence', /^The live step board\.save failed 5 of 5 times in the last 10 minutes\.$/);
+    await shows(page, '#live', /board\.save 0 0 5/);
+    await picture(page, 'objects-live');
+    await page.click('#sentence a');
+    await shows(page, '#errors', RegExp(`board/plan The step failed at [\\d:]+ on \\S+ ${CAUSE}`));
+    await page.getByText('Traceback').first().click();
+    await shows(page, '#errors pre', /at connect .*app\.mjs/);
+  });
+
+  await t.test("that room's view has its connections, and why its last instance ended", async () => {
+    await service.board('plan');
+    await page.getByRole('link', { name: 'board/plan' }).click();
+    await shows(page, '#instance', /In memory, with 1 connection The last instance ended at [\d:]+: its save failed TypeError: fetch failed/);
+    await picture(page, 'objects-instance');
+    await page.click('#instance a');
+    await shows(page, '#errors', RegExp(CAUSE));
+  });
+
+  await t.test('blocks that mostly fail are in the headline', async () => {
+    await times(21, (at) => assert.rejects(service.call('open', `key-${at}`), /fetch failed/));
+    await page.getByRole('link', { name: 'Objects' }).first().click();
+    await shows(page, '#sentence', /^Blocks of room\.open failed 21 of 41 times/);
+    await page.click('#sentence a');
+    await shows(page, '#errors', RegExp(`room/key-\\d+ The block failed at [\\d:]+ on \\S+ ${CAUSE}`));
+  });
+});
+
 test('with one unit', async (t) => {
   const service = await units(t, 1), link = await service.page(), { origin, port, hash } = new URL(link);
   const lobby = link.replace('objects', 'objects&kind=room&key=lobby');

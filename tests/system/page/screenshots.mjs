@@ -1,4 +1,5 @@
 // `make screenshots`: pictures of real clusters, for the README and the manual.
+import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Cluster, launch, shows } from './harness.mjs';
 import { Service } from './service.mjs';
@@ -61,6 +62,14 @@ async function objects() {
   try {
     await service.database();
     await service.up(3);
+    for (const [key, count] of Object.entries({ roadmap: 14, retro: 9, 'q3-plan': 4, sketch: 1 })) {
+      const sockets = await Promise.all(Array.from({ length: count }, () => service.board(key)));
+      for (const socket of sockets) {
+        socket.send('a stroke');
+        await once(socket, 'message');
+      }
+    }
+    for (let at = 0; at < 40; at++) await service.call('open', `team-${at}-0`);
     service.expire();
     for (const line of [['ann', 'Do we ship on Friday?'], ['bob', 'If the tests pass.'], ['ann', 'Let us ask.']]) await service.call('say', 'lobby', ...line);
     for (const key of ['support', 'lobby']) await service.call('ask', key, 'What is left to do?');

@@ -1,7 +1,9 @@
 // app.mjs under `up` or `dev`, and its page.
+import { once } from 'node:events';
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { Processes, freePorts } from '../../../clients/typescript/e2e/processes.mjs';
+import { WebSocket } from '../../../clients/typescript/node_modules/ws/wrapper.mjs';
 import { BIN, Tabs, binary } from './harness.mjs';
 
 const APP = ['--', process.execPath, resolve('tests/system/page/app.mjs')];
@@ -26,7 +28,7 @@ export class Service extends Processes {
   async up(count) {
     for (let started = 0; started < count; started++) {
       const port = await freePorts(5), HOME = join(this.folder, String(this.children.length));
-      const flags = [`--cluster-port=${port}`, `--port=${port + 4}`, '--address=127.0.0.1', '--stop-within=5s'];
+      const flags = [`--cluster-port=${port}`, `--port=${port + 4}`, '--address=127.0.0.1', '--stop-within=5s', '--key=path:/board/{key}', '--key=path:/open/{key}'];
       mkdirSync(HOME);
       const unit = this.start(MANAGER, ['up', ...flags, '--set=cluster.shard_count=24', '--set=rebalance.settle=0s', ...APP], { env: { ...this.env, HOME } });
       this.units.push(Object.assign(unit, { name: `127.0.0.1-${port + 2}`, page: `http://127.0.0.1:${port + 1}/` }));
@@ -67,7 +69,14 @@ export class Service extends Processes {
     if (!response.ok) throw new Error(`${method}: ${text}`);
   }
 
-  // Makes tasks, mails and alarms fail, and returns a function that mends them.
+  // Connects to a board. The end of its unit closes the socket.
+  async board(key) {
+    const socket = new WebSocket(`${this.gateway.replace('http', 'ws')}/board/${key}`);
+    await once(socket, 'open');
+    return socket;
+  }
+
+  // Makes tasks, mails, alarms, blocks and saves fail, and returns a function that mends them.
   expire() {
     writeFileSync(join(this.folder, 'expired'), '');
     return () => rmSync(join(this.folder, 'expired'));

@@ -33,6 +33,12 @@ CROWD = {
     "node": ("--", NODE, SOURCE.with_name("crowd.mjs")),
     "rust": ("--", BIN / "examples/up-crowd"),
 }
+# By language: blocks and a live object that end as they are told.
+STEPS = {
+    "python": ("--", PYTHON, SOURCE.with_name("steps.py")),
+    "node": ("--", NODE, SOURCE.with_name("steps.mjs")),
+    "rust": ("--", BIN / "examples/up-steps"),
+}
 
 
 def listed(count):

@@ -1,23 +1,29 @@
-"""`shard-manager page` without a browser (V1 to V4, V7). tests/system/page has the tests in Chromium."""
+"""`shard-manager page` without a browser (V1 to V4, V7, V8). tests/system/page has the tests in Chromium."""
 
 import json
 import re
 import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
 
 import pytest
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import ClientConnection, connect
 
 from system.up import test_metrics as crowd
+from system.up.programs import STEPS
 from testbed.calls import call
 from testbed.clusters.units import LocalUnits, Unit
 from testbed.commands import run
 from testbed.local_page import OVERVIEW, LocalPage, object_view
 from testbed.paths import NODE, ROOT
-from testbed.waiting import wait_for
+from testbed.waiting import PATIENCE, wait_for
 
 READS = (*OVERVIEW, "keys?kind=room", "tasks?kind=room&task=think&state=failed", *object_view("room", "lobby"))
 CHANGE = "POST /v1/objects/change?kind=room"
 CHANGES = (f"{CHANGE}&verb=delete&key=lobby", "POST /v1/drain?executor=a&draining=true&reason=none")
-OF_OBJECTS = [f"GET /v1/objects/{it}" for it in (*READS, "errors?is_task=true&kind=room&name=think")]
+OF_OBJECTS = [f"GET /v1/objects/{it}" for it in (*READS, "errors?sort=task&kind=room&name=think")]
 ROUTES = (*OF_OBJECTS, *CHANGES, "GET /v1/events", "GET /v1/explain?shard=0", "GET /v1/drain-plan")
 FAILED = ("task:think", "failed")
 
@@ -139,9 +145,99 @@ def test_v7_a_page_that_starts_later_has_the_ends_and_the_last_errors(units: Loc
     page = serve(units)
     counts = {it["of"]["name"]: it["counts"] for it in page.read("methods")["ends"]["items"]}
     assert (counts["end"], counts["wide"]) == (ends, {"succeeded": 0, "rejected": 0, "failed": 1})
-    assert len(page.read("errors?is_task=false&kind=job&name=end")["items"]) == 5
-    [error] = page.read("errors?is_task=true&kind=job&name=wide")["items"]
+    assert len(page.read("errors?sort=method&kind=job&name=end")["items"]) == 5
+    [error] = page.read("errors?sort=task&kind=job&name=wide")["items"]
     assert (error["key"], "unknown-quota" in error["evidence"]["error"]) == ("dan", True), error
+
+
+def start_steps(units: LocalUnits, language: str) -> Unit:
+    return units.up("a", "--key", "path:/rooms/{key}", *STEPS[language]).await_ready()
+
+
+def await_ends(page: LocalPage, sort: str, **expected: tuple[int, int, int]) -> None:
+    """Waits until the steps of `sort` have succeeded, rejected and failed so often."""
+
+    def ends() -> dict[str, tuple[int, ...]]:
+        items = [it for it in page.read("methods")["ends"]["items"] if it["of"]["sort"] == sort]
+        counts = {it["of"]["name"]: it["counts"] for it in items if it["of"]["name"] in expected}
+        return {name: (it["succeeded"], it["rejected"], it["failed"]) for name, it in counts.items()}
+
+    wait_for(f"the ends {expected}", lambda: ends() == expected, 0.2)
+
+
+def last_error(page: LocalPage, sort: str, name: str) -> tuple[str, str]:
+    latest = page.read(f"errors?sort={sort}&kind=room&name={name}")["items"][0]
+    return latest["key"], latest["evidence"]["error"].rpartition(": ")[2]
+
+
+def shown(units: LocalUnits, key: str) -> Any:
+    return units.report("objects", "show", "room", key)
+
+
+@contextmanager
+def enter(unit: Unit, key: str) -> Iterator[ClientConnection]:
+    with connect(f"ws://{unit.public}/rooms/{key}", proxy=None) as socket:
+        assert socket.recv(PATIENCE) == "welcome"
+        yield socket
+
+
+def close_code(socket: ClientConnection) -> int | None:
+    with pytest.raises(ConnectionClosed):
+        socket.recv(PATIENCE)
+    return socket.close_code
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("language", STEPS)
+def test_v8_blocks_are_counted_and_neither_a_404_nor_an_alarm_is_a_failure(units: LocalUnits, language: str) -> None:
+    unit, page = start_steps(units, language), serve(units)
+    assert call(unit.public, "POST /rooms/clock/alarm").status == 200
+    wait_for("the alarm", lambda: shown(units, "clock")["state"]["value"].get("text") == "alarmed", 0.2)
+
+    for how, count, status in (("succeed", 1, 200), ("refuse", 3, 404), ("fail", 7, 500)):
+        assert [call(unit.public, f"POST /rooms/lobby/{how}").status for _ in range(count)] == [status] * count
+    await_ends(page, "block", open=(2, 3, 7))
+    assert last_error(page, "block", "open") == ("lobby", "the block fails as ordered")
+    assert len(page.read("errors?sort=block&kind=room&name=open")["items"]) == 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("language", STEPS)
+def test_v8_live_steps_connections_and_the_last_end_are_shown(units: LocalUnits, language: str) -> None:
+    unit, page = start_steps(units, language), serve(units)
+    with enter(unit, "hall"), enter(unit, "hall") as clumsy, enter(unit, "hall"), enter(unit, "plan") as author:
+        clumsy.send("fail")
+        assert close_code(clumsy) == 1011
+        author.send("stored")
+        assert author.recv(PATIENCE) == "stored"
+        author.send("unsavable")
+        assert close_code(author) == 4422
+        with connect(f"ws://{unit.public}/rooms/locked", proxy=None) as stranger:
+            assert close_code(stranger) == 4403
+
+        with enter(unit, "plan"):
+            await_ends(page, "live", load=(3, 1, 0), connect=(5, 0, 0), message=(2, 0, 1), save=(1, 0, 1))
+            assert last_error(page, "live", "save") == ("plan", "the save fails as ordered")
+            assert last_error(page, "live", "message") == ("hall", "the message fails as ordered")
+
+            rooms = [{"kind": "room", "key": key, "connections": count} for key, count in (("hall", 2), ("plan", 1))]
+            live = {"kinds": {"room": {"instances": 2, "connections": 3}}, "largest": rooms, "unknown": []}
+            wait_for("the rooms", lambda: page.read("methods")["live"] == live, 0.2)
+
+            plan = shown(units, "plan")["live"]
+            assert (plan["in_memory"], plan["connections"], plan["last_end"]["step"]) == (True, 1, "save")
+            text = units.admin("objects", "show", "room", "plan")
+            assert re.search(r"connections: 1\nlast end .*its save failed\n +error: .*the save fails as ordered", text)
+
+    units.admin("objects", "delete", "room", "plan")
+
+    def cause_of(key: str) -> tuple[bool, str | None]:
+        live = page.read(f"object?kind=room&key={key}&part=owner")["live"]
+        return live["in_memory"], live["last_end"] and live["last_end"]["cause"]
+
+    wait_for("the delete", lambda: cause_of("plan") == (False, "deleted"), 0.2)
+    wait_for("the idle end", lambda: cause_of("hall") == (False, "idle"), 0.2)
+    assert cause_of("locked") == (False, "refused")
 
 
 @pytest.mark.slow
