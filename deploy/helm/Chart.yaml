@@ -1,6 +1,6 @@
 apiVersion: v2
 name: leasehold
 description: Shard ownership by leases with fencing epochs
-version: 0.1.6
-appVersion: 0.1.6
+version: 0.1.7
+appVersion: 0.1.7
 kubeVersion: ">=1.30.0-0"

@@ -227,7 +227,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -314,7 +314,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: executor
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","serve"]
           env:
@@ -406,7 +406,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:

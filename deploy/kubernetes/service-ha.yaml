@@ -237,7 +237,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -328,7 +328,7 @@ spec:
         whenUnsatisfiable: DoNotSchedule
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:

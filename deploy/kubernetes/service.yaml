@@ -189,7 +189,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -278,7 +278,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:

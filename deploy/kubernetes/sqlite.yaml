@@ -253,7 +253,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -340,7 +340,7 @@ spec:
       terminationGracePeriodSeconds: 95
       containers:
         - name: executor
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","serve"]
           env:
@@ -434,7 +434,7 @@ spec:
       terminationGracePeriodSeconds: 15
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.6
+          image: localhost/leasehold:0.1.7
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:
