@@ -6,7 +6,7 @@ import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/
 import { Kind, type Live, type LiveInput } from "leasehold";
 import { BackOff } from "#internal/objects/live/back-off";
 import { occupy, running } from "./chat.js";
-import { edit, interceptCommits, notesIn, type Options, refuseCommit, room } from "./live.js";
+import { defineRoom, edit, interceptCommits, notesIn, type Options, refuseCommit, room, roundTrip } from "./live.js";
 import { scripted } from "./scripted-runs.js";
 import { turns } from "./serving.js";
 import { gate, until } from "./support.js";
@@ -271,4 +271,36 @@ test("N3: the log says how to avoid a save that exceeds a limit", async () => {
   assert.equal(await ann.closed(), 4422);
   assert.match(logs.join(), /save failed: .*at most.*; refuse such a change in message, or lower maxMessageBytes$/);
   assert.doesNotMatch(logs.join(), /another turn/);
+});
+
+test("N3: an event excuses no other method that shares its commit", async (t) => {
+  const { kind, rooms } = defineRoom({ event() {} });
+  const comment = kind.method("comment", (turn, isAnnounced: boolean) => {
+    turn.log("notes").append("comment");
+    if (isAnnounced) turn.publish("commented");
+  });
+  const { cluster } = await running([kind]);
+  const { commits } = interceptCommits(t);
+  // A batch ends after 10 ms, which a busy machine must not decide.
+  const now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  const ann = cluster.connect(rooms, "a", "ann");
+  await roundTrip(ann);
+
+  const shareCommit = async (...announced: boolean[]) => {
+    const { finish } = await occupy(kind, "a");
+    const calls = announced.map((isAnnounced) => comment.call("a", isAnnounced));
+    await turns();
+    finish();
+    await Promise.all(calls);
+    assert.equal(commits.at(-1)?.runs?.length, announced.length);
+  };
+
+  await shareCommit(true, true);
+  await roundTrip(ann);
+
+  await shareCommit(true, false, true);
+  ann.send("echo");
+  await assert.rejects(ann.receive());
+  assert.equal(await ann.closed(), 1012);
 });

@@ -32,17 +32,19 @@ export class Parts {
 
   /**
    * Returns why the model is obsolete, if it is.
-   * @param isHandled Whether the turn has published an event that a handler of the model gets.
+   * @param handlesEvents Whether a handler of the model gets events. A turn that publishes one may change what `load`
+   * has read.
    */
-  noteOtherTurn(commit: Committed, isHandled: boolean): string | undefined {
+  noteOtherTurn(commit: Committed, handlesEvents: boolean): string | undefined {
     const parts = partsOf(commit);
     for (const part of parts) this.#foreign.add(part);
 
     const written = parts.find((part) => this.#written.has(part));
     if (written) return `another turn has changed the ${written}, which save writes`;
 
-    const opened = parts.find((part) => this.#opened.has(part));
-    if (opened && !isHandled) return `another turn has changed the ${opened}, which load has read`;
+    const unheard = handlesEvents ? [...(commit.writes?.unannouncedParts ?? [])] : parts;
+    const opened = unheard.find((part) => this.#opened.has(part));
+    if (opened) return `another turn has changed the ${opened}, which load has read`;
 
     if (this.#foreign.size <= MAX_FOREIGN_PARTS) return undefined;
     return `other turns have changed more than ${MAX_FOREIGN_PARTS} logs and maps`;

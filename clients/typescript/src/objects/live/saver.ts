@@ -115,7 +115,7 @@ export class Saver {
     }
     if (!save) return undefined;
 
-    return this.#parts.noteOtherTurn(commit, event !== undefined && hasEvents(commit));
+    return this.#parts.noteOtherTurn(commit, event !== undefined);
   }
 
   /**

@@ -44,6 +44,8 @@ export class Writes {
   #outputs: NewOutput[] | undefined;
   /** The JSON text of each published event. Events never go to the holder. */
   #events: string[] | undefined;
+  /** The value of `unannouncedParts`, once these are the writes of several turns. */
+  #unannounced: Set<string> | undefined;
   #logs: LogNumbers | undefined;
   /** A private copy of the log numbers, made at the first append. The map that the constructor gets is the row's. */
   #ownLogs: Map<string, number> | undefined;
@@ -71,6 +73,11 @@ export class Writes {
       for (const name of this.#changes[collection]?.keys() ?? []) parts.push(partName(collection, name));
     }
     return parts;
+  }
+
+  /** Those of `changedParts` that a turn has changed without publishing an event. */
+  get unannouncedParts(): Iterable<string> {
+    return this.#unannounced ?? (this.#events ? [] : this.changedParts);
   }
 
   get isEmpty(): boolean {
@@ -151,6 +158,9 @@ export class Writes {
 
   /** Adds the writes of the next turn in the same commit. That turn must have begun with this one's log numbers. */
   add(later: Writes): void {
+    this.#unannounced ??= new Set(this.unannouncedParts);
+    for (const part of later.unannouncedParts) this.#unannounced.add(part);
+
     for (const collection of COLLECTIONS) {
       for (const [name, changes] of later.#changes[collection] ?? []) {
         const mine = this.#changesFor(collection, name);
