@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 use leasehold_model::message::Owner;
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
-use leasehold_model::unit::{JoinOptions, ServiceTls, VARIABLE};
+use leasehold_model::unit::{End, JoinOptions, ServiceTls, VARIABLE};
 use leasehold_model::{Address, ClusterName, ExecutorId, InvalidValue, ShardId};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::Security;
@@ -134,6 +134,13 @@ pub trait Membership<L, R>: Send + Sync {
 
     /// Makes the unit warn that the service is waiting for one of its own calls before it has begun to listen.
     fn report_early_call(&self);
+
+    /// Waits until the unit says how the application's life ends. Without `up`, that never happens.
+    fn end_by_unit(&self) -> BoxFuture<'static, End>;
+
+    /// Tells the unit whether a strike is yet to be stored. While it is, the unit delays the kill of a hung process for
+    /// a few seconds.
+    fn note_culprit(&self, has_culprit: bool);
 
     /// Reports problems of the whole process, which it may have without any shard.
     fn reporter(&self) -> Reporter;

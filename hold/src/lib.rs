@@ -10,6 +10,7 @@
 //! listener ─ greeted connections ─▶ session ◀─ callbacks ─ relay ◀─ leasehold-shards
 //!                                    ├ assignments   what the application was told of each shard
 //!                                    ├ reservations  what it has reserved
+//!                                    ├ watch         what it runs while it is blocked
 //!                                    ├ objects       its second connection, and the database
 //!                                    └ membership    waits for a predecessor, joins, leaves
 //!                              └───▶ worker ─ calls of a process that holds no shards
@@ -31,6 +32,7 @@ mod reservations;
 mod session;
 mod supervisor;
 pub mod unit_folders;
+mod watch;
 mod worker;
 
 pub use leasehold_shards::Error;

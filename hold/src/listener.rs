@@ -49,6 +49,11 @@ impl Listener {
         self.path.with_added_extension("identity")
     }
 
+    /// The path of the file into which the application writes what it runs.
+    pub(crate) fn running_file(&self) -> PathBuf {
+        self.path.with_added_extension("running")
+    }
+
     /// Waits for the next greeted connection. Cancel safe.
     pub(crate) async fn next(&mut self) -> Greeted {
         loop {
@@ -82,6 +87,7 @@ impl Listener {
     fn remove_files(&self) {
         // What cannot be removed does no harm: the next holder takes it over.
         drop(fs::remove_file(&self.path));
+        drop(fs::remove_file(self.running_file()));
         if self.mode == Mode::Child
             && let Some(folder) = self.path.parent()
         {

@@ -54,6 +54,7 @@ struct Given {
     namespace: Option<String>,
     store_timeout_ms: Option<u64>,
     strict_idempotency: Option<bool>,
+    hold_keys: Option<bool>,
     calls_over_https: Option<bool>,
     calls_ca_file: Option<PathBuf>,
     calls_server_name: Option<String>,
@@ -73,6 +74,8 @@ pub(crate) struct Options {
     /// Whether the application may be promised more time than the lease has left, so that it can pause at a breakpoint.
     /// This is for `shard-manager dev`, which keeps the lease alive.
     pub(crate) is_debugging: bool,
+    /// Whether `up` runs the application, and so tells how it has ended.
+    pub(crate) is_under_up: bool,
     pub(crate) grace: Duration,
     pub(crate) join_timeout: Duration,
     /// The path of the identity file. If the holder gets an identity folder, the file in that folder is used instead.
@@ -107,6 +110,7 @@ impl Options {
         Ok(Self {
             stall_timeout: if is_debugging { DEBUGGING_STALL } else { Duration::from_millis(stall_ms) },
             is_debugging,
+            is_under_up: given.unit.is_some() && !is_debugging,
             grace,
             join_timeout,
             identity_file,
@@ -164,6 +168,8 @@ impl Given {
 
         store.connect_timeout = connect_timeout;
         store.makes_secret = self.unit.is_some();
+        // A debugger stops a process in the code of a key.
+        store.holds_keys = self.hold_keys != Some(false) && self.debugging != Some(true);
         store.namespace.clone_from(&self.namespace);
         store.store_timeout = self.store_timeout_ms.map_or(store.store_timeout, Duration::from_millis);
         Ok(Some(store))

@@ -5,6 +5,7 @@
 
 use leasehold_objects_calls::{Appended, State, StopReason};
 use leasehold_objects_storage::entries::{Listing, Logs};
+use leasehold_objects_storage::strikes::KeyWork;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,6 +81,9 @@ pub struct Hello {
     /// Whether it reports the time that attempts and their calls use.
     #[serde(default)]
     pub(crate) stopwatches: bool,
+    /// Whether it writes what it runs into a file.
+    #[serde(default)]
+    pub(crate) running_file: bool,
     #[serde(default)]
     pub(crate) options: serde_json::Map<String, serde_json::Value>,
 }
@@ -226,6 +230,13 @@ pub(crate) enum Reply {
         /// Whether this holder answers [`Claim::resume`].
         resumes: bool,
         features: &'static [&'static str],
+        /// Whether the file that the application has asked for is there.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        running_file: bool,
+    },
+    /// All work that is held now.
+    Held {
+        work: Vec<KeyWork>,
     },
     Shards(Box<Answer>),
     Location {
@@ -384,6 +395,8 @@ pub(crate) struct RunLine {
     pub(crate) message: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) holds: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) background: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) timed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -14,17 +14,21 @@ use crate::options::Options;
 use crate::protocol::{Answer, Claim, FEATURES, Locate, Numbered, Reply, Request, Status, VERSION, millis};
 use crate::relay::{Callback, Relay};
 use crate::reservations::Reservations;
+use crate::watch::Watch;
 use crate::{Error, Mode};
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use leasehold_actors::extension::{BuilderExt, Failure, ShardsExt};
 use leasehold_model::ShardId;
+use leasehold_model::unit::End;
+use leasehold_objects_storage::strikes::Culprit;
 use leasehold_rpc::platform::Platform;
 use leasehold_shards::{NotMine, Shards};
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 pub(crate) const NOT_JOINED: &str = "the holder has not joined the cluster yet";
 const SHORTEST_BEAT: Duration = Duration::from_millis(5);
@@ -34,6 +38,8 @@ const TICK: Duration = Duration::from_millis(50);
 /// After a stop signal, the holder leaves the cluster. It then waits this long for the application to close the
 /// connection.
 const LINGER: Duration = Duration::from_secs(10);
+/// How long a hand-over waits for the unit to say how the application has ended, if that decides who is to blame.
+const END_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Serves the application of `first` until it has left the cluster and closed its connection, or has ended.
 pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Future<Output = ()>) -> Result<(), Error> {
@@ -47,6 +53,14 @@ pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Futu
     let membership = Membership::default();
     let (relay, mut callbacks) = mpsc::unbounded_channel();
     let mut session = Session::new(&membership, hello.application.clone(), &options);
+    if hello.running_file {
+        match Watch::create(listener.running_file(), process) {
+            Ok(watch) => session.watch = Some(watch),
+            Err(error) => {
+                tracing::warn!(%error, "no file beside the socket, so nothing names what blocks the application")
+            }
+        }
+    }
     session.connect(connection);
 
     let mut left = pin!(membership.run(hello.application, process, options, Relay(relay)).fuse());
@@ -65,7 +79,10 @@ pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Futu
 
         let wake_at = session.act();
         tokio::select! {
-            Some(()) = &mut ended => session.abandon("the application has ended"),
+            Some(()) = &mut ended => {
+                let culprit = session.culprit_of_end().await;
+                session.abandon("the application has ended", culprit);
+            }
             Some(line) = OptionFuture::from(session.connection.as_mut().map(Connection::receive)) => session.read(line),
             Some(callback) = callbacks.recv() => {
                 session.note(callback);
@@ -130,10 +147,13 @@ struct Session<'a> {
     application: String,
     stall_timeout: Duration,
     is_debugging: bool,
+    is_under_up: bool,
     grace: Duration,
     connection: Option<Connection>,
     assignments: Assignments,
     reservations: Reservations,
+    /// `None` if the application does not say what it runs.
+    watch: Option<Watch>,
     health: Health,
     /// What is known of the application's last failure.
     failure: Option<Failure>,
@@ -162,10 +182,12 @@ impl<'a> Session<'a> {
             application,
             stall_timeout: options.stall_timeout,
             is_debugging: options.is_debugging,
+            is_under_up: options.is_under_up,
             grace: options.grace,
             connection: None,
             assignments: Assignments::new(options.grace, options.stall_timeout),
             reservations: Reservations::default(),
+            watch: None,
             health: Health::Speaking,
             failure: None,
             unfit: None,
@@ -197,7 +219,7 @@ impl<'a> Session<'a> {
         }
 
         if mode == Mode::Sidecar && self.health == Health::Silent && hello.channel.is_none() {
-            self.abandon("another application has taken the place of a silent one");
+            self.abandon("another application has taken the place of a silent one", None);
         }
         tokio::spawn(connection.refuse("BUSY", "another application uses this holder".to_owned()));
     }
@@ -224,6 +246,7 @@ impl<'a> Session<'a> {
             grace_ms: millis(self.grace),
             resumes: true,
             features: FEATURES,
+            running_file: self.watch.is_some(),
         }
     }
 
@@ -243,14 +266,29 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// The work that has ended the application, if there is evidence.
+    async fn culprit_of_end(&self) -> Option<Culprit> {
+        let watch = self.watch.as_ref()?;
+        if let Some(culprit) = watch.blocking_work() {
+            return Some(culprit);
+        }
+
+        // Only the unit can tell a crash from a kill. It is awaited only if that makes a difference.
+        if !self.is_under_up || watch.marked_work(Some(End::Crashed)).is_none() {
+            return None;
+        }
+        let end = timeout(END_PATIENCE, self.shards()?.membership().end_by_unit()).await;
+        watch.marked_work(end.ok())
+    }
+
     /// Hands all shards over at once and leaves, because the application is gone.
     ///
     /// Reservations stay until the membership has ended, so that their slots are not given to others at once.
-    fn abandon(&mut self, why: &str) {
+    fn abandon(&mut self, why: &str, culprit: Option<Culprit>) {
         if self.assignments.len() > 0 {
             tracing::error!(shards = self.assignments.len(), "{why}; its shards are handed over without a flush");
         }
-        self.give_up(Health::Gone);
+        self.give_up(Health::Gone, culprit);
         self.unfit = Some(why.to_owned());
         self.report_fitness();
         self.disconnect();
@@ -258,15 +296,26 @@ impl<'a> Session<'a> {
         self.membership.leaving.set(()).ok();
     }
 
-    /// Notes that the application has failed, and what it was loading. The leader is told, since one of those shards
-    /// may be the cause.
-    fn give_up(&mut self, health: Health) {
+    /// Notes that the application has failed. A `culprit` gets a strike. Without one, the leader is told what the
+    /// application was loading, since one of those shards may be the cause.
+    fn give_up(&mut self, health: Health, culprit: Option<Culprit>) {
         let before = std::mem::replace(&mut self.health, health);
-        if matches!(before, Health::Speaking | Health::Stalled) && self.shards().is_some() {
-            let since = if health == Health::Silent { self.answered_at } else { Instant::now() };
-            let loading = self.assignments.loading().map(ShardId).collect();
-            self.failure = Some(Failure { loading, since: since.into_std() });
+        let Some(shards) = self.shards() else { return };
+        if !matches!(before, Health::Speaking | Health::Stalled) {
+            return;
         }
+
+        let mut loading = BTreeSet::from_iter(self.assignments.loading().map(ShardId));
+        if let Some(culprit) = culprit
+            && let Some(objects) = self.membership.objects.get()
+            && objects.holds_keys()
+        {
+            objects.strike(culprit, &shards.membership());
+            loading.clear();
+        }
+
+        let since = if health == Health::Silent { self.answered_at } else { Instant::now() };
+        self.failure = Some(Failure { loading, since: since.into_std() });
     }
 
     fn note(&mut self, callback: Callback) {
@@ -335,6 +384,9 @@ impl<'a> Session<'a> {
         self.last_claim = claim.line;
         self.unanswered_since = Some(Instant::now());
 
+        if let Some(watch) = &mut self.watch {
+            watch.note_claim();
+        }
         self.assignments.hear(&claim);
         self.reservations.hear(&claim);
         if let Some(objects) = self.membership.objects.get() {
@@ -381,6 +433,12 @@ impl<'a> Session<'a> {
     /// Does what is due, such as answering the latest claim. Returns when it must be called again.
     fn act(&mut self) -> Instant {
         let now = Instant::now();
+        if let Some(watch) = &mut self.watch
+            && self.unanswered_since.is_none()
+            && self.health != Health::Gone
+        {
+            watch.look(now, now - self.answered_at);
+        }
         self.assignments.expire(now);
         self.watch_silence(now);
         if self.is_silent()
@@ -432,7 +490,9 @@ impl<'a> Session<'a> {
             if !self.has_left {
                 tracing::warn!(shards, "the application is silent; its shards go to others");
             }
-            self.give_up(Health::Silent);
+            // A stall that costs no shard is no strike.
+            let culprit = if shards > 0 { self.watch.as_ref().and_then(Watch::blocking_work) } else { None };
+            self.give_up(Health::Silent, culprit);
         } else if falls_silent {
             tracing::warn!(shards, "the application is silent; it keeps its shards while no leader grants");
             self.health = Health::Stalled;

@@ -16,8 +16,14 @@ pub(crate) async fn serve(greeted: Greeted) {
     };
 
     let holder = uuid::Uuid::new_v4().to_string();
-    let mut is_open =
-        connection.send(Reply::Hello { version: VERSION, holder, grace_ms: 0, resumes: false, features: FEATURES });
+    let mut is_open = connection.send(Reply::Hello {
+        version: VERSION,
+        holder,
+        grace_ms: 0,
+        resumes: false,
+        features: FEATURES,
+        running_file: false,
+    });
     while is_open {
         let (line, request) = tokio::select! {
             biased;

@@ -135,6 +135,10 @@ pub struct Report {
     /// Whether its last request to the leader has failed.
     #[serde(default)]
     pub misses_leader: bool,
+    /// Whether it knows which key's work blocks it, and has yet to store that. A unit that finds it hung then says so in
+    /// an [`Order`], and waits a moment before the kill.
+    #[serde(default)]
+    pub has_culprit: bool,
 }
 
 /// What a unit wants of an executor that it has admitted.
@@ -143,6 +147,23 @@ pub struct Report {
 pub struct Order {
     /// If set, the executor must give up its shards and take no new ones. The text is the reason.
     pub step_aside: Option<String>,
+    /// How the application's life ends, unless the unit has asked it to stop. A holder outlives its application, and
+    /// cannot learn the exit status by itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end: Option<End>,
+}
+
+/// How an application's life ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum End {
+    /// The unit is about to kill it.
+    Hung,
+    /// Its own code has ended it, by a fault or an exit.
+    Crashed,
+    /// Something outside has ended it, or may have.
+    #[serde(other)]
+    Killed,
 }
 
 /// The application's last sign of life. The unit measures the time between two heartbeats itself, because the executor

@@ -16,7 +16,7 @@ use leasehold_actors::extension::{
 use leasehold_model::message::Owner;
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
-use leasehold_model::unit::MAX_KINDS;
+use leasehold_model::unit::{End, MAX_KINDS};
 use leasehold_model::{ExecutorId, ShardId};
 use prometheus_client::registry::Registry;
 use std::num::NonZeroU32;
@@ -163,6 +163,15 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn report_early_call(&self) {
         self.0.host.member.calls_early.set(()).ok();
+    }
+
+    fn end_by_unit(&self) -> BoxFuture<'static, End> {
+        let member = Arc::clone(&self.0.host.member);
+        async move { *member.end_by_unit.wait().await }.boxed()
+    }
+
+    fn note_culprit(&self, has_culprit: bool) {
+        self.0.host.member.has_culprit.store(has_culprit, Ordering::Relaxed);
     }
 
     fn reporter(&self) -> Reporter {

@@ -25,7 +25,7 @@ use leasehold_model::membership::Routing;
 use leasehold_model::message::{Condition, Owner};
 use leasehold_model::routing::Difference;
 use leasehold_model::timeline::Timeline;
-use leasehold_model::unit::NOT_ADMITTED;
+use leasehold_model::unit::{End, NOT_ADMITTED};
 use leasehold_model::{InvalidValue, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::metrics::counter::Counter;
@@ -71,6 +71,10 @@ pub(crate) struct Member {
     /// process only once that port is open, so it logs a warning.
     pub(crate) calls_early: SetOnce<()>,
     pub(crate) heartbeats: Heartbeats,
+    /// How the application's life ends, once the unit has said so.
+    pub(crate) end_by_unit: SetOnce<End>,
+    /// Whether the work that blocks the service is known, and its strike is yet to be stored.
+    pub(crate) has_culprit: AtomicBool,
     /// How many partitions the service's database of objects has, once that is known.
     pub(crate) partitions: watch::Sender<Option<NonZeroU32>>,
     /// The kinds of object that the service has declared.
@@ -163,6 +167,8 @@ impl Member {
             awaits_admission: AtomicBool::new(false),
             aside: watch::Sender::new(None),
             calls_early: SetOnce::new(),
+            end_by_unit: SetOnce::new(),
+            has_culprit: false.into(),
             heartbeats: Heartbeats::default(),
             partitions: watch::Sender::new(None),
             kinds: Mutex::default(),

@@ -93,8 +93,11 @@ async fn listen(mut reader: ReadHalf<'_>, member: &Member) -> io::Result<Infalli
     member.admit();
     let mut lines = BufReader::new(reader).lines();
     while let Some(line) = lines.next_line().await? {
-        let Order { step_aside } = serde_json::from_str(&line)?;
+        let Order { step_aside, end } = serde_json::from_str(&line)?;
         member.aside.send_replace(step_aside);
+        if let Some(end) = end {
+            member.end_by_unit.set(end).ok();
+        }
     }
     Err(ErrorKind::UnexpectedEof.into())
 }
@@ -144,6 +147,7 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             has_lease: !member.lease_left().is_zero(),
             misses_leader: !member.has_leader.load(Ordering::Relaxed),
             calls_early: member.calls_early.initialized(),
+            has_culprit: member.has_culprit.load(Ordering::Relaxed),
         };
 
         if last_sent.as_ref() != Some(&report) {

@@ -4,6 +4,7 @@
 //! when it hangs, and starts it again after a pause that grows with each failure.
 
 use super::child::Children;
+use super::exits::end_of;
 use super::folder::{Socket, restore_folder};
 use super::joining::Announcements;
 use super::link::Link;
@@ -17,7 +18,7 @@ use leasehold_actors::extension::metrics_socket;
 use leasehold_config::typed;
 use leasehold_hold::unit_folders::UnitFolder;
 use leasehold_model::backoff::doubled;
-use leasehold_model::unit::{self, ExecutorOptions, JoinOptions, announcement_socket};
+use leasehold_model::unit::{self, End, ExecutorOptions, JoinOptions, announcement_socket};
 use leasehold_model::{Address, ExecutorName};
 use leasehold_persistence::election::ClusterValues;
 use leasehold_rpc::channel::Dialer;
@@ -41,6 +42,8 @@ const FAILURES_BEFORE_PASSWORD_CHECK: u32 = 2;
 /// The longest wait for the password to be accepted. There is a limit because the application may need no database.
 const LONGEST_PASSWORD_WAIT: Duration = Duration::from_secs(120);
 const PASSWORD_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// How long the kill of a hung application waits until its strike is stored.
+const STRIKE_PATIENCE: Duration = Duration::from_secs(4);
 /// The log says after this long why an application is not ready, and then again after each [`REPEAT_EVERY`].
 const EXPLAIN_AFTER: Duration = Duration::from_secs(8);
 const REPEAT_EVERY: Duration = Duration::from_secs(30);
@@ -386,8 +389,9 @@ impl Supervisor {
         self.status.send_modify(|status| {
             status.is_running = true;
             status.is_silent = false;
+            status.end = None;
+            status.application = None;
             status.heartbeat = None;
-            status.has_announced = false;
             status.has_listened = false;
             status.is_aside = false;
         });
@@ -409,9 +413,11 @@ impl Supervisor {
             never = self.kill_when_hung(processes) => match never {},
             never = self.keep_files() => match never {},
         };
+        let is_wrapper = self.status.borrow().application != Some(processes.child.pid);
         self.status.send_modify(|status| {
             status.is_running = false;
             status.last_exit = exit;
+            status.end = status.end.or(exit.map(|exit| end_of(exit, is_wrapper)));
         });
 
         if let Some(exit) = exit {
@@ -481,6 +487,11 @@ impl Supervisor {
                 has_changed
             });
         }
+
+        // A Rust executor dies with its application, so it gets a moment to store which key's work is to blame.
+        self.status.send_modify(|status| status.end = Some(End::Hung));
+        let has_no_culprit = |status: &Status| !status.report.as_ref().is_some_and(|it| it.has_culprit);
+        timeout(STRIKE_PATIENCE, self.status.subscribe().wait_for(has_no_culprit)).await.ok();
 
         let pid = processes.child.pid.as_raw_pid();
         tracing::error!(pid, silent = ?watchdog.silence, "the application is hung, and is killed; see --hung-after");

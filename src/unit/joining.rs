@@ -80,7 +80,7 @@ impl Announcements {
             if !status.is_connected {
                 status.heartbeat = None;
             }
-            status.has_announced = true;
+            status.application.get_or_insert(pid);
             if is_new {
                 status.processes.push(pid);
             }

@@ -146,12 +146,18 @@ impl Link {
         }
     }
 
-    /// Tells the executor to step aside when it loses its clearance, and to come back when it regains it.
+    /// Tells the executor to step aside when it loses its clearance, and to come back when it regains it. It also
+    /// tells it how its application ends.
     async fn give_orders(&self, mut writer: WriteHalf<'_>, clearance: &Clearance) -> io::Result<Infallible> {
         let mut order = Order::default();
+        let mut status = self.status.subscribe();
         loop {
-            clearance.changed(order.step_aside.as_ref()).await;
-            order.step_aside = clearance.obstacle();
+            tokio::select! {
+                () = clearance.changed(order.step_aside.as_ref()) => {}
+                _ = status.wait_for(|status| status.end.is_some() && status.end != order.end) => {}
+            }
+
+            order = Order { step_aside: clearance.obstacle(), end: status.borrow().end };
             writer.write_all((serde_json::to_string(&order)? + "\n").as_bytes()).await?;
             self.status.send_modify(|status| {
                 status.is_aside = order.step_aside.is_some();

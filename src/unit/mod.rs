@@ -25,6 +25,7 @@ mod application;
 mod child;
 mod clearance;
 mod copies;
+mod exits;
 mod folder;
 mod joining;
 mod link;

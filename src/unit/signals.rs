@@ -42,7 +42,7 @@ impl Recipients {
             if self.child.is_running() {
                 running.push(self.child.pid);
             }
-            if running.is_empty() && !self.status.borrow().has_announced {
+            if running.is_empty() && self.status.borrow().application.is_none() {
                 running = self.orphans();
             }
             if running.is_empty() {

@@ -2,7 +2,7 @@
 
 use leasehold_model::contact::{CopyState, Lease};
 use leasehold_model::message::Owner;
-use leasehold_model::unit::{Heartbeat, Report};
+use leasehold_model::unit::{End, Heartbeat, Report};
 use rustix::process::Pid;
 use std::process::ExitStatus;
 
@@ -13,6 +13,10 @@ pub(crate) struct Status {
     pub is_running: bool,
     /// How the last child ended, if it ended by itself. With `--once`, this is also set when the unit has ended the child.
     pub last_exit: Option<ExitStatus>,
+    /// How this life ends, unless the unit has asked it to stop. The executor is told.
+    pub end: Option<End>,
+    /// The process of this life that has first announced that it joins. It stays set after its end.
+    pub application: Option<Pid>,
     /// Whether an executor is connected to the unit. It connects before it joins, and stays until it has left.
     pub is_connected: bool,
     /// The last report of the connected executor.
@@ -30,8 +34,6 @@ pub(crate) struct Status {
     pub has_listened: bool,
     /// Whether the application has been ready, in any life.
     pub was_ready: bool,
-    /// Whether a process of this life has announced that it joins.
-    pub has_announced: bool,
     /// The processes that have announced that they join, and have not ended.
     pub processes: Vec<Pid>,
     /// The process of each announcement whose connection is still open.
@@ -104,6 +106,6 @@ impl Status {
 
     /// Whether a process has joined without announcing its id, as the library of 0.1.3 does.
     pub(super) const fn has_unknown_process(&self) -> bool {
-        self.report.is_some() && !self.has_announced
+        self.report.is_some() && self.application.is_none()
     }
 }

@@ -16,10 +16,13 @@ use crate::protocol::Reply;
 use drops::SpeakingTime;
 use leasehold_actors::extension::Reach;
 use leasehold_objects_calls::{Calls, refuse_other_store};
-use leasehold_objects_storage::{AnyShards, Database, Settings};
+use leasehold_objects_storage::strikes::{Culprit, store_strike};
+use leasehold_objects_storage::{AnyShards, Database, Settings, Storage};
 use server::{Arrival, Server};
+use std::sync::Arc;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 
 /// The most connections that wait for the thread. Each replaces the one before it.
 const MAX_ARRIVING: usize = 4;
@@ -28,11 +31,15 @@ const MAX_ARRIVING: usize = 4;
 struct Thread(Option<Runtime>);
 
 impl Thread {
+    fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        self.0.as_ref().expect("only `drop` takes it").spawn(work)
+    }
+
     async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, leasehold_objects_storage::Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        match self.0.as_ref().expect("only `drop` takes it").spawn(work).await {
+        match self.spawn(work).await {
             Ok(Ok(output)) => Ok(output),
             Ok(Err(leasehold_objects_storage::Error::StoreUnavailable(why))) => Err(Error::Unreachable(why)),
             Ok(Err(error)) => Err(Error::InvalidOption(error.to_string())),
@@ -81,12 +88,12 @@ impl Connected {
             let restores = storage.restores();
             let calls = Calls::start(&storage, &shards);
             calls.set_strict_idempotency(strict_idempotency);
-            tokio::spawn(Server::new(storage, calls, shards, speaking.clone()).run(arriving));
-            Ok((restores, speaking))
+            tokio::spawn(Server::new(Arc::clone(&storage), calls, shards, speaking.clone()).run(arriving));
+            Ok((storage, restores, speaking))
         };
 
-        let (restores, speaking) = thread.run(start).await?;
-        Ok(Objects { connections, restores, speaking, _thread: thread })
+        let (storage, restores, speaking) = thread.run(start).await?;
+        Ok(Objects { connections, restores, speaking, storage, thread })
     }
 }
 
@@ -95,12 +102,28 @@ pub(crate) struct Objects {
     connections: mpsc::Sender<Arrival>,
     restores: watch::Receiver<u64>,
     speaking: SpeakingTime,
-    _thread: Thread,
+    storage: Arc<Storage>,
+    thread: Thread,
 }
 
 impl Objects {
     pub(crate) fn note_claim(&self) {
         self.speaking.note_claim();
+    }
+
+    pub(crate) fn holds_keys(&self) -> bool {
+        self.storage.holds_keys()
+    }
+
+    /// Stores a strike in the background. The holder leaves only afterwards, but its shards do not wait.
+    pub(crate) fn strike(&self, culprit: Culprit, shards: &AnyShards) {
+        let storage = Arc::clone(&self.storage);
+        let leave = shards.delay_leave();
+        self.thread.spawn(async move {
+            let (store, namespace) = storage.store();
+            store_strike(&**store, namespace, &culprit).await;
+            drop(leave);
+        });
     }
 
     /// The number of the latest `drop_cache`. The answers to claims carry it, because an application that wakes from a

@@ -199,6 +199,7 @@ struct Fields {
     args: Option<Arc<str>>,
     timeout_ms: Option<u64>,
     holds: Option<bool>,
+    background: Option<bool>,
     trace: Option<Arc<str>>,
     seen: Option<String>,
     #[serde(default)]
@@ -343,6 +344,7 @@ impl Fields {
             idempotency_key: self.idempotency_key,
             timeout,
             holds: self.holds.unwrap_or(false),
+            is_background: self.background.unwrap_or(false),
             trace: self.trace,
         }))
     }

@@ -76,8 +76,21 @@ impl Runner for Lines {
             return Err(Error::UnknownMethod("the owner's package runs no methods; upgrade it".to_owned()));
         }
 
-        let Run { number, lease, object, method, args, keep, is_message, due, holds, trace, successors, stopwatch } =
-            run;
+        let Run {
+            number,
+            lease,
+            object,
+            method,
+            args,
+            keep,
+            is_message,
+            due,
+            holds,
+            is_background,
+            trace,
+            successors,
+            stopwatch,
+        } = run;
         let line = RunLine {
             run: number,
             kind: object.kind,
@@ -88,6 +101,7 @@ impl Runner for Lines {
             keep,
             message: is_message,
             holds,
+            background: is_background,
             timed: stopwatch.is_some(),
             due,
             trace,

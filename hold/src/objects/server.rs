@@ -97,6 +97,7 @@ impl Server {
 
     pub async fn run(mut self, mut arriving: mpsc::Receiver<Arrival>) {
         let mut restores = self.storage.restores();
+        let mut held = self.storage.held_work();
         loop {
             let overdue = OptionFuture::from(self.cache_drop.as_ref().map(|it| it.overdue(&self.speaking)));
             let line = OptionFuture::from(self.connection.as_mut().map(|it| it.receive_line(MAX_LINE)));
@@ -107,6 +108,7 @@ impl Server {
                     None => return,
                 },
                 Ok(()) = restores.changed() => self.ask_to_drop_cache(*restores.borrow()),
+                Ok(()) = held.changed() => self.send_held(),
                 Some(()) = overdue => {
                     if let Some(cache_drop) = self.cache_drop.take() {
                         cache_drop.enforce();
@@ -136,6 +138,9 @@ impl Server {
         self.takes = takes;
         self.send(hello);
         self.send_cache_drop();
+        if !self.storage.held_work().borrow().is_empty() {
+            self.send_held();
+        }
         let lines =
             |connection: &Connection| Arc::new(Lines { replies: connection.replies(), takes }) as Arc<dyn Runner>;
         self.calls.set_runner(self.connection.as_ref().map(lines));
@@ -150,6 +155,11 @@ impl Server {
         if let Some(line) = self.cache_drop.as_ref().map(CacheDrop::line) {
             self.send(line);
         }
+    }
+
+    fn send_held(&mut self) {
+        let work = self.storage.held_work().borrow().clone();
+        self.send(Reply::Held { work });
     }
 
     fn disconnect(&mut self) -> Option<Connection> {
@@ -358,7 +368,12 @@ impl Server {
         let storage = Arc::clone(&self.storage);
         let deadline = self.storage.deadline();
         Ok(match call {
-            Call::Load => async move { Ok(protocol::object(to, storage.load(&lease, &id, deadline).await?)) }.boxed(),
+            Call::Load => async move {
+                // The application checks the holds once it has the row, so it must get those first.
+                storage.await_holds(&lease).await;
+                Ok(protocol::object(to, storage.load(&lease, &id, deadline).await?))
+            }
+            .boxed(),
             Call::Result(key) => {
                 async move { Ok(Reply::Result { to, result: storage.result(&lease, &id, &key, deadline).await? }) }
                     .boxed()

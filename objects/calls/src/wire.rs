@@ -69,6 +69,9 @@ pub(crate) enum Wants {
         is_repeat: bool,
         /// Whether the caller holds a shard. See [`Call::holds`](crate::Call::holds).
         holds: bool,
+        /// See [`Call::is_background`](crate::Call::is_background). Callers before 0.1.7 do not say.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_background: bool,
         trace: Option<Arc<str>>,
     },
     /// A call by an attempt of a task. The attempt is not a field of `Call`, because an owner of 0.1.3 would ignore

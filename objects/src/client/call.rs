@@ -87,7 +87,16 @@ impl<R> Call<R> {
         // `holds` means that the caller is itself running in a shard, whose hand-over would wait for it. Such a call is
         // admitted even if the receiver's shard is being handed over.
         let holds = client.shards.as_ref().is_some_and(|shards| shards.note_call() || alarm::holds_shard());
-        let call = calls::Call { to, method, args, idempotency_key, timeout, holds, trace: trace::current() };
+        let call = calls::Call {
+            to,
+            method,
+            args,
+            idempotency_key,
+            timeout,
+            holds,
+            is_background: false,
+            trace: trace::current(),
+        };
         client.calls.call(call).await
     }
 }

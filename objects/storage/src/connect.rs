@@ -28,6 +28,8 @@ pub struct Settings {
     /// Whether the secret of calls and its tables are created at the start, and not at the first call. The command
     /// `objects show` needs the secret.
     pub makes_secret: bool,
+    /// Whether the work of a key that keeps stopping processes is [held](crate::strikes).
+    pub holds_keys: bool,
 }
 
 impl Settings {
@@ -40,6 +42,7 @@ impl Settings {
             connect_timeout: Duration::from_secs(60),
             store_timeout: objects::DEFAULT_STORE_TIMEOUT,
             makes_secret: false,
+            holds_keys: true,
         }
     }
 
@@ -95,11 +98,12 @@ pub struct Database {
 }
 
 impl Database {
-    /// A database for a test. It is not checked for restores, because those checks would use up the faults that a test
-    /// plans.
+    /// A database for a test. It is not checked for restores or holds, because those checks would use up the faults
+    /// that a test plans.
     #[must_use]
     pub fn for_test(store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, settings: Settings::new(String::new()), looks_for_restores: false }
+        let settings = Settings { holds_keys: false, ..Settings::new(String::new()) };
+        Self { store, settings, looks_for_restores: false }
     }
 
     /// The store itself, for work that needs no shard.

@@ -46,6 +46,7 @@ mod request;
 mod restores;
 mod shard;
 mod slow;
+pub mod strikes;
 mod sweeps;
 mod tasks;
 mod timetable;
@@ -112,6 +113,7 @@ pub struct Storage {
     observer: OnceLock<Box<dyn Fn(u32) + Send + Sync>>,
     marks: marks::Shared,
     breakers: breaker::Breakers,
+    holds: strikes::Holds,
     /// Limits the slow alarms that the metrics name to [`slow::MAX_NAMED`].
     slow_names: Semaphore,
     /// Counts how often the database was found to have lost commits.
@@ -136,6 +138,7 @@ impl Storage {
             observer: OnceLock::new(),
             marks: marks::Shared::start(&store, &namespace),
             breakers: breaker::Breakers::default(),
+            holds: strikes::Holds::new(settings.holds_keys),
             slow_names: Semaphore::new(slow::MAX_NAMED),
             inbox: inbox::Inbox::start(&store, &namespace),
             partitions: Partition::all(&store),
@@ -157,6 +160,7 @@ impl Storage {
         let own = Arc::clone(&storage);
         let loaded = shards.loaded();
         let report = shards.reporter();
+        let shards = shards.clone();
         // The background work ends with the stream of loaded shards. The other branches never return.
         tokio::spawn(async move {
             let serve = |lease: Lease| {
@@ -170,6 +174,7 @@ impl Storage {
                 () = causes::report_refusals(&*own.store, &report) => {}
                 () = causes::report_clock(&*own.store, &report) => {}
                 () = own.sweep() => {}
+                never = own.follow_holds(&shards) => match never {},
             }
         });
         storage
@@ -325,7 +330,11 @@ impl Storage {
             let storage = Arc::clone(self);
             let own = Arc::clone(&shard);
             tokio::spawn(async move {
-                own.keep_acquired(&storage).await;
+                let read_holds = async {
+                    storage.read_holds_for_shard().await;
+                    own.knows_holds.set(()).ok();
+                };
+                tokio::join!(own.keep_acquired(&storage), read_holds);
                 lock(&storage.shards).remove(&place);
                 storage.partition(place.0).checks.note_departure(&own);
             });

@@ -18,6 +18,7 @@ pub(crate) struct StorageMetrics {
     alarm_backlog: Labelled<Gauge, 1>,
     pub alarm_failures: Labelled<Counter, 1>,
     pub alarms_stopped: Labelled<Gauge, 1>,
+    pub keys_held: Gauge,
     pub alarms_slow: Labelled<Gauge, 1>,
     pub alarm_running: Labelled<Gauge, 2>,
 }
@@ -33,6 +34,7 @@ impl StorageMetrics {
             alarm_backlog: Family::default(),
             alarm_failures: Family::default(),
             alarms_stopped: Family::default(),
+            keys_held: Gauge::default(),
             alarms_slow: Family::default(),
             alarm_running: Family::default(),
         };
@@ -59,6 +61,8 @@ impl StorageMetrics {
         );
         let help = "Alarms that are stopped because they ended processes";
         registry.register("leasehold_objects_alarms_stopped", help, metrics.alarms_stopped.clone());
+        let help = "Methods, blocks and live instances of single keys that are held because they stopped processes";
+        registry.register("leasehold_objects_keys_held", help, metrics.keys_held.clone());
         registry.register(
             "leasehold_objects_alarms_slow",
             "Slow callbacks that still run",

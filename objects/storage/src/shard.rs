@@ -14,7 +14,7 @@ use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::sleep;
 
 /// The pause after so many failures in a row.
@@ -53,6 +53,8 @@ pub(super) struct Shard {
     /// Whether the service has loaded the shard, so that its alarms can run.
     pub is_loaded: AtomicBool,
     pub histories: Histories,
+    /// Set once the holds of its keys were read, or that has failed.
+    pub knows_holds: SetOnce<()>,
     /// When this process began to hold it, in Unix milliseconds.
     pub since_ms: i64,
     /// The kinds whose logs or maps were read. A commit of such a kind may depend on those entries, and not only on the
@@ -84,6 +86,7 @@ impl Shard {
             lease: lease.clone(),
             is_loaded: false.into(),
             histories: Histories::default(),
+            knows_holds: SetOnce::new(),
             since_ms,
             kinds_with_entries: Mutex::default(),
             forked_at: 0.into(),

@@ -39,7 +39,7 @@ impl From<ProcessId> for Stored {
 #[derive(Debug, PartialEq, Eq)]
 enum State {
     #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
-    Running { start_time: u64 },
+    Running { start_time: u64, is_active: bool },
     /// No process has the PID, or the one that has it will never run again.
     Ended,
     /// Some process has the PID, and `/proc` does not show it.
@@ -52,7 +52,7 @@ impl ProcessId {
     pub fn of(pid: u32) -> Self {
         let platform = Platform::current();
         let start_time = match state(platform, pid) {
-            State::Running { start_time } => Some(start_time),
+            State::Running { start_time, .. } => Some(start_time),
             State::Ended | State::Hidden => None,
         };
         Self { namespace: platform.pid_namespace(), pid, start_time }
@@ -72,10 +72,17 @@ impl ProcessId {
         }
 
         match state(platform, self.pid) {
-            State::Running { start_time } => self.start_time.is_none_or(|recorded| recorded == start_time),
+            State::Running { start_time, .. } => self.start_time.is_none_or(|recorded| recorded == start_time),
             State::Ended => false,
             State::Hidden => true,
         }
+    }
+
+    /// Whether the process is known to compute or to wait in the ordinary way. It is not while a signal or a debugger
+    /// has stopped it, or while it waits for a disk.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        matches!(state(Platform::current(), self.pid), State::Running { is_active: true, .. })
     }
 }
 
@@ -128,7 +135,7 @@ mod linux {
         for entry in fs::read_dir(folder.join("task")).ok()? {
             match fs::read(entry.ok()?.path().join("stat")) {
                 Ok(stat) if Thread::parse(&stat)?.has_ended => {}
-                Ok(_) => return Some(State::Running { start_time: main.start_time }),
+                Ok(_) => return Some(State::Running { start_time: main.start_time, is_active: main.is_active }),
                 Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => {}
                 Err(_) => return None,
             }
@@ -138,6 +145,7 @@ mod linux {
 
     struct Thread {
         has_ended: bool,
+        is_active: bool,
         start_time: u64,
     }
 
@@ -151,7 +159,8 @@ mod linux {
 
             let is_zombie = matches!(field(3)?, "Z" | "X");
             let flags: u64 = field(9)?.parse().ok()?;
-            Some(Self { has_ended: is_zombie || flags & EXITING != 0, start_time: field(22)?.parse().ok()? })
+            let is_active = matches!(field(3)?, "R" | "S");
+            Some(Self { has_ended: is_zombie || flags & EXITING != 0, is_active, start_time: field(22)?.parse().ok()? })
         }
     }
 }
@@ -183,11 +192,11 @@ mod tests {
         let child = python(r"open('/proc/self/comm', 'wb', 0).write(b'a) Z \xff'); print('ready'); input()");
         let process = ProcessId::of(child.id());
         let pid = Pid::from_child(&child);
-        assert!(process.start_time.is_some());
+        assert!(process.start_time.is_some() && process.is_active());
 
         kill_process(pid, Signal::STOP).unwrap();
         waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED).unwrap();
-        assert!(process.may_run_here());
+        assert!(process.may_run_here() && !process.is_active());
 
         kill_process(pid, Signal::KILL).unwrap();
         waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();

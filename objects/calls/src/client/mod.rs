@@ -59,6 +59,8 @@ pub struct Call {
     pub timeout: Duration,
     /// Whether the caller is itself running in a shard. A hand-over of that shard must then wait until this call ends.
     pub holds: bool,
+    /// Whether an alarm or a task makes the call. Those have their own rules for crashes, so no hold applies to it.
+    pub is_background: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
 }
@@ -147,7 +149,7 @@ impl Client {
     /// # Errors
     /// [`Error::OutcomeUnknown`] if the method may have run. After any other error, it has not run, and never will.
     pub async fn call(&self, call: Call) -> Result<Arc<str>, Error> {
-        let Call { to, method, args, idempotency_key, timeout, holds, trace } = call;
+        let Call { to, method, args, idempotency_key, timeout, holds, is_background, trace } = call;
         let began = Instant::now();
         limits::check_call(&to, &method, &args, trace.as_deref())?;
         limits::check_keys(&to, idempotency_key.as_deref())?;
@@ -155,7 +157,8 @@ impl Client {
 
         // There is a current stopwatch only if a task makes the call.
         let stopwatch = Stopwatch::current();
-        let wants = Wants::Call { method, args, idempotency_key, is_repeat: false, holds, trace };
+        let is_background = is_background || stopwatch.is_some();
+        let wants = Wants::Call { method, args, idempotency_key, is_repeat: false, holds, is_background, trace };
         let answer = match stopwatch.as_ref().map(Timing::begin) {
             Some(timing) => {
                 let request = Request { timing: Some(timing.number), ..Request::new(to.clone(), wants, timeout) };

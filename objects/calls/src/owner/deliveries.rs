@@ -62,6 +62,7 @@ impl Admitted {
             is_message: true,
             due: is_timer.then_some(due),
             holds: false,
+            is_background: false,
             trace,
             successors: successors.iter().map(Self::successor).collect(),
         }

@@ -36,6 +36,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use leasehold_actors::stopwatch::Stopwatches;
 use leasehold_gateway::router::WITHIN_MOST;
+use leasehold_objects_storage::strikes::{KeyWork, Sort};
 use leasehold_objects_storage::{AnyShards, Commit, Draft, Error, ObjectId, Routine, Storage, limits};
 use leasehold_persistence::objects::RESULTS_KEPT_MS;
 use leasehold_persistence::objects::effects::{Effects, Expiry};
@@ -181,7 +182,7 @@ impl Owner {
 
         match wants {
             // Calls and messages.
-            Wants::Call { method, args, idempotency_key, is_repeat, holds, trace } => {
+            Wants::Call { method, args, idempotency_key, is_repeat, holds, is_background, trace } => {
                 limits::check_call(&object, &method, &args, trace.as_deref())?;
 
                 // An idempotency key counts as a repeat, because another caller may have sent it before.
@@ -190,7 +191,7 @@ impl Owner {
                     Some(key) => OutcomeId::of_idempotency_key(&method, &key),
                     None => OutcomeId::of_request(&id, expires),
                 };
-                let run = Run { keep, holds, trace, ..Run::new(lease, object, method, args) };
+                let run = Run { keep, holds, is_background, trace, ..Run::new(lease, object, method, args) };
                 self.detached(async move { owner.call(run, timing, outcome_id, None, deadline).await }.boxed()).await
             }
             Wants::Delivery(id) => {
@@ -206,7 +207,7 @@ impl Owner {
             Wants::AttemptCall { attempt, method, args, is_repeat, trace } => {
                 limits::check_call(&object, &method, &args, trace.as_deref())?;
 
-                let run = Run { keep: is_repeat, trace, ..Run::new(lease, object, method, args) };
+                let run = Run { keep: is_repeat, is_background: true, trace, ..Run::new(lease, object, method, args) };
                 let outcome_id = OutcomeId::of_request(&id, expires);
                 self.detached(owner.call_for_attempt(run, timing, outcome_id, attempt, deadline).boxed()).await
             }
@@ -304,6 +305,12 @@ impl Owner {
             }
             self.arguments.compare(&self.storage, &run, &id).boxed().await?;
             return Ok(timings::answer(outcome, timing));
+        }
+
+        if !run.is_background {
+            let ObjectId { kind, key } = run.object.clone();
+            let work = KeyWork { kind, key, work: Sort::Method, method: Some(run.method.clone()) };
+            self.storage.check_hold(&run.lease, &work).await?;
         }
 
         let origin = if attempt.is_some() { Origin::Task } else { Origin::Call };

@@ -167,6 +167,7 @@ impl Owner {
         let rest = async {
             if deletes {
                 self.storage.erase(lease, id, deadline).await?;
+                self.storage.forget_strikes(id).await?;
             }
             self.storage.forget_crashes(lease, id).await
         };

@@ -40,6 +40,8 @@ pub struct Run {
     /// Whether its caller is itself running in a shard. If so, the run may still be admitted while the object's shard
     /// is being handed over.
     pub holds: bool,
+    /// Whether an alarm or a task has made the call. Like a message, it is then neither struck nor held.
+    pub is_background: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
     /// The next messages from the same sender. Each may run directly after the previous message, and share its commit.
@@ -63,6 +65,7 @@ impl Run {
             is_message: false,
             due: None,
             holds: false,
+            is_background: false,
             trace: None,
             successors: Vec::new(),
             stopwatch: None,

@@ -107,6 +107,14 @@ impl Tasks {
     ) -> Result<Option<i64>, Error> {
         let Task { timer, time, record: old } = task;
         let args = crate::owner::arguments_of(&timer)?;
+        let evidence = due.error.as_ref().and_then(|it| it.evidence.as_ref());
+        let crash = evidence.filter(|it| it.attempt == record.attempts && rules::is_crash(it));
+        if let Some(crash) = crash {
+            self.storage.await_holds(lease).await;
+            if self.storage.is_explained(crash.at_ms) {
+                rules::excuse_crashes(&mut record);
+            }
+        }
         let (slot, definition) = self.take_slot(lease, due, &mut record)?;
 
         // The circuit breaker expects a count of crash marks, and treats work with two marks as a suspect. Tasks have
@@ -140,8 +148,7 @@ impl Tasks {
         }
 
         // If the previous attempt has crashed, count that in the metrics now. The process that crashed could not do so.
-        let evidence = due.error.as_ref().and_then(|it| it.evidence.as_ref());
-        if evidence.is_some_and(|it| it.attempt == record.attempts - 1 && rules::is_crash(it)) {
+        if crash.is_some() {
             slot.progress.series.runs("crashed").inc();
         }
         // No wait is measured after an operator's retry, because that sets the task back to its first time.

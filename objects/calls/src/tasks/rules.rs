@@ -270,8 +270,15 @@ pub(crate) fn crashed(record: &TaskRecord, together: u32, is_proved: bool, now: 
     waits(&record, later(now, pause), Some(evidence(&record, report, now)))
 }
 
+/// Makes a task no suspect, because the work of a key has caused its last crash.
+pub(super) fn excuse_crashes(record: &mut TaskRecord) {
+    record.crashes = record.crashes.min(1);
+    record.lone_crashes = 0;
+    record.suspect_slots = None;
+}
+
 /// Whether `evidence` describes a crash, that is, whether [`crashed`] created it. Comparing texts is good enough,
-/// because only a metric depends on the result.
+/// because a mistake costs only a count in a metric, or a suspect's limit.
 pub(super) fn is_crash(evidence: &Evidence) -> bool {
     [CRASHED, KEEPS_CRASHING].iter().any(|it| evidence.report.error.starts_with(it))
 }

@@ -16,6 +16,8 @@ mod holds;
 mod rules;
 mod stored;
 
+pub(crate) use rules::{Pause, after};
+
 use crate::marks::Ending;
 use crate::partitions::EPOCHS_WITHIN;
 use crate::problems::Shown;
@@ -176,7 +178,9 @@ impl Admission {
             // The work must run as a trial. It can begin one unless the previous trial has crashed or is in its head
             // start.
             if self.has_crashed(breaker.running()).await.map_err(Refusal::Store)? {
-                storage.swap_breaker(routine, &known, |it| it.note_crash(now)).await.map_err(Refusal::Store)?;
+                let has_culprit = breaker.running_since().is_some_and(|since| storage.is_explained(since));
+                let count = |it: &mut Breaker| if has_culprit { it.excuse_trial() } else { it.note_crash(now) };
+                storage.swap_breaker(routine, &known, count).await.map_err(Refusal::Store)?;
             } else if !breaker.is_taken(now) {
                 let alone = breaker.has_crashes().then(|| Arc::clone(&storage.breakers.alone).lock_owned());
                 let alone = self.before(deadline, OptionFuture::from(alone)).await?;

@@ -66,10 +66,10 @@ struct Hold {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Pause {
+pub(crate) struct Pause {
     /// How many pauses there have been. Each is twice as long as the one before.
-    count: u32,
-    until: i64,
+    pub count: u32,
+    pub until: i64,
 }
 
 /// A message or an alarm that is about to run.
@@ -93,12 +93,12 @@ pub(super) enum Verdict {
     HeldUntil(i64),
 }
 
-fn after(time: i64, span: Duration) -> i64 {
+pub(crate) fn after(time: i64, span: Duration) -> i64 {
     time.saturating_add_unsigned(span.as_secs() * 1000)
 }
 
 impl Pause {
-    fn next(self, first: Duration, now: i64) -> Self {
+    pub fn next(self, first: Duration, now: i64) -> Self {
         Self { count: self.count.saturating_add(1), until: after(now, doubled(first, self.count, LONGEST_PAUSE)) }
     }
 }
@@ -146,6 +146,16 @@ impl Breaker {
     /// The last trial, unless it has ended.
     pub fn running(&self) -> Option<Candidate> {
         self.trial.as_ref().map(|trial| trial.run)
+    }
+
+    /// When the last trial began, unless it has ended.
+    pub fn running_since(&self) -> Option<i64> {
+        self.trial.as_ref().map(|trial| trial.began)
+    }
+
+    /// Forgets the running trial, whose process was stopped by other work.
+    pub const fn excuse_trial(&mut self) {
+        self.trial = None;
     }
 
     /// Whether the next trial must wait, because the running one is in its head start or may have crashed in it.

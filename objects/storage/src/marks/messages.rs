@@ -94,7 +94,9 @@ impl Storage {
         }
 
         let sender_shard = message.pair.shard;
-        let is_marked = self.note(sender_shard, id, Note::Marks(crashes + 1)).await;
+        self.await_holds(lease).await;
+        let marks = rules::during_run(crashes, self.is_explained(owned_since_ms));
+        let is_marked = self.note(sender_shard, id, Note::Marks(marks)).await;
         if is_marked != Ok(true) {
             if let Some(trial) = trial {
                 trial.end(rules::Ending::Unfinished);

@@ -283,7 +283,7 @@ impl Storage {
         let kind = id.kind.clone();
         let Some(history) = lock(&shard.histories.0).get(&(work, kind.clone())).cloned() else { return Ok(()) };
 
-        let may_be_watched = history.borrow().entry_before(&id.key).is_some();
+        let may_be_watched = history.borrow().is_watched();
         if may_be_watched {
             let marks = Marks { storage: Arc::clone(self), shard, work, kind, history: history.clone() };
             let written = marks.write(Entry::Forget(id.key.clone())).await;

@@ -58,6 +58,14 @@ pub(super) fn pause_end(marks: u32, since_ms: i64) -> i64 {
     since_ms.saturating_add_unsigned(pause.as_secs() * 1000)
 }
 
+/// The marks to store before a run of work that has so many `marks`.
+///
+/// If its shard has moved because another work stopped the last owner, that crash does not count: the mark that it has
+/// left stands for this run.
+pub(super) fn during_run(marks: u32, has_culprit: bool) -> u32 {
+    if has_culprit { marks.max(1) } else { marks + 1 }
+}
+
 /// Whether work with so many `marks` may run now. The pause applies only to work that has marks.
 pub(super) const fn verdict(marks: u32, paused_until: i64, now_ms: i64) -> Verdict {
     match marks {
@@ -168,9 +176,14 @@ impl History {
         self.opening = rest.map_or(Opening::Done, |after| Opening::Watch(Some(after)));
     }
 
-    /// What to store before a run: one more mark. `None` if no key is watched.
-    pub fn entry_before(&self, key: &Arc<str>) -> Option<Entry> {
-        self.is_watched.then(|| Entry::Mark(key.clone(), self.marks(key) + 1))
+    /// What to store before a run: see [`during_run`]. `None` if no key is watched.
+    pub fn entry_before(&self, key: &Arc<str>, has_culprit: bool) -> Option<Entry> {
+        self.is_watched.then(|| Entry::Mark(key.clone(), during_run(self.marks(key), has_culprit)))
+    }
+
+    /// Whether any key may be watched.
+    pub const fn is_watched(&self) -> bool {
+        self.is_watched
     }
 
     /// What to store after a marked run.
@@ -261,7 +274,7 @@ mod tests {
             (true, false, Opening::Watch(None), Some(Entry::Mark(Arc::clone(&key), 1))),
         ] {
             let history = History::new(Survey { is_begun, is_watched, marks: Vec::new() }, 0);
-            assert_eq!((history.opening(), history.entry_before(&key)), (&opening, entry));
+            assert_eq!((history.opening(), history.entry_before(&key, false)), (&opening, entry));
         }
     }
 
@@ -277,7 +290,7 @@ mod tests {
             assert_eq!(history.last_entry(), None, "not every key is watched yet");
             history.opened(None);
             assert!(history.begin());
-            assert_eq!(history.entry_before(&key), Some(Entry::Mark(Arc::clone(&key), 3)));
+            assert_eq!(history.entry_before(&key, false), Some(Entry::Mark(Arc::clone(&key), 3)));
             history.leave();
             assert_eq!((history.verdict("b", 0), history.last_entry()), (Verdict::Never, None));
             assert_eq!(ending.map(|ending| history.entry_after(&key, ending)), entry);
@@ -291,6 +304,12 @@ mod tests {
         let (mut history, key) = (after_crash(STOPPED), Arc::from("a"));
         history.retried(&key);
         assert_eq!(history.verdict(&key, 0), Verdict::RunAlone);
-        assert_eq!(history.entry_before(&key), Some(Entry::Mark(key, STOPPED)));
+        assert_eq!(history.entry_before(&key, false), Some(Entry::Mark(key, STOPPED)));
+    }
+
+    #[test]
+    fn c10_crashes_that_have_a_culprit_make_no_suspect() {
+        let after_crashes = |has_culprit| (0..9).fold(0, |marks, _| during_run(marks, has_culprit));
+        assert!(after_crashes(true) < SUSPECT && after_crashes(false) >= STOPPED);
     }
 }

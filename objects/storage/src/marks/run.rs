@@ -69,10 +69,12 @@ impl Run {
     /// Waits for the circuit breaker, and stores a mark if the key is watched. The alarm must not run unless this
     /// succeeds.
     pub async fn mark(&mut self, due: i64) -> Result<(), Refusal> {
-        let Marks { storage, history, work, kind, .. } = &self.marks;
+        let Marks { storage, shard, history, work, kind } = &self.marks;
+        storage.await_holds(&shard.lease).await;
+        let has_culprit = storage.is_explained(shard.since_ms);
         let (entry, crashes) = {
             let history = history.borrow();
-            (history.entry_before(&self.key), history.marks(&self.key))
+            (history.entry_before(&self.key, has_culprit), history.marks(&self.key))
         };
 
         // The breaker is asked even if this shard shows no crash. An alarm of the same kind in another shard may have

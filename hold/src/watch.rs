@@ -1,0 +1,170 @@
+//! Finds out what an application runs while it is blocked, and what it ran when it ended.
+//!
+//! A blocked or crashed application sends no lines. So it writes what it runs into a file that both processes keep open.
+//! [`Blockage`] judges what is read there.
+//!
+//! | Offset | Content |
+//! | --- | --- |
+//! | 0 | `!` while the application is short of memory |
+//! | 1 | `+` while the mark is set |
+//! | 2 | The mark: one line of JSON, with the work whose first step is running |
+//! | 8192 | The latest sample: one line of JSON, with a `number` that changes with each sample |
+
+use leasehold_model::unit::End;
+use leasehold_objects_storage::strikes::{Blockage, BlockageLog, Culprit, Running, Sample, culprit_of_crash};
+use leasehold_rpc::platform::ProcessId;
+use rustix::process::Pid;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const MARK_AT: usize = 2;
+const SAMPLE_AT: usize = 8 * 1024;
+const FILE_BYTES: usize = 32 * 1024;
+/// How often the file is read while the application may be blocked.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// An application that owes a claim and has written no sample for this long cannot take one.
+const UNSAMPLED_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize)]
+struct NumberedSample {
+    number: u64,
+    #[serde(flatten)]
+    sample: Sample,
+}
+
+/// What the file has at one moment. A part that is being written, or cannot be read, counts as absent.
+#[derive(Default)]
+struct Content {
+    is_short_of_memory: bool,
+    mark: Option<Running>,
+    sample: Option<NumberedSample>,
+}
+
+impl Content {
+    fn parse(bytes: &[u8]) -> Self {
+        let is_marked = bytes.get(1) == Some(&b'+');
+        Self {
+            is_short_of_memory: bytes.first() == Some(&b'!'),
+            mark: if is_marked { line_at(bytes, MARK_AT) } else { None },
+            sample: line_at(bytes, SAMPLE_AT),
+        }
+    }
+}
+
+fn line_at<T: DeserializeOwned>(bytes: &[u8], offset: usize) -> Option<T> {
+    let line = bytes.get(offset..)?.split(|byte| *byte == b'\n').next()?;
+    serde_json::from_slice(line).ok()
+}
+
+pub(crate) struct Watch {
+    file: File,
+    path: PathBuf,
+    /// `None` if the holder cannot see the application's process.
+    process: Option<ProcessId>,
+    blockage: Blockage,
+    log: BlockageLog,
+    looked_at: Instant,
+    /// The number of the last sample, and when it was read.
+    last_sample: Option<(u64, Instant)>,
+}
+
+impl Watch {
+    /// Makes the file. The application removes its name once it has opened it.
+    pub(crate) fn create(path: PathBuf, process: Option<Pid>) -> io::Result<Self> {
+        // An earlier application may still have the file of an earlier session open.
+        drop(fs::remove_file(&path));
+        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        // The application may map the file, and could not write to a hole on a full disk.
+        file.write_all_at(&[0; FILE_BYTES], 0)?;
+
+        Ok(Self {
+            file,
+            path,
+            process: process.map(|pid| ProcessId::of(pid.as_raw_nonzero().get().cast_unsigned())),
+            blockage: Blockage::default(),
+            log: BlockageLog::default(),
+            looked_at: Instant::now(),
+            last_sample: None,
+        })
+    }
+
+    fn read(&self) -> Content {
+        let mut bytes = vec![0; FILE_BYTES];
+        match self.file.read_at(&mut bytes, 0) {
+            Ok(length) => Content::parse(&bytes[..length]),
+            Err(error) => {
+                tracing::debug!(%error, "cannot read what the application runs");
+                Content::default()
+            }
+        }
+    }
+
+    /// The application has sent a claim, so its event loop runs.
+    pub(crate) fn note_claim(&mut self) {
+        self.blockage = Blockage::default();
+    }
+
+    /// Reads the file if that is due. The application has owed a claim for the time `overdue`.
+    pub(crate) fn look(&mut self, now: Instant, overdue: Duration) {
+        if overdue < LOOK_EVERY || now < self.looked_at + LOOK_EVERY {
+            return;
+        }
+        self.blockage.pass(now - std::mem::replace(&mut self.looked_at, now));
+
+        let Content { mark, sample, .. } = self.read();
+        let last_number = self.last_sample.map(|(number, _)| number);
+        let unsampled = self.last_sample.map_or(overdue, |(_, at)| overdue.min(now - at));
+        if let Some(NumberedSample { number, sample }) = sample
+            && Some(number) != last_number
+        {
+            self.last_sample = Some((number, now));
+            self.blockage.see(sample);
+        } else if unsampled >= UNSAMPLED_AFTER && self.process.as_ref().is_some_and(ProcessId::is_active) {
+            self.blockage.see_unsampled(mark);
+        }
+
+        if let Some(sample) = self.blockage.take_sample_to_log() {
+            self.log.name(sample);
+        }
+    }
+
+    /// The work whose step has blocked the application for 2 s, up to now.
+    pub(crate) fn blocking_work(&self) -> Option<Culprit> {
+        self.blockage.culprit()
+    }
+
+    /// The work to blame if the application, which has ended, has ended in the way of `end`.
+    pub(crate) fn marked_work(&self, end: Option<End>) -> Option<Culprit> {
+        let Content { is_short_of_memory, mark, .. } = self.read();
+        culprit_of_crash(&mark?, is_short_of_memory, end)
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        // As a rule, the application has removed it.
+        drop(fs::remove_file(&self.path));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn c10_only_a_mark_that_is_set_and_whole_counts() {
+        let mark = r#"{"run":7,"kind":"room","key":"a","name":"edit","work":"method"}"#;
+        let key_of = |text: String| Content::parse(text.as_bytes()).mark.map(|it| it.key.to_string());
+
+        assert_eq!(key_of(format!("\0+{mark}\nthe rest of a longer one\n")), Some("a".to_owned()));
+        assert_eq!(key_of(format!("\0-{mark}\n")), None);
+        assert_eq!(key_of(format!("\0+{}\n", &mark[..30])), None);
+        assert_eq!(key_of(String::new()), None);
+    }
+}
