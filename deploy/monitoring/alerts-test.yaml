@@ -238,6 +238,18 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'leasehold_problems{job="leasehold-good",sort="key held",kind="cart",key="ann"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart",key="ann"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="key held",kind="cart",key="ann"}', values: _x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job, kind, key) (ALERTS{alertname="LeaseholdKeyHeld",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad",kind="cart",key="ann"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'leasehold_problems{job="leasehold-good",sort="alarm stopped",kind="cart",key="ann"}', values: _x80 1 stale}
       - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart",key="ann"}', values: 1x90}
       - {series: 'leasehold_problems{job="leasehold-bad",sort="alarm stopped",kind="cart",key="ann"}', values: _x70 1x19}

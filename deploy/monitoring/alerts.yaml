@@ -71,6 +71,16 @@ groups:
           summary: A turn holds up its key.
           runbook: Run shard-manager objects show KIND KEY. Draining or restarting the owner cancels the turn.
 
+      - alert: LeaseholdKeyHeld
+        expr: >-
+          max by (job, sort, kind, key) (leasehold_problems{sort="key held"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The code of one key has stopped processes, and is refused.
+          runbook: Run shard-manager status to see where it has stopped. Fix the cause, then run shard-manager objects retry KIND KEY.
+
       - alert: LeaseholdAlarmFailing
         expr: >-
           max by (job, sort, kind, key) (leasehold_problems{sort=~"alarm failing|alarm stopped"}

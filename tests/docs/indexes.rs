@@ -20,11 +20,15 @@ fn defined<'a>(source: &'a str, keyword: &'a str) -> impl Iterator<Item = &'a st
 fn every_row_of_an_index_names_tests_that_exist() {
     let sources: Vec<_> = files(&[".rs", ".py"]).iter().map(|file| read(file)).collect();
     let functions: BTreeSet<_> = sources.iter().flat_map(|it| defined(it, "fn ").chain(defined(it, "def "))).collect();
+    let contract = files(&[".json"]).into_iter().filter(|file| file.starts_with("tests/contract/"));
+    let scenarios = String::from_iter(contract.map(|file| read(&file)));
+    let exists = |test: &&str| functions.contains(test) || scenarios.contains(&format!("\n  \"{test}"));
+
     let mut wrong = Vec::new();
     for index in ["tests/invariants.md", "tests/cases.md", "tests/bad-input.md"] {
         for row in rows(&read(index)).iter().filter(|row| !row.contains(&"not built")) {
             let tests: Vec<_> = quoted(row.last().unwrap()).collect();
-            if tests.is_empty() || tests.iter().any(|test| !functions.contains(test)) {
+            if tests.is_empty() || !tests.iter().all(exists) {
                 wrong.push(format!("{index}: {}: {tests:?}", row[0]));
             }
         }
@@ -62,7 +66,7 @@ fn every_rule_and_case_has_one_row() {
         ("D", 1..=8),
         ("O", 1..=6),
         ("T", 1..=9),
-        ("V", 1..=6),
+        ("V", 1..=8),
         ("N", 1..=6),
     ];
     let cases = [("", 1..=48), ("", 65..=69), ("", 72..=115)];

@@ -21,7 +21,7 @@ pub enum Outcome<R> {
         code: String,
         /// The reason, for people to read.
         message: String,
-        /// The reason, as a value for programs to read. Callers up to 0.1.6 ignore it.
+        /// The reason, as a value for programs to read. Callers up to 0.1.5 ignore it.
         #[serde(skip_serializing_if = "Option::is_none")]
         data: Option<R>,
     },
