@@ -10,6 +10,7 @@ import type { Clock } from "./core/clock.js";
 import type { LinkSetup } from "./core/link.js";
 import { Member } from "./core/member.js";
 import type { Logger } from "./core/service.js";
+import { Watch } from "./core/watch/watch.js";
 import { xxh3 } from "./core/xxh3.js";
 import type { Handler, Lease } from "./handler.js";
 import { nativeXxh3 } from "./installed.js";
@@ -41,6 +42,7 @@ export interface Parts<S> {
   readonly member: Member<S, Lease>;
   readonly shards: Shards<S>;
   readonly objects: ObjectsLayer | undefined;
+  readonly watch: Watch;
   /** Connects `objects` to a real holder. */
   readonly secondConnection: LinkSetup["secondConnection"];
 }
@@ -55,12 +57,13 @@ export function assemble<S>(setup: Setup<S>): Parts<S> {
   const member: Member<S, Lease> = new Member({ name, hasUnit, handler, hasHandler, logger, clock, newLease });
   const admission = new Admission(member, { hash, notMine });
 
-  const objects = setup.objects && new ObjectsLayer(admission, setup.objects, (kind) => member.addKind(kind));
+  const watch = new Watch(logger);
+  const objects = setup.objects && new ObjectsLayer(admission, watch, setup.objects, (kind) => member.addKind(kind));
   if (objects) member.metrics = () => objects.metrics.text();
   for (const kind of setup.kinds) objects?.bind(kind);
 
   const shards: Shards<S> = new Shards(member, admission, objects);
   const secondConnection: LinkSetup["secondConnection"] =
     objects && ((socket, application) => new ObjectsLink(objects, logger, socket, application));
-  return { member, shards, objects, secondConnection };
+  return { member, shards, objects, watch, secondConnection };
 }

@@ -41,7 +41,7 @@ export async function join<State>(first?: unknown, second?: unknown): Promise<Sh
   const name = options.name ?? address.replace(/[[\]]/g, "").replaceAll(":", "-");
   const objects = options.store ? { ...options, wallClock: Date.now, steadyClock: () => performance.now() } : undefined;
   const parts = assemble({ name, hasUnit: Boolean(wire.unit), handler, logger, clock: bootClock, objects, kinds });
-  const { member, shards, secondConnection } = parts;
+  const { member, shards, watch, secondConnection } = parts;
 
   const reserved: (() => void)[] = [];
   const giveUpIdentity = (): void => {
@@ -57,7 +57,7 @@ export async function join<State>(first?: unknown, second?: unknown): Promise<Sh
     }
 
     const installation = { packagedBinary, installAdvice };
-    const running = new Link(member, { options, wire, inUserTerms, installation, secondConnection })
+    const running = new Link(member, { options, wire, inUserTerms, installation, watch, secondConnection })
       .run()
       .catch((error) => logger.error(`leasehold: could not clean up after the holder: ${describe(error)}`));
 

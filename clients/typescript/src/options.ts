@@ -86,6 +86,11 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
    * lease is shorter. Default: 10,000.
    */
   stallTimeoutMs?: number;
+  /**
+   * Whether the work of a key that keeps stopping processes is held, so that it is refused for a while. It needs
+   * `store`. Default: `true`, but `false` under `shard-manager dev`.
+   */
+  holdKeys?: boolean;
   /** How many shards are prepared at a time, 0 to 1,024. Default: 8 if the handler has `onPrepare`, else 0. */
   maxPreparing?: number;
   /**
@@ -227,6 +232,7 @@ const JOIN_OPTIONS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "man
   identityFile: TEXT,
   storeTimeoutMs: COUNT,
   strictIdempotency: FLAG,
+  holdKeys: FLAG,
   cacheObjects: COUNT,
   cacheBytes: COUNT,
   cacheIdleMs: COUNT,

@@ -14,7 +14,8 @@ import type { Member } from "./member.js";
 import { MAX_SILENCE_MS, Silence } from "./silence.js";
 import { LATE_MS } from "./stall.js";
 import { Changes, MAX_DELAY_MS } from "./waiting.js";
-import { type Incoming, VERSION } from "./wire.js";
+import type { Watch } from "./watch/watch.js";
+import { type Hello, type Incoming, VERSION } from "./wire.js";
 
 /** The holder's errors after which connecting again would not help. */
 const FINAL_ERRORS = ["UNSUPPORTED_VERSION", "INVALID_OPTION", "REJECTED", "FAILED"];
@@ -49,6 +50,7 @@ export interface LinkSetup {
   /** Rewrites a message of the holder with the names of options that the user wrote. */
   readonly inUserTerms: (message: string) => string;
   readonly installation: Installation;
+  readonly watch: Watch;
   /**
    * Makes the second connection. It gets the holder's socket, and the id by which the holder pairs both connections.
    */
@@ -63,6 +65,7 @@ export class Link<S, L> {
   readonly #holder: ChildHolder | { socket: string };
   readonly #application = randomUUID();
   readonly #second: SecondConnection | undefined;
+  readonly #watch: Watch;
   readonly #wakeUp = new Changes();
   #connection: Connection | undefined;
   /** Bounds joining, and later leaving. */
@@ -73,18 +76,20 @@ export class Link<S, L> {
   /** Whether a holder has refused a connection because it serves another application. */
   #busy = false;
   #pauseMs = FIRST_PAUSE_MS;
-  #greeted = false;
+  /** The id of the holder that has greeted last. */
+  #greeter: string | undefined;
   #joined = false;
   /** Whether the last holder has said that it left the cluster. */
   #left = false;
   /** Set once the link has ended for good, with the error if there was one. */
   #ending: { error?: LeaseholdError } | undefined;
 
-  constructor(member: Member<S, L>, { options, wire, inUserTerms, installation, secondConnection }: LinkSetup) {
+  constructor(member: Member<S, L>, { options, wire, inUserTerms, installation, watch, secondConnection }: LinkSetup) {
     this.#member = member;
     this.#options = options;
     this.#inUserTerms = inUserTerms;
     this.#wire = wire;
+    this.#watch = watch;
     const { socket } = options;
     this.#holder = socket === undefined ? new ChildHolder(installation, wire.identity_file) : { socket };
     this.#second = secondConnection?.(this.#holder.socket, this.#application);
@@ -126,6 +131,7 @@ export class Link<S, L> {
       application: this.#application,
       pid: process.pid,
       has_handler: this.#member.table.hasHandler,
+      running_file: true,
       options: this.#wire,
     });
 
@@ -148,7 +154,7 @@ export class Link<S, L> {
           "strictIdempotency: the holder lacks this feature; upgrade shard-executor",
         );
       }
-      this.#greeted = true;
+      if (message.holder !== this.#greeter) this.#onNewHolder(message);
       this.#left = false;
       this.#member.requests.connect((line) => connection.write(line));
     }
@@ -165,6 +171,12 @@ export class Link<S, L> {
     else if (this.#left) connection.socket.destroy();
   }
 
+  #onNewHolder({ holder, running_file: hasRunningFile }: Hello): void {
+    this.#greeter = holder;
+    if (hasRunningFile && !this.#ending) this.#watch.start(`${this.#holder.socket}.running`);
+    else this.#watch.stop();
+  }
+
   /** Decides what follows a closed connection: it ends the link, or pauses before the next connection. */
   async #recover(error: Error | undefined): Promise<void> {
     const { logger, valid } = this.#member.table;
@@ -173,7 +185,7 @@ export class Link<S, L> {
     if (error && (await this.#isStarting(error))) return;
 
     const exit = this.#holder instanceof ChildHolder ? this.#holder.exit : undefined;
-    if (exit && !this.#greeted) {
+    if (exit && !this.#greeter) {
       return this.#end(new LeaseholdError("FAILED", `the holder ended at its start (${exit}); see its output above`));
     }
 
@@ -220,10 +232,10 @@ export class Link<S, L> {
     const { joinTimeoutMs = 60_000 } = this.#options;
     const giveUp = (): void => {
       const message = `could not join through the holder at ${this.#holder.socket}: ${this.#lastProblem}`;
-      this.#end(new LeaseholdError(this.#busy && !this.#greeted ? "BUSY" : "UNREACHABLE", message));
+      this.#end(new LeaseholdError(this.#busy && !this.#greeter ? "BUSY" : "UNREACHABLE", message));
     };
     this.#setLimit(joinTimeoutMs, () => {
-      if (this.#greeted || this.#holder instanceof ChildHolder) this.#setLimit(JOIN_MARGIN_MS, giveUp);
+      if (this.#greeter || this.#holder instanceof ChildHolder) this.#setLimit(JOIN_MARGIN_MS, giveUp);
       else giveUp();
     });
   }
@@ -265,6 +277,7 @@ export class Link<S, L> {
     clearTimeout(this.#limit);
     clearTimeout(this.#watchdog);
     this.#silence?.stop();
+    this.#watch.stop();
     void this.#member.end(error);
     this.#wakeUp.notify();
 

@@ -5,13 +5,15 @@
  * only if the request has entered no shard. So the code that serves a request opens a `Scope`, and an
  * `AsyncLocalStorage` carries it to every entry and call of that request.
  *
- * The same storage says whether the running code is inside a turn, a task, or work that a hand-over waits for.
+ * The same storage says whether the running code is inside a turn, a task, or work that a hand-over waits for, and
+ * which key's code it is.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { ErrorWithResponse } from "./errors.js";
 import type { Awaitable } from "./service.js";
 import type { Stopwatch } from "./stopwatch.js";
+import type { BegunCode, Role } from "./watch/code.js";
 
 /**
  * After a request was refused, its leftover work may not enter any shard for this long. The ban must expire, because a
@@ -26,12 +28,14 @@ interface Context {
   /** The stopwatch of the running task, or of a method that a task has called. */
   readonly stopwatch?: Stopwatch;
   /**
-   * `BACKGROUND` or `HOLDING`, for work that cannot run in those shared contexts themselves, because its context must
-   * hold its own stopwatch or actor.
+   * The context that this one stands for. Work cannot run in a shared context such as `HOLDING` itself, if it has its
+   * own stopwatch, actor or code.
    */
   readonly base?: Context;
   /** The run of a live connection's handler that has started the running code. */
   readonly actor?: object;
+  /** The method, block, handler, alarm or task that has started the running code. */
+  readonly code?: BegunCode;
 }
 
 /** Requests and turns share one `AsyncLocalStorage`, because each further one slows every promise down. */
@@ -41,8 +45,6 @@ const contexts = new AsyncLocalStorage<Context>();
 const BACKGROUND: Context = { scope: undefined };
 /** The context of background work that a hand-over waits for. */
 const HOLDING: Context = { scope: undefined };
-/** The context of an alarm's callback. */
-const ALARM: Context = { scope: undefined, base: HOLDING };
 /** The context of work that a hand-over waits for, and whose origin is unknown. It may belong to a request. */
 const STRAY_HOLDING: Context = { scope: undefined };
 
@@ -61,6 +63,8 @@ const latest = { tick: 0, entry: 0, refusal: 0, strayEntries: new Map<number, nu
 let callers = 0;
 
 export class Scope {
+  /** The request's key, for the log. */
+  key: string | undefined;
   /** Whether the request has entered a shard or made a call. From then on, no refusal may promise that nothing ran. */
   entered = false;
   /** The last `NotMine` that was thrown at the request. */
@@ -200,7 +204,12 @@ export function noteRefusal(refusal: ErrorWithResponse): void {
 
 /** Runs a turn's block. Work that the block starts counts as inside the turn, but only until the block ends. */
 export function inBlock<T>(assignment: object, block: () => Awaitable<T>): T | Promise<T> {
-  const context: Context = { scope: currentScope(), blockAssignment: assignment, stopwatch: currentStopwatch() };
+  const context: Context = {
+    scope: currentScope(),
+    blockAssignment: assignment,
+    stopwatch: currentStopwatch(),
+    code: currentCode(),
+  };
   const end = (): void => {
     context.blockAssignment = undefined;
   };
@@ -229,7 +238,8 @@ export function holding<T>(work: () => T): T {
   const context = contexts.getStore();
   if (context?.scope || context?.blockAssignment || context?.actor) return work();
   if (context?.stopwatch) return contexts.run({ ...context, base: HOLDING }, work);
-  return contexts.run(isBackground(context) ? HOLDING : STRAY_HOLDING, work);
+  const base = isBackground(context) ? HOLDING : STRAY_HOLDING;
+  return contexts.run(context?.code ? { ...context, base } : base, work);
 }
 
 /** Like `holding`, for work that belongs to no request or turn, even if one caused it. */
@@ -246,19 +256,37 @@ export function currentActor(): object | undefined {
   return contexts.getStore()?.actor;
 }
 
-/** Like `inHeldShard`, for the callback of an alarm. */
-export function inAlarm<T>(callback: () => T): T {
-  return contexts.run(ALARM, callback);
+/** Runs `work` in the present context, which must be no block's. For it, and for what it starts, `code` is current. */
+export function asCode<T>(code: BegunCode, work: () => T): T {
+  const context = contexts.getStore();
+  const base = context?.base ?? context;
+  return contexts.run(
+    { scope: context?.scope, stopwatch: context?.stopwatch, base, actor: context?.actor, code },
+    work,
+  );
 }
 
-export function isInAlarm(): boolean {
-  return contexts.getStore() === ALARM;
+export function currentCode(): BegunCode | undefined {
+  return contexts.getStore()?.code;
+}
+
+/** The role of the running code. A timer or a socket that has outlived its code has none. */
+export function currentRole(): Role | undefined {
+  const begun = currentCode();
+  return begun?.lifetime.isOver ? undefined : begun?.code.role;
+}
+
+/** Whether the running code belongs to an alarm, a task or a message, for which no hold counts (C10). */
+export function hasOwnRules(): boolean {
+  const role = currentRole();
+  return role === "alarm" || role === "background";
 }
 
 /** Whether a hand-over may be waiting for the caller. */
 export function holdsShard(): boolean {
   const context = contexts.getStore();
-  return (context?.base ?? context) === HOLDING || context === STRAY_HOLDING || Boolean(context?.scope?.holdsAny);
+  const base = context?.base ?? context;
+  return base === HOLDING || base === STRAY_HOLDING || Boolean(context?.scope?.holdsAny);
 }
 
 /** Runs `work` as background work, which belongs to no request or turn, even if one caused it. */

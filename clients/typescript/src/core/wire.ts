@@ -21,6 +21,8 @@ export interface Hello {
   grace_ms: number;
   resumes?: boolean;
   features?: string[];
+  /** Whether the holder has made the file in which it reads what this process runs. */
+  running_file?: boolean;
 }
 
 export interface Answer {

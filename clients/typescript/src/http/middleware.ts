@@ -212,6 +212,7 @@ export class Middleware<S, L> {
       );
     }
 
+    exchange.scope.key = key ?? request.headers["leasehold-key"]?.toString();
     exchange.isLongPoll = request.method === "GET" && Boolean(this.#options.isLongPoll?.(request));
     if (key === undefined) return exchange.begin(callListeners);
     if (!membership) throw notMine(noShard("this process has not joined yet"));

@@ -6,6 +6,7 @@
 
 import { describe, LeaseholdError } from "../core/errors.js";
 import type { Membership } from "../core/interface.js";
+import type { Watch } from "../core/watch/watch.js";
 import { Caller } from "./caller/caller.js";
 import type { Endpoint } from "./channel.js";
 import type { KindOptions } from "./definitions/api.js";
@@ -42,8 +43,8 @@ export class ObjectsLayer implements Endpoint {
   /** The number of the holder's latest order to drop the cache that has been carried out. */
   #dropped = 0;
 
-  constructor(membership: Membership, setup: ObjectsSetup, onDeclared: (kind: string) => void) {
-    const context = new OwnerContext(membership, setup);
+  constructor(membership: Membership, watch: Watch, setup: ObjectsSetup, onDeclared: (kind: string) => void) {
+    const context = new OwnerContext(membership, watch, setup);
     this.store = context.store;
     this.cache = context.cache;
     this.metrics = context.metrics;
@@ -97,6 +98,7 @@ export class ObjectsLayer implements Endpoint {
   connect(write: Write, features: readonly Feature[]): void {
     // A new holder numbers its orders to drop the cache from the start.
     this.#dropped = 0;
+    this.#context.holds.replace([]);
     this.store.connect(write, features);
     this.#alarms.onConnected();
     this.#tasks.onConnected();
@@ -156,6 +158,9 @@ export class ObjectsLayer implements Endpoint {
         break;
       case "alarm":
         this.#alarms.onDue(line);
+        break;
+      case "held":
+        this.#context.holds.replace(line.work);
         break;
       case "drop_cache":
         this.#dropCache(line.drop);

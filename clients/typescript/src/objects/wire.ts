@@ -1,5 +1,6 @@
 /** The messages on the second connection to the holder, as "Objects" in docs/reference/holder.md defines them. */
 
+import type { Work } from "../core/watch/code.js";
 import type { Failure, Hello, WireInteger } from "../core/wire.js";
 
 /** The method of the run that stores a migration. */
@@ -126,6 +127,8 @@ export interface Call extends Target {
   idempotency_key?: string;
   /** Set if the caller holds a shard itself, so that a leaving shard still admits the call. */
   holds?: true;
+  /** Set if an alarm or a task calls, so that no hold applies. */
+  background?: true;
   trace?: string;
 }
 
@@ -263,6 +266,8 @@ export interface RunLine extends Address {
   message?: boolean;
   due?: number;
   holds?: boolean;
+  /** Whether an alarm or a task has made this call. */
+  background?: boolean;
   /** Whether a task has made this call, so that its time must be measured. */
   timed?: boolean;
   trace?: string;
@@ -291,6 +296,7 @@ export type OperationLine = { type: "operation"; run: number; deletes?: boolean 
 export type PeekLine = { type: "peek"; run: number } & Address;
 export type DueAlarm = { type: "alarm"; alarm: number } & Address;
 export type DropCache = { type: "drop_cache"; drop: number };
+export type HeldWork = { kind: string; key: string; work: Work };
 export type Incoming =
   | Greeting
   | Answer
@@ -301,5 +307,6 @@ export type Incoming =
   | PeekLine
   | AttemptLine
   | StopAttempt
+  | { type: "held"; work: HeldWork[] }
   | { type: "withdraw"; run: number }
   | Failure;

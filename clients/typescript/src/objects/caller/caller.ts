@@ -5,7 +5,14 @@
  */
 
 import { describe } from "../../core/errors.js";
-import { blockAssignment, currentScope, currentStopwatch, holdsShard, noteCall } from "../../core/scope.js";
+import {
+  blockAssignment,
+  currentScope,
+  currentStopwatch,
+  hasOwnRules,
+  holdsShard,
+  noteCall,
+} from "../../core/scope.js";
 import { callOptionsIn, checkKey, checkName } from "../checks.js";
 import type { CallOptions, KeysOptions } from "../definitions/api.js";
 import { encodeArguments, type MethodDefinition } from "../definitions/definition.js";
@@ -59,6 +66,7 @@ export class Caller {
       const line: Call = { type: "call", kind, key, method: name, args: text, timeout_ms: timeoutMs };
       if (idempotencyKey) line.idempotency_key = idempotencyKey;
       if (holdsShard()) line.holds = true;
+      if (hasOwnRules()) line.background = true;
       const attempt = currentStopwatch()?.attempt;
       if (attempt) line.attempt = attempt.number;
 

@@ -4,6 +4,7 @@ import { inspect } from "node:util";
 import { LeaseOver } from "../../core/errors.js";
 import { NotMine } from "../../responses/not-mine.js";
 import { hasCode } from "../errors.js";
+import { Held } from "../owner/holds.js";
 
 const MAX_REASON_BYTES = 123;
 const REJECTED_CODE = 4403;
@@ -21,6 +22,7 @@ export const FAILED: Close = { code: 1011, reason: "the server failed" };
 export const MOVED: Close = { code: 1012, reason: "the object has moved; connect again" };
 export const STALE: Close = { code: 1012, reason: "the object must be loaded again; connect again" };
 export const UNAVAILABLE: Close = { code: 1013, reason: "the object is unavailable; try again later" };
+export const HELD: Close = { code: 1013, reason: "the object is held; try again later" };
 export const TOO_SLOW: Close = { code: 1013, reason: "the client reads too slowly" };
 export const TOO_FAST: Close = { code: 1013, reason: "too many of the client's messages wait" };
 export const SILENT: Close = { code: 1013, reason: "the client has not answered a ping" };
@@ -49,6 +51,7 @@ export function closeFor(error: unknown): Close {
   if (hasCode(error, "REJECTED")) return closeWith(REJECTED_CODE, String((error as Error).message));
   if (error instanceof NotMine || error instanceof LeaseOver || hasCode(error, "TURN_CANCELLED")) return MOVED;
   if (hasCode(error, "OUTCOME_UNKNOWN", "VERSION_CONFLICT")) return STALE;
+  if (error instanceof Held) return HELD;
   if (hasCode(error, "STORE_UNAVAILABLE", "OVERLOADED", "BACKLOG_FULL", "UNREACHABLE")) return UNAVAILABLE;
   return FAILED;
 }

@@ -258,12 +258,12 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
     const { name } = run;
     const { model } = this.live;
     const { settings } = this.#registry;
+    const handle = (): unknown =>
+      name === "message" ? settings.message?.(model, this, data) : settings[name]?.(model, this);
 
     this.#run = run;
     try {
-      const result = inHeldShardAs(run, () =>
-        name === "message" ? settings.message?.(model, this, data) : settings[name]?.(model, this),
-      );
+      const result = settings[name] && inHeldShardAs(run, () => this.live.runAs(name, handle));
       if (isThenable(result)) {
         void this.#await(run, share, result);
         return;

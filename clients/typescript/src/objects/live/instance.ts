@@ -11,6 +11,7 @@ import type { HeldShard } from "../../core/interface.js";
 import { currentScope, holding, inHeldShard } from "../../core/scope.js";
 import type { Awaitable } from "../../core/service.js";
 import { Deferred, isThenable, sharedController, within } from "../../core/waiting.js";
+import type { Lifetime } from "../../core/watch/code.js";
 import { OutcomeUnknown } from "../errors.js";
 import type { CachedObject, Committed, Observer } from "../owner/object.js";
 import type { Resident } from "../owner/shard.js";
@@ -51,6 +52,8 @@ export class Instance implements Live, Observer, Resident {
   readonly #registry: Registry;
   readonly #object: CachedObject;
   readonly #saver: Saver;
+  /** The timers that the application's code sets are this instance's work until it ends. */
+  readonly #lifetime: Lifetime = { isOver: false };
   #stage: Stage = "loading";
   /** The close with which an obsolete instance will end, or with which the instance has ended. */
   #close = STALE;
@@ -152,6 +155,13 @@ export class Instance implements Live, Observer, Resident {
     return this.#stage === "loading" || this.#stage === "running";
   }
 
+  /** Runs the application's code `name` as the work of this instance (C10). */
+  runAs<T>(name: Step | "use", step: () => T): T {
+    const { address, shard } = this.#object;
+    const { kind, key } = address;
+    return shard.context.watch.run({ kind, key, name, role: "live", owner: this.#lifetime }, step);
+  }
+
   add(connection: Connection): void {
     this.#members.add(connection);
     connection.join(this);
@@ -204,7 +214,7 @@ export class Instance implements Live, Observer, Resident {
 
       // From here on the request has entered the shard, so no refusal may promise that nothing ran.
       const entry = this.held.enter(currentScope());
-      [outcome] = await Promise.allSettled([holding(async () => work(this.model, this))]);
+      [outcome] = await Promise.allSettled([holding(async () => this.runAs("use", () => work(this.model, this)))]);
       entry.release();
       passage = this.gate.passage();
     } finally {
@@ -292,6 +302,7 @@ export class Instance implements Live, Observer, Resident {
     const object = this.#object;
     const wasUnused = this.#isStopping && !this.held.ending.aborted;
     this.#stage = "ended";
+    this.#lifetime.isOver = true;
     this.#close = close;
     this.#failure = failure;
     this.#clearTimer();
@@ -396,7 +407,9 @@ export class Instance implements Live, Observer, Resident {
 
     this.#isInEvent = true;
     try {
-      const result = event ? inHeldShard(() => event(this.model, fromJsonWithBytes(text), this)) : this.broadcast(text);
+      const result = event
+        ? inHeldShard(() => this.runAs("event", () => event(this.model, fromJsonWithBytes(text), this)))
+        : this.broadcast(text);
       if (isThenable(result)) {
         result.then(undefined, report);
         throw new TypeError("it returned a promise, but must be synchronous");

@@ -110,6 +110,7 @@ export class Registry {
   #listenTo(ws: Ws, listener: WsListener): WsSocket {
     if (hasReadUnheard(ws)) this.reporter.mistakeSeen("lateAccept");
     const socket = new WsSocket(ws, listener);
+    socket.readInSeries(this.kind.context.watch);
     if (!socket.limitMessages(this.settings.maxMessageBytes)) this.reporter.mistakeSeen("noPayloadLimit");
     return socket;
   }

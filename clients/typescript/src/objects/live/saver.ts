@@ -62,6 +62,7 @@ export class Saver {
     try {
       const { access, row } = await this.#takeTurn();
       if (!object.row) return instance.end(STALE);
+      kind.context.holds.check(object.address, "live");
       if (settings.mustExist && !row.state) {
         throw new NotFound(`${object.address.kind} ${JSON.stringify(instance.key)} does not exist`);
       }
@@ -69,7 +70,7 @@ export class Saver {
       const draft = new Draft(access, kind, object.row);
       // No commit can pass while this turn runs, so the instance learns of exactly those that its load has not seen.
       object.observer = instance;
-      model = await this.#read(access, draft, () => settings.load?.(draft, instance));
+      model = await this.#read("load", access, draft, () => settings.load?.(draft, instance));
       this.#parts.noteLoad(draft.openedParts);
     } catch (thrown) {
       const error = readable(thrown);
@@ -166,7 +167,7 @@ export class Saver {
         step = "reload";
         this.#isReloadDue = false;
         const draft = new Draft(access, kind, row);
-        await this.#read(access, draft, () => settings.reload?.(draft, this.#instance.model));
+        await this.#read("reload", access, draft, () => settings.reload?.(draft, this.#instance.model));
         reporter.stepEnded(this.#instance.key, "reload");
         step = "save";
       }
@@ -235,7 +236,7 @@ export class Saver {
     instance.gate.beginSave();
 
     try {
-      const result = inBlock(instance.held, () => settings.save?.(draft, instance.model));
+      const result = instance.runAs("save", () => inBlock(instance.held, () => settings.save?.(draft, instance.model)));
       if (isThenable(result)) throw new TypeError("it returned a promise, but must be synchronous");
       return draft.finish();
     } catch (error) {
@@ -249,12 +250,12 @@ export class Saver {
    * Runs the block of a turn that must not write. A change of the state is ignored and not refused: the model may keep
    * that state, and a message may change it while the block waits.
    */
-  async #read(access: Access, draft: Draft<unknown>, block: () => Awaitable<unknown>): Promise<unknown> {
+  async #read(step: Step, access: Access, draft: Draft<unknown>, block: () => Awaitable<unknown>): Promise<unknown> {
     const { stall } = this.#object.shard.context;
     const deadline = new Deadline();
     deadline.start(this.#registry.ticker, (error) => access.cancel(error));
     try {
-      const running = inBlock(this.#instance.held, block);
+      const running = this.#instance.runAs(step, () => inBlock(this.#instance.held, block));
       const value = running instanceof Promise ? await access.wait(running) : running;
       while (stall.mustWait()) await stall.decided;
       access.check();

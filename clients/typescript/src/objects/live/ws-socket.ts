@@ -8,6 +8,7 @@
 import type { EventEmitter } from "node:events";
 import type { Socket as Stream } from "node:net";
 import type { Writable } from "node:stream";
+import type { Watch } from "../../core/watch/watch.js";
 import type { LiveData, LiveSocket } from "./api.js";
 import type { Message } from "./outbox.js";
 import { SLOWEST_BYTES_PER_SECOND, type Socket } from "./sockets.js";
@@ -155,6 +156,19 @@ export class WsSocket implements Socket {
       else for (const listener of listeners) listener.call(receiver, error);
     });
     return true;
+  }
+
+  /** Lets the messages of one read share a mark, unless the application has listeners that could run between them. */
+  readInSeries(watch: Watch): void {
+    const ws = this.#ws;
+    const receiver = ws._receiver;
+    if (!receiver) return;
+
+    const write: (chunk: Buffer) => boolean = receiver.write;
+    receiver.write = (chunk: Buffer) => {
+      const isAlone = ws.listenerCount("message") === 1 && ws.listenerCount("pong") === 1 && !ws.listenerCount("ping");
+      return isAlone ? watch.series(() => write.call(receiver, chunk)) : write.call(receiver, chunk);
+    };
   }
 
   send({ text, bytes }: Message): Promise<void> | undefined {

@@ -8,7 +8,8 @@
 import { inspect } from "node:util";
 import { readable } from "../../core/errors.js";
 import type { HeldShard } from "../../core/interface.js";
-import { inAlarm, unscoped } from "../../core/scope.js";
+import { inHeldShard, unscoped } from "../../core/scope.js";
+import type { Code } from "../../core/watch/code.js";
 import { NotMine } from "../../responses/not-mine.js";
 import type { KindOptions } from "../definitions/api.js";
 import { hasCode } from "../errors.js";
@@ -110,7 +111,7 @@ export class Alarms {
 async function run(
   access: Access,
   job: Job,
-  { key, alarm }: DueAlarm,
+  { kind, key, alarm }: DueAlarm,
   callback: Callback,
   progress: Progress,
 ): Promise<void> {
@@ -131,7 +132,9 @@ async function run(
   access.leaveTurn();
   access.until = "half the grace";
   progress.called = true;
-  const running = job.run(true, () => inAlarm(() => callback(key, access.signal)));
+  const { watch } = object.shard.context;
+  const code: Code = { kind, key, name: "onAlarm", role: "alarm" };
+  const running = job.run(true, () => inHeldShard(() => watch.run(code, () => callback(key, access.signal))));
   await access.wait(Promise.resolve(running));
   progress.returned = true;
 

@@ -9,6 +9,7 @@ import { inspect } from "node:util";
 import { readable } from "../../core/errors.js";
 import type { Stopwatch } from "../../core/stopwatch.js";
 import { Deferred, sharedController, within } from "../../core/waiting.js";
+import type { Code } from "../../core/watch/code.js";
 import { enterCall, resultOf } from "../caller/caller.js";
 import type { TaskFunction } from "../definitions/definition.js";
 import { Method } from "../definitions/method.js";
@@ -70,7 +71,9 @@ export class Attempt {
 
   /** Waits for the scheduler, and runs the function. The scheduler's job ends after `BEGINNING_MS` at the latest. */
   async #begin(): Promise<Ending> {
-    const job = this.#kind.context.scheduler.job(`task ${this.#function.fullName}`);
+    const { scheduler, stopwatches, watch } = this.#kind.context;
+    const code: Code = { kind: this.#line.kind, key: this.#line.key, name: this.#line.task, role: "background" };
+    const job = scheduler.job(`task ${this.#function.fullName}`);
     try {
       void job.admission().then(this.#waited.resolve);
       await this.#waited.promise;
@@ -80,7 +83,7 @@ export class Attempt {
       const early = await job.run(true, () => {
         const args = this.#function.decodeArguments(this.#line.args);
         const attempt = { number: this.#line.attempt, signal: this.#controller.signal };
-        running = this.#kind.context.stopwatches.time(attempt, true, (stopwatch) => this.#execute(args, stopwatch));
+        running = stopwatches.time(attempt, true, (stopwatch) => watch.run(code, () => this.#execute(args, stopwatch)));
         return within(BEGINNING_MS, running);
       });
       return early ?? running;

@@ -67,12 +67,12 @@ export class Batch {
    * and later gets a commit of its own.
    */
   async run(first: MethodRun): Promise<void> {
-    const { stall } = this.#access.object.shard.context;
+    const { stall, watch } = this.#access.object.shard.context;
     const until = performance.now() + MAX_RUNNING_MS;
 
     const execution = first.execute(this.#access, this.#row);
     this.#add(first, execution instanceof Promise ? await execution : execution);
-    if (mayShare(first)) this.#addWaiting(until);
+    if (mayShare(first)) watch.series(() => this.#addWaiting(until));
 
     try {
       while (stall.mustWait()) await stall.decided;

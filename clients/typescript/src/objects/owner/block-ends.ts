@@ -8,6 +8,7 @@ import { LeaseOver } from "../../core/errors.js";
 import { NotMine } from "../../responses/not-mine.js";
 import { hasCode, ObjectError } from "../errors.js";
 import type { Tally } from "./figures.js";
+import { Held } from "./holds.js";
 
 /** The statuses of this package's errors that blame the request. Others below 500 mean an overload or a conflict. */
 const OWN_CLIENT_STATUSES = [400, 404, 410, 422];
@@ -34,6 +35,7 @@ function isInterruption(error: unknown): boolean {
 }
 
 function isOnPurpose(error: unknown): boolean {
+  if (error instanceof Held) return true;
   if (error instanceof ObjectError) return OWN_CLIENT_STATUSES.includes(error.status);
 
   // Express, Koa, Hono and a thrown `Response` use `status`, and Fastify uses `statusCode`.

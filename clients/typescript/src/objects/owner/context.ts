@@ -3,11 +3,13 @@
 import type { Clock } from "../../core/clock.js";
 import type { HeldShard, Membership, StallWait } from "../../core/interface.js";
 import type { Logger } from "../../core/service.js";
+import type { Watch } from "../../core/watch/watch.js";
 import type { CacheOptions } from "../definitions/api.js";
 import { Pacer } from "../pacer.js";
 import { Store } from "../store.js";
 import { Cache } from "./cache.js";
 import { Figures } from "./figures.js";
+import { Holds } from "./holds.js";
 import { Metrics } from "./metrics.js";
 import { Scheduler } from "./scheduler.js";
 import { ShardObjects } from "./shard.js";
@@ -26,6 +28,8 @@ export class OwnerContext {
   readonly membership: Membership;
   readonly stall: StallWait;
   readonly logger: Logger;
+  readonly watch: Watch;
+  readonly holds = new Holds();
   /** The default of each kind's `strict` and `strictValues`. */
   readonly isStrictByDefault: boolean;
   readonly store: Store;
@@ -40,10 +44,11 @@ export class OwnerContext {
   /** The assignments that have had objects, until their leases are over. */
   readonly shards = new Map<HeldShard, ShardObjects>();
 
-  constructor(membership: Membership, setup: ObjectsSetup) {
+  constructor(membership: Membership, watch: Watch, setup: ObjectsSetup) {
     this.membership = membership;
     this.stall = membership.stall;
     this.logger = membership.logger;
+    this.watch = watch;
     this.isStrictByDefault = setup.strict ?? false;
     this.store = new Store(this.logger, setup.storeTimeoutMs);
     this.cache = new Cache(setup, setup.steadyClock);

@@ -6,8 +6,9 @@
  */
 
 import type { HeldShard, Membership, OpenCall, StallWait } from "../../core/interface.js";
-import { blockAssignment, currentScope, inBlock, isInAlarm, noteCaller } from "../../core/scope.js";
+import { blockAssignment, currentRole, currentScope, hasOwnRules, inBlock, noteCaller } from "../../core/scope.js";
 import type { Awaitable } from "../../core/service.js";
+import type { Code } from "../../core/watch/code.js";
 import { checkKey, checkSignal, idempotencyKeyIn } from "../checks.js";
 import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "../definitions/api.js";
 import { hasCode, noted, ObjectError, OutcomeUnknown } from "../errors.js";
@@ -48,7 +49,8 @@ export class LocalKind<T> implements Objects<T> {
 
   async open<R>(key: string, block: (turn: Turn<T>) => Awaitable<R>, options?: OpenOptions): Promise<R> {
     // The operator's page leaves out a block of an alarm, because it shows the alarm itself.
-    const tally = isInAlarm() ? undefined : this.#blocks;
+    const tally = currentRole() === "alarm" ? undefined : this.#blocks;
+    const code: Code = { kind: this.#name, key, name: "open", role: hasOwnRules() ? "background" : "open" };
     let access: Access | undefined;
     let call: OpenCall | undefined;
     let draft: Draft<T> | undefined;
@@ -68,13 +70,15 @@ export class LocalKind<T> implements Objects<T> {
       while (this.#stall.mustWait()) await this.#stall.decided;
       access.check();
       if (stored) return succeeded(tally, this.#repeat(access, stored) as R);
+      if (code.role === "open") this.context.holds.check(object.address, "open");
 
       const begun = new Draft(access, this, row);
       draft = begun;
       // From here on the request has entered the shard, so no refusal may promise that nothing ran.
-      call = object.shard.held.enter(scope);
+      const { held } = object.shard;
+      call = held.enter(scope);
       access.until = "half the grace";
-      const running = inBlock(call.held, () => block(begun));
+      const running = this.context.watch.run(code, () => inBlock(held, () => block(begun)));
       const value = running instanceof Promise ? await access.wait(running) : running;
 
       while (this.#stall.mustWait()) await this.#stall.decided;

@@ -8,6 +8,7 @@
 import { inspect } from "node:util";
 import { LeaseOver, QuotaError, readable } from "../../core/errors.js";
 import { inBlock } from "../../core/scope.js";
+import type { Code } from "../../core/watch/code.js";
 import { NotMine } from "../../responses/not-mine.js";
 import type { MethodDefinition } from "../definitions/definition.js";
 import { hasCode, ObjectError, type Reason, Rejected } from "../errors.js";
@@ -142,8 +143,13 @@ export class MethodRun {
   /** Runs the method on its own copy of `row`. Only an async method gives a promise. */
   execute(access: Access, row: Row): Execution | Promise<Execution> {
     const { job, line, method, kind } = this;
-    if (line.timed) return kind.context.stopwatches.time(line.run, method.isAsync, () => this.#execute(access, row));
-    return job ? job.run(method.isAsync, () => this.#execute(access, row)) : this.#execute(access, row);
+    const { watch, stopwatches } = kind.context;
+    const role = line.message || line.background ? "background" : "method";
+    const code: Code = { kind: line.kind, key: line.key, name: line.method, role };
+    const execute = (): Execution | Promise<Execution> => watch.run(code, () => this.#execute(access, row));
+
+    if (line.timed) return stopwatches.time(line.run, method.isAsync, execute);
+    return job ? job.run(method.isAsync, execute) : execute();
   }
 
   #execute(access: Access, row: Row): Execution | Promise<Execution> {
