@@ -5,13 +5,20 @@ PROFILE = shipped
 BUILD_BENCH = $(COMPILE) build --locked --profile $(PROFILE) --features unfenced --example bench --example bench-counters --example visits --bins
 BENCH = $${CARGO_TARGET_DIR:-target}/$(PROFILE)/examples/bench
 
-bench: tools ## one JSON line per figure, each against a baseline of the same run; ONLY="NAME …" runs some
+bench-tools: tools
 	@scripts/install.sh wrk:wrk
 	@scripts/python-env.sh && scripts/node-env.sh
 	@scripts/python-env.sh target/python-bench tests/bench/objects/requirements.txt
 	@! command -v micromamba >/dev/null || TOOLS=$(CURDIR)/target/node-bench scripts/conda-tool.sh nodejs=26:$(or $(BENCH_NODE),$(CURDIR)/target/node-bench/bin/node)
+
+bench: bench-tools ## one JSON line per figure, each against a baseline of the same run; ONLY="NAME …" runs some
 	$(BUILD_BENCH)
 	$(BENCH) $(ONLY)
+
+bench-release: bench-tools ## writes, live edits and idle memory beside the last release, in one run; ONLY=python or node
+	$(if $(BIN),,$(COMPILE) build --locked --profile $(PROFILE) --bins)
+	release=$$(CARGO="$(CARGO)" tests/bench/objects/prepare-release.sh $(LAST_RELEASE) $(PROFILE)) && \
+	  BIN=$(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/$(PROFILE)) $(PYTHON) tests/bench/objects/last_release.py "$$release" $(ONLY)
 
 bench-citus: citus-folder protoc ## what a call costs on four workers, against one server; CITUS=FOLDER as above
 	@scripts/install.sh wrk:wrk
@@ -33,4 +40,4 @@ EXECUTORS ?= 10
 replay: ## place a trace's shards by load, and print one JSON line; TRACE=FILE, steady or jump; EXECUTORS=10
 	@$(CARGO) run --quiet --locked --profile model --package leasehold-replay -- "$$TRACE" "$(EXECUTORS)"
 
-.PHONY: bench bench-citus bench-builds test-crowd replay
+.PHONY: bench-tools bench bench-release bench-citus bench-builds test-crowd replay

@@ -31,30 +31,37 @@ WARM_UP_S = {"python": 4, "node": 40, "rust": 4}
 NODE_26 = ROOT / "target/node-bench/bin/node"
 BENCH_NODE = Path(os.environ.get("BENCH_NODE", NODE_26 if NODE_26.exists() else NODE))
 PYTHON = ROOT / "target/python-bench/bin/python"
+PROGRAMS = HERE / "programs"
 # Extra sessions are closed within the first of these.
 SETTLE_S, IDLE_S = 15, 30
 SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
 
 
-def command(language: str, program: str, python: Path = PYTHON) -> list[object]:
+def command(language: str, program: str, python: Path = PYTHON, programs: Path = PROGRAMS) -> list[object]:
     return {
-        "python": [python, HERE / f"programs/{program}.py"],
-        "node": [BENCH_NODE, HERE / f"programs/{program}.mjs"],
+        "python": [python, programs / f"{program}.py"],
+        "node": [BENCH_NODE, programs / f"{program}.mjs"],
         "rust": [BIN / "examples/bench-counters"],
     }[language]
 
 
 @contextlib.contextmanager
 def start_units(
-    language: str, scale: float, *settings: str, program: str, units: int = UNITS, venv: Path | None = None
+    language: str,
+    scale: float,
+    *settings: str,
+    program: str,
+    units: int = UNITS,
+    venv: Path | None = None,
+    programs: Path = PROGRAMS,
 ) -> Iterator[Bench]:
-    """They run one of programs/. `venv` has a Python package and binaries to use instead of the checkout's."""
+    """They run one of `programs`. `venv` has a Python package and binaries to use instead of the checkout's."""
     python, binaries = (venv / "bin/python", venv / "bin") if venv else (PYTHON, BIN)
     with tempfile.TemporaryDirectory(prefix="leasehold-") as folder, LocalUnits(folder, "", shards=SHARDS) as world:
         (server := PostgresServer(world, *settings)).start()
         world.store, world.bin = server.url, binaries
         os.sync()  # Or the first commits would wait for the files of initdb.
-        words = ("--key", "path:/keyed/{key}", "--", *command(language, program, python))
+        words = ("--key", "path:/keyed/{key}", "--", *command(language, program, python, programs))
         world.await_start(*[world.up(f"unit-{number}", *words) for number in range(units)])
         with contextlib.closing(Postgres(world.store)) as database:
             assert database.sql("SHOW fsync") == database.sql("SHOW synchronous_commit") == [("on",)]

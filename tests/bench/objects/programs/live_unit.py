@@ -98,4 +98,5 @@ _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
 
 app.add_middleware(ShardMiddleware, shards=leasehold.join(kinds=[kind]))
-uvicorn.run(app, host=os.environ["HOST"], port=int(os.environ["PORT"]), log_level="warning")
+settings = {"ws_ping_timeout": None, "ws_per_message_deflate": False, "ws_max_size": 1024 * 1024}
+uvicorn.run(app, host=os.environ["HOST"], port=int(os.environ["PORT"]), log_level="warning", **settings)
