@@ -10,7 +10,8 @@ from dataclasses import dataclass
 import pytest
 from leasehold import InvalidOption, Kind, Live, MethodError, ObjectError, OutcomeUnknown, Rejected
 from leasehold._objects.live import back_off, instance
-from live_boards import Board, boards, is_quiet, rest_of, settle
+from leasehold.testkit import TestShards
+from live_boards import Board, Database, boards, is_quiet, rest_of, settle
 from support import forever, until
 
 
@@ -434,3 +435,34 @@ async def n3_a_change_that_is_reported_through_call_soon_has_its_author():
         ann, bob = await world.join("ann"), await world.join("bob")
         ann.send("one")
         assert (await ann.closed(), await bob.closed()) == (4422, 1012)
+
+
+@pytest.mark.parametrize("is_each_published", [True, False])
+async def n3_an_event_excuses_only_its_own_turn_of_a_shared_commit(is_each_published):
+    kind = Kind("feed", initial=list)
+
+    @kind.method
+    def post(feed, is_published: bool) -> None:
+        feed.log("posts").append("hello")
+        if is_published:
+            feed.publish("hello")
+
+    class Feed(Live):
+        async def load(self, feed):
+            await feed.log("posts").all()
+
+        def save(self, feed):
+            pass
+
+        def event(self, event):
+            pass
+
+    feeds = kind.live(Feed)
+    async with TestShards(shard_count=1, kinds=[kind]) as test:
+        await test.assign(0)
+        first = await feeds.use("a", lambda feed: feed)
+        database = Database(test)
+        await asyncio.gather(post.call("a", True), post.call("a", is_each_published))
+
+        assert [len(commit["runs"]) for commit in database.sent("commit")] == [2]
+        assert (await feeds.use("a", lambda feed: feed) is first) == is_each_published

@@ -16,18 +16,19 @@ class Parts:
         # The parts that other turns have changed.
         self._foreign: set[Part] = set()
 
-    def note_foreign(self, parts: set[Part], *, tells_model: bool) -> str | None:
-        """Notes another turn's change. Returns why the instance is obsolete, if it is.
+    def note_foreign(self, parts: set[Part], untold: set[Part]) -> str | None:
+        """Notes the commit of other turns. Returns why the instance is obsolete, if it is.
 
         Args:
-            parts: What the turn has changed.
-            tells_model: Whether the turn has published to the handler `event`, which keeps the model current.
+            parts: What the turns have changed.
+            untold: Those of `parts` that a turn has changed without publishing to the handler `event`, which keeps the
+                model current.
         """
         self._foreign |= parts
 
         if written := parts & self._written:
             return _changed(written, "save writes")
-        if not tells_model and (opened := parts & self.opened):
+        if opened := untold & self.opened:
             return _changed(opened, "load has read")
         if len(self._foreign) > MAX_FOREIGN_PARTS:
             return f"other turns have changed more than {MAX_FOREIGN_PARTS} logs and maps"

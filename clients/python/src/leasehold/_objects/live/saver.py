@@ -312,8 +312,8 @@ class Saver:
         if definition.has("reload"):
             self._must_reload = True
         elif definition.has("save"):
-            tells_model = bool(change.events) and definition.has("event")
-            if cause := self._parts.note_foreign(change.parts(), tells_model=tells_model):
+            untold = change.unpublished_parts() if definition.has("event") else change.parts()
+            if cause := self._parts.note_foreign(change.parts(), untold):
                 self._instance.end_after_save(cause)
             elif change.changes_state and self._may_probe:
                 # The turn's own events need not wait for the probe.

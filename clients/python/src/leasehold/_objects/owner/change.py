@@ -32,6 +32,8 @@ class Change:
     changes_state: bool = False
     # Whether a turn has called `delete`. `deletes` is set only if there was a row to delete.
     calls_delete: bool = False
+    # What `unpublished_parts` returns once turns were merged in, since the draft does not say whose events it has.
+    _unpublished: set[Part] | None = None
 
     @property
     def events(self) -> Sequence[str]:
@@ -44,6 +46,12 @@ class Change:
             parts.add(STATE)
         return parts
 
+    def unpublished_parts(self) -> set[Part]:
+        """The parts that were changed by a turn which has published no event."""
+        if self._unpublished is not None:
+            return self._unpublished
+        return set() if self.events else self.parts()
+
     def is_empty(self, alarm: int | None) -> bool:
         """Whether the change sends nothing, and leaves an object whose alarm is `alarm` as it is."""
         return (
@@ -55,10 +63,12 @@ class Change:
 
         If both together exceed the limits of one commit, it merges nothing and raises `OverflowError`.
         """
+        unpublished = self.unpublished_parts() | later.unpublished_parts()
         if self.draft is None:
             self.draft = later.draft
         elif later.draft is not None:
             self.draft.add(later.draft)
+        self._unpublished = unpublished
         self.changes_state |= later.changes_state
         self.calls_delete |= later.calls_delete
         if later.data is not None:
