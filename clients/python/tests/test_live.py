@@ -466,3 +466,15 @@ async def n3_an_event_excuses_only_its_own_turn_of_a_shared_commit(is_each_publi
 
         assert [len(commit["runs"]) for commit in database.sent("commit")] == [2]
         assert (await feeds.use("a", lambda feed: feed) is first) == is_each_published
+
+
+async def n1_a_load_that_cancels_a_timer_of_an_object_without_a_row_is_warned_once(caplog):
+    class Cancelling(Board):
+        def load(self, board):
+            board.cancel("timer")
+            return super().load(board)
+
+    async with boards(Cancelling) as world:
+        await world.join("ann", "a")
+        await world.join("bob", "b")
+    assert caplog.text.count("load has called cancel") == 1

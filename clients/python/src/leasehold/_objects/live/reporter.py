@@ -75,6 +75,11 @@ class Reporter:
         if self._kind.rules.is_first_warning("routed without key"):
             log.error("%s: a live object is refused: %s", self._kind.name, NOT_ROUTED.reason)
 
+    def cancel_ignored(self, step: str) -> None:
+        if self._kind.rules.is_first_warning("cancel in a load"):
+            why = f"that does nothing now, and fails the {step} once the object is stored; cancel in save"
+            log.warning("%s: %s has called cancel, but may only read; %s", self._kind.name, step, why)
+
     def _closed(self, key: str, close: Close, detail: str) -> None:
         text = f"a connection is closed with {close.code}, because {close.reason}; {detail}"
         self._log(logging.WARNING, close.reason, key, text)

@@ -162,6 +162,8 @@ class Saver:
             if writes_besides_state(turn):
                 why = f"{step} may only read; change the model, call changed(), and write in save"
                 raise ObjectError("INVALID_STATE", f"{access.cached}: {why}")
+            if turn._block.cancels:
+                self._instance.reporter.cancel_ignored(step)
             outcome = "unchanged"
             self._instance.record.succeeded(step)
         finally:

@@ -101,6 +101,7 @@ class Block:
         "_unknown",
         "access",
         "base",
+        "cancels",
         "deletes",
         "draft",
         "due",
@@ -118,6 +119,8 @@ class Block:
         self.draft: Draft | None = None
         self.origins: Origins | None = None
         self.deletes = False
+        # Whether the turn has called `cancel`. On an object without a row, that leaves nothing in the draft.
+        self.cancels = False
         # The time of the timer that began the turn, if a timer did.
         self.due: int | None = None
         # Whether a message or a timer began the turn.

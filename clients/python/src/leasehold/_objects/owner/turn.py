@@ -220,6 +220,7 @@ class Turn(Generic[T]):
         check_key("name", name, MAX_TIMER_NAME_BYTES)
         cached = self._block.access.cached
         draft = self._block.open_draft()
+        self._block.cancels = True
         if self._block.base.data is None:
             # An object without a row has no stored timers, so only one from this turn can need cancelling.
             draft.timers.pop(name, None)
