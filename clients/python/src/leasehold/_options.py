@@ -153,6 +153,11 @@ class Options(TypedDict, total=False):
 
     Otherwise it gets the first outcome, and the owner logs a warning. Default: `False`, unless `strict` is set.
     """
+    hold_keys: bool | None
+    """Refuses a key's method, blocks or live instance for a while once that has stopped two processes.
+
+    Default: `True`, but `shard-manager dev` holds nothing.
+    """
     cache_objects: int | None
     """The most objects in memory, by default 100,000. Objects in use always stay."""
     cache_bytes: int | None

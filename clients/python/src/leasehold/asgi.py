@@ -1,7 +1,7 @@
 """ASGI middleware: it joins at start-up, enters the shard of each request, and drains before the server closes."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 from urllib.parse import unquote
 
@@ -11,6 +11,7 @@ from ._core.errors import milliseconds
 from ._core.interface import Lifecycle
 from ._core.not_mine import NotMine, no_shard
 from ._core.responses import PROBLEM_HEADERS, problem_body
+from ._core.watch.work import watch_steps
 from ._http import calls, django, probes, starlette
 from ._http.entered import EnteredRequest
 from ._http.keys import KEY_HEADER, BadKey, gateway_key, header_values, one_key, paths
@@ -193,7 +194,7 @@ class ShardMiddleware:
         is_nested = "leasehold.request" in scope
         if not is_nested:
             uvicorn_socket = UvicornSocket.find(receive) if scope["type"] == "websocket" else None
-            scope["leasehold.request"] = Request(membership, uvicorn_socket)
+            scope["leasehold.request"] = Request(membership, scope, uvicorn_socket)
         request = scope["leasehold.request"]
         reply = Reply(scope, send, request, membership.id)
         names = {name for name, _ in scope.get("headers", ())}
@@ -220,7 +221,7 @@ class ShardMiddleware:
                 if self._key:
                     await self._serve(scope, receive, reply, request)
                 else:
-                    await self._app(scope, receive, reply.send)
+                    await self._run_app(scope, receive, reply.send)
         except Exception as error:
             ours = answerable_in(error)
             if ours is None or (reply.begun and not reply.is_websocket):
@@ -230,6 +231,7 @@ class ShardMiddleware:
         finally:
             current.reset(token)
             if not is_nested:
+                request.scope = None
                 del scope["leasehold.request"]
         await reply.flush()
 
@@ -272,9 +274,10 @@ class ShardMiddleware:
             return
 
         if key is None:
-            await self._app(scope, receive, reply.send)
+            await self._run_app(scope, receive, reply.send)
             return
 
+        request.key = key
         patience = min(self._patience, MAX_GATEWAY_PATIENCE_S) if request.is_from_gateway else self._patience
         try:
             if not self._executor.membership.has_joined:
@@ -288,7 +291,10 @@ class ShardMiddleware:
         membership = self._executor.membership
         entered = EnteredRequest(membership, entry._call, request, receive, reply, self._max_upload_pause)
         request.may_go_on = entered.may_go_on
-        await entered.run(self._app, scope)
+        await entered.run(self._run_app, scope)
+
+    def _run_app(self, scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
+        return watch_steps(self._app(scope, receive, send))
 
 
 def _hide_gateway_headers(scope: Scope) -> None:

@@ -20,6 +20,7 @@ from .grace import after_calls_ms
 from .locating import Locator, owner_in
 from .member import Member
 from .not_mine import NotMine, Owner, no_shard
+from .watch.running_file import RunningFile
 
 # How long a thread waits, beyond its call's patience, for the event loop to say why a shard is not served.
 LOOP_TIMEOUT_S = 5.0
@@ -80,6 +81,10 @@ class Admission:
     @property
     def time_to_flush(self) -> float:
         return after_calls_ms(self.grace * 1000, flushes=self._member.service.has("on_revoked")) / 1000
+
+    @property
+    def running_file(self) -> RunningFile:
+        return self._member.running_file
 
     @property
     def entries_without_caller(self) -> Mapping[int, float]:

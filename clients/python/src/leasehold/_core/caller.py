@@ -57,6 +57,10 @@ class Caller:
         # Whether a gateway has sent the caller to any process, because it found no key in the request.
         self.is_routed_without_key = False
 
+    def key_for_log(self) -> str | None:
+        """The key of the caller's request, while that runs. Any thread may ask."""
+        return None
+
     def begin_connection(self, socket: LiveSocket) -> None:
         """Notes that a live object has taken the caller's socket, and will close it in a hand-over."""
 

@@ -15,6 +15,7 @@ from typing import Protocol, TypeVar
 
 from .channel import Message
 from .not_mine import NotMine
+from .watch.running_file import RunningFile
 
 T = TypeVar("T")
 
@@ -115,6 +116,10 @@ class Membership(Protocol):
     @property
     def time_to_flush(self) -> float:
         """The seconds that a hand-over needs after its last call was cancelled."""
+
+    @property
+    def running_file(self) -> RunningFile:
+        """Where the holder sees what this process runs."""
 
     @property
     def entries_without_caller(self) -> Mapping[int, float]:

@@ -21,6 +21,7 @@ from .interface import HolderAddress, SecondConnection
 from .member import Member
 from .process import HolderProcess
 from .tasks import start_task
+from .watch.sampler import Sampler
 
 log = logging.getLogger("leasehold")
 
@@ -74,6 +75,7 @@ class Link:
         self._logged = ""
         self._watching: asyncio.Task[None] | None = None
         self._second_task: asyncio.Task[None] | None = None
+        self._sampler: Sampler | None = None
 
     async def run(self) -> None:
         """Keeps connecting until the membership ends. Raises `LeaseholdError` if connecting again cannot help."""
@@ -106,13 +108,21 @@ class Link:
     async def close(self) -> None:
         if self._watching is not None:
             self._watching.cancel()
+        self._stop_showing()
         _links.discard(self)
-        if self._process is not None:
+        if self._process is not None and not self._is_crashing():
             await self._process.stop()
+
+    def _is_crashing(self) -> bool:
+        """Whether a key's `SystemExit` ends a unit's process. The holder must see that end to blame the key."""
+        member = self._member
+        return member.running_file.shows_exit and member.error is not None and "unit" in self._options
 
     def after_fork(self) -> None:
         self._member.after_fork()
         self._process = None
+        if self._sampler is not None:
+            self._sampler.after_fork()
         if self._second is not None:
             self._second.after_fork()
 
@@ -170,6 +180,24 @@ class Link:
             task.cancel()
             await asyncio.wait([task])
 
+    def _show_what_runs(self) -> None:
+        """Opens the file of a new holder, and takes samples for it."""
+        file = self._member.running_file
+        sampler = Sampler(file)
+        try:
+            file.open(f"{self._path}.running")
+            sampler.start()
+        except (OSError, ValueError, RuntimeError) as error:
+            log.warning("the log cannot name the code that blocks the event loop: %s", error)
+        else:
+            self._sampler = sampler
+
+    def _stop_showing(self) -> None:
+        if self._sampler is not None:
+            self._sampler.stop()
+        self._sampler = None
+        self._member.running_file.close()
+
     def _start_holder(self) -> None:
         process = self._process
         if process is None:
@@ -206,7 +234,8 @@ class Link:
         if member.shard_count:
             # A key's shard never changes, so a later holder must not join a cluster with another count.
             self._options["shard_count"] = member.shard_count
-        write(hello | {"pid": os.getpid(), "has_handler": member.service.has_handler, "options": self._options})
+        about = {"pid": os.getpid(), "has_handler": member.service.has_handler, "running_file": True}
+        write(hello | about | {"options": self._options})
 
         async with asyncio.timeout(HELLO_TIMEOUT_S):
             greeting = await self._read(reader)
@@ -214,6 +243,10 @@ class Link:
                 greeting = await self._read(reader)
         if self._options.get("strict_idempotency") and "strict_idempotency" not in greeting.get("features", ()):
             raise InvalidOption("the holder lacks the feature 'strict_idempotency'; upgrade shard-executor")
+        if greeting["holder"] != member.holder:
+            self._stop_showing()
+            if greeting.get("running_file"):
+                self._show_what_runs()
         member.connected(greeting, write)
 
         while True:

@@ -28,6 +28,7 @@ from .preparing import Preparing
 from .quotas import Ledger
 from .scope import Changes
 from .stall import LATE_S, Stall
+from .watch.running_file import RunningFile
 
 log = logging.getLogger("leasehold")
 
@@ -63,6 +64,7 @@ class Member:
         self.preparing = Preparing(self)
         self.ledger = Ledger(self)
         self.stall = Stall(self, self._lapse)
+        self.running_file = RunningFile()
         self.started = False
         self.joined = False
         self.forked = False
@@ -151,6 +153,7 @@ class Member:
         self.deadline = -math.inf
         self.channel.write = None
         self.stall.asking = False
+        self.running_file.close()
 
     def is_loop_thread(self) -> bool:
         return threading.get_ident() == self._thread and self.loop.is_running()
@@ -527,6 +530,7 @@ class Member:
         if not self.ended:
             self.ended = True
             self.error = error
+            self.running_file.close()
             self._lapse()
 
 

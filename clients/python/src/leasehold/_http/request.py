@@ -9,6 +9,8 @@ from .._core.clock import now
 from .._core.interface import Membership
 from .._core.not_mine import NotMine
 from .._core.responses import ErrorWithResponse
+from .keys import BadKey, gateway_key
+from .types import Scope
 from .uvicorn import UvicornSocket
 
 # For how long the leftover tasks of a refused request are barred from entering any shard. The time is limited, because
@@ -21,12 +23,15 @@ def _always() -> bool:
 
 
 class Request(Caller):
-    def __init__(self, membership: Membership, uvicorn_socket: UvicornSocket | None) -> None:
+    def __init__(self, membership: Membership, scope: Scope, uvicorn_socket: UvicornSocket | None) -> None:
         super().__init__()
         self._membership = membership
         self._uvicorn_socket = uvicorn_socket
         self._began = now()
         self.is_from_gateway = False
+        # The request's scope until the request is over, and its key if the middleware has read one.
+        self.scope: Scope | None = scope
+        self.key: str | None = None
         # Returns false once the middleware has ended the request.
         self.may_go_on: Callable[[], bool] = _always
         # An error of ours that the application did not catch, and that its framework turned into a 500.
@@ -36,6 +41,14 @@ class Request(Caller):
         self.live_socket: LiveSocket | None = None
         self.live_until = -math.inf
         self.on_connection_end: Callable[[], None] | None = None
+
+    def key_for_log(self) -> str | None:
+        if (scope := self.scope) is None:
+            return None
+        try:
+            return self.key or gateway_key(scope)
+        except BadKey:
+            return None
 
     def begin_connection(self, socket: LiveSocket) -> None:
         self.live_socket = socket

@@ -49,12 +49,17 @@ BACKLOG_MS = 1000
 _job: ContextVar[Job | None] = ContextVar("leasehold.job", default=None)
 
 
+def running_job() -> Job | None:
+    """The job that the running code belongs to."""
+    job = _job.get()
+    return job if job is not None and job.is_running else None
+
+
 def note_activity() -> Job | None:
-    """Returns the job that the running code belongs to. If there is none, it notes that a caller is active."""
-    if (job := _job.get()) is not None and job.is_running:
-        return job
-    Latest.caller = now()
-    return None
+    """Returns the `running_job`. If there is none, it notes that a caller is active."""
+    if (job := running_job()) is None:
+        Latest.caller = now()
+    return job
 
 
 class Waiter(NamedTuple):

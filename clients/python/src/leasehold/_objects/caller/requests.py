@@ -20,7 +20,7 @@ from ..._core.stopwatch import current_stopwatch, held_back
 from ..channel import ANSWER_MARGIN_S, WRITES, StoreChannel
 from ..errors import NotRun, remote_error
 from ..pacer import Pacer
-from ..scheduler import note_activity
+from ..scheduler import note_activity, running_job
 
 if TYPE_CHECKING:
     from ..definitions.task import TaskDefinition
@@ -96,6 +96,10 @@ def note_call(line: Message) -> None:
     is_in_shard = caller is not None and bool(caller.held)
     if is_in_shard or in_alarm.get():
         line["holds"] = True
+
+    # Alarms and tasks have rules of their own, so their calls are neither blamed for a stall nor held.
+    if running_job() is not None:
+        line["background"] = True
 
 
 class Requests:

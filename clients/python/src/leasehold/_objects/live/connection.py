@@ -184,7 +184,7 @@ class Connection(Generic[V]):
         """Runs a handler, and returns whether it has returned. If it raises, the connection is closed."""
         instance = self._instance
         try:
-            await HandlerRun(step, self).call(handler, self, *arguments)
+            await HandlerRun(step, self).call(instance.work(step), handler, self, *arguments)
         except BaseException as error:
             if not is_failure(error):
                 raise

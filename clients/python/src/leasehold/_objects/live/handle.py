@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from ..._core.callbacks import is_failure
 from ..._core.caller import current, noted
 from ..._core.not_mine import NotMine
+from ..._core.watch.work import watch_steps
 from ..definitions.definition import MAX_KEY_BYTES, check_key
 from ..errors import ObjectError, OutcomeUnknown
 from ..owner.access import ShardLeft
@@ -147,10 +148,12 @@ async def _run(instance: Instance, function: Callable[[Any], Any]) -> Any:
     if call is None:
         raise ShardLeft
 
+    work = instance.work("use")
     try:
-        result = function(instance.model)
-        if inspect.isawaitable(result):
-            result = await result
+        with work.marked():
+            result = function(instance.model)
+            if inspect.isawaitable(result):
+                result = await watch_steps(result, work)
     except BaseException as error:
         # An error can show unsaved changes just as a result can.
         if is_failure(error):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from ..._core.scope import discard
+from ..._core.watch.work import Work, watch_steps
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -28,13 +29,15 @@ class HandlerRun:
         self._limit: asyncio.Timeout | None = None
         self._pauses = 0
 
-    async def call(self, handler: Callable[..., object], *arguments: object) -> None:
+    async def call(self, work: Work, handler: Callable[..., object], *arguments: object) -> None:
         """Raises `TimeoutError` if the handler waits for too long. A plain handler runs without any wait."""
         running.set(self)
-        result = _call(handler, *arguments)
-        if result is None or not inspect.isawaitable(result):
-            return
+        with work.marked():
+            result = _call(handler, *arguments)
+            if result is not None and inspect.isawaitable(result):
+                await self._wait_for(watch_steps(result, work))
 
+    async def _wait_for(self, result: Awaitable[object]) -> None:
         task = asyncio.current_task()
         assert task is not None
         try:
@@ -72,9 +75,10 @@ class HandlerRun:
 running: ContextVar[HandlerRun | None] = ContextVar("leasehold.live_handler", default=None)
 
 
-def run_plain_handler(handler: Callable[..., object], argument: object) -> None:
+def run_plain_handler(work: Work, handler: Callable[..., object], argument: object) -> None:
     """Calls a handler that must not wait. A decorator may hide an `async def`, so the result is checked."""
-    result = _call(handler, argument)
+    with work.marked():
+        result = _call(handler, argument)
     if inspect.isawaitable(result):
         discard(result)
         raise TypeError("save and event must not be `async`, but this one returned an awaitable")

@@ -24,6 +24,7 @@ from ..._core.errors import LeaseholdError
 from ..._core.interface import HeldShard
 from ..._core.scope import Changes
 from ..._core.tasks import start_task
+from ..._core.watch.work import Work, current_work
 from ..errors import MethodError
 from ..owner.access import Access
 from ..values.binary import BYTES, from_json_with_bytes
@@ -111,6 +112,8 @@ class Instance:
         # The context begins empty, so that nothing of the first request stays.
         self._context = Context()
         self._context.run(current.set, self._entry.caller)
+        self._own_work = store.work(definition.kind.name, key, "a task or timer", "live")
+        self._context.run(current_work.set, self._own_work)
 
         self.gate: Gate = Gate(store.membership, assignment, self._context, lambda: self.budget.grant())
         self.gate.waits_for_saves = definition.save_delay is None
@@ -152,6 +155,11 @@ class Instance:
         """Whether the running code is this instance's own, and an orderly end has begun that may wait for it."""
         caller = self._entry.caller
         return not self.takes_arrivals and current.get() is caller and self.assignment in caller.held
+
+    def work(self, step: str) -> Work:
+        """One call of the model's code. The tasks and timers that it leaves behind are the instance's."""
+        own = self._own_work
+        return Work(own.file, own.kind, own.key, step, "live", own)
 
     def start_task(self, work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
         """Runs `work` in the instance's context. The task may outlive the instance."""
@@ -299,7 +307,7 @@ class Instance:
             return
 
         try:
-            run_plain_handler(self.model.event, from_json_with_bytes(text))
+            run_plain_handler(self.work("event"), self.model.event, from_json_with_bytes(text))
         except BaseException as error:
             if not is_failure(error):
                 raise
@@ -458,6 +466,7 @@ class Instance:
             # Rooms come and go, and the rows of those that have gone would fill the cache.
             self.store.cache.drop_if_unpinned(self._entry.cached)
             self._is_gone = True
+            self._own_work.is_over = True
             self.store.live.forget(self)
             self.changes.notify()
 
@@ -474,7 +483,7 @@ class Instance:
 
     async def _clean_up(self, clean_up: Callable[[], object]) -> None:
         try:
-            await HandlerRun("a clean-up").call(clean_up)
+            await HandlerRun("a clean-up").call(self.work("a clean-up"), clean_up)
         except BaseException as error:
             if not is_failure(error):
                 raise

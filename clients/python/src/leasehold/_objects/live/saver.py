@@ -27,7 +27,7 @@ from ..owner.block import Block, TurnAccess
 from ..owner.change import Change
 from ..owner.evidence import text_of
 from ..owner.turn import Turn, begin_turn, change_of, writes_besides_state
-from .closing import MOVED, STALE, UNSAVABLE, close_for, has_shard_left, is_refusal
+from .closing import MOVED, STALE, UNAVAILABLE, UNSAVABLE, close_for, has_shard_left, is_refusal
 from .handlers import HandlerRun, run_plain_handler
 from .parts import Parts
 from .pump import Pump
@@ -134,12 +134,16 @@ class Saver:
         instance = self._instance
         with closing(self._new_access()) as access:
             await access.take_turn_to_run()
+            if held := instance.store.holds.refusal(self._kind.name, instance.key, "live"):
+                instance.end(UNAVAILABLE, held)
+                return
             if self._definition.must_exist and access.cached.data is None:
                 raise NotFound("NOT_FOUND", f"{instance} does not exist")
 
             # No other turn can commit now, so the instance is told of exactly the commits that the load does not see.
             access.cached.observer = self
-            instance.model = self._definition.make_model(instance)
+            with instance.work("load").marked():
+                instance.model = self._definition.make_model(instance)
             await self._read(access, "load", instance.model.load)
 
     async def _read(self, access: TurnAccess, step: str, handler: Callable[[Turn[Any]], object]) -> None:
@@ -153,7 +157,7 @@ class Saver:
             turn = _begin(access)
             turn._block.opened = self._parts.opened if step == "load" else None
             try:
-                await HandlerRun(step).call(handler, turn)
+                await HandlerRun(step).call(self._instance.work(step), handler, turn)
             except BaseException as error:
                 await _end(turn, error)
                 raise
@@ -260,7 +264,7 @@ class Saver:
         self._instance.budget.begin_save()
 
         try:
-            run_plain_handler(self._instance.model.save, turn)
+            run_plain_handler(self._instance.work("save"), self._instance.model.save, turn)
             # The state may be the model's own, so it is encoded before any handler can change it again.
             change = change_of(turn)
         except BaseException as error:

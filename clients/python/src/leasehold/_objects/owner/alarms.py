@@ -137,7 +137,8 @@ async def _run(access: Access, due: int, outcome: _Outcome) -> None:
     assert cached.kind.on_alarm is not None
     access.task = asyncio.current_task()
     try:
-        await job.run(call(cached.kind.on_alarm, cached.key))
+        with access.store.work(cached.kind.name, cached.key, "on_alarm"):
+            await job.run(call(cached.kind.on_alarm, cached.key))
     except (SystemExit, KeyboardInterrupt):
         outcome.ends_process = True
         raise

@@ -110,7 +110,8 @@ class Attempts:
                 return self._threads[definition].run(task, partial(definition.function, *arguments), stopwatch)
 
             function = definition.function if inspect.iscoroutinefunction(definition.function) else in_thread
-            fields = await job.run(stopwatch.time(_run(definition, function, task, line)))
+            with self._store.work(kind.name, task.key, definition.name):
+                fields = await job.run(stopwatch.time(_run(definition, function, task, line)))
 
         if stopwatch.has_lost_slots:
             return fields | {"lost_slots": True}

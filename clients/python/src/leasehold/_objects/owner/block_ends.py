@@ -10,6 +10,7 @@ from ..._core.not_mine import NotMine
 from ..errors import ObjectError
 from .access import ShardLeft
 from .figures import Tally
+from .holds import WorkHeld
 
 # Starlette and FastAPI use the first, and aiohttp the second.
 STATUS_ATTRIBUTES = ("status_code", "status")
@@ -25,7 +26,7 @@ OWN_CLIENT_STATUSES = (400, 404, 410, 422)
 
 
 def count_error(tally: Tally, key: str, error: BaseException) -> None:
-    if _is_interruption(error):
+    if _is_interruption(error) or isinstance(error, WorkHeld):
         return
     if _is_on_purpose(error):
         tally.rejected += 1

@@ -21,6 +21,7 @@ from ..._core.channel import Message
 from ..._core.clock import now
 from ..._core.errors import LeaseholdError, LeaseOver, QuotaError
 from ..._core.not_mine import NotMine
+from ..._core.watch.work import Work, watch_steps
 from ..errors import NOT_FOUND_CODE, NotRun, ObjectError, Rejected
 from ..tracing import RunTrace
 from .block import Base, Block, TurnAccess
@@ -123,7 +124,9 @@ class Run:
         """Runs a plain method."""
         with self._turn(access, base, load) as turn:
             if turn is not None:
-                self._result = self.method.function(turn, *self._take_arguments())
+                arguments = self._take_arguments()
+                with self._work(access).marked():
+                    self._result = self.method.function(turn, *arguments)
                 if inspect.iscoroutine(self._result):
                     self._result.close()
                     raise TypeError(
@@ -133,12 +136,20 @@ class Run:
     async def attempt_async(self, access: TurnAccess, load: tuple[int, int] | None) -> None:
         with self._turn(access, access.cached, load) as turn:
             if turn is not None:
+                arguments = self._take_arguments()
+                work = self._work(access)
                 try:
-                    self._result = await self.method.function(turn, *self._take_arguments())
+                    with work.marked():
+                        self._result = await watch_steps(self.method.function(turn, *arguments), work)
                 except asyncio.CancelledError as error:
                     if access.task is None or access.task.cancelling():
                         raise
                     raise RuntimeError(f"{self.method} awaited something that was cancelled") from error
+
+    def _work(self, access: TurnAccess) -> Work:
+        line = self.line
+        is_background = "message" in line or line.get("background")
+        return access.store.work(line["kind"], line["key"], line["method"], None if is_background else "method")
 
     def _take_arguments(self) -> list[Any]:
         """The arguments for one attempt. The method may change them, so a further attempt decodes them again."""

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ..._core.caller import noted
 from ..._core.clock import now
 from ..._core.interface import Call
+from ..._core.watch.work import Work, watch_next_step
 from ..caller.requests import in_alarm
 from ..definitions.definition import MAX_IDEMPOTENCY_KEY_BYTES, Definition, check_key
 from ..errors import ObjectError
@@ -23,14 +25,45 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+class BlockAccess(TurnAccess):
+    """A block that has waited can be marked in any task, since this wakes the step in which the block begins."""
+
+    _waiting: asyncio.Task[object] | None = None
+
+    async def wait(self) -> None:
+        self._waiting = asyncio.current_task()
+        try:
+            await super().wait()
+        finally:
+            self._waiting = None
+
+    def wake(self) -> None:
+        if self._waiting is not None and self.store.membership.running_file.is_open:
+            watch_next_step(self._waiting, super().wake)
+        else:
+            super().wake()
+
+
 class TurnContext(Generic[T]):
     """What `open` returns. The block runs in the caller's own task."""
 
-    __slots__ = ("_access", "_call", "_first_result", "_idempotency_key", "_key", "_kind", "_store", "_turn", "_used")
+    __slots__ = (
+        "_access",
+        "_call",
+        "_first_result",
+        "_idempotency_key",
+        "_key",
+        "_kind",
+        "_store",
+        "_turn",
+        "_used",
+        "_work",
+    )
 
     _access: TurnAccess
     _call: Call
     _turn: Turn[T]
+    _work: Work
 
     def __init__(self, store: Store, kind: Definition, key: str, idempotency_key: str | None) -> None:
         self._store = store
@@ -66,7 +99,7 @@ class TurnContext(Generic[T]):
         if not store.membership.is_valid_on_loop(now()):
             await store.wait_after_stall()
         assignment, is_held = store.admit(self._key)
-        access = self._access = TurnAccess(store, assignment, self._kind, self._key, is_held)
+        access = self._access = BlockAccess(store, assignment, self._kind, self._key, is_held)
         access.job = note_activity()
 
         try:
@@ -79,6 +112,8 @@ class TurnContext(Generic[T]):
                 if access.is_current():
                     break
                 await access.take_turn()
+            if access.job is None and (held := store.holds.refusal(self._kind.name, self._key, "open")):
+                raise held
             self._begin()
         except BaseException:
             access.close()
@@ -100,7 +135,12 @@ class TurnContext(Generic[T]):
         self._call = call
         access.begin_block()
 
+        self._work = self._store.work(self._kind.name, self._key, "open", "open" if access.job is None else None)
+        self._work.__enter__()
+        self._work.mark_if_watched()
+
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self._work.__exit__(kind, error, traceback)
         outcome = "failed"
         access = self._access
         turn = self._turn

@@ -12,6 +12,7 @@ from ..._core.caller import current, noted
 from ..._core.channel import Message
 from ..._core.interface import HeldShard, Membership
 from ..._core.not_mine import NotMine, no_shard
+from ..._core.watch.work import Sort, Work
 from ..caller.requests import Requests
 from ..channel import StoreChannel
 from ..definitions.definition import MAX_KEY_BYTES, Definition, check_key
@@ -24,6 +25,7 @@ from .attempts import Attempts
 from .block import last_turn
 from .cache import Cache
 from .figures import Figures
+from .holds import Holds
 from .long_turns import LongTurns
 from .peeks import answer_peek
 from .run_intake import RunIntake
@@ -64,6 +66,7 @@ class Store:
         self.attempts = Attempts(self)
         self.runs = RunIntake(self)
         self.figures = Figures(self.channel)
+        self.holds = Holds()
         self.live = Registry(self)
         self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
@@ -77,6 +80,7 @@ class Store:
 
     def connected(self, write: Callable[[bytes], None], features: Collection[str] = ()) -> None:
         self.channel.connect(write, features)
+        self.holds.replace([])
         for kind in list(self.kinds.values()):
             self.alarms.subscribe(kind)
         self.attempts.connected()
@@ -111,10 +115,16 @@ class Store:
             self.attempts.stop(message["attempt"], message["why"])
         elif message["type"] == "alarm":
             self.alarms.receive(message)
+        elif message["type"] == "held":
+            self.holds.replace(message["work"])
         elif message["type"] == "drop_cache":
             self._drop = message["drop"]
             self.cache.drop_rows()
             self.channel.tell({"type": "cache_dropped", "drop": message["drop"]})
+
+    def work(self, kind: str, key: str, name: str, sort: Sort | None = None) -> Work:
+        """One call of a key's code. Background work has no `sort`."""
+        return Work(self.membership.running_file, kind, key, name, sort)
 
     def catch_up_with_drop(self, number: int) -> None:
         """Drops the cache if a renewal names a `drop_cache` that has not been read yet.
