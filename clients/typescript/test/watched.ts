@@ -26,11 +26,16 @@ interface Running {
   readonly work?: string;
 }
 
-export interface Sample {
+interface Sample {
   readonly number: number;
   readonly running?: Running;
   readonly request?: string;
   readonly stack?: string;
+}
+
+/** Such as `room a edit method`. Code that must not be blamed lacks the last word. */
+export function named(running: Running | undefined): string | undefined {
+  return running && [running.kind, running.key, running.name, running.work].join(" ").trim();
 }
 
 interface Setup {

@@ -4,8 +4,8 @@
 export type Work = "method" | "open" | "live";
 
 /**
- * Alarms have rules of their own, and so has "background" code: messages, timers and tasks, and the blocks and calls of
- * all these. Such code is only named in the log.
+ * Alarms have rules of their own. So has "background" code: messages, timers, tasks, and the blocks and calls of alarms
+ * and tasks. Such code is only named in the log.
  */
 export type Role = Work | "alarm" | "background";
 

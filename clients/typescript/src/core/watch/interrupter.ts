@@ -7,11 +7,13 @@
  */
 
 import { randomUUID } from "node:crypto";
-import { Worker } from "node:worker_threads";
+import { Worker, type WorkerOptions } from "node:worker_threads";
 
 const LOOK_EVERY_MS = 250;
 /** The looks without a beat after which the loop counts as blocked. A pause of the process is only one look. */
 const BLOCKED_AFTER_LOOKS = 2;
+const MAX_FRAMES = 20;
+const MAX_FRAME_LENGTH = 250;
 /** The places in the memory that both threads share. */
 const HAS_BEATEN = 0;
 const IS_ASKING = 1;
@@ -34,6 +36,17 @@ setInterval(() => {
   session.disconnect();
 }, ${LOOK_EVERY_MS});`;
 
+const WORKER_OPTIONS: WorkerOptions = {
+  eval: true,
+  // Without the application's flags and variables, the worker does not load its instrumentation again.
+  execArgv: [],
+  env: {},
+  // Otherwise Node.js pipes them into the application's streams.
+  stdout: true,
+  stderr: true,
+  resourceLimits: { maxYoungGenerationSizeMb: 1, maxOldGenerationSizeMb: 16 },
+};
+
 export class Interrupter {
   readonly #shared = new Int32Array(new SharedArrayBuffer(2 * Int32Array.BYTES_PER_ELEMENT));
   /** The inspector reaches only what is global. */
@@ -46,8 +59,7 @@ export class Interrupter {
    */
   constructor(onBlocked: (stack: string | undefined) => void, onError: (error: unknown) => void) {
     const workerData = { shared: this.#shared, expression: `globalThis[Symbol.for("${this.#name}")]()` };
-    // Without the application's flags and variables, the worker does not load its instrumentation again.
-    this.#worker = new Worker(PROGRAM, { eval: true, workerData, execArgv: [], env: {}, stdout: true, stderr: true });
+    this.#worker = new Worker(PROGRAM, { ...WORKER_OPTIONS, workerData });
     this.#worker.on("error", onError).unref();
 
     const interrupt = (): void => {
@@ -73,9 +85,6 @@ export class Interrupter {
     Reflect.deleteProperty(globalThis, Symbol.for(this.#name));
   }
 }
-
-const MAX_FRAMES = 20;
-const MAX_FRAME_LENGTH = 250;
 
 /** The frames of the code that `interrupt` has interrupted, from the innermost that has a place in a file. */
 function stackBelow(interrupt: () => void): string | undefined {

@@ -6,7 +6,7 @@ const MIB = 1024 * 1024;
 /** V8 gives up well before its limit, and a leak may grow by much between two looks. */
 const SHORT_FROM_SHARE = 0.5;
 
-/** The heap's limit includes the young generation, which holds no leak. In a heap that a flag keeps small, that is most. */
+/** The heap's limit includes the young generation, which holds no leak, and which can be most of a small heap. */
 const oldSpaceBytes = oldSpaceFlagMib() * MIB;
 
 export function isShortOfMemory(): boolean {

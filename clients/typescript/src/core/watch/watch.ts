@@ -20,7 +20,7 @@ import { Interrupter } from "./interrupter.js";
 import { isShortOfMemory } from "./memory.js";
 
 const BEAT_EVERY_MS = 200;
-/** In a series, one mark stands for the like steps of this long. An older one could make them look like one long step. */
+/** In a series, like steps share a mark for this long. An older mark could make them look like one long step. */
 const SHARED_MARK_MS = 10;
 const MAX_REQUEST_KEY_LENGTH = 256;
 
