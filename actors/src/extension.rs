@@ -142,6 +142,12 @@ pub trait Membership<L, R>: Send + Sync {
     /// a few seconds.
     fn note_culprit(&self, has_culprit: bool);
 
+    /// Tells the unit which code has stopped the heartbeats, for its log.
+    fn note_blocker(&self, code: Option<String>);
+
+    /// Makes each further heartbeat to the unit depend on `gate`.
+    fn gate_heartbeats(&self, gate: HeartbeatGate);
+
     /// Reports problems of the whole process, which it may have without any shard.
     fn reporter(&self) -> Reporter;
 
@@ -219,6 +225,9 @@ pub trait ShardsExt<L, R> {
 /// A function that makes `status` show a problem until its result is dropped.
 pub type Reporter = Box<dyn Fn(Problem) -> Box<dyn Send> + Send + Sync>;
 
+/// A function that is called when a heartbeat is due, and says whether it may be made.
+pub type HeartbeatGate = Box<dyn Fn() -> bool + Send>;
+
 /// A problem that `status` shows until this is dropped.
 pub trait OpenProblem: Send + Sync {
     /// Waits until an operator asks for a retry.
@@ -234,9 +243,6 @@ pub trait LeaseExt {
     /// Delays the shard's release after an orderly hand-over until the result is dropped, but by at most half a second.
     #[must_use]
     fn delay_release(&self) -> impl Send + use<Self>;
-
-    /// Runs the service's `work`. While the work blocks its thread, the unit gets no heartbeat from this process.
-    fn watched<F: Future + Send>(&self, work: F) -> impl Future<Output = F::Output> + Send;
 
     /// Waits until a hand-over has used half its grace.
     fn half_the_grace(&self) -> impl Future<Output = ()> + Send;

@@ -139,6 +139,9 @@ pub struct Report {
     /// an [`Order`], and waits a moment before the kill.
     #[serde(default)]
     pub has_culprit: bool,
+    /// The code of a key that has stopped the heartbeats. The unit logs that, since a Rust service may have no logger.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked_by: Option<String>,
 }
 
 /// What a unit wants of an executor that it has admitted.

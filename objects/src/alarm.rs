@@ -5,11 +5,11 @@
 
 use crate::Error;
 use crate::cache::{Cache, InUse};
+use crate::hangs::{Code, Role};
 use crate::methods::panic_text;
 use crate::object::Answers;
 use crate::turn::Changes;
 use futures::FutureExt;
-use leasehold_actors::extension::LeaseExt;
 use leasehold_objects_storage::{Change, Due, Ending, ErrorReport, Routine};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -68,8 +68,9 @@ pub(crate) async fn run(
                 return Ok(());
             }
 
-            let callback = IN_ALARM.scope((), callback);
-            let called = AssertUnwindSafe(holding_shard(pass.run(lease.watched(callback)))).catch_unwind().await;
+            let callback = Box::pin(IN_ALARM.scope((), callback));
+            let callback = cache.polls.watch(Code::new(&id, "alarm", Role::Background), callback);
+            let called = AssertUnwindSafe(holding_shard(pass.run(callback))).catch_unwind().await;
             let called = called.unwrap_or_else(|why| {
                 Err(panic_text(&*why).map_or_else(|| "it panicked".to_owned(), |it| format!("it panicked: {it}")))
             });

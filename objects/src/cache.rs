@@ -6,6 +6,7 @@
 
 use crate::background::Background;
 use crate::figures::Figures;
+use crate::hangs::Polls;
 use crate::lock;
 use crate::metrics::CacheMetrics;
 use crate::object::Object;
@@ -67,6 +68,7 @@ impl Slots {
 
 pub(crate) struct Cache {
     pub storage: Arc<Storage>,
+    pub polls: Arc<Polls>,
     pub background: Arc<Background>,
     pub calls: Arc<Calls>,
     pub metrics: CacheMetrics,
@@ -86,6 +88,7 @@ impl Cache {
     pub fn new(storage: Arc<Storage>, calls: Arc<Calls>, metrics: CacheMetrics, bounds: Bounds) -> Self {
         Self {
             storage,
+            polls: Arc::new(Polls::new()),
             background: Background::new(),
             calls,
             metrics,

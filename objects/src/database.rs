@@ -2,6 +2,7 @@
 //! serve.
 
 use crate::cache::Bounds;
+use crate::hangs::watcher;
 use crate::{Error, Store};
 use futures::future::BoxFuture;
 use leasehold_actors::extension::{ShardsExt, options_from_env};
@@ -9,6 +10,7 @@ use leasehold_objects_calls::refuse_other_store;
 use leasehold_objects_storage::{self as storage, Settings};
 use leasehold_shards::{Handler, Shards};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Begins to open the database at `postgres://USER@HOST/DATABASE` or `sqlite:FILE`. Await the result.
@@ -62,6 +64,13 @@ impl Options {
         self
     }
 
+    /// Whether the work of a key is held after it has hung two processes. Held work fails with [`Error::Overloaded`].
+    /// Default: `true`. Under `dev`, nothing is held.
+    pub const fn hold_keys(mut self, hold_keys: bool) -> Self {
+        self.settings.holds_keys = hold_keys;
+        self
+    }
+
     /// The most objects in memory. Those in use always stay. Default: 100,000.
     pub fn cache_objects(self, objects: usize) -> Self {
         Self { cache: Bounds { objects, ..self.cache }, ..self }
@@ -82,7 +91,12 @@ impl IntoFuture for Options {
     type Output = Result<Database, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(self) -> Self::IntoFuture {
+    fn into_future(mut self) -> Self::IntoFuture {
+        let executor = options_from_env().ok().and_then(|options| options.executor);
+        if executor.is_some_and(|it| it.debugging) {
+            self.settings.holds_keys = false;
+        }
+
         Box::pin(async move {
             if let Some(why) = self.refusal {
                 return Err(Error::InvalidField(why));
@@ -114,8 +128,17 @@ impl Database {
             return Err(why);
         }
 
+        let settings = self.reached.settings().clone();
         let storage = self.reached.start(&own).await?;
-        Ok(Store::start(storage, own, self.cache))
+        let store = Store::start(storage, own.clone(), self.cache);
+
+        let polls = Arc::clone(&store.cache.polls);
+        own.gate_heartbeats(Box::new(move || polls.allow_heartbeat()));
+        let is_testkit = own.reach().is_none();
+        if !is_testkit {
+            watcher::start(Arc::clone(&store.cache.polls), own, settings);
+        }
+        Ok(store)
     }
 }
 

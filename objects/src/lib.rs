@@ -64,6 +64,7 @@ mod database;
 mod declared;
 mod figures;
 mod format;
+mod hangs;
 mod kind_options;
 mod layer;
 mod live;

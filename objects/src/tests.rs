@@ -6,6 +6,8 @@ mod contract;
 mod crashes;
 mod declared;
 mod faults;
+#[cfg(feature = "sqlite")]
+mod hangs;
 mod inbox;
 mod live;
 #[path = "../../tests/system/objects/manual.rs"]

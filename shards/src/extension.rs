@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{
-    AnyEntry, Failure, Health, LeaseExt, Membership, OpenProblem, Reach, Reporter, ShardsExt,
+    AnyEntry, Failure, Health, HeartbeatGate, LeaseExt, Membership, OpenProblem, Reach, Reporter, ShardsExt,
 };
 use leasehold_model::message::Owner;
 use leasehold_model::problem::Problem;
@@ -55,10 +55,6 @@ impl LeaseExt for Lease {
 
     fn delay_release(&self) -> impl Send + use<> {
         self.0.last_writes.token()
-    }
-
-    fn watched<F: Future + Send>(&self, work: F) -> impl Future<Output = F::Output> + Send {
-        self.0.member.heartbeats.watch(work)
     }
 
     async fn half_the_grace(&self) {
@@ -172,6 +168,14 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn note_culprit(&self, has_culprit: bool) {
         self.0.host.member.has_culprit.store(has_culprit, Ordering::Relaxed);
+    }
+
+    fn note_blocker(&self, code: Option<String>) {
+        *lock(&self.0.host.member.blocked_by) = code;
+    }
+
+    fn gate_heartbeats(&self, gate: HeartbeatGate) {
+        self.0.host.member.heartbeats.add_gate(gate);
     }
 
     fn reporter(&self) -> Reporter {

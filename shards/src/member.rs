@@ -75,6 +75,8 @@ pub(crate) struct Member {
     pub(crate) end_by_unit: SetOnce<End>,
     /// Whether the work that blocks the service is known, and its strike is yet to be stored.
     pub(crate) has_culprit: AtomicBool,
+    /// The code that has stopped the heartbeats, if that is known.
+    pub(crate) blocked_by: Mutex<Option<String>>,
     /// How many partitions the service's database of objects has, once that is known.
     pub(crate) partitions: watch::Sender<Option<NonZeroU32>>,
     /// The kinds of object that the service has declared.
@@ -169,6 +171,7 @@ impl Member {
             calls_early: SetOnce::new(),
             end_by_unit: SetOnce::new(),
             has_culprit: false.into(),
+            blocked_by: Mutex::default(),
             heartbeats: Heartbeats::default(),
             partitions: watch::Sender::new(None),
             kinds: Mutex::default(),

@@ -135,6 +135,7 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
 
         let store_fails = lock(&member.problems).has(STORE_FAILING);
         let password_refused = lock(&member.problems).has(PASSWORD_REFUSED);
+        let blocked_by = lock(&member.blocked_by).clone();
         let report = Report {
             member: member.as_owner(),
             service: Service { kinds: lock(&member.kinds).clone(), ..service.clone() },
@@ -148,6 +149,7 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             misses_leader: !member.has_leader.load(Ordering::Relaxed),
             calls_early: member.calls_early.initialized(),
             has_culprit: member.has_culprit.load(Ordering::Relaxed),
+            blocked_by,
         };
 
         if last_sent.as_ref() != Some(&report) {

@@ -488,13 +488,16 @@ impl Supervisor {
             });
         }
 
+        let blocked_by = self.status.borrow().report.as_ref().and_then(|it| it.blocked_by.clone());
+
         // A Rust executor dies with its application, so it gets a moment to store which key's work is to blame.
         self.status.send_modify(|status| status.end = Some(End::Hung));
         let has_no_culprit = |status: &Status| !status.report.as_ref().is_some_and(|it| it.has_culprit);
         timeout(STRIKE_PATIENCE, self.status.subscribe().wait_for(has_no_culprit)).await.ok();
 
         let pid = processes.child.pid.as_raw_pid();
-        tracing::error!(pid, silent = ?watchdog.silence, "the application is hung, and is killed; see --hung-after");
+        let silent = watchdog.silence;
+        tracing::error!(pid, ?silent, blocked_by, "the application is hung, and is killed; see --hung-after");
         processes.signal_all(Signal::KILL);
         std::future::pending().await
     }

@@ -3,7 +3,7 @@
 use super::{Client, DEFAULT_TIMEOUT};
 use crate::methods::code_of;
 use crate::turn::check_not_nested;
-use crate::{CallError, Error, Refusal, alarm, trace};
+use crate::{CallError, Error, Refusal, alarm, hangs, trace};
 use futures::future::BoxFuture;
 use leasehold_objects_calls::{self as calls, Outcome};
 use leasehold_objects_storage::ObjectId;
@@ -87,16 +87,9 @@ impl<R> Call<R> {
         // `holds` means that the caller is itself running in a shard, whose hand-over would wait for it. Such a call is
         // admitted even if the receiver's shard is being handed over.
         let holds = client.shards.as_ref().is_some_and(|shards| shards.note_call() || alarm::holds_shard());
-        let call = calls::Call {
-            to,
-            method,
-            args,
-            idempotency_key,
-            timeout,
-            holds,
-            is_background: false,
-            trace: trace::current(),
-        };
+        let is_background = hangs::is_in_background();
+        let call =
+            calls::Call { to, method, args, idempotency_key, timeout, holds, is_background, trace: trace::current() };
         client.calls.call(call).await
     }
 }

@@ -157,6 +157,11 @@ impl End {
         Self::new(Cause::Refused, Close::not_routed(), Error::InvalidField(Close::not_routed().reason))
     }
 
+    /// The key's live instance is held. That was logged when the hold began, so this is no failure.
+    pub fn held(error: Error) -> Self {
+        Self::new(Cause::Refused, Close::new(1013, "the object has stopped processes, and is held"), error)
+    }
+
     pub fn invalid_key(error: Error) -> Self {
         Self::new(Cause::Refused, Close::new(4404, "no object can have this key"), error)
     }

@@ -146,7 +146,7 @@ impl<P: Send + Sync> Connection<P> {
         }
 
         instance.remove(self);
-        let disconnect = Box::pin(async { L::disconnect(instance, self).await });
+        let disconnect = instance.watched(Step::Disconnect, Box::pin(async { L::disconnect(instance, self).await }));
         let result = handler::for_connection(Step::Disconnect, outbox, disconnect).await;
         // The connection is closed already, so a failure has no further effect.
         instance.reported(Step::Disconnect, result).ok();
@@ -194,6 +194,7 @@ impl<P: Send + Sync> Connection<P> {
 
     /// Runs a handler, and closes the connection if it fails. Returns whether it has succeeded.
     async fn handle<L: Live>(&self, instance: &Instance<L>, step: Step, function: BoxFuture<'_, MethodResult>) -> bool {
+        let function = instance.watched(step, function);
         let wound_down = async {
             instance.until(Stage::ended).await;
             sleep(WIND_DOWN).await;

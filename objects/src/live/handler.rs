@@ -1,9 +1,11 @@
 //! Runs the user's code: turns its panics into errors, limits its time, and knows whose code is running.
 
 use super::outbox::Outbox;
+use crate::hangs::{Code, Role};
 use crate::{MethodError, MethodResult, lock};
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use leasehold_objects_storage::ObjectId;
+use leasehold_objects_storage::strikes::Sort;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -57,6 +59,11 @@ impl Step {
             Self::CleanUp => "clean-up",
         }
     }
+}
+
+/// One call of the function `name` of a live instance.
+pub(super) fn code_of(object: &ObjectId, name: &str) -> Arc<Code> {
+    Code::new(object, name, Role::Work(Sort::Live))
 }
 
 /// Whose code has sent a message.
@@ -138,11 +145,11 @@ impl Drop for Draining {
 
 /// Runs a handler of the connection that has `outbox`. A panic or a timeout becomes its error.
 ///
-/// `function` is boxed, because each `async fn` that passes a future on doubles its size, for the connection's whole life.
+/// Box `function`, because each `async fn` that passes a future on doubles its size, for the connection's whole life.
 pub(super) async fn for_connection(
     step: Step,
     outbox: &Arc<Outbox>,
-    function: BoxFuture<'_, MethodResult>,
+    function: impl Future<Output = MethodResult> + Unpin,
 ) -> MethodResult {
     let clock = Clock { due: Instant::now() + HANDLER_TIMEOUT, drains: 0 };
     let handler = Arc::new(Handler { step, outbox: Arc::clone(outbox), clock: Mutex::new(clock) });

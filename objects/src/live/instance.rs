@@ -3,7 +3,7 @@
 use super::budget::{Budget, Share};
 use super::closing::End;
 use super::gate::Gate;
-use super::handler::{Origin, Step};
+use super::handler::{Origin, Step, code_of};
 use super::outbox::Outbox;
 use super::registry::Registry;
 use super::{Close, Connection, Live, Payload};
@@ -185,6 +185,16 @@ impl<L: Live> Instance<L> {
 
         self.lease.add_cost(1);
         Ok(share)
+    }
+
+    /// Runs the user's `function` for `step`, so that it is known if it blocks.
+    pub(super) fn watched<F: Future + Unpin>(&self, step: Step, function: F) -> impl Future<Output = F::Output> {
+        self.registry.kind.cache.polls.watch(code_of(&self.id, step.name()), function)
+    }
+
+    /// Like [`watched`](Self::watched), for a function that does not wait.
+    pub(super) fn watched_call<T>(&self, name: &str, function: impl FnOnce() -> T) -> T {
+        self.registry.kind.cache.polls.run(&code_of(&self.id, name), function)
     }
 
     /// Tells the reporter how `step` has ended, and passes that on.

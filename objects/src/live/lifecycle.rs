@@ -4,7 +4,7 @@
 //! is ended by its saver. A failed turn, a delete or the end of the grace ends it at once, from any stage.
 
 use super::closing::End;
-use super::handler::{Step, call, caught};
+use super::handler::{Step, call, caught, code_of};
 use super::instance::Stage;
 use super::outbox::Outbox;
 use super::pump::CLOSE_DELAY;
@@ -14,14 +14,16 @@ use super::subscription::Input;
 use super::{Instance, Live, Loading};
 use crate::alarm::holding_shard;
 use crate::cache::InUse;
-use crate::{Error, MethodError};
+use crate::{Error, MethodError, hangs};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{AnyEntry, LeaseExt};
+use leasehold_objects_storage::strikes::Sort;
 use leasehold_shards::Lease;
 use std::convert::Infallible;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio::task::unconstrained;
@@ -56,12 +58,20 @@ pub(super) async fn serve<L: Live>(
     let id = object.id.clone();
     let key = Arc::clone(&id.key);
     let lease = object.lease.clone();
+    let check_hold = {
+        let object = object.shared();
+        async move { hangs::check_hold(&object, Sort::Live).await }
+    };
     let saver = Saver::new(Arc::clone(&registry.kind), registry.options, object);
 
     let mut loading = Loading { is_changed: false, shared: Arc::clone(&registry.shared) };
     let load = async {
+        check_hold.await.map_err(End::held)?;
         sleep(registry.back_off.pause_of(&key)).await;
-        saver.load::<L>(&mut loading).await.map_err(|error| End::of_step(Step::Load, &error))
+
+        let load = pin!(saver.load::<L>(&mut loading));
+        let loaded = registry.kind.cache.polls.watch(code_of(&id, Step::Load.name()), load).await;
+        loaded.map_err(|error| End::of_step(Step::Load, &error))
     };
     let loaded = within(&lease, lease.ending(), Box::pin(load)).await;
     let loaded = loaded.unwrap_or_else(|panic| Err(End::of_step(Step::Load, &panic)));
@@ -116,7 +126,7 @@ async fn within<T>(
         tokio::select! {
             biased;
             () = deadline => Ok(Err(End::moved(lease))),
-            ended = lease.guard(lease.watched(work)) => Ok(ended.unwrap_or_else(|_| Err(End::moved(lease)))),
+            ended = lease.guard(work) => Ok(ended.unwrap_or_else(|_| Err(End::moved(lease)))),
         }
     })
     .await
@@ -147,7 +157,7 @@ async fn live<L: Live>(
 ) -> Result<Infallible, End> {
     let instance = attended.instance;
     let background = async {
-        let result = caught(async { L::run(instance).await }).await;
+        let result = caught(instance.watched(Step::Run, Box::pin(async { L::run(instance).await }))).await;
         if let Err(end) = instance.reported(Step::Run, result) {
             instance.enter(Stage::Stopping(end));
         }
@@ -264,7 +274,7 @@ async fn attend<L: Live>(instance: &Instance<L>, arrival: Arrival<L>, has_input:
 
     match arrival {
         Arrival::Use(function) => match instance.admit(0).await {
-            Ok(_share) => function(Ok(instance)),
+            Ok(_share) => instance.watched_call("with", || function(Ok(instance))),
             Err(end) => function(Err(*end.error)),
         },
         // This client has left during the load, without a word.

@@ -106,7 +106,8 @@ impl Saver {
             self.read_notices(instance)?;
 
             if self.is_stale.swap(false, Ordering::Relaxed) {
-                instance.reported(Step::Reload, self.reload(instance, row.clone()).await)?;
+                let reload = Box::pin(self.reload(instance, row.clone()));
+                instance.reported(Step::Reload, instance.watched(Step::Reload, reload).await)?;
             }
             let obsolete = instance.stage().refusal().cloned();
             if is_due {
@@ -158,7 +159,8 @@ impl Saver {
             return;
         }
 
-        let handled = in_event(|| L::event(instance, Payload::Text(event)));
+        let handled =
+            instance.watched_call(Step::Event.name(), || in_event(|| L::event(instance, Payload::Text(event))));
         if let Err(end) = instance.reported(Step::Event, handled) {
             self.has_lost_event.store(true, Ordering::Relaxed);
             instance.enter(Stage::Stopping(end));
@@ -244,12 +246,13 @@ impl Saver {
     }
 
     fn run_save<L: Live>(&self, instance: &Instance<L>, row: Row) -> MethodResult<Changes> {
-        call(|| {
+        let save = || {
             let (mut turn, before) = Turn::<L::Object>::begin(self.base(row))?;
             let (state, effects) = turn.split();
             IN_TURN.sync_scope((), || instance.model().save(state, effects))?;
             Ok(turn.end(&before)?)
-        })
+        };
+        instance.watched_call(Step::Save.name(), || call(save))
     }
 
     fn base(&self, row: Row) -> Base {

@@ -243,7 +243,7 @@ impl Serving {
             let began = Instant::now();
             pending.began = Some(began);
             let is_async = pending.is_async;
-            let attempt = object.lease.watched(pending.attempt(&object, group.changes.applied_to(committed)));
+            let attempt = pending.attempt(&object, group.changes.applied_to(committed));
             let attempt = if is_async { object.until_cancelled(attempt).await } else { Ok(attempt.await) };
             let (ended, changes) = attempt.unwrap_or_else(|cancelled| (Ended::refused(cancelled), None));
             if ended.failure.is_some() && pending.is_successor {

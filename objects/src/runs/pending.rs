@@ -1,6 +1,7 @@
 //! One call or message, from its place in the queue to its answer.
 
 use crate::background::Pass;
+use crate::hangs::{Code, Role};
 use crate::methods::{Bound, Returned, Served, Table, outcome};
 use crate::object::{Object, Waiting};
 use crate::trace::RunTrace;
@@ -8,6 +9,8 @@ use crate::turn::{Base, Changes};
 use crate::{Error, MethodError};
 use leasehold_objects_calls::{MIGRATE_METHOD, NOT_FOUND_CODE, Run, Successor, WOULD_MIGRATE_METHOD};
 use leasehold_objects_storage::Row;
+use leasehold_objects_storage::strikes::Sort;
+use std::pin::pin;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -87,10 +90,19 @@ impl Pending {
 
     /// Runs the method on `row`. For a plain method, the future is ready at once. There are changes only with a result.
     pub async fn attempt(&mut self, object: &Arc<Object>, row: Row) -> (Ended, Option<Changes>) {
-        match (self.pass.take(), self.run.stopwatch.clone()) {
-            (Some(pass), _) => pass.run(self.run_method(object, row)).await,
-            (None, Some(stopwatch)) => stopwatch.time(Box::pin(self.run_method(object, row))).await,
-            (None, None) => self.run_method(object, row).await,
+        let Run { method, is_message, is_background, .. } = &self.run;
+        let role = if *is_message || *is_background { Role::Background } else { Role::Work(Sort::Method) };
+        let code = Code::new(&object.id, Arc::clone(method), role);
+        let served = Arc::clone(&self.served);
+        let pass = self.pass.take();
+        let stopwatch = self.run.stopwatch.clone();
+
+        let method = pin!(self.run_method(object, row));
+        let method = served.kind.cache.polls.watch(code, method);
+        match (pass, stopwatch) {
+            (Some(pass), _) => pass.run(method).await,
+            (None, Some(stopwatch)) => stopwatch.time(method).await,
+            (None, None) => method.await,
         }
     }
 

@@ -3,6 +3,7 @@
 
 use super::{Task, TaskDefinition};
 use crate::cache::Cache;
+use crate::hangs::{Code, Role};
 use crate::methods::{Table, outcome};
 use crate::{Args, Error, MethodError, MethodResult, TaskHandler, lock, trace};
 use futures::FutureExt;
@@ -139,7 +140,9 @@ async fn run(
         cache.background.queue(routine, cache.storage.now_ms(), |pass| drop(admit.send(pass)));
         let pass = admitted.await.map_err(|_| Error::Unreachable("the process is ending".to_owned()))?;
 
-        let function = attempt.stopwatch.time(bind(Arc::clone(&cache.calls), Arc::clone(&attempt))?);
+        let code = Code::new(&attempt.object, Arc::clone(&attempt.task), Role::Named);
+        let function = cache.polls.watch(code, bind(Arc::clone(&cache.calls), Arc::clone(&attempt))?);
+        let function = attempt.stopwatch.time(function);
         let (returned, ()) = futures::future::join(pass.run(function), async { drop(begin) }).await;
         Ok::<_, Error>(returned)
     };

@@ -2,13 +2,18 @@
 
 use super::{Base, Changes, IN_TURN, Turn, check_not_nested};
 use crate::cache::InUse;
+use crate::hangs::{self, Code, Role};
 use crate::metrics::Outcome;
 use crate::object::{Answers, TurnGuard};
 use crate::objects::Declared;
 use crate::{Error, State};
+use futures::FutureExt;
 use leasehold_actors::extension::{AnyEntry, LeaseExt};
+use leasehold_objects_calls::BLOCK_STEP;
+use leasehold_objects_storage::strikes::Sort;
 use leasehold_objects_storage::{AnyShards, Row};
 use leasehold_shards::Lease;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// A turn that has reached the front of its queue.
@@ -59,11 +64,19 @@ impl<'a> Current<'a> {
     }
 
     /// Enters the shard, runs `block` on a copy of the state, and notes what it has changed. The inner error is the
-    /// block's own.
-    pub async fn run<T: State, R, E>(
+    /// block's own, or says that the key's blocks are held. Neither counts as a failure for operators.
+    pub async fn run<T: State, R, E: From<Error>>(
         &mut self,
         block: impl AsyncFnOnce(&mut Turn<T>) -> Result<R, E>,
     ) -> Result<Result<R, E>, Error> {
+        let role = if hangs::is_in_background() { Role::Named } else { Role::Work(Sort::Open) };
+        if let Role::Work(work) = role {
+            let check = hangs::check_hold(&self.object, work).map(Ok);
+            if let Err(held) = while_served(self.shards, &self.object.lease, check).await? {
+                return Ok(Err(held.into()));
+            }
+        }
+
         let base = Base {
             object: self.object.shared(),
             kind: Arc::clone(self.kind),
@@ -76,7 +89,11 @@ impl<'a> Current<'a> {
         self.entry = Some(self.shards.enter(self.object.lease.shard())?);
         // The turn counts as failed until `commit` has succeeded.
         self.outcome.0 = &self.kind.turns.failed;
-        let returned = self.object.until_cancelled(IN_TURN.scope((), async { block(&mut turn).await })).await?;
+        let returned = {
+            let block = pin!(IN_TURN.scope((), async { block(&mut turn).await }));
+            let block = self.kind.cache.polls.watch(Code::new(&self.object.id, BLOCK_STEP, role), block);
+            self.object.until_cancelled(block).await?
+        };
         if returned.is_ok() {
             self.changes = turn.end(&before)?;
         }
