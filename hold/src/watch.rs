@@ -12,7 +12,7 @@
 
 use leasehold_model::unit::End;
 use leasehold_objects_storage::strikes::{Blockage, BlockageLog, Culprit, Running, Sample, culprit_of_crash};
-use leasehold_rpc::platform::ProcessId;
+use leasehold_rpc::platform::{Activity, ProcessId};
 use rustix::process::Pid;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -72,6 +72,8 @@ pub(crate) struct Watch {
     looked_at: Instant,
     /// The number of the last sample, and when it was read.
     last_sample: Option<(u64, Instant)>,
+    /// The activity of the process when its samples were first missed in this blockage.
+    unsampled_from: Option<Activity>,
 }
 
 impl Watch {
@@ -91,6 +93,7 @@ impl Watch {
             log: BlockageLog::default(),
             looked_at: Instant::now(),
             last_sample: None,
+            unsampled_from: None,
         })
     }
 
@@ -108,6 +111,7 @@ impl Watch {
     /// The application has sent a claim, so its event loop runs.
     pub(crate) fn note_claim(&mut self) {
         self.blockage = Blockage::default();
+        self.unsampled_from = None;
     }
 
     /// Reads the file if that is due. The application has owed a claim for the time `overdue`.
@@ -124,13 +128,26 @@ impl Watch {
             && Some(number) != last_number
         {
             self.last_sample = Some((number, now));
+            self.unsampled_from = None;
             self.blockage.see(sample);
-        } else if unsampled >= UNSAMPLED_AFTER && self.process.as_ref().is_some_and(ProcessId::is_active) {
-            self.blockage.see_unsampled(mark);
+        } else if unsampled >= UNSAMPLED_AFTER {
+            self.look_without_sample(mark);
         }
 
         if let Some(sample) = self.blockage.take_sample_to_log() {
             self.log.name(sample);
+        }
+    }
+
+    fn look_without_sample(&mut self, mark: Option<Running>) {
+        let Some(activity) = self.process.as_ref().and_then(ProcessId::activity) else { return };
+        let from = *self.unsampled_from.get_or_insert(activity);
+
+        if activity.is_led_by_other_threads_since(from) {
+            // The marked step may be waiting for them: for Python's interpreter lock, or for a garbage collection.
+            self.blockage.see(Sample::default());
+        } else {
+            self.blockage.see_unsampled(mark);
         }
     }
 

@@ -4,7 +4,7 @@
 
 mod process;
 
-pub use process::ProcessId;
+pub use process::{Activity, ProcessId};
 
 use leasehold_model::poison::abort_or_recover;
 use rustix::io::Errno;

@@ -35,11 +35,30 @@ impl From<ProcessId> for Stored {
     }
 }
 
+/// The processor time that a process has used so far, in clock ticks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Activity {
+    main_thread: u64,
+    other_threads: u64,
+}
+
+impl Activity {
+    /// Whether other threads have computed more than the main thread since `earlier`.
+    #[must_use]
+    pub fn is_led_by_other_threads_since(self, earlier: Self) -> bool {
+        // The kernel rounds each count by itself.
+        const ROUNDING: u64 = 4;
+        let main_thread = self.main_thread.saturating_sub(earlier.main_thread);
+        let other_threads = self.other_threads.saturating_sub(earlier.other_threads);
+        other_threads > main_thread + ROUNDING
+    }
+}
+
 /// What the system says about a PID.
 #[derive(Debug, PartialEq, Eq)]
 enum State {
     #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
-    Running { start_time: u64, is_active: bool },
+    Running { start_time: u64, activity: Option<Activity> },
     /// No process has the PID, or the one that has it will never run again.
     Ended,
     /// Some process has the PID, and `/proc` does not show it.
@@ -78,11 +97,14 @@ impl ProcessId {
         }
     }
 
-    /// Whether the process is known to compute or to wait in the ordinary way. It is not while a signal or a debugger
-    /// has stopped it, or while it waits for a disk.
+    /// `None` unless the process is known to compute or to wait in the ordinary way. It does neither while a signal or a
+    /// debugger has stopped it, or while it waits for a disk.
     #[must_use]
-    pub fn is_active(&self) -> bool {
-        matches!(state(Platform::current(), self.pid), State::Running { is_active: true, .. })
+    pub fn activity(&self) -> Option<Activity> {
+        match state(Platform::current(), self.pid) {
+            State::Running { activity, .. } => activity,
+            State::Ended | State::Hidden => None,
+        }
     }
 }
 
@@ -100,7 +122,7 @@ fn state(platform: Platform, pid: u32) -> State {
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use super::State;
+    use super::{Activity, State};
     use rustix::io::Errno;
     use rustix::process::{Pid, PidfdFlags, pidfd_open};
     use std::fs;
@@ -135,7 +157,12 @@ mod linux {
         for entry in fs::read_dir(folder.join("task")).ok()? {
             match fs::read(entry.ok()?.path().join("stat")) {
                 Ok(stat) if Thread::parse(&stat)?.has_ended => {}
-                Ok(_) => return Some(State::Running { start_time: main.start_time, is_active: main.is_active }),
+                Ok(_) => {
+                    return Some(State::Running {
+                        start_time: main.start_time,
+                        activity: activity(&folder, number, &main),
+                    });
+                }
                 Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => {}
                 Err(_) => return None,
             }
@@ -143,14 +170,22 @@ mod linux {
         Some(State::Ended)
     }
 
+    /// The file `stat` of a process describes its main thread, but has the processor time of all threads.
+    fn activity(folder: &Path, number: &str, process: &Thread) -> Option<Activity> {
+        let main = Thread::parse(&fs::read(folder.join("task").join(number).join("stat")).ok()?)?;
+        let other_threads = process.ticks.saturating_sub(main.ticks);
+        main.is_active.then_some(Activity { main_thread: main.ticks, other_threads })
+    }
+
     struct Thread {
         has_ended: bool,
         is_active: bool,
+        ticks: u64,
         start_time: u64,
     }
 
     impl Thread {
-        /// Reads the fields 3, 9 and 22 of a file `stat`. Field 2 is the thread's name in brackets,
+        /// Reads the fields 3, 9, 14, 15 and 22 of a file `stat`. Field 2 is the thread's name in brackets,
         /// and may hold any bytes.
         fn parse(stat: &[u8]) -> Option<Self> {
             let text = String::from_utf8_lossy(stat);
@@ -158,9 +193,13 @@ mod linux {
             let field = |number: usize| after_name.split_whitespace().nth(number - 3);
 
             let is_zombie = matches!(field(3)?, "Z" | "X");
-            let flags: u64 = field(9)?.parse().ok()?;
-            let is_active = matches!(field(3)?, "R" | "S");
-            Some(Self { has_ended: is_zombie || flags & EXITING != 0, is_active, start_time: field(22)?.parse().ok()? })
+            let count = |number: usize| field(number)?.parse::<u64>().ok();
+            Some(Self {
+                has_ended: is_zombie || count(9)? & EXITING != 0,
+                is_active: matches!(field(3)?, "R" | "S"),
+                ticks: count(14)? + count(15)?,
+                start_time: count(22)?,
+            })
         }
     }
 }
@@ -170,7 +209,7 @@ mod linux {
 mod tests {
     use super::*;
     use rustix::process::{Signal, WaitId, WaitIdOptions, kill_process, waitid};
-    use std::io::{BufRead, BufReader};
+    use std::io::{BufRead, BufReader, Write};
     use std::process::{Child, Command, Stdio};
 
     /// Runs Python code, and waits until that has printed a line. The code ends when its input closes.
@@ -192,11 +231,11 @@ mod tests {
         let child = python(r"open('/proc/self/comm', 'wb', 0).write(b'a) Z \xff'); print('ready'); input()");
         let process = ProcessId::of(child.id());
         let pid = Pid::from_child(&child);
-        assert!(process.start_time.is_some() && process.is_active());
+        assert!(process.start_time.is_some() && process.activity().is_some());
 
         kill_process(pid, Signal::STOP).unwrap();
         waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED).unwrap();
-        assert!(process.may_run_here() && !process.is_active());
+        assert!(process.may_run_here() && process.activity().is_none());
 
         kill_process(pid, Signal::KILL).unwrap();
         waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
@@ -219,6 +258,32 @@ threading.Thread(target=outlive_main).start()
 ctypes.CDLL(None).pthread_exit(None)",
         );
         assert!(ProcessId::of(child.id()).may_run_here());
+        end(child);
+    }
+
+    #[test]
+    fn c10_activity_tells_which_thread_has_computed() {
+        let mut child = python(
+            "import threading, time
+def compute():
+    until = time.thread_time() + 0.2
+    while time.thread_time() < until: pass
+    print('done')
+print('ready'); input(); compute(); input()
+threading.Thread(target=compute).start(); input()",
+        );
+        let process = ProcessId::of(child.id());
+        // A busy machine can make the process wait for its disk.
+        let activity = || (0..10_000).find_map(|_| process.activity()).unwrap();
+        let mut is_next_step_led_by_others = || {
+            let before = activity();
+            writeln!(child.stdin.as_mut().unwrap()).unwrap();
+            BufReader::new(child.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+            activity().is_led_by_other_threads_since(before)
+        };
+
+        assert!(!is_next_step_led_by_others());
+        assert!(is_next_step_led_by_others());
         end(child);
     }
 
