@@ -69,7 +69,8 @@ impl<'a> Current<'a> {
         &mut self,
         block: impl AsyncFnOnce(&mut Turn<T>) -> Result<R, E>,
     ) -> Result<Result<R, E>, Error> {
-        let role = if hangs::is_in_background() { Role::Named } else { Role::Work(Sort::Open) };
+        let can_be_held = self.object.storage.holds_keys() && !hangs::is_in_background();
+        let role = if can_be_held { Role::Work(Sort::Open) } else { Role::Named };
         if let Role::Work(work) = role {
             let check = hangs::check_hold(&self.object, work).map(Ok);
             if let Err(held) = while_served(self.shards, &self.object.lease, check).await? {
