@@ -5,13 +5,7 @@ cd -P "$(dirname "$0")/../../.."
 readonly project=target/frameworks/node
 
 scripts/python-env.sh target/frameworks/python tests/system/frameworks/requirements.txt
-
-mkdir -p $project
-cp tests/system/frameworks/package{,-lock}.json clients/typescript/.npmrc $project
-if ! cmp -s $project/package-lock.json $project/node_modules/.installed; then
-  scripts/node-env.sh npm ci --prefix $project --loglevel=error
-  cp $project/package-lock.json $project/node_modules/.installed
-fi
+scripts/node-project.sh $project tests/system/frameworks
 
 # Next.js would bundle a linked package, so this one is copied, as an installation does.
 rm -rf $project/node_modules/leasehold
