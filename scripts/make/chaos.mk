@@ -98,6 +98,18 @@ demo-live: $(COMPILER) $(if $(SHORT),,browser) python-env node-env ## Yjs client
 	$(call build,$(if $(SHORT),,--example auction))
 	$(PYTHON) tests/chaos/documents/demo.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
 
+BAD_KEY = $(PYTHON) tests/chaos/bad_key/demo.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),--short)
+demo-bad-key: $(COMPILER) python-env node-env ## one key loops or crashes, in three languages; it is named and held, and 1,000 others are served (about 20 minutes); ONLY="python node-load-crash" for some, SHORT=1 takes a minute, JOBS=2 for two at once
+	@scripts/install.sh $(POSTGRES)
+	$(call build,--example bad-key-app)
+	$(BAD_KEY) guilty $(if $(ONLY),--only $(ONLY))
+
+demo-bad-key-innocent: $(COMPILER) python-env node-env ## no hot key is blamed for kills, pauses, blockages, a leak, an outage or a rollout (about 25 minutes); takes ONLY, SHORT and JOBS
+	@scripts/install.sh $(POSTGRES)
+	$(if $(SHORT),,tests/chaos/bad_key/prepare.sh)
+	$(call build,--example bad-key-app)
+	$(BAD_KEY) innocent $(if $(ONLY),--only $(ONLY))
+
 # Binaries that can be made to panic have a target folder of their own, in which no script looks for a release.
 PLANTED_TARGET = $(or $(CARGO_TARGET_DIR),target)/planted-panics
 BUILD_PLANTED = $(COMPILE) build --locked --profile $(PROFILE) --features planted-panics --bins --target-dir "$(PLANTED_TARGET)"
@@ -156,3 +168,4 @@ zombie: tools ## freeze executors in mid-append, 200 times on each store, and ch
 
 .PHONY: demo demo-ha demo-secure demo-edge demo-outage demo-quota demo-day demo-library library-outside demo-bank
 .PHONY: demo-up demo-links demo-links-intact demo-tasks demo-live demo-supervision soak faults faults-some test-split test-live zombie
+.PHONY: demo-bad-key demo-bad-key-innocent

@@ -3,7 +3,7 @@
 # With SHORT=1, a suite runs only these tests, as `make test` does.
 QUICK = -m "not (slow or root or citus or old_release or psql)"
 OBJECT_EXAMPLES = --example objects-app --example likes
-UP_EXAMPLES = $(addprefix --example ,visits-up first-service up-crowd up-steps hanging-app up-job up-worker live-app bank counter auction)
+UP_EXAMPLES = $(addprefix --example ,visits-up first-service up-crowd up-steps hanging-app up-job up-worker live-app bad-key-app bank counter auction)
 NGINX = nginx-light:/usr/sbin/nginx
 SLOW_TOOLS = bindfs:bindfs faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus
 
@@ -99,13 +99,17 @@ BEFORE_CALLS = ef044e5
 # The last one whose outputs do not record their definition, and whose refusals have no value. BEFORE_DEFINITIONS_BIN names
 # a folder with its binaries and its examples/bank.
 BEFORE_DEFINITIONS = 65584b7
-test-upgrade-objects: $(COMPILER) python-env node-env ## executors of 0.1.2 and 0.1.5 serve objects beside new ones and after a rollback; nothing stored may be lost
+# The last one that holds no key. BEFORE_HOLDS_BIN names a folder with its binaries.
+BEFORE_HOLDS = 6d4bd46
+test-upgrade-objects: $(COMPILER) python-env node-env ## executors of 0.1.2, 0.1.5 and 0.1.6 serve objects beside new ones and after a rollback; nothing stored may be lost
 	@scripts/install.sh $(POSTGRES)
 	$(call build,--example objects-app --example bank)
 	old=$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_CALLS))) && \
 	  before_definitions=$(or $(BEFORE_DEFINITIONS_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_DEFINITIONS))) && \
 	  OLD_BIN="$$old" OLD_COMMIT=$(BEFORE_CALLS) BEFORE_DEFINITIONS_BIN="$$before_definitions" \
 	  $(PYTEST) -m old_release tests/system/objects
+	before_holds=$(or $(BEFORE_HOLDS_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_HOLDS))) && \
+	  OLD_BIN="$$before_holds" OLD_COMMIT=$(BEFORE_HOLDS) $(PYTEST) -m old_release tests/system/up
 
 page-tools: $(COMPILER) browser
 	@scripts/install.sh etcd-server:etcd $(POSTGRES)

@@ -1,0 +1,1 @@
+"""One key stops its process, or seems to."""
