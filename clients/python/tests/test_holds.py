@@ -25,6 +25,7 @@ async def c10_a_held_block_is_refused_until_it_is_freed_and_other_work_goes_on()
             async with world.kind.open("a"):
                 pytest.fail("the block has run")
         assert (raised.value.code, failures(world.test)) == ("OVERLOADED", 0)
+        assert b"is held" in raised.value.body
 
         assert await world.kind.read("a") == [] and await world.names() == []
         async with world.kind.open("b"):

@@ -5,6 +5,7 @@ import gc
 import os
 import random
 import sys
+import time
 
 import pytest
 from leasehold._objects.live import back_off, pump, saver
@@ -219,3 +220,22 @@ async def n2_n3_whatever_a_client_has_received_is_stored_through_any_faults(seed
         assert unstored == [] and len(received) > 50
         assert received <= set(notes) and len(set(notes)) == len(notes)
         assert await world.live.use("a", lambda board: board.notes) == notes
+
+
+async def n6_a_burst_of_blocking_messages_gives_the_event_loop_turns():
+    order = []
+
+    class Busy(Board):
+        def message(self, connection, data):
+            order.append("message")
+            asyncio.get_running_loop().call_soon(order.append, "turn")
+            time.sleep(0.06)
+            connection.send(data)
+
+    async with boards(Busy) as world:
+        client = world.connect("ann")
+        for _ in range(4):
+            client.send("x")
+        for _ in range(4):
+            await client.receive()
+        assert order == ["message", "turn"] * 4

@@ -315,3 +315,20 @@ test("N5: send and close can be passed as callbacks, and isOpen follows the clos
   close();
   assert.deepEqual([connection.isOpen, await ann.receive(), await ann.closed()], [false, "last", 1000]);
 });
+
+test("N6: a burst of blocking messages gives the event loop turns", async () => {
+  const order: string[] = [];
+  const { connect } = await room({
+    message(_, connection, data) {
+      order.push("message");
+      setImmediate(() => order.push("turn"));
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 60);
+      connection.send(data);
+    },
+  });
+
+  const client = connect();
+  for (const text of "abc") client.send(text);
+  await until(() => order.length === 6);
+  assert.deepEqual(order, ["message", "turn", "message", "turn", "message", "turn"]);
+});

@@ -38,6 +38,8 @@ const FAULTS: Record<string, () => unknown> = {
   },
   wasm: () => new WebAssembly.Instance(new WebAssembly.Module(Buffer.from(WASM_LOOP, "hex"))).exports.f(),
   exit: () => process.exit(3),
+  throwInTimer: () => void setTimeout(() => JSON.parse("{"), 1),
+  rejectInTimer: () => void setTimeout(async () => JSON.parse("{"), 1),
   breakpoint() {
     // biome-ignore lint/suspicious/noDebugger: the test has attached a debugger
     debugger;

@@ -17,10 +17,12 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::yield_now;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How long a running handler may go on after its instance has ended.
 const WIND_DOWN: Duration = Duration::from_secs(1);
+/// The runtime's other tasks get a turn whenever a connection's handlers have run for this long in all.
+const YIELD_AFTER: Duration = Duration::from_millis(50);
 
 /// One client of an [`Instance`]. Cheap to clone. `P` is what its route knows of it.
 pub struct Connection<P>(Arc<Inner<P>>);
@@ -159,6 +161,7 @@ impl<P: Send + Sync> Connection<P> {
         instance: &Instance<L>,
         input: &Mutex<mpsc::Receiver<Input>>,
     ) -> bool {
+        let mut busy = Duration::ZERO;
         loop {
             let next = poll_fn(|cx| {
                 let mut input = lock(input);
@@ -188,7 +191,14 @@ impl<P: Send + Sync> Connection<P> {
             let Ok(share) = share else { return true };
 
             let message = Box::pin(async { L::message(instance, self, payload).await });
+            let began = Instant::now();
             share.during(pin!(self.handle(instance, Step::Message, message))).await;
+
+            busy += began.elapsed();
+            if busy >= YIELD_AFTER {
+                busy = Duration::ZERO;
+                yield_now().await;
+            }
         }
     }
 

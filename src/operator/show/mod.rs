@@ -101,7 +101,7 @@ pub fn explain(end: &InstanceEnd) -> String {
         ("moved", _) => "its shard left the process",
         ("deleted", _) => "the object was deleted",
         ("stale", _) => "the stored object changed without it",
-        ("refused", _) => "its load refused",
+        ("refused", _) => "its load was refused",
         // A newer package may know more causes.
         (other, _) => other,
     };

@@ -50,6 +50,9 @@ const ALL_RESPONSES = {
   ATTEMPT_ENDED: [409, "the task's attempt is over"],
 } as const;
 
+/** @internal Ends the message of each refusal of held work, also the holder's. Its code is `OVERLOADED`. */
+export const HELD_MARK = "has stopped processes, and is held; try again later";
+
 /** @internal */
 export type Reason = keyof typeof ALL_RESPONSES;
 
@@ -116,8 +119,11 @@ export class ObjectError extends LeaseholdError {
   /** @internal */
   get problem(): Problem {
     const { code, message, retryAfterMs } = this;
-    const [status, detail] = ALL_RESPONSES[code];
-    if (status === 504) return outcomeUnknown(detail);
+    const [status, general] = ALL_RESPONSES[code];
+    if (status === 504) return outcomeUnknown(general);
+
+    const isHeld = code === "OVERLOADED" && message.endsWith(HELD_MARK);
+    const detail = isHeld ? `this work of the key ${HELD_MARK}` : general;
     const field = FIELD.exec(message)?.[0];
     const response = problem(status, code, status === 400 ? message : detail, { field, retry_after_ms: retryAfterMs });
     if (retryAfterMs) response.headers["retry-after"] = String(retryAfterMs / 1000);

@@ -120,6 +120,12 @@ impl Live for Canvas {
         match str::from_utf8(payload.as_bytes())? {
             "hello" => from.send("hello"),
             "hang" => pending().await,
+            "block" => {
+                let counts = board.model().counts.clone();
+                from.send(counts.of("other task").to_string());
+                tokio::spawn(async move { counts.add("other task") });
+                std::thread::sleep(Duration::from_millis(60));
+            }
             "fragile" => {
                 let _fragile = Fragile;
                 pending::<()>().await;

@@ -22,6 +22,19 @@ async fn n2_small_edits_that_arrive_together_share_a_save() {
     assert_eq!(counts.of("save"), 1);
 }
 
+#[tokio::test]
+async fn n6_a_burst_of_blocking_messages_gives_other_tasks_turns() {
+    let (test, _) = start().await;
+    let mut client = join(&test, "a").await;
+    for _ in 0..8 {
+        client.send("block").await;
+    }
+
+    for turns in 0..8 {
+        assert_eq!(hear(&mut client).await, turns.to_string());
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn n6_nothing_is_left_of_rooms_that_have_opened_and_closed() {
     let (test, counts) = start().await;

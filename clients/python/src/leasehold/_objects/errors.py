@@ -40,6 +40,9 @@ OTHER_RESPONSE = (500, "the object cannot be served; see the service's log")
 # Ends the message of each error about a value or a turn that is beyond its limit. Only an error's code and message
 # travel between processes, and the codes are shared with other causes. So add text before such a message, never after.
 TOO_LARGE_MARK = " [TOO_LARGE]"
+# Ends the message of each refusal of held work, also the holder's. Its code is `OVERLOADED`.
+HELD_MARK = "has stopped processes, and is held; try again later"
+HELD_DETAIL = f"this work of the key {HELD_MARK}"
 
 
 def mark_too_large(message: str) -> str:
@@ -65,7 +68,8 @@ class ObjectError(ErrorWithResponse):
         """
         super().__init__(code, message)
         self._status, general = RESPONSES.get(code, OTHER_RESPONSE)
-        self._detail = detail or general
+        is_held = code == "OVERLOADED" and message.endswith(HELD_MARK)
+        self._detail = detail or (HELD_DETAIL if is_held else general)
 
     @property
     def too_large(self) -> bool:

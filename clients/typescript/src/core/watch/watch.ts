@@ -51,6 +51,7 @@ export class Watch {
       this.#file = new RunningFile(path, this.#warn);
       this.#beats = unscoped(() => setInterval(() => this.#beat(), BEAT_EVERY_MS).unref());
       this.#beat();
+      process.on("uncaughtExceptionMonitor", this.#onUncaught);
 
       // The inspector can interrupt no other thread. There, the holder has only the marks.
       if (!isMainThread) return;
@@ -63,6 +64,7 @@ export class Watch {
 
   stop(): void {
     clearInterval(this.#beats);
+    process.off("uncaughtExceptionMonitor", this.#onUncaught);
     this.#interrupter?.stop();
     this.#interrupter = undefined;
     this.#mark(undefined);
@@ -161,6 +163,14 @@ export class Watch {
     const run = resource instanceof Promise ? begun.run : executionAsyncId() || begun.run;
     return { run, kind, key, name, work: isOwn ? work : undefined };
   }
+
+  /** Marks the work whose timer has thrown, if that ends the process. A rejected promise may be shared by many keys. */
+  readonly #onUncaught = (_: unknown, origin: string): void => {
+    const isHandled = process.listenerCount("uncaughtException") > 0 || process.hasUncaughtExceptionCaptureCallback();
+    const begun = currentCode();
+    if (isHandled || origin !== "uncaughtException" || !begun) return;
+    if (this.#runningOf(begun, true).work) this.#mark(begun);
+  };
 
   readonly #warn = (error: unknown): void => {
     if (this.#hasWarned) return;

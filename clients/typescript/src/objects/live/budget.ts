@@ -6,6 +6,8 @@
  *
  * A slow handler lends its share to the messages that wait, so that it holds up nobody. Two slow large edits could then
  * share a save. So large messages are handled one at a time, and wait for each other outside the budget's queue.
+ *
+ * Messages also wait while the event loop is owed a turn, so that a burst of them cannot stall the process.
  */
 
 import { unscoped } from "../../core/scope.js";
@@ -17,6 +19,8 @@ const MAX_MESSAGES_PER_SAVE = 125;
 const MIN_SHARE_BYTES = Math.floor(BUDGET_BYTES / MAX_MESSAGES_PER_SAVE);
 const LARGE_BYTES = BUDGET_BYTES / 2;
 const SLOW_MS = 500;
+/** The event loop gets a turn whenever handlers have run for this long in all. */
+const YIELD_AFTER_MS = 50;
 /** Input also waits while the gate holds this much output. */
 const MAX_HELD_BYTES = 8 * 1024 * 1024;
 
@@ -56,6 +60,9 @@ export class Budget {
   /** The shares that the next save frees. */
   #unsaved = 0;
   #isGranting = false;
+  /** How long handlers have run since the event loop was last given a turn. */
+  #busyMs = 0;
+  #isYielding = false;
 
   constructor(gate: Gate, askForSave: () => void) {
     this.#gate = gate;
@@ -92,8 +99,11 @@ export class Budget {
     this.#makeRoom();
   }
 
-  /** Call this when a handler has ended. */
-  giveBack(share: Share): void {
+  /** Call this when a handler has ended, which has taken `tookMs`. */
+  giveBack(share: Share, tookMs: number): void {
+    this.#busyMs += tookMs;
+    if (this.#busyMs >= YIELD_AFTER_MS && !this.#isYielding) this.#yield();
+
     if (this.#slowAt.size > 0) this.#slowAt.delete(share);
     if (share.isLent) this.#free -= share.bytes;
 
@@ -127,13 +137,23 @@ export class Budget {
     this.#makeRoom();
   }
 
+  #yield(): void {
+    const resume = (): void => {
+      this.#busyMs = 0;
+      this.#isYielding = false;
+      this.grant();
+    };
+    this.#isYielding = true;
+    unscoped(() => setImmediate(resume));
+  }
+
   #hasRoomFor(share: Share): boolean {
-    return share.bytes <= this.#free && this.#gate.heldBytes < MAX_HELD_BYTES;
+    return !this.#isYielding && share.bytes <= this.#free && this.#gate.heldBytes < MAX_HELD_BYTES;
   }
 
   /** If a message waits, asks for a save, and waits for the next handler to become slow. */
   #makeRoom(): void {
-    if (this.#waiting.length === 0) return;
+    if (this.#waiting.length === 0 || this.#isYielding) return;
     if (this.#unsaved > 0) this.#askForSave();
 
     if (this.#slowTimer || this.#slowAt.size === 0) return;

@@ -262,24 +262,25 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
       name === "message" ? settings.message?.(model, this, data) : settings[name]?.(model, this);
 
     this.#run = run;
+    const began = performance.now();
     try {
       const result = settings[name] && inHeldShardAs(run, () => this.live.runAs(name, handle));
       if (isThenable(result)) {
-        void this.#await(run, share, result);
+        void this.#await(run, share, result, began);
         return;
       }
       this.#onReturned(run);
     } catch (error) {
       this.#onFailed(run, error);
     }
-    this.#endHandler(share);
+    this.#endHandler(share, began);
   }
 
-  async #await(run: HandlerRun, share: Share | undefined, result: PromiseLike<unknown>): Promise<void> {
+  async #await(run: HandlerRun, share: Share | undefined, result: PromiseLike<unknown>, began: number): Promise<void> {
     if (share) this.live.budget.noteAsync(share);
     run.deadline.start(this.#registry.ticker, (error) => {
       this.#onFailed(run, error);
-      this.#endHandler(share);
+      this.#endHandler(share, began);
     });
 
     try {
@@ -291,7 +292,7 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
 
     run.deadline.stop();
     // A handler that was overdue has been ended already.
-    if (this.#run === run) this.#endHandler(share);
+    if (this.#run === run) this.#endHandler(share, began);
     this.#advance();
   }
 
@@ -321,9 +322,9 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
     this.#closeInOrder(close);
   }
 
-  #endHandler(share: Share | undefined): void {
+  #endHandler(share: Share | undefined, began: number): void {
     this.#run = undefined;
-    if (share) this.live.budget.giveBack(share);
+    if (share) this.live.budget.giveBack(share, performance.now() - began);
   }
 
   #shutForLimit(close: Close): void {

@@ -9,6 +9,7 @@ from ..._core.errors import LeaseholdError, LeaseOver
 from ..._core.not_mine import NotMine
 from ..errors import NotFound, Rejected
 from ..owner.access import ShardLeft
+from ..owner.holds import WorkHeld
 
 MAX_REASON_BYTES = 123
 REJECTED_CODE = 4403
@@ -25,6 +26,7 @@ FAILED = Close(1011, "the service has failed")
 MOVED = Close(1012, "the object is moving or restarting")
 STALE = Close(1012, "the object must be loaded again")
 UNAVAILABLE = Close(1013, "the service is unavailable or overloaded")
+HELD = Close(1013, "the object is held; try again later")
 TOO_SLOW = Close(1013, "the client reads too slowly")
 NOT_FOUND = Close(4404, "the object does not exist")
 DELETED = Close(4410, "the object was deleted")
@@ -54,6 +56,8 @@ def close_for(error: BaseException, step: str) -> Close:
         return NOT_FOUND
     if has_shard_left(error):
         return MOVED
+    if isinstance(error, WorkHeld):
+        return HELD
     if isinstance(error, LeaseholdError) and error.code in UNAVAILABLE_CODES:
         return UNAVAILABLE
     return UNSAVABLE if step == "save" else FAILED

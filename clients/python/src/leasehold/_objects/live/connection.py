@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ..._core.callbacks import is_failure
+from ..._core.clock import now
 from ..scheduler import note_activity
 from .closing import TOO_LARGE, Close, checked_close, close_for
 from .handlers import HandlerRun, running
@@ -20,6 +22,9 @@ if TYPE_CHECKING:
     from .model import Live
 
 V = TypeVar("V")
+
+# The handlers of waiting messages run in a row for this long. Then the event loop gets a turn.
+YIELD_AFTER_S = 0.05
 
 
 class Connection(Generic[V]):
@@ -161,9 +166,15 @@ class Connection(Generic[V]):
     async def _handle_messages(self) -> None:
         instance = self._instance
         pump = self._pump
+        waited_at = now()
         while pump.inbox or pump.takes_input:
             if not pump.inbox:
                 await pump.changes.until(lambda: pump.inbox or not pump.takes_input)
+                waited_at = now()
+                continue
+            if now() - waited_at >= YIELD_AFTER_S:
+                await asyncio.sleep(0)
+                waited_at = now()
                 continue
 
             _, size = pump.inbox[0]

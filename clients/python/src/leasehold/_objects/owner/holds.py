@@ -3,7 +3,7 @@
 from typing import Literal
 
 from ..._core.channel import Message
-from ..errors import ObjectError
+from ..errors import HELD_MARK, ObjectError
 
 DESCRIPTIONS = {"open": "its block of open", "live": "its live instance"}
 
@@ -24,5 +24,4 @@ class Holds:
         """The error for work that is held. Ask once the object is loaded: the holder's list is current only then."""
         if (kind, key, sort) not in self._held:
             return None
-        why = f"{DESCRIPTIONS[sort]} has stopped processes, and is held; try again later"
-        return WorkHeld("OVERLOADED", f"{kind} {key!r}: {why}")
+        return WorkHeld("OVERLOADED", f"{kind} {key!r}: {DESCRIPTIONS[sort]} {HELD_MARK}")
