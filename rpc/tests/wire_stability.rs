@@ -89,7 +89,8 @@ fn the_descriptors_are_those_of_the_snapshot() {
 /// Nothing rewrites the copy of a release.
 #[test]
 fn the_descriptors_have_all_that_the_last_release_had() {
-    let (now, released) = (rendered(), include_str!("../../tests/compat/6d4bd46/leasehold.v1.txt"));
+    let now = rendered();
+    let released = include_str!("../../tests/compat/6d4bd46/leasehold.v1.txt");
     let gone: Vec<_> = released.lines().filter(|line| !now.lines().any(|other| other == *line)).collect();
     assert!(gone.is_empty(), "an older peer relies on these:\n{}", gone.join("\n"));
 }

@@ -81,7 +81,7 @@ impl Watcher {
     }
 
     fn culprit(&self, findings: &Findings) -> Option<Culprit> {
-        findings.culprit().filter(|_| self.settings.holds_keys)
+        if self.settings.holds_keys { findings.culprit() } else { None }
     }
 
     /// The connections of the store belong to the blocked runtime, so this opens its own.
@@ -136,7 +136,8 @@ impl Findings {
     }
 
     fn culprit(&self) -> Option<Culprit> {
-        self.blockage.culprit().filter(|_| self.blocker.is_some())
+        let has_stopped_heartbeats = self.blocker.is_some();
+        if has_stopped_heartbeats { self.blockage.culprit() } else { None }
     }
 }
 
