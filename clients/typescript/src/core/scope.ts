@@ -247,9 +247,9 @@ export function inHeldShard<T>(work: () => T): T {
   return contexts.run(HOLDING, work);
 }
 
-/** Like `inHeldShard`. For `work`, and for what it starts, `actor` is the current one. */
-export function inHeldShardAs<T>(actor: object, work: () => T): T {
-  return contexts.run({ scope: undefined, base: HOLDING, actor }, work);
+/** Like `inHeldShard`. For `work`, and for what it starts, `actor` and `code` are the current ones. */
+export function inHeldShardAs<T>(actor: object, code: BegunCode, work: () => T): T {
+  return contexts.run({ scope: undefined, base: HOLDING, actor, code }, work);
 }
 
 export function currentActor(): object | undefined {

@@ -11,7 +11,7 @@
 import { executionAsyncId, executionAsyncResource } from "node:async_hooks";
 import { isMainThread } from "node:worker_threads";
 import { describe } from "../errors.js";
-import { asCode, currentCode, currentScope, unscoped } from "../scope.js";
+import { asCode, currentCode, currentScope, inHeldShardAs, unscoped } from "../scope.js";
 import type { Logger } from "../service.js";
 import { type BegunCode, type Code, workOf } from "./code.js";
 import { DebuggerCheck } from "./debugger.js";
@@ -72,8 +72,8 @@ export class Watch {
     this.#file = undefined;
   }
 
-  /** Runs `step` as the first step of `code`. */
-  run<T>(code: Code, step: () => T): T {
+  /** Runs `step` as the first step of `code`. With an `actor`, the step belongs to no request or turn. */
+  run<T>(code: Code, step: () => T, actor?: object): T {
     const lifetime = code.owner ?? { isOver: false };
     const begun: BegunCode = { code, run: ++this.#runs, lifetime, watch: this };
     const outer = this.#stepping;
@@ -85,7 +85,7 @@ export class Watch {
     let result: T | undefined;
     let keepsMark = false;
     try {
-      result = asCode(begun, step);
+      result = actor ? inHeldShardAs(actor, begun, step) : asCode(begun, step);
       // After an error, the application's logger runs next.
       keepsMark = isInSeries;
       return result;

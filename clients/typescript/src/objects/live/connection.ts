@@ -8,7 +8,6 @@
 
 import { setImmediate as nextIteration } from "node:timers/promises";
 import { readable } from "../../core/errors.js";
-import { inHeldShardAs } from "../../core/scope.js";
 import { Deferred, isThenable } from "../../core/waiting.js";
 import type { LiveConnection, LiveData } from "./api.js";
 import { Share, type Taker } from "./budget.js";
@@ -264,7 +263,7 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
     this.#run = run;
     const began = performance.now();
     try {
-      const result = settings[name] && inHeldShardAs(run, () => this.live.runAs(name, handle));
+      const result = settings[name] && this.live.runAs(name, handle, run);
       if (isThenable(result)) {
         void this.#await(run, share, result, began);
         return;

@@ -21,7 +21,7 @@ import { Budget } from "./budget.js";
 import { type Close, DELETED, FAILED, MOVED, STALE, UNSAVABLE } from "./closing.js";
 import { Connection } from "./connection.js";
 import { Delivery, Gate } from "./gate.js";
-import { currentRun, type Origin } from "./handler-run.js";
+import { currentRun, type HandlerRun, type Origin } from "./handler-run.js";
 import { Message } from "./outbox.js";
 import type { StepFailure } from "./record.js";
 import type { Registry } from "./registry.js";
@@ -156,10 +156,10 @@ export class Instance implements Live, Observer, Resident {
   }
 
   /** Runs the application's code `name` as the work of this instance (C10). */
-  runAs<T>(name: Step | "use", step: () => T): T {
+  runAs<T>(name: Step | "use", step: () => T, run?: HandlerRun): T {
     const { address, shard } = this.#object;
     const { kind, key } = address;
-    return shard.context.watch.run({ kind, key, name, role: "live", owner: this.#lifetime }, step);
+    return shard.context.watch.run({ kind, key, name, role: "live", owner: this.#lifetime }, step, run);
   }
 
   add(connection: Connection): void {

@@ -16,6 +16,8 @@ export class Message {
   readonly text: string | undefined;
   /** A copy, because the application may reuse its buffer while the message waits. */
   readonly bytes: Buffer;
+  /** The message as a server's WebSocket frame, once a socket has needed that. */
+  frame: Buffer | undefined;
 
   constructor(data: LiveData) {
     checkData(data);

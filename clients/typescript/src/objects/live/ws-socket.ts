@@ -21,6 +21,8 @@ const CLOSE_PAUSE_MS = 100;
  * frees its buffer in steps of about this size, so a smaller write would have too short a deadline for a slow reader.
  */
 const MAX_BUFFERED_BYTES = 1024 * 1024;
+/** The sockets of a broadcast share the frame of a message up to this size. A larger one is not worth a copy. */
+const MAX_SHARED_FRAME_BYTES = 4096;
 const AS_TEXT = { binary: false };
 const AS_BYTES = { binary: true };
 const OPEN = 1;
@@ -41,11 +43,19 @@ interface Receiver extends Writable {
   readonly _fragmented?: number;
 }
 
+/** The writer of a socket's frames. */
+interface Sender {
+  readonly constructor: { frame?(data: Buffer, options: object): Buffer[] };
+}
+
 export interface Ws extends EventEmitter {
   readonly readyState: number;
   readonly bufferedAmount: number;
   readonly _socket?: Stream;
   readonly _receiver?: Receiver;
+  readonly _sender?: Sender;
+  readonly _isServer?: boolean;
+  readonly extensions?: string;
   binaryType: string;
   send(data: Buffer, options: { binary: boolean }, written?: () => void): void;
   close(code: number, reason: string): void;
@@ -82,6 +92,11 @@ function isWs(socket: unknown): socket is Ws {
   return ["on", "ping", "terminate"].every((method) => method in Object(socket));
 }
 
+/** Whether the application or its instrumentation has put a `send` of its own in the way, which must see each message. */
+function isSendReplaced(ws: Ws): boolean {
+  return Object.hasOwn(ws, "send") || ws.send.name !== "send" || ws.constructor.name !== "WebSocket";
+}
+
 /** Whether `ws` has read a whole message, though the socket is neither paused nor listened to. */
 export function hasReadUnheard(ws: Ws): boolean {
   const receiver = ws._receiver;
@@ -96,6 +111,8 @@ export class WsSocket implements Socket {
   readonly closePauseMs = CLOSE_PAUSE_MS;
   readonly #ws: Ws;
   readonly #listener: WsListener;
+  /** It is set if frames are neither masked nor compressed, and so are the same for all sockets. */
+  readonly #frameOf: Sender["constructor"]["frame"];
   #isPaused = false;
   /** Whether the parser has stopped at a message that is too large. It then reads no pong either. */
   #isDiscarding = false;
@@ -109,6 +126,7 @@ export class WsSocket implements Socket {
   constructor(ws: Ws, listener: WsListener) {
     this.#ws = ws;
     this.#listener = listener;
+    if (ws._isServer && ws.extensions === "") this.#frameOf = ws._sender?.constructor.frame;
 
     ws.binaryType = "nodebuffer";
     // Version 7 gives text as a string, and has no `isBinary`.
@@ -171,7 +189,8 @@ export class WsSocket implements Socket {
     };
   }
 
-  send({ text, bytes }: Message): Promise<void> | undefined {
+  send(message: Message): Promise<void> | undefined {
+    const { text, bytes } = message;
     const ws = this.#ws;
     if (ws.readyState !== OPEN) return undefined;
 
@@ -179,7 +198,13 @@ export class WsSocket implements Socket {
     // A write that fails also closes the socket, which the listener then learns.
     if (ws.bufferedAmount + bytes.length >= MAX_BUFFERED_BYTES)
       return new Promise((done) => ws.send(bytes, options, done));
-    ws.send(bytes, options);
+
+    if (this.#frameOf && ws._socket && bytes.length <= MAX_SHARED_FRAME_BYTES && !isSendReplaced(ws)) {
+      message.frame ??= Buffer.concat(this.#frameOf(bytes, { fin: true, opcode: options.binary ? 2 : 1 }));
+      ws._socket.write(message.frame);
+    } else {
+      ws.send(bytes, options);
+    }
     return undefined;
   }
 

@@ -26,6 +26,8 @@ MAX_INBOX_BYTES = 64 * 1024
 # A write may take this long, and a second more for each `MIN_BYTES_PER_S` bytes.
 WRITE_S = 30.0
 MIN_BYTES_PER_S = 16 * 1024
+# Moving a timer costs a fifth of a write, so a time limit that is off by less than this stays.
+LIMIT_TOLERANCE_S = 0.01
 # How long a closed socket may hold up a hand-over, and how long a broken one is read for its last messages.
 LAST_MOMENT_S = 1.0
 
@@ -37,6 +39,7 @@ class Pump:
         self._socket = socket
         self._key = key
         self._reporter = reporter
+        self._loop = asyncio.get_running_loop()
         self.max_message_bytes = max_message_bytes
         # Is called when the client has gone or is given up, and again when the last of its input has been read.
         self.on_gone: Callable[[], None] = lambda: None
@@ -57,7 +60,7 @@ class Pump:
         self._is_gone = False
         self._is_hurried = False
         self._last_size = 0
-        # The time limit of the write that is under way.
+        # The time limit of the write that is under way. Writes that follow each other share it.
         self._limit: asyncio.Timeout | None = None
 
     def take_message(self) -> Data:
@@ -119,7 +122,7 @@ class Pump:
         try:
             await self._write_all()
             if not self._is_gone and self._close is not None:
-                await self._attempt(self._socket.close(*self._close), 0)
+                await self._attempt(self._send_close(self._close))
             elif reader is not None:
                 await self._read_last_messages(reader)
         finally:
@@ -176,12 +179,8 @@ class Pump:
     async def _write_all(self) -> None:
         """Returns when the client has gone, or all that comes before the close is written."""
         while not self._is_gone:
-            outbox = self._outbox
-            if outbox.messages:
-                data, size = outbox.messages[0]
-                if await self._attempt(self._socket.send(data), size):
-                    outbox.remove_first()
-                else:
+            if self._outbox.messages:
+                if not await self._attempt(self._send_waiting()):
                     self.give_up()
             elif self._close is not None:
                 return
@@ -189,17 +188,39 @@ class Pump:
                 self._has_output.clear()
                 await self._has_output.wait()
 
-    async def _attempt(self, write: Awaitable[object], size: int) -> bool:
-        """Awaits one write, and returns `False` if it was broken off. An error means that the client has gone."""
+    async def _send_waiting(self) -> None:
+        """Returns when the outbox is empty, or has been dropped."""
+        outbox = self._outbox
+        while outbox.messages and outbox is self._outbox:
+            data, size = outbox.messages[0]
+            self._allow_time_for(size)
+            await self._socket.send(data)
+            outbox.remove_first()
+
+    async def _send_close(self, close: Close) -> None:
+        self._allow_time_for(0)
+        await self._socket.close(*close)
+
+    def _allow_time_for(self, size: int) -> None:
+        """Sets the time limit for the write of `size` bytes that follows."""
+        limit = self._limit
+        assert limit is not None
+
         # A server may return from a write at once, and make the next one wait until the client has read it.
         seconds = WRITE_S + (self._last_size + size) / MIN_BYTES_PER_S
         self._last_size = size
-        limit = asyncio.timeout(seconds)
+        deadline = self._loop.time() + seconds
+        if not limit.expired() and abs(deadline - (limit.when() or 0)) > LIMIT_TOLERANCE_S:
+            limit.reschedule(deadline)
+            self._apply_hurry()
+
+    async def _attempt(self, writes: Awaitable[None]) -> bool:
+        """Awaits `writes`, and returns `False` if one was broken off. An error means that the client has gone."""
+        limit = asyncio.timeout(None)
         try:
             async with limit:
                 self._limit = limit
-                self._apply_hurry()
-                await write
+                await writes
         except OSError as error:
             # The limit raises `TimeoutError`, which is an `OSError` too.
             if limit.expired():
@@ -233,6 +254,6 @@ class Pump:
             return
 
         # A limit that has passed is about to fire. Setting it again could put that off.
-        time = asyncio.get_running_loop().time()
+        time = self._loop.time()
         if (limit.when() or math.inf) > time + max(seconds, 0):
             limit.reschedule(time + seconds)
