@@ -28,6 +28,9 @@ const LONGEST_GAP: Duration = Duration::from_millis(500);
 /// A sample is no evidence once the application has given no sign for this long.
 const STALE_AFTER: Duration = Duration::from_millis(1500);
 
+/// A frame with one of these in its path is in a runtime or a library.
+const LIBRARY_PATHS: [&str; 3] = ["/lib/python", "/node_modules/", "(node:"];
+
 /// The sorts of work that can be held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -113,7 +116,7 @@ pub struct Sample {
 pub struct Culprit {
     /// Which work it is.
     pub work: KeyWork,
-    /// Where it has stopped: the innermost frame, or else the name of its method or handler.
+    /// Where it has stopped: a frame of its stack, or else the name of its method or handler.
     pub place: String,
 }
 
@@ -184,9 +187,16 @@ impl Blockage {
 
         let sample = self.last.as_ref()?;
         let running = sample.running.as_ref()?;
-        let frame = sample.stack.as_deref().and_then(|stack| stack.lines().next());
+        let frame = sample.stack.as_deref().and_then(innermost_own_frame);
         Some(Culprit { work: running.key_work()?, place: frame.unwrap_or(&running.name).trim().to_owned() })
     }
+}
+
+/// The innermost frame of the work's own code. If all of that code is in libraries, it is the innermost frame of all.
+fn innermost_own_frame(stack: &str) -> Option<&str> {
+    let mut frames_of_work = stack.lines().take_while(|frame| !frame.contains("/leasehold/"));
+    let own = frames_of_work.find(|frame| !LIBRARY_PATHS.iter().any(|path| frame.contains(path)));
+    own.or_else(|| stack.lines().next())
 }
 
 /// The work to blame for a crash without a long step, if `mark` was set when the process ended. `end` is `None` if no
@@ -221,6 +231,17 @@ mod tests {
             blockage.see(sample);
         }
         blockage
+    }
+
+    #[test]
+    fn c10_the_place_of_a_strike_is_not_in_a_library_if_the_work_has_code_of_its_own() {
+        let library = "match (/usr/lib/python3.11/re/__init__.py:166)";
+        let below =
+            "_call (/app/.venv/lib/python3.11/site-packages/leasehold/handlers.py:9)\n<module> (/app/main.py:1)";
+
+        let with_own = format!("{library}\nedit (/app/rooms.py:7)\n{below}");
+        assert_eq!(innermost_own_frame(&with_own), Some("edit (/app/rooms.py:7)"));
+        assert_eq!(innermost_own_frame(&format!("{library}\n{below}")), Some(library));
     }
 
     #[test]

@@ -26,6 +26,7 @@ pub use log::BlockageLog;
 
 use crate::problems::{self, Shown};
 use crate::{AnyShards, Error, ObjectId, Storage, limits, unix_ms};
+use chrono::DateTime;
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
 use leasehold_model::problem::Problem;
 use leasehold_persistence::objects::{Error as StoreError, ObjectStore};
@@ -244,6 +245,7 @@ impl Storage {
     /// Names held work in the log, the metrics and `status`, and carries out an operator's retry.
     fn show_held_key(self: &Arc<Self>, lease: &Lease, record: Record) -> Shown {
         let minutes = (record.held_until() - self.now_ms()).unsigned_abs().div_ceil(60_000);
+        let until = DateTime::from_timestamp_millis(record.held_until()).unwrap_or_default().format("%H:%M UTC");
         let Record { work, place, .. } = record;
         let object = problems::name(&work.object());
         let kind = &*work.kind;
@@ -251,7 +253,7 @@ impl Storage {
         let retry = object.retry_command();
         tracing::error!(kind, key, %work, place, minutes, %retry, "work that keeps stopping processes is held");
 
-        let advice = problems::advice(&format!("{work} has stopped processes, at {place}"));
+        let advice = problems::advice(&format!("{work} is held until {until}; it has stopped processes, at {place}"));
         let problem = lease.report(Problem::new("key held", Some(object), &advice, true));
         let counted = Counted::in_gauge(&self.metrics.keys_held);
         let storage = Arc::clone(self);
