@@ -66,6 +66,7 @@ pub(super) async fn start(
             runs_once: false,
             dialer: dialer.clone(),
             service: None,
+            twins: None,
         };
         let application = Application::start(launch, &children)?;
         tokio::spawn(vouch(application.status(), manager.clone()));

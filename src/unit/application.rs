@@ -10,7 +10,7 @@ use super::joining::Announcements;
 use super::link::Link;
 use super::signals::Recipients;
 use super::watchdog::{self, HungAfter, Verdict, Watchdog};
-use super::{ServiceCheck, Status, StopTimes};
+use super::{ServiceCheck, Status, StopTimes, TwinCheck};
 use crate::cli::{Exit, Failure};
 use crate::up::secret::TokenFiles;
 use futures::future::OptionFuture;
@@ -78,6 +78,8 @@ pub(crate) struct Launch {
     pub dialer: Dialer,
     /// Checks that the application is this cluster's service. `None` under `dev`, which admits any service.
     pub service: Option<ServiceCheck>,
+    /// Delays a start while another unit has this one's address. `None` under `dev`, and for a worker.
+    pub twins: Option<TwinCheck>,
 }
 
 /// What the [`Supervisor`] is told to do with the application.
@@ -127,6 +129,7 @@ impl Application {
             signals_group,
             runs_once,
             database,
+            twins: launch.twins,
             children: children.clone(),
             status,
             orders: orders_receiver,
@@ -287,6 +290,7 @@ struct Supervisor {
     runs_once: bool,
     /// `None` under `dev`.
     database: Option<Arc<ClusterValues>>,
+    twins: Option<TwinCheck>,
     children: Children,
     status: watch::Sender<Status>,
     orders: watch::Receiver<Order>,
@@ -330,6 +334,13 @@ impl Supervisor {
 
         let mut failures = 0;
         while self.wait_for_order(|order| order != Order::Kill).await == Order::Run {
+            if let Some(twins) = &self.twins {
+                tokio::select! {
+                    () = twins.wait_for_address(&self.status) => {}
+                    _ = self.wait_for_order(|order| order != Order::Run) => continue,
+                }
+            }
+
             let began = Instant::now();
             let has_crashed = self.run_one_life().await?;
             if !has_crashed {

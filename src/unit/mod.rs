@@ -13,6 +13,7 @@
 //! | When | Then |
 //! | --- | --- |
 //! | the child ends | What is left of its process group is stopped, and it is started again after a pause. |
+//! | another unit has this one's address | It is not started, unless it has been ready before. |
 //! | its executor joins | It is admitted once a probe has reached its port, and it has proved to be the cluster's service. |
 //! | a second process joins | That process is refused. The first is admitted only if the application survives this. |
 //! | its heartbeats stop | It is not ready, and is killed after `--hung-after`. |
@@ -35,6 +36,7 @@ mod settings;
 mod signals;
 mod status;
 mod stop_times;
+mod twins;
 mod watchdog;
 
 pub(crate) use application::{Application, Launch, worker_variables};
@@ -46,4 +48,5 @@ pub(crate) use service::ServiceCheck;
 pub(crate) use settings::{GATEWAY_DEFAULTS, Settings, join_options};
 pub(crate) use status::Status;
 pub(crate) use stop_times::StopTimes;
+pub(crate) use twins::TwinCheck;
 pub(crate) use watchdog::HungAfter;

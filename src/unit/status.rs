@@ -21,7 +21,7 @@ pub(crate) struct Status {
     pub is_connected: bool,
     /// The last report of the connected executor.
     pub report: Option<Report>,
-    /// Why the executor is not admitted, or has to step aside.
+    /// Why the application is not started, or why its executor is not admitted or has to step aside.
     pub obstacle: Option<String>,
     /// Whether the executor was admitted, and then told to step aside.
     pub is_aside: bool,
@@ -48,7 +48,12 @@ impl Status {
     pub(crate) fn not_ready(&self) -> Option<String> {
         let last_exit = self.last_exit.map(|exit| format!(" (it last ended with {exit})")).unwrap_or_default();
         if !self.is_running {
-            return Some(format!("the application is not running{last_exit}"));
+            // While an executor is connected, the obstacle is about its admission.
+            let cause = match &self.obstacle {
+                Some(why) if !self.is_connected => format!(", because {why}"),
+                Some(_) | None => String::new(),
+            };
+            return Some(format!("the application is not running{last_exit}{cause}"));
         }
         if self.is_silent {
             return Some("the application is silent; it may be hung".to_owned());

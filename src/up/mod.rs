@@ -21,7 +21,7 @@ use crate::http::{UnitMetrics, reserve};
 use crate::serve::gateway::{GatewayProcess, Public, service_dialer};
 use crate::serve::replica::{InUnit, ReplicaProcess};
 use crate::serve::{bind, load_security};
-use crate::unit::{Children, Clearance, Copies, Launch, ServiceCheck, Statuses, StopTimes, join_options};
+use crate::unit::{Children, Clearance, Copies, Launch, ServiceCheck, Statuses, StopTimes, TwinCheck, join_options};
 use contact::{Contact, Dialers};
 use futures::future::OptionFuture;
 use leasehold_model::security::SecuritySettings;
@@ -328,6 +328,11 @@ impl Plan {
                 cluster: cluster.clone(),
                 allows_change: options.allow_service_change,
                 clearance: Clearance { verdict: contact.verdict(), copy: copy.into() },
+            }),
+            twins: (!options.worker).then(|| TwinCheck {
+                values: Arc::clone(&self.values),
+                name: self.place.port(0).1,
+                verdict: contact.verdict(),
             }),
         })
     }

@@ -154,6 +154,12 @@ class Network:
         finally:
             replace(other, usual)
 
+    def take_address(self, host: str, of: str) -> None:
+        """Gives a host the address of another, beside its own. All hosts forget who had it."""
+        run("ip", "-n", self.namespace(host), "address", "add", f"{self.address(of)}/{PREFIX_BITS}", "dev", "net0")
+        for each in self.hosts:
+            run("ip", "-n", self.namespace(each), "neighbour", "flush", self.address(of))
+
     def unplug(self, hosts):
         """Takes hosts off the switch for good, all at the same moment."""
         switch, group = ("ip", "-n", self.namespace("switch"), "link", "set"), ("group", 1)

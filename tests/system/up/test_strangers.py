@@ -13,6 +13,7 @@ from testbed.stores.postgres import PostgresServer
 from testbed.waiting import wait_for
 
 BARRED = "neither leads nor takes shards"
+STARTED = "the application is started"
 
 
 class Machines(NetworkUnits):
@@ -124,6 +125,49 @@ def test_u15_a_stream_over_a_broken_link_ends_and_status_blames_only_the_unit_th
     owner.await_health("steps aside")
     wait_for("no doubt", lambda: "All 16 shards are served" in machines.run("status").stdout, 0.5)
     assert f"{entry.host}-7472 is unreachable" not in machines.run("status").stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("manager", ["its own", "a peer's"])
+@pytest.mark.root
+def test_u15_case_121_a_unit_with_a_copied_address_disturbs_nobody(machines, manager):
+    words = ("--peers", machines.host("b"), *APP) if manager == "a peer's" else APP
+    machines.start("b", *words).await_ready()
+    machines.await_start(member := machines.start("a", *words))
+    ready = "SELECT count(*) FROM leasehold.units WHERE (note::json ->> 'was_ready')::boolean"
+    wait_for("their rows to say so", lambda: machines.sql(ready) == "2")
+    owners = machines.assignments()
+
+    twin = machines.start("laptop", "--address", member.host, *words)
+    twin.await_output(f"another unit has the address {member.address('manager_grpc')}")
+    assert not twin.is_ready() and STARTED not in twin.output()
+    assert member.is_ready() and member.output().count(STARTED) == 1
+    assert machines.assignments() == owners
+
+    # The member keeps its address when its application restarts.
+    member.application().kill()
+    wait_for("the restart", lambda: member.output().count(STARTED) == 2)
+    member.await_ready()
+    assert STARTED not in twin.output()
+
+    if manager == "its own":
+        twin.await_health(BARRED)
+        machines.stop("a")
+        machines.start("a", *words).await_ready()
+        assert STARTED not in twin.output()
+
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_u15_a_new_machine_gets_the_address_of_one_that_has_vanished(machines):
+    machines.start("b", *APP).await_ready()
+    machines.await_start(old := machines.start("a", *APP))
+    machines.network.unplug(["a"])
+    machines.kill("a")
+
+    machines.network.take_address("c", "a")
+    machines.await_start(new := machines.start("c", "--address", old.host, *APP))
+    assert BARRED not in new.output() and new.output().count(STARTED) == 1
 
 
 @pytest.mark.slow

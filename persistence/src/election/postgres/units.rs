@@ -65,6 +65,20 @@ impl ClusterValues {
         Ok(rows.into_iter().map(|(id, note, seen_ms, read_by, _)| UnitRow { id, note, seen_ms, read_by }).collect())
     }
 
+    /// The notes of the live units, other than the one that this session renews.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn notes_of_other_units(&self) -> Result<Vec<String>, Error> {
+        const NOTES: &str = "WITH recent AS MATERIALIZED (SELECT id, note FROM units WHERE cluster = $1 \
+             AND seen > now() - make_interval(secs => $2) ORDER BY started LIMIT 1024) \
+             SELECT note FROM recent \
+             WHERE NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold unit ' || id, 0))";
+
+        let notes = query_as::<_, (String,)>(NOTES).bind(self.database.cluster.as_str()).bind(LIVE_FOR.as_secs_f64());
+        Ok(self.fetch_from(&self.units, notes).await?.into_iter().map(|(note,)| note).collect())
+    }
+
     /// Sends `padding` to the server and back. It needs no table.
     ///
     /// # Errors
