@@ -6,5 +6,5 @@ set -eu
 cd -P "$(dirname "$0")/.."
 package=clients/typescript
 exec scripts/node-env.sh $package/node_modules/.bin/biome check --error-on-warnings --config-path=$package/lint.json "$@" \
-  clients tests/system/apps tests/system/clients tests/system/objects tests/system/up tests/chaos tests/bench/objects \
+  clients tests/system/apps tests/system/clients tests/system/objects tests/system/up tests/chaos tests/bench \
   tests/system/frameworks examples/applications scripts/api scripts/site

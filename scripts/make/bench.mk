@@ -26,6 +26,11 @@ bench-citus: citus-folder protoc ## what a call costs on four workers, against o
 	$(if $(BIN),,$(COMPILE) build --locked --profile $(PROFILE) --bins --example bench-batches)
 	BIN=$(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/$(PROFILE)) $(PYTHON) tests/bench/objects/citus.py
 
+SOCKETS ?= 18000
+bench-sockets: tools python-env node-env ## what WebSockets cost three units: memory, and gaps in a rollout and after a kill; SOCKETS=18000
+	$(if $(BIN),,$(COMPILE) build --locked --profile $(PROFILE) --bins)
+	BIN=$(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/$(PROFILE)) $(PYTHON) tests/bench/sockets/run.py $(SOCKETS)
+
 # The bounds are shares of the times of 0.1.3.
 BUILDS_BASELINE = 23515d3
 bench-builds: tools python-env ## time `make example`, `pip install` and a second `make test` against 0.1.3 (3 hours); ONLY="example install test" for some
@@ -40,4 +45,4 @@ EXECUTORS ?= 10
 replay: ## place a trace's shards by load, and print one JSON line; TRACE=FILE, steady or jump; EXECUTORS=10
 	@$(CARGO) run --quiet --locked --profile model --package leasehold-replay -- "$$TRACE" "$(EXECUTORS)"
 
-.PHONY: bench-tools bench bench-release bench-citus bench-builds test-crowd replay
+.PHONY: bench-tools bench bench-release bench-citus bench-sockets bench-builds test-crowd replay
