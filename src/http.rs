@@ -14,6 +14,7 @@ mod tests;
 
 pub(crate) use access::Guarded;
 pub(crate) use metrics::{Metrics, UnitMetrics};
+pub(crate) use places::Places;
 pub(crate) use server::{Closing, bind, reserve, serve};
 
 use axum::Router;

@@ -22,6 +22,14 @@ pub(crate) fn raise_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
+/// How many forwarded connections the limit has room for. Each takes two files: the caller's and the application's.
+///
+/// A quarter of the limit, and at most 1,024 files, is left for the process's other ports and its database.
+pub(crate) fn room_for_forwarded_connections() -> u64 {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    (limit - (limit / 4).min(1024)) / 2
+}
+
 /// Warns if the limit is too low for that many tunnels. It assumes one file for each tunnel, although an executor with
 /// `executor.via` needs more.
 pub(crate) fn warn_if_too_few_for_tunnels(tunnels: u32) {

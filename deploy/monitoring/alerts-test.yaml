@@ -153,6 +153,17 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'leasehold_gateway_connections_busy{job="leasehold-good"}', values: 7900x77 10000x12}
+      - {series: 'leasehold_gateway_connections_limit{job="leasehold-good"}', values: 10000x90}
+      - {series: 'leasehold_gateway_connections_busy{job="leasehold-bad"}', values: 3400x90}
+      - {series: 'leasehold_gateway_connections_limit{job="leasehold-bad"}', values: 4096x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdPortNearlyFull",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'leasehold_log_lines_dropped_total{job="leasehold-good"}', values: 0x9 1x80}
       - {series: 'leasehold_log_lines_dropped_total{job="leasehold-bad"}', values: 0x77 1x12}
     promql_expr_test:

@@ -241,6 +241,14 @@ groups:
           summary: More than 1% of forwarded requests fail.
           runbook: Run shard-manager status and check the owners' tunnels. The metric's label outcome names the error.
 
+      - alert: LeaseholdPortNearlyFull
+        expr: leasehold_gateway_connections_busy / leasehold_gateway_connections_limit > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: More than 80% of a gateway's connections are in use.
+          runbook: Add a unit or a gateway, or raise the limit of open files and limits.connections.
+
       - alert: LeaseholdLogLinesDropped
         expr: increase(leasehold_log_lines_dropped_total[10m]) > 0
         labels: {severity: warning}

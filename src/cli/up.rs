@@ -98,6 +98,12 @@ fn shown(plan: &Plan) -> Vec<ShownValue> {
             "--port",
             "the port for the load balancer, at the address of --bind",
         ),
+        (
+            "up.connections",
+            plan.gateway.config.limits.connections.to_string(),
+            "the limit of open files, or limits.connections",
+            "the most connections at the public port",
+        ),
         ("up.address", plan.place.host.clone(), "--address, or found", "where other units reach this one"),
         ("up.application", plan.application_port().0.to_string(), "--cluster-port + 2", "its HOST and PORT"),
         ("up.copies", plan.options.copies.to_string(), "--copies", "further ones listen from --cluster-port + 4 on"),

@@ -63,7 +63,9 @@ pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<
     // send its next request on the closing connection.
     let will_close =
         *stop.begun.borrow() || !admission.has_place() || unread.is_some_and(|unread| unread.load(Ordering::Relaxed));
-    if is_http1 && will_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        admission.upgrade();
+    } else if is_http1 && will_close {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     // Set `Date` here, because hyper's cached date stops advancing after the wall clock is set back.

@@ -13,15 +13,23 @@
 //! | any other | once it has a place; 429 if [`MAX_WAITING`] wait already, or at its deadline |
 //! | none within [`MIN_IDLE`] | the connection is closed |
 //!
+//! A WebSocket may keep its place for hours. So once WebSockets fill the port, no request waits for a place. It gets
+//! its 429 at once, and its caller can try another gateway.
+//!
 //! Requests touch only their own connection's state. The list of all connections is brought up to date when a place is
 //! needed, so a port that is not full pays nothing for it.
 
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// How many connections are accepted beyond the limit.
@@ -32,12 +40,17 @@ const MAX_WAITING: usize = 64;
 /// How long a connection must be idle before it is closed for lack of places. A connection that was used more recently
 /// is likely to send another request.
 pub(super) const MIN_IDLE: Duration = Duration::from_secs(1);
+/// WebSockets fill the port when they leave at most one of this many places. The last few may never come free, because
+/// frequent health checks keep their connections from being idle.
+const NEARLY_ALL: usize = 100;
 
 /// The places of one listener.
-pub(super) struct Places {
-    limit: usize,
+pub(crate) struct Places {
+    pub(super) limit: usize,
     free: Arc<Semaphore>,
     queue: Semaphore,
+    /// How many connections have become WebSockets.
+    websockets: watch::Sender<usize>,
     next_id: AtomicU64,
     /// The connections that hold a place, by [`State::listed_at`] and id. Requests do not update this list, so a
     /// connection may have been busy after the time under which it is listed. Lock this before the state of a
@@ -60,17 +73,25 @@ struct State {
     idle_since: Instant,
     /// The time under which the connection is listed in [`Places::holders`], while it has a place.
     listed_at: Instant,
+    /// Whether the connection counts in [`Places::websockets`].
+    is_websocket: bool,
 }
 
 impl Places {
-    pub(super) fn new(limit: usize) -> Arc<Self> {
+    pub(crate) fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
             free: Arc::new(Semaphore::new(limit)),
             queue: Semaphore::new(MAX_WAITING),
+            websockets: watch::Sender::new(0),
             next_id: AtomicU64::new(0),
             holders: Mutex::default(),
         })
+    }
+
+    /// Adds the metrics `gateway_connections_busy` and `gateway_connections_limit`.
+    pub(crate) fn register_metrics(self: &Arc<Self>, registry: &mut Registry) {
+        registry.register_collector(Box::new(Gauges(Arc::clone(self))));
     }
 
     /// Frees the place of the connection that has been idle longest, and tells it to close.
@@ -101,6 +122,32 @@ impl Places {
     }
 }
 
+/// Counts the busy connections when the metrics are read.
+struct Gauges(Arc<Places>);
+
+impl fmt::Debug for Gauges {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Gauges")
+    }
+}
+
+impl Collector for Gauges {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let busy = lock(&self.0.holders).values().filter(|it| lock(&it.state).busy > 0).count();
+        let gauge = |count| i64::try_from(count).unwrap_or(i64::MAX);
+
+        let help = "Connections with a request, an answer or a WebSocket under way";
+        encoder
+            .encode_descriptor("gateway_connections_busy", help, None, MetricType::Gauge)?
+            .encode_gauge(&gauge(busy))?;
+
+        let help = "The most connections that the port serves";
+        encoder
+            .encode_descriptor("gateway_connections_limit", help, None, MetricType::Gauge)?
+            .encode_gauge(&gauge(self.0.limit))
+    }
+}
+
 /// One connection's claim to a place, which it may not have yet. Dropping it frees the place.
 pub(super) struct Admission {
     places: Arc<Places>,
@@ -114,7 +161,7 @@ impl Admission {
         let now = Instant::now();
         let connection = Connection {
             id: places.next_id.fetch_add(1, Ordering::Relaxed),
-            state: Mutex::new(State { place: None, busy: 0, idle_since: now, listed_at: now }),
+            state: Mutex::new(State { place: None, busy: 0, idle_since: now, listed_at: now, is_websocket: false }),
             evicted: SetOnce::new(),
         };
 
@@ -178,14 +225,34 @@ impl Admission {
         }
     }
 
-    /// Waits for a place on behalf of a request. Fails if too many requests wait or no place comes in time. The error
-    /// value is the connection limit, which the 429 answer quotes.
+    /// Waits for a place on behalf of a request. Fails if too many requests wait, if WebSockets fill the port, or if
+    /// no place comes in time. The error value is the connection limit, which the 429 answer quotes.
     pub(super) async fn take_place_within(&self, patience: Duration) -> Result<(), usize> {
         if self.make_room() {
             return Ok(());
         }
         let _queued = self.places.queue.try_acquire().map_err(|_| self.places.limit)?;
-        timeout(patience, self.take_place()).await.map_err(|_| self.places.limit)
+        tokio::select! {
+            biased;
+            () = self.websockets_fill_port() => Err(self.places.limit),
+            placed = timeout(patience, self.take_place()) => placed.map_err(|_| self.places.limit),
+        }
+    }
+
+    /// Resolves once WebSockets hold nearly all places.
+    pub(super) async fn websockets_fill_port(&self) {
+        let Places { limit, websockets, .. } = &*self.places;
+        let nearly_all = limit - limit / NEARLY_ALL;
+        websockets.subscribe().wait_for(|count| *count >= nearly_all).await.expect("the sender lives in `self`");
+    }
+
+    /// Counts the connection as a WebSocket for the rest of its life.
+    pub(super) fn upgrade(&self) {
+        let mut state = lock(&self.connection.state);
+        if !state.is_websocket {
+            state.is_websocket = true;
+            self.places.websockets.send_modify(|count| *count += 1);
+        }
     }
 
     /// Marks the connection as busy until the guard is dropped.
@@ -228,6 +295,9 @@ impl Drop for Admission {
         let mut holders = lock(&self.places.holders);
         let mut state = lock(&self.connection.state);
         holders.remove(&(state.listed_at, self.connection.id));
+        if state.is_websocket {
+            self.places.websockets.send_modify(|count| *count -= 1);
+        }
         state.place = None;
     }
 }
@@ -327,5 +397,31 @@ mod tests {
 
         assert_eq!(began.elapsed(), Duration::from_millis(6500));
         assert!(!holder.has_place());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn f11_nobody_waits_for_a_place_while_websockets_hold_nearly_all() {
+        let patience = Duration::from_secs(30);
+        let places = Places::new(200);
+        let mut holders = Vec::from_iter((0..200).map(|_| Admission::new(&places)));
+        let _work = Vec::from_iter(holders.iter().map(Admission::busy));
+        holders[..197].iter().for_each(Admission::upgrade);
+        let newcomer = Admission::new(&places);
+        let began = Instant::now();
+
+        let one_more = async {
+            sleep(Duration::from_secs(5)).await;
+            holders[197].upgrade();
+        };
+        assert_eq!(tokio::join!(newcomer.take_place_within(patience), one_more).0, Err(200));
+        assert_eq!(newcomer.take_place_within(patience).await, Err(200));
+        assert_eq!(began.elapsed(), Duration::from_secs(5));
+
+        // A request takes the place of a WebSocket that has closed, so waiting is worthwhile again.
+        drop(holders.remove(0));
+        assert_eq!(newcomer.take_place_within(patience).await, Ok(()));
+        let _request = newcomer.busy();
+        assert_eq!(Admission::new(&places).take_place_within(patience).await, Err(200));
+        assert_eq!(began.elapsed(), Duration::from_secs(5) + patience);
     }
 }

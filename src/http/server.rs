@@ -132,19 +132,18 @@ fn cannot_listen(what: &str, address: SocketAddr, error: &io::Error) -> io::Erro
     io::Error::new(error.kind(), format!("cannot listen on {address} ({what}): {error}{hint}"))
 }
 
-/// Serves `routes` until `shutdown`. At most `connections` are served at once. Further ones replace idle ones, or wait.
+/// Serves `routes` until `shutdown`. A connection that finds none of the `places` free replaces an idle one, or waits.
 pub(crate) async fn serve(
     mut listener: TcpListener,
     routes: Guarded,
-    connections: usize,
+    places: Arc<Places>,
     shutdown: impl Future<Output = ()> + Send + 'static,
     closing: Closing,
 ) -> Result<(), Infallible> {
-    open_files::warn_if_too_few(connections);
+    open_files::warn_if_too_few(places.limit);
     let (begin_stop, begun) = watch::channel(false);
     let stop = Stop { begun, closing };
-    let places = Places::new(connections.max(1));
-    let limit = connections.max(1) + SPARE;
+    let limit = places.limit + SPARE;
     let mut open = Connections { routes, stop, places, limit, tasks: JoinSet::new(), has_had_clients: false };
     open.accept_until(shutdown, &mut listener).await;
 
@@ -277,10 +276,11 @@ where
 {
     let Arrival { from, admission, wishes } = arrival;
     // Only a probe is answered without a place. Unless probes share this port with a service, nothing is read until the
-    // connection has one.
+    // connection has one, or its request is to be refused at once.
     if !routes.shares_port_with_probes() && !admission.has_place() {
         tokio::select! {
             () = admission.take_place() => {}
+            () = admission.websockets_fill_port() => {}
             () = stop.lingered() => return,
         }
     }

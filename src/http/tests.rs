@@ -45,7 +45,8 @@ async fn silent_clients_give_their_places_to_others_in_the_end() {
     let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.local_addr().unwrap();
     let read = Router::new().route("/read", axum::routing::post(|body: axum::body::Bytes| async move { body }));
-    let serving = tokio::spawn(serve(listener, open(ready().merge(read)), 3, std::future::pending(), Closing::PATIENT));
+    let routes = open(ready().merge(read));
+    let serving = tokio::spawn(serve(listener, routes, Places::new(3), std::future::pending(), Closing::PATIENT));
     let mut silent = Vec::new();
     for said in ["", "GET /livez HTTP/1.1\r\nhost", "POST /read HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf"] {
         let mut client = TcpStream::connect(address).await.unwrap();
@@ -68,7 +69,8 @@ async fn silent_clients_give_their_places_to_others_in_the_end() {
 async fn a_client_that_fell_silent_before_its_version_of_http_was_told_gives_its_place_up_too() {
     let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let serving = tokio::spawn(serve(listener, open(ready()), 2, std::future::pending(), Closing::PATIENT));
+    let serving =
+        tokio::spawn(serve(listener, open(ready()), Places::new(2), std::future::pending(), Closing::PATIENT));
     let mut silent = Vec::new();
     for said in ["P", "PRI * HTTP/2.0\r\n\r\n"] {
         let mut client = TcpStream::connect(address).await.unwrap();
@@ -215,7 +217,7 @@ async fn half_a_request_delays_the_end_no_longer_than_an_idle_connection() {
 async fn a_server_without_connections_ends_at_once() {
     let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let began = Instant::now();
-    serve(listener, open(ready()), 8, async {}, Closing::PATIENT).await.unwrap();
+    serve(listener, open(ready()), Places::new(8), async {}, Closing::PATIENT).await.unwrap();
     assert_eq!(began.elapsed(), Duration::ZERO);
 }
 
@@ -287,7 +289,8 @@ async fn probe(stream: &mut TcpStream) {
 async fn listening(routes: Router, connections: usize) -> (SocketAddr, JoinHandle<Result<(), Infallible>>) {
     let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let address = listener.local_addr().unwrap();
-    (address, tokio::spawn(serve(listener, open(routes), connections, std::future::pending(), Closing::PATIENT)))
+    let places = Places::new(connections);
+    (address, tokio::spawn(serve(listener, open(routes), places, std::future::pending(), Closing::PATIENT)))
 }
 
 /// A route whose one answer has the chunks that the test sends.

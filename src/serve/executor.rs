@@ -111,11 +111,11 @@ impl ExecutorProcess {
         let routes = http::operations(Operations { not_ready: not_ready(&front, tunnel), metrics });
         let routes = http::only(routes, "/livez, /readyz and /metrics");
 
-        let connections = config.limits.connections as usize;
+        let places = http::Places::new(config.limits.connections as usize);
         let calls = server().access(&access).serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access);
-        let requests = http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT);
+        let requests = http::serve(http_listener, routes, places, servers.shutdown(), http::Closing::PATIENT);
         servers.serve("HTTP", requests);
 
         tracing::info!(executor = %name, %grpc, %http, "serving");

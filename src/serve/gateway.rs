@@ -7,7 +7,7 @@
 use super::load_security;
 use crate::cli::target::router;
 use crate::cli::{Exit, Failure};
-use crate::http::{Closing, Guarded, Metrics, Operations, UnitMetrics};
+use crate::http::{Closing, Guarded, Metrics, Operations, Places, UnitMetrics};
 use crate::serve::servers::Servers;
 use crate::serve::{bind, certificate, limits};
 use axum::serve::Listener;
@@ -157,23 +157,25 @@ impl GatewayProcess {
 
         let managers = || Managers::dial(dialer.clone(), &config.route.managers);
         let reservations = ReservationClient::new(managers, config.limits.calls, servers.shutdown());
-        let operations = operations(&router, &forwarder, tunnels.as_ref(), security, public.as_ref());
+        let connections = config.limits.connections as usize;
+        let places = Places::new(connections);
+        let operations = operations(&router, &forwarder, &places, tunnels.as_ref(), security, public.as_ref());
         let routes = http::routes(router.clone(), reservations, deadline, operations);
 
-        let connections = config.limits.connections as usize;
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
 
         if let Some((listener, _)) = api_listener {
             let routes = Guarded::new(routes.clone(), &access);
-            servers.serve("listen.api", crate::http::serve(listener, routes, connections, servers.shutdown(), closing));
+            let places = Places::new(connections);
+            servers.serve("listen.api", crate::http::serve(listener, routes, places, servers.shutdown(), closing));
         }
 
         let routes = public.map_or(routes, |public| public.routes(router.clone()));
         let routes = Guarded::forwarding(routes, &of_callers, forwarder, cores);
         let routes = routes.with_idle_timeout(loaded.forwarding.idle_timeout);
-        servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown(), closing));
+        servers.serve("HTTP", crate::http::serve(http_listener, routes, places, servers.shutdown(), closing));
 
         Ok(Self { grpc, http, api, router, dialer, servers, tunnels })
     }
@@ -286,6 +288,7 @@ async fn start_tunnels(
 fn operations(
     router: &Router,
     forwarder: &Forwarder,
+    places: &Arc<Places>,
     tunnels: Option<&Tunnels>,
     security: &Security,
     public: Option<&Public>,
@@ -295,6 +298,7 @@ fn operations(
     let own = registry.sub_registry_with_prefix("leasehold");
     router.metrics().register(own);
     forwarder.register_metrics(own);
+    places.register_metrics(own);
     if let Some(tunnels) = tunnels {
         tunnels.register_metrics(own);
     }

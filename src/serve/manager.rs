@@ -183,7 +183,8 @@ impl ManagerProcess {
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access);
-        let requests = http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::QUICK);
+        let places = http::Places::new(connections);
+        let requests = http::serve(http_listener, routes, places, servers.shutdown(), http::Closing::QUICK);
         servers.serve("HTTP", requests);
 
         tracing::info!(%grpc, %http, "serving");

@@ -218,7 +218,8 @@ impl ReplicaProcess {
                 servers.spawn(listener.keep(grpc));
             }
         }
-        servers.serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), Closing::PATIENT));
+        let places = http::Places::new(connections);
+        servers.serve("HTTP", http::serve(http_listener, routes, places, servers.shutdown(), Closing::PATIENT));
 
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, metrics, status, election, ended, signs, witness, _witness_names, servers })

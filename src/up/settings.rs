@@ -7,6 +7,7 @@ use super::address::{self, Place};
 use super::database_url;
 use super::secret::{self, Local};
 use crate::cli::{Exit, Failure, key_source, number};
+use crate::open_files;
 use crate::serve::election_store::check_built_in;
 use crate::unit::{GATEWAY_DEFAULTS, HungAfter, Settings, StopTimes, find_program};
 use clap::builder::BoolishValueParser;
@@ -36,6 +37,9 @@ const OWN_SESSIONS: u16 = 3;
 /// The lower bound of the manager's `limits.connections`. The gateway and the manager share that key. An operator
 /// lowers it to limit the public port, and that must not keep the units from reaching the manager.
 const MIN_MANAGER_CONNECTIONS: u32 = 1024;
+/// The cap on the gateway's default `limits.connections`. All of them may lead to one application, and Linux has about
+/// 28,000 local ports for the connections to one address.
+const MAX_DEFAULT_CONNECTIONS: u64 = 25_000;
 
 /// The private ports, as offsets from `--cluster-port`.
 const MANAGER_GRPC: u16 = 0;
@@ -267,6 +271,10 @@ impl Plan {
         }
         manager.config.limits.connections = manager.config.limits.connections.max(MIN_MANAGER_CONNECTIONS);
         settings.set_defaults([("route.managers", managers_to_dial(&manager.config, &place)?)]);
+
+        // The manager is loaded already, so this default applies to the gateway alone.
+        let connections = open_files::room_for_forwarded_connections().min(MAX_DEFAULT_CONNECTIONS);
+        settings.set_defaults([("limits.connections", connections)]);
 
         // The gateway's gRPC port stays on loopback, because only agents are called by gRPC.
         let public = SocketAddr::new(options.bind.unwrap_or_else(address::everywhere), options.port).to_string();

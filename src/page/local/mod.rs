@@ -93,7 +93,8 @@ impl LocalPage {
         let routes = Guarded::new(routes(&local), &Access::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(async {
-            let Ok(()) = http::serve(listener, routes, MAX_CONNECTIONS, std::future::pending(), Closing::QUICK).await;
+            let places = http::Places::new(MAX_CONNECTIONS);
+            let Ok(()) = http::serve(listener, routes, places, std::future::pending(), Closing::QUICK).await;
         });
         tasks.spawn(async move { local.connections.close_when_idle().await });
         Ok(Self { link, _tasks: tasks })

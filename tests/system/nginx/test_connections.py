@@ -122,6 +122,23 @@ def test_f11_a_port_that_is_full_of_work_closes_none_of_it(small: Pair, callers:
 
 
 @pytest.mark.slow
+def test_f11_a_port_that_is_full_of_websockets_refuses_a_newcomer_at_once(
+    units: LocalUnits, callers: contextlib.ExitStack
+) -> None:
+    unit = units.up("a", f"--set=limits.connections={PLACES}", "--set=route.call_deadline=1h", *APP).await_ready()
+    proxy = proxy_of(unit)
+    websockets = [callers.enter_context(proxy.open_websocket()) for _ in range(PLACES)]
+
+    assert calls.call(unit.public, "GET /").status == 429
+    assert unit.is_ready() and "All 16 shards are served" in units.admin("status")
+    metrics = calls.page(unit.address("gateway_http"), "/metrics").splitlines()
+    assert {f"leasehold_gateway_connections_{it} {PLACES}" for it in ("busy", "limit")} <= set(metrics)
+
+    websockets.pop().close()
+    wait_for("a newcomer to get that place", lambda: calls.call(unit.public, "GET /").status == 200)
+
+
+@pytest.mark.slow
 def test_f11_an_idle_connection_closes_after_the_time_that_is_set_and_work_stays(units: LocalUnits) -> None:
     unit = units.up("a", "--set=route.idle_timeout=3s", *APP).await_ready()
     application = application_of(unit)

@@ -97,6 +97,14 @@ def test_u1_an_empty_variable_is_not_set(offline):
     assert settings["up.public"][0].endswith(":8080")
 
 
+@pytest.mark.parametrize(("open_files", "places"), [("1024:1024", "384"), ("1024:10000", "4488")])
+def test_f11_the_public_port_has_as_many_places_as_the_hard_limit_of_open_files_allows(offline, open_files, places):
+    offline.launcher = lambda _: ["prlimit", f"--nofile={open_files}"]
+    settings = shown(offline)
+    assert (settings["up.connections"][0], settings["limits.connections"][0]) == (places, "4096")
+    assert shown(offline, "--set=limits.connections=30000")["up.connections"][0] == "30000"
+
+
 def test_u6_a_demotion_time_can_be_set_beside_peers_and_only_there(offline):
     setting = "--set=leadership.demotion_time=20s"
     assert shown(offline, setting, "--peers", "127.0.0.1")["leadership.demotion_time"][0] == "20s"
