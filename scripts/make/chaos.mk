@@ -110,6 +110,17 @@ demo-bad-key-innocent: $(COMPILER) python-env node-env ## no hot key is blamed f
 	$(call build,--example bad-key-app)
 	$(BAD_KEY) innocent $(if $(ONLY),--only $(ONLY))
 
+demo-load: $(COMPILER) python-env node-env ## limiters, full ports, floods, crowds, a slow database and a shortage of CPU move no shard, in Python and Node.js (root, 12 minutes); SEED="1 2" for other sets, ONLY="node python+flood" for some, SHORT=1 takes a minute
+	@scripts/install.sh $(UNIT_TOOLS)
+	$(call build)
+	$(PYTHON) tests/chaos/load/demo.py $(SEED) --bin "$(BINARIES)" $(if $(SHORT),--short) $(if $(ONLY),--only $(ONLY))
+
+demo-fleet: $(COMPILER) python-env ## 30 units are replaced, eight at a time, and nobody steps aside (root); UNITS=6 AT_ONCE=2 for fewer, PROFILE=release builds sooner
+	@scripts/install.sh $(UNIT_TOOLS)
+	$(if $(BIN),,$(COMPILE) build --locked --profile $(PROFILE) --bins)
+	$(PYTHON) tests/chaos/load/fleet.py --bin "$(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/$(PROFILE))" \
+	  $(if $(UNITS),--units $(UNITS)) $(if $(AT_ONCE),--at-once $(AT_ONCE))
+
 # Binaries that can be made to panic have a target folder of their own, in which no script looks for a release.
 PLANTED_TARGET = $(or $(CARGO_TARGET_DIR),target)/planted-panics
 BUILD_PLANTED = $(COMPILE) build --locked --profile $(PROFILE) --features planted-panics --bins --target-dir "$(PLANTED_TARGET)"
@@ -168,4 +179,4 @@ zombie: tools ## freeze executors in mid-append, 200 times on each store, and ch
 
 .PHONY: demo demo-ha demo-secure demo-edge demo-outage demo-quota demo-day demo-library library-outside demo-bank
 .PHONY: demo-up demo-links demo-links-intact demo-tasks demo-live demo-supervision soak faults faults-some test-split test-live zombie
-.PHONY: demo-bad-key demo-bad-key-innocent
+.PHONY: demo-bad-key demo-bad-key-innocent demo-load demo-fleet

@@ -11,7 +11,7 @@ ALL_TESTS = test test-root test-clients test-objects test-up test-partitions tes
   test-upgrade test-upgrade-objects test-live test-frameworks \
   demo demo-ha demo-secure demo-quota demo-edge demo-library demo-day demo-bank demo-outage demo-up demo-links \
   demo-links-intact demo-tasks demo-live demo-supervision test-split faults zombie soak model model-bugs sim-many sim-bugs \
-  demo-bad-key demo-bad-key-innocent \
+  demo-bad-key demo-bad-key-innocent demo-load demo-fleet \
   test-calls calls-bugs test-crowd test-crates library-outside test-first-run test-wheel test-npm test-package test-image \
   test-manual release test-release
 

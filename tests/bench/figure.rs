@@ -152,6 +152,9 @@ pub const FIGURES: &[Figure] = &[
     of_objects!("live_delay_vs_workerd", "ms", Bound::None),
     of_objects!("live_idle_statements", "statements", Bound::RatioAtMost(1.1)),
     of_objects!("live_memory_growth", "MiB", Bound::RatioAtMost(1.2)),
+    of_objects!("flood_vs_capacity", "calls/s", Bound::RatioAtLeast(0.5)),
+    of_objects!("sql_flood_vs_capacity", "calls/s", Bound::None),
+    of_objects!("long_polls_vs_nginx", "ms", Bound::RatioAtMost(1.5)),
     figure!("forwarded_vs_nginx", "requests/s", Bound::RatioAtLeast(0.8), crate::nginx::forwarded),
     figure!("invocation_vs_nginx", "requests/s", Bound::RatioAtLeast(0.5), crate::nginx::invocations),
     figure!("tunnel_vs_direct", "calls/s", Bound::RatioAtLeast(0.8), crate::tunnels::against_direct),
@@ -171,6 +174,8 @@ pub const FIGURES: &[Figure] = &[
     figure!("ride_through_leases_lost", "leases", Bound::AtMost(0.0), crate::witnesses::leases_lost),
     figure!("change_cost_growth", "ms", Bound::RatioAtMost(2.0), changes::growth),
     figure!("restart_mb", "MB", Bound::AtMost(3.0), crowd::restart_mb),
+    // It comes last, because it alone needs root.
+    of_objects!("idle_cost_growth", "kB/s or ms/s", Bound::RatioAtMost(1.5)),
 ];
 
 /// A figure and what came out.

@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import json
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
@@ -63,6 +64,19 @@ class Network:
         self.made.append(namespace)
         return namespace
 
+    def fix_neighbours(self) -> None:
+        """Gives each host the hardware addresses of all others.
+
+        Linux learns at most 1,024 of them in all namespaces together, which is too few for over 30 hosts.
+        """
+        entries = {}
+        for host in self.hosts:
+            [link] = json.loads(run("ip", "-j", "-n", self.namespace(host), "link", "show", "net0"))
+            entries[host] = f"neighbour replace {self.address(host)} lladdr {link['address']} dev net0 nud permanent\n"
+        for host in self.hosts:
+            others = "".join(entry for other, entry in entries.items() if other != host)
+            run("ip", "-n", self.namespace(host), "-batch", "-", stdin=others)
+
     def namespace(self, host):
         return f"{self.prefix}-{host}"
 
@@ -100,18 +114,26 @@ class Network:
         self.drop(host, "OUTPUT", "-d", addresses)
 
     @contextlib.contextmanager
-    def filtered(self, host: str, *rules: tuple[object, ...]) -> Iterator[None]:
+    def filtered(self, host: str, *rules: tuple[object, ...], table: str = "filter") -> Iterator[None]:
         """Gives a host these rules of iptables until the block ends."""
         with contextlib.ExitStack() as added:
             for rule in rules:
-                self.rules(host, "-A", *rule)
-                added.callback(self.rules, host, "-D", *rule)
+                self.rules(host, "-t", table, "-A", *rule)
+                added.callback(self.rules, host, "-t", table, "-D", *rule)
             yield
 
     def refused(self, source: str, target: str, port: int) -> AbstractContextManager[None]:
         """Resets one host's connections to a port of another. That includes open ones."""
         inbound = ("INPUT", "-p", "tcp", "-s", self.address(source), "--dport", port)
         return self.filtered(target, (*inbound, "-j", "REJECT", "--reject-with=tcp-reset"))
+
+    @contextlib.contextmanager
+    def misdirected(self, source: str, target: str, port: int, other_port: int) -> Iterator[None]:
+        """One host's new connections to a port of another arrive at `other_port`. Its open ones are reset."""
+        inbound = ("PREROUTING", "-p", "tcp", "-s", self.address(source), "--dport", port)
+        redirect = (*inbound, "-j", "REDIRECT", "--to-ports", other_port)
+        with self.filtered(target, redirect, table="nat"), self.refused(source, target, port):
+            yield
 
     def dropped(self, source: str, target: str, port: int, *match: object) -> AbstractContextManager[None]:
         """Drops the packets of one host's connections to a port of another, both ways. `match` selects only some."""

@@ -77,8 +77,11 @@ def run_row(row: str, title: str, play: Play, results: Connection) -> None:
     results.send(findings)
 
 
-def run_rows(titles: dict[str, str], play: Play, jobs: int, alone: Collection[str] = ()) -> int:
-    """Plays the rows, so many at once except for those that run `alone`, and prints the table. Returns the exit code."""
+def run_rows(titles: dict[str, str], play: Play, jobs: int, alone: Collection[str] = (), replay: str = "") -> int:
+    """Plays the rows, so many at once except for those that run `alone`, and prints the table. Returns the exit code.
+
+    `replay` is a command of `make`, up to the variable that names rows.
+    """
     context, waiting, running = multiprocessing.get_context("fork"), list(titles), {}
     results = {row: [Finding("the row reports a result", "no", "yes", False)] for row in titles}
     while waiting or running:
@@ -100,6 +103,8 @@ def run_rows(titles: dict[str, str], play: Play, jobs: int, alone: Collection[st
     report(titles, results)
     failed = [row for row, findings in results.items() if not all(it.passed for it in findings)]
     say(f"FAILED: {', '.join(failed)}" if failed else "every row kept its bounds")
+    if failed and replay:
+        say(f'to replay: {replay}="{" ".join(failed)}"')
     return 1 if failed else 0
 
 

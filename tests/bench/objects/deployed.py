@@ -54,9 +54,10 @@ def start_units(
     units: int = UNITS,
     venv: Path | None = None,
     programs: Path = PROGRAMS,
+    python: Path = PYTHON,
 ) -> Iterator[Bench]:
     """They run one of `programs`. `venv` has a Python package and binaries to use instead of the checkout's."""
-    python, binaries = (venv / "bin/python", venv / "bin") if venv else (PYTHON, BIN)
+    python, binaries = (venv / "bin/python", venv / "bin") if venv else (python, BIN)
     with tempfile.TemporaryDirectory(prefix="leasehold-") as folder, LocalUnits(folder, "", shards=SHARDS) as world:
         (server := PostgresServer(world, *settings)).start()
         world.store, world.bin = server.url, binaries

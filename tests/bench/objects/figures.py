@@ -17,8 +17,10 @@ import alarms
 import deployed
 import growth
 import hot_keys
+import idle_fleet
 import lateness
 import live
+import load
 import page_views
 import remote_calls
 import tasks
@@ -82,6 +84,10 @@ FIGURES = {
         live.idle_statements, HIGHEST_RATIO, settings=tasks.COUNT_STATEMENTS, set_up=live.set_up
     ),
     "live_memory_growth": Plan(live.memory_growth, HIGHEST_RATIO, set_up=partial(live.set_up, units=1)),
+    "flood_vs_capacity": Plan(load.flood_of_units, LOWEST_RATIO, set_up=load.set_up),
+    "sql_flood_vs_capacity": Plan(load.flood_of_copies, LOWEST_RATIO),
+    "long_polls_vs_nginx": Plan(load.long_polls, HIGHEST_RATIO, set_up=partial(load.set_up, units=1)),
+    "idle_cost_growth": Plan(idle_fleet.cost_growth, HIGHEST_RATIO, languages=("python",), set_up=idle_fleet.set_up),
 }
 
 

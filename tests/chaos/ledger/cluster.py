@@ -4,7 +4,7 @@ import collections
 import contextlib
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -42,8 +42,8 @@ class Slot:
 
 
 class Ledger(Site):
-    def __init__(self, folder: str, release: Release) -> None:
-        super().__init__(folder, release.bin, *SERVERS, LAPTOP, STAGING, STAGING_DATABASE)
+    def __init__(self, folder: str, release: Release, machines: Sequence[str] = MACHINES) -> None:
+        super().__init__(folder, release.bin, *SERVERS, LAPTOP, STAGING, STAGING_DATABASE, machines=machines)
         self.release, self.database = release, Database(self)
         self.name, self.shards = "ledger", SHARDS
         self.store = f"{self.database.url}?passfile={self.database.passfile}"
@@ -52,7 +52,7 @@ class Ledger(Site):
         self.peers: tuple[str, ...] = ()
         # With a mode, each unit that starts gets a sidecar.
         self.sidecar_mode: str | None = None
-        self.free_machines = collections.deque(MACHINES)
+        self.free_machines = collections.deque(machines)
         # Each end of a unit that the manual does not allow.
         self.bad_exits: list[str] = []
         self.closing = threading.Event()

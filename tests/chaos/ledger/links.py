@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import NamedTuple
 
 from chaos.ledger.cluster import Ledger
+from testbed import stranger
 from testbed.checks import Failed
 from testbed.clusters.units import CLUSTER_PORT
 from testbed.stores.postgres import PostgresServer
@@ -28,6 +29,7 @@ class Damage(enum.Enum):
     REFUSED = "is refused"
     LARGE_PACKETS = "loses large packets"
     FLAPPING = f"is down for {DOWN_S} s and up for {UP_S} s"
+    MISDIRECTED = "leads to a stranger"
     # These two are for links to the database.
     SLOW = f"takes {ROUND_TRIP_S} s"
     ONE_SESSION = "keeps one session, and gets no new one"
@@ -83,6 +85,8 @@ def damaged(site: Ledger, link: Link, server: PostgresServer) -> AbstractContext
             return network.refused(link.source, target, port)
         case Damage.LARGE_PACKETS:
             return network.large_packets_dropped(link.source, target, port)
+        case Damage.MISDIRECTED:
+            return network.misdirected(link.source, target, port, stranger.PORT)
         case Damage.SLOW:
             return delayed(network, link.source, target, ROUND_TRIP_S)
         case Damage.ONE_SESSION:

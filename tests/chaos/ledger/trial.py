@@ -3,7 +3,7 @@
 import contextlib
 import math
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NoReturn
 
@@ -11,6 +11,7 @@ from chaos.ledger.callers import ACCOUNTS, FOLLOWED, LedgerCallers
 from chaos.ledger.cluster import Ledger, Slot
 from chaos.ledger.database import read_rows
 from chaos.ledger.release import STYLES, Release
+from chaos.up.cluster import MACHINES
 from chaos.up.rows import LEADERSHIP_TTL_S, LEASE_S
 from chaos.up.trial import SiteTrial
 from testbed.checks import Failed, expect
@@ -182,9 +183,11 @@ def clock(monotonic: float) -> str:
 
 
 @contextlib.contextmanager
-def ledger_trial(row: str, folder: str, release: Release, findings: list[Finding]) -> Iterator[LedgerTrial]:
+def ledger_trial(
+    row: str, folder: str, release: Release, findings: list[Finding], machines: Sequence[str] = MACHINES
+) -> Iterator[LedgerTrial]:
     """The block starts the units and causes the faults. The judgement follows it."""
-    with Ledger(folder, release) as site, ThreadPoolExecutor(THREADS) as threads:
+    with Ledger(folder, release, machines) as site, ThreadPoolExecutor(THREADS) as threads:
         trial = LedgerTrial(row, site, threads, findings)
         try:
             yield trial

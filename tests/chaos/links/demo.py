@@ -15,6 +15,7 @@ from chaos.ledger.release import Release, release
 from chaos.ledger.trial import LedgerTrial, ledger_trial
 from chaos.links.intact import ALSO_WITH_PEERS, crashes, overload, packet_loss, rollout, slow_loop
 from chaos.links.rows import ALL, SEEDS, Layout, application_ports_closed, cut_off, seeded, short
+from chaos.up.cluster import MACHINES, MANY_MACHINES
 from chaos.up.demo import parse_rows
 from testbed.rows import Finding, run_rows
 from testbed.script import arguments, exit_on_signals
@@ -80,7 +81,8 @@ def needs_last_release(row: str) -> bool:
 
 def play(options: argparse.Namespace, row: str, folder: str, findings: list[Finding]) -> None:
     releases = [release(options.old_bin, options.old_commit)] if needs_last_release(row) else []
-    with ledger_trial(row, folder, release(options.bin), findings) as trial:
+    machines = MANY_MACHINES if row == "twelve-units" else MACHINES
+    with ledger_trial(row, folder, release(options.bin), findings, machines) as trial:
         trial.site.shards = SHARDS
         ROWS[row].play(trial, *releases)
 
@@ -93,7 +95,7 @@ def main() -> int:
     if any(map(needs_last_release, titles)) and not (options.old_bin and options.old_commit):
         parser.error("a rollout needs --old-bin and --old-commit")
     exit_on_signals()
-    return run_rows(titles, partial(play, options), options.jobs, alone={"overload"})
+    return run_rows(titles, partial(play, options), options.jobs, alone={"overload", "twelve-units"})
 
 
 if __name__ == "__main__":

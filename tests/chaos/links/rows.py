@@ -1,6 +1,7 @@
 """The rows of `make demo-links`. The first line of each docstring is the row's title."""
 
 import itertools
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -34,7 +35,10 @@ from chaos.links.judge import (
     problems,
 )
 from chaos.up.cluster import MACHINES
+from testbed.stranger import stranger_on
+from testbed.unsteady import in_background
 
+PROBE_PATH = "/.well-known/leasehold-member"
 OLD_NETWORK, NEW_NETWORK = MACHINES[:3], MACHINES[3:]
 
 
@@ -102,6 +106,30 @@ def one_session_left(trial: LedgerTrial) -> None:
     """The leader's unit keeps only the session that renews its row, and can open no other."""
     leader, *_ = start(trial)
     break_and_heal(trial, [Link(leader, DATABASE, damage=Damage.ONE_SESSION)])
+
+
+def stranger(trial: LedgerTrial) -> None:
+    """At the address of one unit's application, the other units find a stranger that answers 503."""
+    *others, unit = start(trial)
+    with stranger_on(trial.site.network, unit) as paths:
+        break_and_heal(trial, [Link(it, unit, APPLICATION, Damage.MISDIRECTED) for it in others])
+    trial.expect("the stranger has been probed", PROBE_PATH in paths)
+    trial.expect_none("requests that it has got", [it for it in paths if it != PROBE_PATH])
+
+
+def twelve_units(trial: LedgerTrial) -> None:
+    """Among twelve units, one cannot reach the application of another, for which it gets a call each second."""
+    site, callers = trial.site, trial.callers
+    *_, source, target = start(trial, units=12)
+    owners = site.owners()
+    key = next(it for it in site.key_of_each_shard() if owners[site.shard_of(it)] == target)
+
+    def keep_calling(ended: threading.Event) -> None:
+        while not ended.wait(1):
+            callers.begin(callers.send, callers.draft(key), "blocks", site.units[source].public)
+
+    with in_background(keep_calling):
+        break_and_heal(trial, [Link(source, target, APPLICATION)])
 
 
 def lost_address(trial: LedgerTrial) -> None:
@@ -228,6 +256,8 @@ ALL = (
     flapping,
     slow_database,
     one_session_left,
+    stranger,
+    twelve_units,
     lost_address,
     other_network,
     move,

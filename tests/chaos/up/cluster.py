@@ -2,6 +2,7 @@
 
 import csv
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 
 from xxhash import xxh3_64_intdigest
@@ -14,7 +15,8 @@ from testbed.processes import Child
 from testbed.stores.postgres import DATABASE, ROLE, PostgresServer
 from testbed.waiting import wait_for
 
-MACHINES = tuple(f"unit-{number}" for number in range(1, 7))
+MANY_MACHINES = tuple(f"unit-{number}" for number in range(1, 13))
+MACHINES = MANY_MACHINES[:6]
 POSTGRES, BALANCER = "postgres", "balancer"
 STATS_PORT = 8404
 # Units work in the folder of the examples, as they would in their image.
@@ -59,14 +61,15 @@ def variant(name: str) -> tuple[object, ...]:
 
 
 class Site(NetworkUnits):
-    """HAProxy before six machines for units. `others` are further machines, which it does not know."""
+    """HAProxy before `machines` for units. `others` are further machines, which it does not know."""
 
-    def __init__(self, folder: str, binaries: str | Path, *others: str) -> None:
-        super().__init__(folder, (*others, BALANCER, *MACHINES), binaries)
+    def __init__(self, folder: str, binaries: str | Path, *others: str, machines: Sequence[str] = MACHINES) -> None:
+        super().__init__(folder, (*others, BALANCER, *machines), binaries)
+        self.backends = machines
         self.front = f"{self.host(BALANCER)}:80"
 
     def start_balancer(self) -> None:
-        servers = "".join(f"  server {name} {self.host(name)}:{PUBLIC_PORT}\n" for name in MACHINES)
+        servers = "".join(f"  server {name} {self.host(name)}:{PUBLIC_PORT}\n" for name in self.backends)
         (file := self.folder / "haproxy.cfg").write_text(
             HAPROXY.format(host=self.host(BALANCER), stats_port=STATS_PORT) + servers
         )
@@ -77,7 +80,7 @@ class Site(NetworkUnits):
     def in_rotation(self) -> set[str]:
         """The units to which HAProxy sends requests."""
         lines = csv.DictReader(calls.page(f"{self.host(BALANCER)}:{STATS_PORT}", "/;csv").splitlines())
-        return {it["svname"] for it in lines if it["svname"] in MACHINES and it["status"].startswith("UP")}
+        return {it["svname"] for it in lines if it["svname"] in self.backends and it["status"].startswith("UP")}
 
     def await_rotation(self, *units: Unit) -> None:
         for unit in units:

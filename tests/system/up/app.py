@@ -75,6 +75,9 @@ class Handler(leasehold.Handler):
 
 
 async def visit(request):
+    # As with a thread pool that is used up, the request hangs and the loop goes on.
+    while (stuck := os.environ.get("APP_STUCK_IF")) and Path(stuck).exists():  # noqa: ASYNC110, ASYNC240
+        await asyncio.sleep(0.1)
     async with visits.open(request.path_params["name"]) as count:
         count.state += 1
         time.sleep(int(request.query_params.get("sleep_ms", 0)) / 1000)  # noqa: ASYNC251 - as a breakpoint does

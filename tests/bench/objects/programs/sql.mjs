@@ -1,6 +1,6 @@
 // The twin of sql.py.
 
-import { app, require, serve } from "./serving.mjs";
+import { app, require, serve, spendCpu } from "./serving.mjs";
 
 const UPSERT = "INSERT INTO counters AS old VALUES ($1, 1) ON CONFLICT (key) DO UPDATE SET n = old.n + 1 RETURNING n";
 const SELECT = "SELECT n FROM counters WHERE key = $1";
@@ -13,4 +13,8 @@ const run = async (name, text, key) => (await pool.query({ name, text, values: [
 
 app.post("/counters/:key", ({ params }) => run("upsert", UPSERT, params.key));
 app.get("/counters/:key", ({ params }) => run("select", SELECT, params.key));
+app.post("/computed/:key", ({ params }) => {
+  spendCpu();
+  return run("upsert", UPSERT, params.key);
+});
 await serve(port);

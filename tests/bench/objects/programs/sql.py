@@ -1,13 +1,14 @@
 """Counters with one SQL statement for each request. Usage: `sql.py PORT STORE POOL_SIZE`.
 
 POST /counters/KEY, GET /counters/KEY   add 1 durably, or read; both answer {"n": N}
+POST /computed/KEY                      adds 1 after 2 ms of computing
 """
 
 import asyncio
 import sys
 
 import asyncpg
-from serving import app, serve
+from serving import app, serve, spend_cpu
 
 UPSERT = "INSERT INTO counters AS old VALUES ($1, 1) ON CONFLICT (key) DO UPDATE SET n = old.n + 1 RETURNING n"
 SELECT = "SELECT n FROM counters WHERE key = $1"
@@ -28,6 +29,11 @@ async def main(port: str, store: str, size: str) -> None:
     @app.get("/counters/{key}")
     async def read(key: str) -> dict[str, int]:
         return {"n": await pool.fetchval(SELECT, key) or 0}
+
+    @app.post("/computed/{key}")
+    async def compute(key: str) -> dict[str, int]:
+        spend_cpu()
+        return await add(key)
 
     await serve(port)
 

@@ -1,0 +1,1 @@
+"""A healthy service is busy, slow or large."""
