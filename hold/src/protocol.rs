@@ -402,6 +402,8 @@ pub(crate) struct RunLine {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) due: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) begin_by: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) trace: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) successors: Vec<leasehold_objects_calls::Successor>,

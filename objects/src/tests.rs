@@ -4,6 +4,7 @@ mod calls;
 mod cluster;
 mod contract;
 mod crashes;
+mod deadlines;
 mod declared;
 mod faults;
 #[cfg(feature = "sqlite")]

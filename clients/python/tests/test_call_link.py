@@ -109,3 +109,24 @@ async def m4_the_reserved_path_goes_to_the_holder_and_never_to_the_application()
         await second.request("serve", 2)
         second.cut()
         assert (await posting).status_code == 504
+
+
+async def b4_a_call_is_not_begun_after_its_deadline_though_no_withdrawal_has_come():
+    async with connected() as (second, _):
+        second.send(RUN | {"run": 1, "args": '["late"]', "begin_by": 1})
+        second.send(RUN | {"run": 2, "args": '["in time"]', "begin_by": 2**50})
+        await answer(second, "load", 1, type="object", version=1, json="[]")
+        await answer(second, "commit", 1, type="committed", version=2)
+        second.send(RUN | {"run": 3, "method": "do_async", "args": "[0]", "begin_by": 1})
+        await second.request("ran", 3)
+        codes = {line["run"]: line.get("code") for line in second.sent("ran")}
+        assert (begun, codes) == (["in time"], {1: "WITHDRAWN", 2: None, 3: "WITHDRAWN"})
+
+
+async def b4_the_time_that_a_call_has_waited_for_a_connection_counts_towards_its_timeout():
+    async with connected() as (second, shards):
+        second.cut()
+        await until(lambda: shards._objects.store.channel.write is None)
+        calling = asyncio.create_task(note.call("b", "hi", timeout=600))
+        assert (await second.request("call"))["timeout_ms"] < 600_000
+        calling.cancel()

@@ -240,3 +240,12 @@ test("M15: a caller passes the key's messages, which keep their order through a 
     assert.deepEqual(await ran(1), { [id]: result(id === 5 ? at + 1 : null) });
   }
 });
+
+test("B4: a call is not begun after its deadline, though no withdrawal has come", async (t) => {
+  const { send, expect, run, ran } = await scripted(t);
+  const late = { begin_by: 1 };
+  send(run(1, "add", [10], late), run(2, "add", [1], { begin_by: 2 ** 50 }), run(3, "add", [100], late));
+  assert.deepEqual(await ran(1), { 1: "WITHDRAWN" });
+  assert.equal((await expect("commit", COMMITTED)).json, "1");
+  assert.deepEqual(await ran(2), { 2: result(1), 3: "WITHDRAWN" });
+});

@@ -85,6 +85,7 @@ impl Runner for Lines {
             keep,
             is_message,
             due,
+            begin_by,
             holds,
             is_background,
             trace,
@@ -104,6 +105,7 @@ impl Runner for Lines {
             background: is_background,
             timed: stopwatch.is_some(),
             due,
+            begin_by,
             trace,
             successors,
         };

@@ -38,6 +38,10 @@ pub(crate) struct Request {
     pub expires: i64,
     /// How long the caller waits for the answer to this attempt.
     pub within_ms: u64,
+    /// The deadline of a call, in Unix milliseconds. Unlike `within_ms`, it counts the time for which the request has
+    /// waited on its way. Callers before 0.1.7 do not give it, nor does one whose clock may be behind the owner's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub begin_by: Option<i64>,
     pub kind: Arc<str>,
     pub key: Arc<str>,
     pub wants: Wants,
@@ -396,12 +400,13 @@ impl Request {
     /// A request with a new id, whose attempts may take `timeout` in all.
     pub fn new(ObjectId { kind, key }: ObjectId, wants: Wants, timeout: Duration) -> Self {
         let id = format!("{:032x}", rand::random::<u128>());
-        let expires = SystemTime::now() + timeout + CLOCK_MARGIN;
+        let deadline = SystemTime::now() + timeout;
 
         Self {
             id: id.into(),
-            expires: unix_ms(expires),
+            expires: unix_ms(deadline + CLOCK_MARGIN),
             within_ms: 0,
+            begin_by: matches!(wants, Wants::Call { .. }).then(|| unix_ms(deadline)),
             kind,
             key,
             wants,

@@ -240,6 +240,11 @@ impl Serving {
         while let Some(mut pending) =
             successors.as_mut().and_then(|it| it.next(&self.shared.methods)).or_else(|| self.batch.next())
         {
+            if let Err(overdue) = pending.run.check_deadline() {
+                self.shared.refuse(pending, overdue);
+                continue;
+            }
+
             let began = Instant::now();
             pending.began = Some(began);
             let is_async = pending.is_async;

@@ -265,6 +265,8 @@ export interface RunLine extends Address {
   keep?: boolean;
   message?: boolean;
   due?: number;
+  /** The deadline of a call, in Unix milliseconds. */
+  begin_by?: number;
   holds?: boolean;
   /** Whether an alarm or a task has made this call. */
   background?: boolean;

@@ -295,7 +295,13 @@ impl Call for Attempts<'_> {
     }
 
     async fn attempt(&mut self, way: Way, deadline: &Deadline) -> Result<Answer, Outcome> {
+        let began = Instant::now();
         self.ask(way, deadline).await?.map_err(|refusal| {
+            // An owner whose clock is ahead refuses a call that still has time. So the repeat does not rely on clocks.
+            if began.elapsed() < Duration::from_millis(self.request.within_ms) {
+                self.request.begin_by = None;
+            }
+
             let why = refusal.to_string();
             let is_unknown = matches!(refusal, Error::OutcomeUnknown(_));
             self.refusal = Some(refusal);

@@ -53,6 +53,7 @@ impl Admitted {
         let Message { pair, method, due, is_timer, trace, .. } = self.message.clone();
         Run {
             stopwatch: None,
+            begin_by: None,
             number: 0,
             lease: lease.clone(),
             object: pair.to,

@@ -177,7 +177,7 @@ impl Owner {
         within: Duration,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let Request { id, expires, wants, successors, sender_shard, timing, takes_evidence, .. } = request;
+        let Request { id, expires, begin_by, wants, successors, sender_shard, timing, takes_evidence, .. } = request;
         let owner = Arc::clone(self);
 
         match wants {
@@ -191,7 +191,7 @@ impl Owner {
                     Some(key) => OutcomeId::of_idempotency_key(&method, &key),
                     None => OutcomeId::of_request(&id, expires),
                 };
-                let run = Run { keep, holds, is_background, trace, ..Run::new(lease, object, method, args) };
+                let run = Run { keep, holds, is_background, begin_by, trace, ..Run::new(lease, object, method, args) };
                 self.detached(async move { owner.call(run, timing, outcome_id, None, deadline).await }.boxed()).await
             }
             Wants::Delivery(id) => {

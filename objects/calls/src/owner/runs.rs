@@ -10,11 +10,12 @@ use super::watches::Current;
 use crate::metrics::RunTimes;
 use crate::tasks::{Attempt, StopReason};
 use leasehold_actors::stopwatch::Stopwatch;
-use leasehold_objects_storage::{Change, Commit, Encoded, Error, Incoming, ObjectId, lock};
+use leasehold_objects_storage::{Change, Commit, Encoded, Error, Incoming, ObjectId, lock, unix_ms};
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_shards::Lease;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::SystemTime;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -37,6 +38,8 @@ pub struct Run {
     pub is_message: bool,
     /// The time of a timer, in Unix milliseconds.
     pub due: Option<i64>,
+    /// The deadline of a call, in Unix milliseconds. A busy runner hears of a withdrawal late, so it checks this too.
+    pub begin_by: Option<i64>,
     /// Whether its caller is itself running in a shard. If so, the run may still be admitted while the object's shard
     /// is being handed over.
     pub holds: bool,
@@ -64,12 +67,24 @@ impl Run {
             keep: false,
             is_message: false,
             due: None,
+            begin_by: None,
             holds: false,
             is_background: false,
             trace: None,
             successors: Vec::new(),
             stopwatch: None,
         }
+    }
+
+    /// Call this just before the method would begin (B4).
+    ///
+    /// # Errors
+    /// The run is a call whose caller has stopped waiting.
+    pub fn check_deadline(&self) -> Result<(), Error> {
+        if self.begin_by.is_some_and(|deadline| unix_ms(SystemTime::now()) > deadline) {
+            return Err(Error::Unreachable("it had not begun by its deadline".to_owned()));
+        }
+        Ok(())
     }
 }
 
@@ -415,6 +430,8 @@ impl Ticket<'_> {
     /// Gives `run` to the runner. This happens under the lock, so that no withdrawal reaches the runner before the run
     /// does.
     fn begin(&self, run: Run) -> Result<(), Error> {
+        run.check_deadline()?;
+
         let mut state = lock(&self.runs.0);
         let lost = || Error::Unreachable("the owner's application has lost its holder".to_owned());
         let open = state.open.get_mut(&self.number).ok_or_else(lost)?;

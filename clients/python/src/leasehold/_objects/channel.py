@@ -158,6 +158,11 @@ class StoreChannel:
     def connect(self, write: Callable[[bytes], None], features: Collection[str]) -> None:
         self.write = write
         self.features = features
+
+        # The holder counts a call's time from its arrival, and would otherwise begin it after its caller has given up.
+        for pending in self._unsent:
+            if pending.message["type"] == "call":
+                pending.message["timeout_ms"] = max(int((pending.deadline - now()) * 1000), 1)
         self._flush_soon()
 
     def disconnect(self) -> None:

@@ -99,7 +99,8 @@ export class Batch {
       const access = this.#nextToShare();
       const run = access?.run;
       if (!run) return;
-      if (!this.#addIfItFits(run, access)) return;
+      // A batch ends at an overdue call, which is refused when its own turn comes.
+      if (run.isOverdue || !this.#addIfItFits(run, access)) return;
     }
   }
 

@@ -33,6 +33,8 @@ import { refusalFor, rejected, returned, thrown } from "./verdicts.js";
 /** Errors with these codes come from Leasehold's own checks during the turn. They are refusals, not outcomes. */
 const NOT_RUN = ["INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED"] as const;
 
+export const WITHDRAWN: Refusal = { code: "WITHDRAWN", message: "it was withdrawn before it began" };
+
 /** How the method ended. Nobody may learn of it before the commit. */
 export interface Execution {
   readonly verdict: Verdict;
@@ -81,6 +83,11 @@ export class MethodRun {
     this.job = line.message ? kind.context.scheduler.job(method.fullName, line.due) : undefined;
     this.#args = args;
     this.#reply = reply;
+  }
+
+  /** Whether the run is a call whose caller has stopped waiting. A busy loop reads the holder's withdrawal late. */
+  get isOverdue(): boolean {
+    return this.line.begin_by !== undefined && Date.now() > this.line.begin_by;
   }
 
   /** Whether the run is a later message that came attached to another's `run` line. It has no place in a queue. */

@@ -20,11 +20,9 @@ import {
 import { Batch } from "./batch.js";
 import type { OwnerContext } from "./context.js";
 import { type LocalKind, queueFor } from "./local.js";
-import { MethodRun } from "./method-run.js";
+import { MethodRun, WITHDRAWN } from "./method-run.js";
 import { Operation } from "./operation.js";
 import { refusalFor } from "./verdicts.js";
-
-const WITHDRAWN: Refusal = { code: "WITHDRAWN", message: "it was withdrawn before it began" };
 
 export class RunIntake {
   readonly #context: OwnerContext;
@@ -112,6 +110,7 @@ export class RunIntake {
       while (isWaiting(run)) {
         while (stall.mustWait()) await stall.decided;
         if (!isWaiting(run)) return;
+        if (run.isOverdue) return run.interrupt(WITHDRAWN);
         access.check();
         await new Batch(access, row).run(run);
         if (isWaiting(run)) row = await access.rowAfterWaiting();

@@ -40,6 +40,10 @@ def not_here() -> ObjectError:
     return ObjectError("NOT_MINE", "the shard is loading, or leaving the executor")
 
 
+def withdrawn() -> ObjectError:
+    return ObjectError("WITHDRAWN", "the call waited for its turn until its deadline, or its timer was cancelled")
+
+
 class Uncommitted:
     """Implements `block.Base`: the object after the runs of a commit that is yet to be sent."""
 
@@ -238,8 +242,11 @@ class Batch(TurnAccess):
         return base.finish()
 
     async def _run_async(self, base: Uncommitted, begun: list[Run]) -> None:
-        _, run = self._waiting.popitem()
-        begun.append(run)
+        [(number, run)] = self._waiting.items()
+        if run.is_overdue:
+            self.refuse(number, withdrawn())
+            return
+        begun.append(self._waiting.pop(number))
 
         attempt = run.attempt_async(self, self._load)
         if "timed" in run.line:
@@ -262,6 +269,9 @@ class Batch(TurnAccess):
             )
 
         for number, run in list(self._waiting.items()):
+            if run.is_overdue:
+                self.refuse(number, withdrawn())
+                continue
             if not self._add_if_it_fits(run, base):
                 break
             begun.append(self._waiting.pop(number))

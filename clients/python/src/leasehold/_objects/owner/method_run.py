@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
@@ -77,6 +78,11 @@ class Run:
     @property
     def has_failed(self) -> bool:
         return self.is_error or self.failure is not None
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether this is a call whose caller has stopped waiting. A busy loop reads the holder's withdrawal late."""
+        return "begin_by" in self.line and time.time() * 1000 > self.line["begin_by"]
 
     @property
     def is_successor(self) -> bool:

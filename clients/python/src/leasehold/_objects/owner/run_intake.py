@@ -17,7 +17,7 @@ from ..._core.tasks import start_task
 from ..definitions.definition import Definition
 from ..definitions.method import Method
 from ..errors import ObjectError
-from .batch import Batch, not_here
+from .batch import Batch, not_here, withdrawn
 from .block import MAX_WAITING_TURNS
 from .method_run import Run
 from .migration import MIGRATION_METHODS
@@ -112,9 +112,8 @@ class RunIntake:
 
     def withdraw(self, number: int) -> None:
         if number in self._open:
-            why = "the call waited for its turn until its deadline, or its timer was cancelled"
             _, batch = self._open[number]
-            batch.refuse(number, ObjectError("WITHDRAWN", why))
+            batch.refuse(number, withdrawn())
 
     def forget_all(self) -> None:
         """Drops the waiting runs, because the connection has ended.
