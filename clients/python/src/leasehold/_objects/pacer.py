@@ -1,64 +1,82 @@
-"""Spreads the work of many watchers over iterations of the event loop.
+"""Spreads the work of a crowd over iterations of the event loop.
 
-One commit can wake thousands of watchers or followers. If all ran at once, they would block the event loop. So they may
-run only for a short time in each iteration, which is called a slice, and the rest wait for the next one.
+One commit can wake thousands of watchers, and one broadcast thousands of sockets. If all ran at once, they would block
+the event loop. So they may run only for a short time in each iteration, which is called a slice, and the rest wait for
+the next one.
+
+Each waits in a lane, which any hashable value names. The lanes take turns to go first, so a long one holds up no other.
 """
 
 import asyncio
+import itertools
 from collections import deque
+from collections.abc import Hashable
 
 from .._core.clock import now
 
-# How long watchers may run in one iteration of the event loop.
+# How long the waiters may run in one iteration of the event loop.
 SLICE_S = 0.005
 MIN_WOKEN = 8
 
 
 class Pacer:
-    """Lets watchers run in order of arrival.
+    """Lets the waiters of each lane run in order of arrival.
 
-    The time from a watcher's wake-up to its next `await` counts towards the slice.
+    The time from a waiter's wake-up to its next `await` counts towards the slice.
     """
 
-    def __init__(self) -> None:
-        self._waiting: deque[asyncio.Future[None]] = deque()
-        # The watchers that were woken and found the slice used up. They come first in the next slice.
-        self._late: deque[asyncio.Future[None]] = deque()
+    def __init__(self, scale: int = 1) -> None:
+        """A slice lasts `scale` times `SLICE_S`."""
+        self._scale = scale
+        self._lanes: dict[Hashable, deque[asyncio.Future[None]]] = {}
+        # The waiters whose turn had come when the slice was used up. They return to the front of their lanes.
+        self._late: list[tuple[Hashable, asyncio.Future[None]]] = []
         self._slice_end: float | None = None
-        # How many watchers have run in this slice.
+        # How many waiters have run in this slice.
         self._passed = 0
         self._is_scheduled = False
 
-    async def wait(self) -> None:
-        """Waits until the caller may run. It returns at once while the slice lasts and nobody else waits."""
-        if not self._waiting and not self._late and self._pass():
-            return
-        await self.wait_in(self._waiting)
-
-    async def wait_in(self, queue: deque[asyncio.Future[None]]) -> None:
-        """Waits until `queue` is given to `admit`, and then for a slice."""
-        await self._join(queue)
-        while not self._pass():
-            await self._join(self._late)
-
-    def admit(self, queue: deque[asyncio.Future[None]]) -> None:
-        self._waiting += queue
-        queue.clear()
-        self._schedule()
-
-    def _join(self, queue: deque[asyncio.Future[None]]) -> asyncio.Future[None]:
-        queue.append(asyncio.get_running_loop().create_future())
-        return queue[-1]
-
-    def _pass(self) -> bool:
-        """Whether one more watcher may run now. The first one begins the slice."""
-        if self._slice_end is None:
-            self._slice_end = now() + SLICE_S
-            self._schedule()
-        elif now() >= self._slice_end:
+    def try_pass(self, lane: Hashable = None) -> bool:
+        """Whether the caller may run at once, which it may while the slice lasts and nobody waits in its lane."""
+        if self._lanes.get(lane) or not self.has_time():
             return False
         self._passed += 1
         return True
+
+    def has_time(self) -> bool:
+        """Whether the slice lasts. The first to ask begins it."""
+        if self._slice_end is not None:
+            return now() < self._slice_end
+        self._slice_end = now() + self._scale * SLICE_S
+        self._schedule()
+        return True
+
+    async def wait(self, lane: Hashable = None) -> None:
+        """Waits until the caller may run."""
+        if not self.try_pass(lane):
+            await self.wait_in(self._queue_of(lane), lane)
+
+    async def wait_in(self, queue: deque[asyncio.Future[None]], lane: Hashable = None) -> None:
+        """Waits until `queue` is given to `admit`, and then for a slice."""
+        queue.append(asyncio.get_running_loop().create_future())
+        await queue[-1]
+        await self.wait_at_front(lane)
+
+    async def wait_at_front(self, lane: Hashable) -> None:
+        """Waits for a slice, ahead of all who wait in `lane`."""
+        while not self.has_time():
+            woken = asyncio.get_running_loop().create_future()
+            self._late.append((lane, woken))
+            await woken
+        self._passed += 1
+
+    def admit(self, queue: deque[asyncio.Future[None]]) -> None:
+        self._queue_of(None).extend(queue)
+        queue.clear()
+
+    def _queue_of(self, lane: Hashable) -> deque[asyncio.Future[None]]:
+        self._schedule()
+        return self._lanes.setdefault(lane, deque())
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
@@ -66,16 +84,27 @@ class Pacer:
             asyncio.get_running_loop().call_soon(self._next_slice)
 
     def _next_slice(self) -> None:
-        """Wakes twice as many watchers as ran in the last slice. Waking all each time would take quadratic time."""
-        count = max(2 * self._passed, MIN_WOKEN)
+        """Wakes twice as many waiters as ran in the last slice. Waking all each time would take quadratic time."""
+        while self._late:
+            lane, late = self._late.pop()
+            self._queue_of(lane).appendleft(late)
+
+        count = max(2 * self._passed, self._scale * MIN_WOKEN)
         self._is_scheduled = False
         self._slice_end = None
         self._passed = 0
+        if self._lanes:
+            self._wake(count)
 
-        for _ in range(min(count, len(self._late) + len(self._waiting))):
-            queue = self._late or self._waiting
-            woken = queue.popleft()
+    def _wake(self, count: int) -> None:
+        # A lane that is emptied here keeps its place until the next slice, because its waiters may turn out late.
+        self._lanes = {lane: queue for lane, queue in self._lanes.items() if queue}
+        waiters = (queue.popleft() for queue in self._lanes.values() for _ in range(len(queue)))
+        for woken in itertools.islice(waiters, count):
             if not woken.done():
                 woken.set_result(None)
-        if self._late or self._waiting:
+
+        if self._lanes:
+            first = next(iter(self._lanes))
+            self._lanes[first] = self._lanes.pop(first)
             self._schedule()

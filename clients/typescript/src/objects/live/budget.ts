@@ -7,11 +7,12 @@
  * A slow handler lends its share to the messages that wait, so that it holds up nobody. Two slow large edits could then
  * share a save. So large messages are handled one at a time, and wait for each other outside the budget's queue.
  *
- * Messages also wait while the event loop is owed a turn, so that a burst of them cannot stall the process.
+ * Messages also wait for the pacer, so that a burst of them cannot stall the process.
  */
 
 import { unscoped } from "../../core/scope.js";
 import type { Gate } from "./gate.js";
+import type { Lanes } from "./lanes.js";
 
 const BUDGET_BYTES = 256 * 1024;
 /** A turn may have 1,000 sends and events, which leaves eight for each message. */
@@ -19,8 +20,6 @@ const MAX_MESSAGES_PER_SAVE = 125;
 const MIN_SHARE_BYTES = Math.floor(BUDGET_BYTES / MAX_MESSAGES_PER_SAVE);
 const LARGE_BYTES = BUDGET_BYTES / 2;
 const SLOW_MS = 500;
-/** The event loop gets a turn whenever handlers have run for this long in all. */
-const YIELD_AFTER_MS = 50;
 /** Input also waits while the gate holds this much output. */
 const MAX_HELD_BYTES = 8 * 1024 * 1024;
 
@@ -47,6 +46,7 @@ export class Share {
 
 export class Budget {
   readonly #gate: Gate;
+  readonly #lanes: Lanes;
   readonly #askForSave: () => void;
   readonly #waiting: Share[] = [];
   /** The shares of large messages. Only the first may be in `#waiting`, or be taken. */
@@ -60,11 +60,10 @@ export class Budget {
   /** The shares that the next save frees. */
   #unsaved = 0;
   #isGranting = false;
-  /** How long handlers have run since the event loop was last given a turn. */
-  #busyMs = 0;
-  #isYielding = false;
+  #awaitsPacer = false;
 
-  constructor(gate: Gate, askForSave: () => void) {
+  constructor(gate: Gate, lanes: Lanes, askForSave: () => void) {
+    this.#lanes = lanes;
     this.#gate = gate;
     this.#askForSave = askForSave;
   }
@@ -99,11 +98,8 @@ export class Budget {
     this.#makeRoom();
   }
 
-  /** Call this when a handler has ended, which has taken `tookMs`. */
-  giveBack(share: Share, tookMs: number): void {
-    this.#busyMs += tookMs;
-    if (this.#busyMs >= YIELD_AFTER_MS && !this.#isYielding) this.#yield();
-
+  /** Call this when a handler has ended. */
+  giveBack(share: Share): void {
     if (this.#slowAt.size > 0) this.#slowAt.delete(share);
     if (share.isLent) this.#free -= share.bytes;
 
@@ -137,29 +133,37 @@ export class Budget {
     this.#makeRoom();
   }
 
-  #yield(): void {
-    const resume = (): void => {
-      this.#busyMs = 0;
-      this.#isYielding = false;
-      this.grant();
-    };
-    this.#isYielding = true;
-    unscoped(() => setImmediate(resume));
-  }
-
   #hasRoomFor(share: Share): boolean {
-    return !this.#isYielding && share.bytes <= this.#free && this.#gate.heldBytes < MAX_HELD_BYTES;
+    return share.bytes <= this.#free && this.#gate.heldBytes < MAX_HELD_BYTES && this.#mayRun;
   }
 
-  /** If a message waits, asks for a save, and waits for the next handler to become slow. */
+  get #mayRun(): boolean {
+    return this.#lanes.pacer.mayRun(this.#lanes.traffic);
+  }
+
+  /** If a message waits for the pacer, queues it there. Otherwise asks for a save, and watches for a slow handler. */
   #makeRoom(): void {
-    if (this.#waiting.length === 0 || this.#isYielding) return;
+    if (this.#waiting.length === 0 || this.#awaitsPacer) return;
+    if (!this.#mayRun) {
+      this.#grantInTurn();
+      return;
+    }
+
     if (this.#unsaved > 0) this.#askForSave();
 
     if (this.#slowTimer || this.#slowAt.size === 0) return;
     const [earliest = 0] = this.#slowAt.values();
     const leftMs = Math.max(Math.ceil(earliest - performance.now()), 0);
     this.#slowTimer = unscoped(() => setTimeout(() => this.#lendSlowShares(), leftMs));
+  }
+
+  #grantInTurn(): void {
+    const { pacer, traffic } = this.#lanes;
+    this.#awaitsPacer = true;
+    pacer.enqueue(traffic, () => {
+      this.#awaitsPacer = false;
+      this.grant();
+    });
   }
 
   #lendSlowShares(): void {

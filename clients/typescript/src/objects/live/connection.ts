@@ -45,6 +45,8 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
   readonly #inbox: Received[] = [];
   #inboxBytes = 0;
   #hasBegun = false;
+  /** Whether `connect` or `disconnect` waits for the pacer. */
+  #awaitsPacer = false;
   #takesInput: boolean;
   /** Whether either side has closed the connection. The pump's close may still wait in the gate. */
   #isClosed: boolean;
@@ -76,7 +78,7 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
 
   /** Whether all that the connection has received is handled. */
   get isIdle(): boolean {
-    return !this.#run && this.#inbox.length === 0;
+    return !this.#run && !this.#awaitsPacer && this.#inbox.length === 0;
   }
 
   /** Whether the connection needs no instance, because its client has left without a message. */
@@ -116,11 +118,13 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
 
   join(instance: Instance): void {
     this.#instance = instance;
+    this.#pump.lanes = instance.lanes;
   }
 
   /** Runs `connect`, and then the handlers of the early messages. The instance must have loaded. */
   begin(): void {
-    if (this.isAbandoned) return;
+    if (this.isAbandoned || !this.live.handlesInput) return;
+    if (!this.#mayRunAmongArrivals()) return;
     this.#hasBegun = true;
 
     const run = new HandlerRun("connect", this);
@@ -218,6 +222,20 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
     if (!this.#isClosed) this.live.gate.add(new Delivery(item, this.live.origin, [this]));
   }
 
+  /** Whether `connect` or `disconnect` may run now. If not, the connection goes on in its turn. */
+  #mayRunAmongArrivals(): boolean {
+    const { pacer, arrivals } = this.live.lanes;
+    if (pacer.mayRun(arrivals)) return true;
+
+    this.#awaitsPacer = true;
+    pacer.enqueue(arrivals, () => {
+      this.#awaitsPacer = false;
+      if (!this.#hasBegun) this.begin();
+      this.#advance();
+    });
+    return false;
+  }
+
   /** Runs the handlers that are due, until one has to wait. */
   #advance(): void {
     const instance = this.#instance;
@@ -237,6 +255,7 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
 
     if (this.#hasSentTooMuch && !this.#isClosed) this.#closeInOrder(TOO_LARGE);
     if (this.#isClosed && this.#owesDisconnect) {
+      if (!this.#mayRunAmongArrivals()) return;
       this.#owesDisconnect = false;
       this.#call(new HandlerRun("disconnect", this));
     }
@@ -323,7 +342,8 @@ export class Connection implements LiveConnection, PumpOwner, Recipient, Taker, 
 
   #endHandler(share: Share | undefined, began: number): void {
     this.#run = undefined;
-    if (share) this.live.budget.giveBack(share, performance.now() - began);
+    this.live.lanes.pacer.charge(performance.now() - began);
+    if (share) this.live.budget.giveBack(share);
   }
 
   #shutForLimit(close: Close): void {

@@ -22,6 +22,7 @@ import { type Close, DELETED, FAILED, MOVED, STALE, UNSAVABLE } from "./closing.
 import { Connection } from "./connection.js";
 import { Delivery, Gate } from "./gate.js";
 import { currentRun, type HandlerRun, type Origin } from "./handler-run.js";
+import { Lanes } from "./lanes.js";
 import { Message } from "./outbox.js";
 import type { StepFailure } from "./record.js";
 import type { Registry } from "./registry.js";
@@ -48,6 +49,7 @@ export class Instance implements Live, Observer, Resident {
   readonly held: HeldShard;
   readonly gate: Gate;
   readonly budget: Budget;
+  readonly lanes: Lanes;
   model: unknown;
   readonly #registry: Registry;
   readonly #object: CachedObject;
@@ -90,7 +92,8 @@ export class Instance implements Live, Observer, Resident {
     this.key = object.address.key;
     this.held = shard.held;
     this.gate = new Gate(shard.held, shard.context.stall, waitsForSaves, () => this.budget.grant());
-    this.budget = new Budget(this.gate, () => this.#saver.saveSoon());
+    this.lanes = new Lanes(shard.context.livePacer);
+    this.budget = new Budget(this.gate, this.lanes, () => this.#saver.saveSoon());
     this.#registry = registry;
     this.#object = object;
     this.#saver = new Saver(this, registry, object);
@@ -153,6 +156,11 @@ export class Instance implements Live, Observer, Resident {
 
   get takesArrivals(): boolean {
     return this.#stage === "loading" || this.#stage === "running";
+  }
+
+  /** Whether a connection that has arrived still gets its `connect`. */
+  get handlesInput(): boolean {
+    return this.#stage === "running" || this.#isStopping;
   }
 
   /** Runs the application's code `name` as the work of this instance (C10). */

@@ -2,7 +2,8 @@
  * The output that has passed the gate, and waits for one client (N6).
  *
  * A "burst" is what one release of the gate brings. The bound leaves out the largest burst, because no client can read
- * during one. So a history that is sent in many parts fits as well as one large message.
+ * during one. So a history that is sent in many parts fits as well as one large message. For the same reason, a burst
+ * goes on while the pacer holds the client's output back, until it is as large as the bound.
  */
 
 import { inspect, types } from "node:util";
@@ -70,18 +71,20 @@ export class Outbox {
 
     const item = this.#older.pop();
     if (item) this.bytes -= sizeOf(item);
+    this.#burstBytes = 0;
     return item;
   }
 
   /**
    * Returns how many bytes count towards the bound.
    * @param underWay The bytes that have been taken, and are not yet written.
+   * @param isHeldBack Whether the output waits for the pacer, and not for the client.
    */
-  endBurst(underWay = 0): number {
+  endBurst(underWay = 0, isHeldBack = false): number {
     const waiting = this.bytes + underWay;
     const earlierBurstBytes = Math.min(this.#largestBurstBytes, waiting - this.#burstBytes);
     this.#largestBurstBytes = Math.max(earlierBurstBytes, this.#burstBytes);
-    this.#burstBytes = 0;
+    if (!isHeldBack || this.#burstBytes >= MAX_OUTPUT_BYTES) this.#burstBytes = 0;
     this.isInBurst = false;
     return waiting - this.#largestBurstBytes;
   }

@@ -7,6 +7,7 @@
 import { unscoped } from "../../core/scope.js";
 import { isThenable } from "../../core/waiting.js";
 import { type Close, FAILED, SILENT, TOO_SLOW } from "./closing.js";
+import type { Lanes } from "./lanes.js";
 import { type Burst, type Item, MAX_OUTPUT_BYTES, Outbox } from "./outbox.js";
 import { SLOWEST_BYTES_PER_SECOND, type Socket } from "./sockets.js";
 import type { Ticker, Ticking } from "./ticker.js";
@@ -23,6 +24,8 @@ export interface PumpOwner {
 }
 
 export class Pump implements Ticking {
+  /** It is unset until the connection has an instance. Before that, there is at most a close to write. */
+  lanes: Lanes | undefined;
   readonly #owner: PumpOwner;
   readonly #ticker: Ticker;
   readonly #outbox = new Outbox();
@@ -32,6 +35,8 @@ export class Pump implements Ticking {
   #close: Close | undefined;
   #isPaused = false;
   #isWriting = false;
+  /** Whether output waits for the pacer, and not for the client. */
+  #isHeldBack = false;
   /** The size of the message whose `send` is awaited. */
   #awaitedBytes = 0;
   /** The size of all messages that the socket has got. */
@@ -63,7 +68,7 @@ export class Pump implements Ticking {
   }
 
   endBurst(): void {
-    if (this.#outbox.endBurst(this.#bytesUnderWay) > MAX_OUTPUT_BYTES) this.#giveUp(TOO_SLOW);
+    if (this.#outbox.endBurst(this.#bytesUnderWay, this.#isHeldBack) > MAX_OUTPUT_BYTES) this.#giveUp(TOO_SLOW);
     else this.#flush();
   }
 
@@ -113,10 +118,33 @@ export class Pump implements Ticking {
     return Math.max(this.#awaitedBytes, this.#socket?.bufferedBytes ?? 0);
   }
 
-  #flush(): void {
+  /** Writes what waits, now or in its turn. */
+  #flush(place: "front" | "back" = "back"): void {
     const socket = this.#socket;
-    if (!socket || this.#isWriting) return;
+    if (!socket || this.#isWriting || this.#isHeldBack) return;
+    if (!this.lanes) {
+      this.#writeTo(socket);
+      return;
+    }
 
+    const { pacer, arrivals, traffic } = this.lanes;
+    const lane = this.#sentBytes === 0 ? arrivals : traffic;
+    if (pacer.mayRun(lane)) {
+      const began = performance.now();
+      this.#writeTo(socket);
+      pacer.charge(performance.now() - began);
+      return;
+    }
+
+    const resume = (): void => {
+      this.#isHeldBack = false;
+      this.#flush();
+    };
+    this.#isHeldBack = true;
+    pacer.enqueue(lane, resume, place);
+  }
+
+  #writeTo(socket: Socket): void {
     this.#isWriting = true;
     socket.setCorked(true);
     try {
@@ -164,7 +192,7 @@ export class Pump implements Ticking {
     this.#lastSentAt = performance.now();
     this.#awaitedBytes = 0;
     this.#isWriting = false;
-    this.#flush();
+    this.#flush("front");
   }
 
   #closeAfterPause(close: Close): void {

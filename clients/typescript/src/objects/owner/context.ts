@@ -24,6 +24,9 @@ export interface ObjectsSetup extends CacheOptions {
   readonly steadyClock: Clock;
 }
 
+/** The handlers and writes of live objects give the event loop a turn after this long at the latest. */
+const LONGEST_LIVE_SLICE_MS = 50;
+
 export class OwnerContext {
   readonly membership: Membership;
   readonly stall: StallWait;
@@ -37,6 +40,7 @@ export class OwnerContext {
   readonly metrics: Metrics;
   readonly figures: Figures;
   readonly pacer = new Pacer();
+  readonly livePacer = new Pacer(LONGEST_LIVE_SLICE_MS);
   readonly scheduler: Scheduler;
   readonly stopwatches: Stopwatches;
   readonly wallClock: () => number;

@@ -6,6 +6,7 @@ takes. `parts` decides whether other turns have made it obsolete. Its output wai
 it are stored, and its input waits for the `budget`.
 
 A `connection` runs the `handlers` for one client, who is a `newcomer` until `connect` has returned. A `pump` moves that
-client's messages from and to one of the `sockets`, through an `outbox`. `closing` has the close codes, the
-`reporter` writes the log, and an instance's `record` feeds the operator's page.
+client's messages from and to one of the `sockets`, through an `outbox`. Handlers and writes take turns
+in `lanes`. `closing` has the close codes, the `reporter` writes the log, and an instance's `record` feeds the
+operator's page.
 """

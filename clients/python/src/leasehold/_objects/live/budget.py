@@ -20,8 +20,6 @@ MAX_MESSAGES = 125
 MIN_SHARE_BYTES = BUDGET_BYTES // MAX_MESSAGES
 LARGE_BYTES = BUDGET_BYTES // 2
 SLOW_HANDLER_S = 0.5
-# Input also waits while the gate holds this much output.
-MAX_HELD_BYTES = 8 * 1024 * 1024
 
 
 class Share:
@@ -111,7 +109,7 @@ class Budget:
             self._on_exhausted()
 
     def _has_room(self, share: Share) -> bool:
-        return share.size <= self._free and self._gate.held_bytes < MAX_HELD_BYTES
+        return share.size <= self._free and self._gate.has_room
 
     def _begin(self, share: Share) -> None:
         self._free -= share.size

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ..._core.callbacks import is_failure
-from ..._core.clock import now
 from ..scheduler import note_activity
 from .closing import TOO_LARGE, Close, checked_close, close_for
 from .handlers import HandlerRun, running
@@ -22,9 +20,6 @@ if TYPE_CHECKING:
     from .model import Live
 
 V = TypeVar("V")
-
-# The handlers of waiting messages run in a row for this long. Then the event loop gets a turn.
-YIELD_AFTER_S = 0.05
 
 
 class Connection(Generic[V]):
@@ -133,6 +128,7 @@ class Connection(Generic[V]):
     async def _serve(self) -> None:
         instance = self._instance
         try:
+            await self._wait_among_arrivals()
             if self._is_dismissed or instance.is_obsolete or not await self._connect():
                 return
             await self._handle_messages()
@@ -141,9 +137,19 @@ class Connection(Generic[V]):
             self._is_drained = True
             instance.note_progress()
             await self._pump.changes.until(lambda: not self._is_open)
+            await self._wait_among_arrivals()
             await self._run("disconnect", instance.model.disconnect)
         finally:
             instance.remove(self)
+
+    async def _wait_among_arrivals(self) -> None:
+        """Waits until `connect` or `disconnect` may run."""
+        gate = self._instance.gate
+        lanes = self._pump.lanes
+        await lanes.pacer.wait(lanes.arrivals)
+        while not gate.has_room:
+            await gate.changes.until(lambda: gate.has_room)
+            await lanes.pacer.wait(lanes.arrivals)
 
     async def _connect(self) -> bool:
         instance = self._instance
@@ -166,21 +172,18 @@ class Connection(Generic[V]):
     async def _handle_messages(self) -> None:
         instance = self._instance
         pump = self._pump
-        waited_at = now()
+        lanes = pump.lanes
         while pump.inbox or pump.takes_input:
             if not pump.inbox:
                 await pump.changes.until(lambda: pump.inbox or not pump.takes_input)
-                waited_at = now()
-                continue
-            if now() - waited_at >= YIELD_AFTER_S:
-                await asyncio.sleep(0)
-                waited_at = now()
                 continue
 
             _, size = pump.inbox[0]
             share = await instance.budget.take(size)
             try:
-                # The input may have been dropped during that wait.
+                if not lanes.pacer.try_pass(lanes.traffic):
+                    await lanes.pacer.wait(lanes.traffic)
+                # The input may have been dropped during those waits.
                 if pump.inbox:
                     instance.assignment.count_call()
                     note_activity()

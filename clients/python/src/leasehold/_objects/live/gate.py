@@ -10,6 +10,12 @@ from collections.abc import Callable
 from contextvars import Context
 
 from ..._core.interface import HeldShard, Membership
+from ..._core.scope import Changes
+
+# Handlers wait while the gate holds this much output.
+MAX_HELD_BYTES = 8 * 1024 * 1024
+# What each receiver adds to the size of a message. A release is one step, so this also bounds how long that takes.
+RECEIVER_BYTES = 64
 
 
 class Outputs:
@@ -46,6 +52,8 @@ class Gate:
         self.is_changed = False
         # How often output has left. What leaves together is one burst.
         self.burst = 0
+        # Is notified when output has left, or is dropped.
+        self.changes = Changes()
         self._is_saving = False
         self._is_closed = False
 
@@ -59,9 +67,9 @@ class Gate:
         self._waiters: set[asyncio.Future[bool]] = set()
 
     @property
-    def held_bytes(self) -> int:
+    def has_room(self) -> bool:
         in_step = self._newest.size + self._behind_callbacks.size
-        return in_step + self._for_this_save.size + self._for_next_save.size + self._ready.size
+        return in_step + self._for_this_save.size + self._for_next_save.size + self._ready.size < MAX_HELD_BYTES
 
     def add(self, release: Callable[[], None], size: int = 0) -> None:
         """Calls `release` when the output may leave, or never if the instance ends first."""
@@ -141,6 +149,7 @@ class Gate:
     def _drop_unready(self) -> None:
         for outputs in (self._newest, self._behind_callbacks, self._for_this_save, self._for_next_save):
             outputs.clear()
+        self.changes.notify()
 
     def close(self) -> None:
         """Drops all output, now and later."""
@@ -163,4 +172,5 @@ class Gate:
         self.burst += 1
         for release in releases:
             release()
+        self.changes.notify()
         self._on_release()

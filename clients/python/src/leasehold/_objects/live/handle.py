@@ -17,6 +17,7 @@ from ..owner.block import refuse_inside_turn
 from ..scheduler import note_activity
 from .closing import MOVED, NOT_FOUND, NOT_ROUTED, Close, checked_close
 from .instance import Instance, Stage
+from .lanes import Lanes
 from .model import Live, LiveDefinition
 from .pump import Pump
 from .sockets import Socket, WebSocket, opened
@@ -49,7 +50,8 @@ class LiveObjects(Generic[L_co]):
         """
         store = self._store()
         definition = self._definition
-        pump = Pump(await opened(socket), key, definition.max_message_bytes, definition.reporter)
+        lanes = Lanes(store.live.pacer, key)
+        pump = Pump(await opened(socket), key, definition.max_message_bytes, definition.reporter, lanes)
         caller = current.get()
         if caller is not None:
             caller.begin_connection(pump)

@@ -32,7 +32,7 @@ from ..values.json import size_of
 from .budget import Budget
 from .closing import DELETED, FAILED, MOVED, STALE, Close
 from .connection import Connection
-from .gate import Gate
+from .gate import RECEIVER_BYTES, Gate
 from .handlers import HandlerRun, run_plain_handler, running
 from .model import Live, LiveDefinition
 from .pump import Pump
@@ -290,7 +290,8 @@ class Instance:
 
         if receivers:
             size = size_of(data)
-            self.gate.add(partial(_write_to_all, receivers, data, size, running.get()), size)
+            release = partial(_write_to_all, receivers, data, size, running.get())
+            self.gate.add(release, size + RECEIVER_BYTES * len(receivers))
 
     def hand_on_events(self, events: Sequence[str]) -> None:
         """Gives the JSON texts of committed events to the model."""

@@ -1,7 +1,8 @@
 """The messages that wait for one client, and their bound.
 
 A burst is what the gate lets out at once, such as a history in many parts. No client could have taken a part of it
-sooner, so the largest burst does not count towards the bound.
+sooner, so the largest burst does not count towards the bound. For the same reason, a burst goes on while the pacer holds
+the client's output back, until it is as large as the bound.
 """
 
 from collections import deque
@@ -28,17 +29,20 @@ class Outbox:
     def is_too_full(self) -> bool:
         return self._size - self._largest_burst > MAX_OUTBOX_BYTES
 
-    def add(self, data: Data, size: int, burst: int) -> None:
+    def add(self, data: Data, size: int, burst: int, is_held_back: bool = False) -> None:
         if not self.messages:
             self._largest_burst = 0
         if burst != self._burst:
             self._burst = burst
-            self._burst_size = 0
+            if not is_held_back or self._burst_size >= MAX_OUTBOX_BYTES:
+                self._burst_size = 0
 
         self.messages.append((data, size))
         self._size += size
         self._burst_size += size
-        self._largest_burst = max(self._largest_burst, self._burst_size)
+        # This runs for each receiver of each message, and a call of `max` would be much of its cost.
+        if self._burst_size > self._largest_burst:  # noqa: PLR1730
+            self._largest_burst = self._burst_size
 
     def remove_first(self) -> None:
         _, size = self.messages.popleft()

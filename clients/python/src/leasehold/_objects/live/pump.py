@@ -16,6 +16,7 @@ from ..._core.scope import Changes
 from ..._core.tasks import start_task
 from ..values.json import size_of
 from .closing import TOO_SLOW, Close
+from .lanes import Lanes
 from .outbox import Outbox
 from .reporter import Reporter
 from .sockets import Data, Socket
@@ -35,7 +36,8 @@ LAST_MOMENT_S = 1.0
 class Pump:
     """Implements `caller.LiveSocket`."""
 
-    def __init__(self, socket: Socket, key: str, max_message_bytes: int, reporter: Reporter) -> None:
+    def __init__(self, socket: Socket, key: str, max_message_bytes: int, reporter: Reporter, lanes: Lanes) -> None:
+        self.lanes = lanes
         self._socket = socket
         self._key = key
         self._reporter = reporter
@@ -59,6 +61,9 @@ class Pump:
         self._closed_at = math.inf
         self._is_gone = False
         self._is_hurried = False
+        self._has_written = False
+        # Whether output waits for the pacer, and not for the client.
+        self._is_held_back = False
         self._last_size = 0
         # The time limit of the write that is under way. Writes that follow each other share it.
         self._limit: asyncio.Timeout | None = None
@@ -84,8 +89,9 @@ class Pump:
         if self._close is not None or self._is_gone:
             return
 
-        self._outbox.add(data, size, burst)
-        self._has_output.set()
+        if not self._outbox.messages:
+            self._has_output.set()
+        self._outbox.add(data, size, burst, self._is_held_back)
         if self._outbox.is_too_full():
             self.give_up()
 
@@ -189,13 +195,36 @@ class Pump:
                 await self._has_output.wait()
 
     async def _send_waiting(self) -> None:
-        """Returns when the outbox is empty, or has been dropped."""
+        """Returns when the outbox is empty or has been dropped, and after the socket's first message."""
         outbox = self._outbox
+        pacer = self.lanes.pacer
+        lane = self.lanes.traffic if self._has_written else self.lanes.arrivals
+        if not pacer.try_pass(lane):
+            await self._hold_back(pacer.wait(lane))
+
         while outbox.messages and outbox is self._outbox:
             data, size = outbox.messages[0]
             self._allow_time_for(size)
             await self._socket.send(data)
             outbox.remove_first()
+
+            if not self._has_written:
+                self._has_written = True
+                return
+            if outbox.messages and not pacer.has_time():
+                await self._hold_back(pacer.wait_at_front(lane))
+
+    async def _hold_back(self, turn: Awaitable[None]) -> None:
+        """Waits for the pacer. The client is not to blame for that, so the time limit of its writes is lifted."""
+        if self._limit is not None and not self._limit.expired():
+            self._limit.reschedule(None)
+            self._apply_hurry()
+
+        self._is_held_back = True
+        try:
+            await turn
+        finally:
+            self._is_held_back = False
 
     async def _send_close(self, close: Close) -> None:
         self._allow_time_for(0)

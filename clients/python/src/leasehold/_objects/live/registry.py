@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 
 from ..errors import ObjectError
 from ..owner.access import ShardLeft
+from ..pacer import Pacer
 from .back_off import BackOff
 from .instance import Instance
+from .lanes import SLICE_SCALE
 from .model import LiveDefinition
 
 if TYPE_CHECKING:
@@ -24,6 +26,7 @@ class Registry:
         self._store = store
         self._instances: dict[Name, Instance] = {}
         self.back_off = BackOff()
+        self.pacer = Pacer(SLICE_SCALE)
         # The tasks of all instances. The event loop itself keeps no task from being collected.
         self.tasks: set[asyncio.Task[object]] = set()
 
