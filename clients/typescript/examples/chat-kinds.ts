@@ -1,6 +1,6 @@
 /** The objects of the chat: rooms with their lines and who is there, and users with a rate limit. */
 
-import { Kind, type Live, Rejected } from "leasehold";
+import { Kind, Rejected } from "leasehold";
 import { z } from "zod";
 
 const RATE = { lines: 30, withinMs: 10_000 };
@@ -10,7 +10,8 @@ export const Name = z.string().min(1).max(32);
 const Text = z.string().min(1).max(2000);
 
 export type Line = { user: string; text: string };
-type Visitor = { user: string; isTyping?: boolean };
+/** One tab of a user. */
+export type Visitor = { id: string; user: string; isTyping?: boolean };
 
 export const rooms = new Kind<object, { lines: Line }>("room", { initial: () => ({}) });
 export const users = new Kind("user", { initial: () => ({ postedAt: [] as number[] }) });
@@ -42,17 +43,15 @@ export const chats = rooms.live<Line[], Visitor, Line>({
     if (history.push(line) > HISTORY) history.shift();
     live.broadcast(JSON.stringify({ line }));
   },
-  connect(history, connection) {
-    connection.send(JSON.stringify({ history }));
-    showVisitors(connection.live);
+  // Only the newcomer gets the list of visitors. Sent to all, it would be gigabytes when a large room reconnects.
+  connect(history, newcomer) {
+    const { live, value: visitor } = newcomer;
+    newcomer.send(JSON.stringify({ history, here: live.connections.map(({ value }) => value) }));
+    live.broadcast(JSON.stringify({ visitor }), { except: newcomer });
   },
-  message(_, { value, live }, data) {
-    value.isTyping = data === "typing";
-    showVisitors(live);
+  message(_, { live, value: visitor }, data) {
+    visitor.isTyping = data === "typing";
+    live.broadcast(JSON.stringify({ visitor }));
   },
-  disconnect: (_, { live }) => showVisitors(live),
+  disconnect: (_, { live, value: visitor }) => live.broadcast(JSON.stringify({ left: visitor.id })),
 });
-
-function showVisitors(live: Live<Visitor>): void {
-  live.broadcast(JSON.stringify({ here: live.connections.map(({ value }) => value) }));
-}

@@ -7,11 +7,12 @@
  * It believes the name in the URL. A real chat takes the user from its login.
  */
 
+import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import websocket from "@fastify/websocket";
 import Fastify from "fastify";
 import { join, Rejected, ShardMiddleware } from "leasehold";
-import { chats, Name, post, rooms, users } from "./chat-kinds.js";
+import { chats, Name, post, rooms, users, type Visitor } from "./chat-kinds.js";
 
 interface Route {
   Params: { room: string };
@@ -49,9 +50,9 @@ app.post<Route>("/rooms/:room/lines", ({ params, query, headers, body }) =>
 );
 
 /** A real chat looks up the user's session here. `Rejected` closes the socket with 4403. */
-async function checkUser(user: string): Promise<{ user: string }> {
+async function checkUser(user: string): Promise<Visitor> {
   if (!Name.safeParse(user).success) throw new Rejected("a name has 1 to 32 characters");
-  return { user };
+  return { id: randomUUID(), user };
 }
 
 // Pass the promise, and do not await it: `ws` drops the messages that arrive before `accept`.

@@ -12,11 +12,14 @@ async function start(t: TestContext) {
   return cluster;
 }
 
+const ANN = { id: "1", user: "ann" };
+const BOB = { id: "2", user: "bob" };
+
 const lines = async (room: string) =>
   (await rooms.at(room).log("lines").page()).map(([, { user, text }]) => `${user}: ${text}`);
 
 /** The value of the next message that has `field`. */
-async function next(client: TestClient, field: "history" | "line" | "here") {
+async function next(client: TestClient, field: "history" | "line" | "here" | "visitor" | "left") {
   for (;;) {
     const message = JSON.parse(String(await client.receive()) || "{}");
     if (field in message) return message[field];
@@ -25,7 +28,7 @@ async function next(client: TestClient, field: "history" | "line" | "here") {
 
 test("a line that is posted twice, or whose commit gets no answer, reaches the room once", async (t) => {
   const cluster = await start(t);
-  const bob = cluster.connect(chats, "lobby", { user: "bob" });
+  const bob = cluster.connect(chats, "lobby", BOB);
   await next(bob, "history");
   cluster.failNextCommit({ stored: true });
   for (const id of ["1", "1", "2"]) await post.with({ idempotencyKey: id }).call("ann", "lobby", `<b>${id}`);
@@ -48,14 +51,15 @@ test("a user may post 30 lines in 10 s, in all rooms together", async (t) => {
 
 test("all see who comes, types and leaves, and nothing is stored for that", async (t) => {
   const cluster = await start(t);
-  const ann = cluster.connect(chats, "lobby", { user: "ann" });
-  assert.deepEqual(await next(ann, "here"), [{ user: "ann" }]);
-  const bob = cluster.connect(chats, "lobby", { user: "bob" });
-  assert.deepEqual(await next(ann, "here"), [{ user: "ann" }, { user: "bob" }]);
+  const ann = cluster.connect(chats, "lobby", ANN);
+  assert.deepEqual(await next(ann, "here"), [ANN]);
+  const bob = cluster.connect(chats, "lobby", { ...BOB });
+  assert.deepEqual(await next(bob, "here"), [ANN, BOB]);
+  assert.deepEqual(await next(ann, "visitor"), BOB);
   bob.send("typing");
-  assert.deepEqual(await next(ann, "here"), [{ user: "ann" }, { user: "bob", isTyping: true }]);
+  assert.deepEqual(await next(ann, "visitor"), { ...BOB, isTyping: true });
   bob.close();
-  assert.deepEqual(await next(ann, "here"), [{ user: "ann" }]);
+  assert.equal(await next(ann, "left"), BOB.id);
   assert.deepEqual(await rooms.keys(), []);
 });
 
@@ -68,7 +72,7 @@ test("an empty or long line and a bad room are refused", async (t) => {
 
 test("a newcomer gets the latest 100 lines, from memory and after a move", async (t) => {
   const cluster = await start(t);
-  const history = () => next(cluster.connect(chats, "lobby", { user: "ann" }), "history");
+  const history = () => next(cluster.connect(chats, "lobby", ANN), "history");
   assert.deepEqual(await history(), []);
   const posted = Array.from({ length: 101 }, (_, at) => ({ user: `user-${at}`, text: "hi" }));
   for (const { user, text } of posted) await post.call(user, "lobby", text).then(() => cluster.deliver());

@@ -46,7 +46,7 @@ def visit(unit: Unit, cookie: str) -> ClientConnection:
 
 
 def rest_of(client: ClientConnection) -> tuple[list[object], int | None]:
-    """All messages apart from the lists of users, and the close code."""
+    """All messages apart from those about presence, and the close code."""
     messages = []
     with pytest.raises(ConnectionClosed):
         while True:
@@ -55,7 +55,7 @@ def rest_of(client: ClientConnection) -> tuple[list[object], int | None]:
 
 
 def next_of(client: ClientConnection) -> object:
-    while "online" in (message := json.loads(client.recv(PATIENCE))):
+    while (message := json.loads(client.recv(PATIENCE))).keys() & {"online", "joined", "left"}:
         pass
     return message
 

@@ -24,13 +24,14 @@ impl Live for Chat {
     type Object = Room;
     type Peer = String;
 
-    async fn connect(chat: &Instance<Self>, _: &Connection<String>) -> MethodResult {
-        chat.broadcast(json!({ "online": users_of(chat) }).to_string());
+    async fn connect(chat: &Instance<Self>, newcomer: &Connection<String>) -> MethodResult {
+        newcomer.send(json!({ "online": users_of(chat) }).to_string());
+        chat.broadcast_except(newcomer, json!({ "joined": newcomer.peer() }).to_string());
         Ok(())
     }
 
-    async fn disconnect(chat: &Instance<Self>, _: &Connection<String>) -> MethodResult {
-        chat.broadcast(json!({ "online": users_of(chat) }).to_string());
+    async fn disconnect(chat: &Instance<Self>, leaver: &Connection<String>) -> MethodResult {
+        chat.broadcast(json!({ "left": leaver.peer() }).to_string());
         Ok(())
     }
 
@@ -156,7 +157,7 @@ async fn the_manuals_chat_relays_publishes_and_lists_who_is_online() -> Done {
     let response = events(State(test.client()), lobby(), Query(Login { user: "bob".into() })).await;
     let mut bob = response.into_response().into_body().into_data_stream();
     assert_eq!(bob.next().await.ok_or("the stream has ended")??, "data: {\"online\":[\"ann\",\"bob\"]}\n\n");
-    assert_eq!(ann.next().await, Some(r#"{"online":["ann","bob"]}"#.into()));
+    assert_eq!(ann.next().await, Some(r#"{"joined":"bob"}"#.into()));
     assert_eq!(online(State(test.client()), lobby()).await?.0, ["ann", "bob"]);
 
     ann.send("hello").await;
@@ -167,6 +168,6 @@ async fn the_manuals_chat_relays_publishes_and_lists_who_is_online() -> Done {
     assert_eq!(ann.next().await, Some(r#"{"topic":"tea"}"#.into()));
 
     drop(bob);
-    assert_eq!(ann.next().await, Some(r#"{"online":["ann"]}"#.into()));
+    assert_eq!(ann.next().await, Some(r#"{"left":"bob"}"#.into()));
     Ok(())
 }

@@ -99,11 +99,22 @@ def messages_of(browser):
     return [json.loads(line) for line in whole_lines]
 
 
+def users_seen_by(browser):
+    users = []
+    for message in messages_of(browser):
+        if "online" in message:
+            users = message["online"]
+        elif "joined" in message:
+            users.append(message["joined"])
+        elif "left" in message:
+            users.remove(message["left"])
+    return sorted(users)
+
+
 def all_see(users, *browsers):
     def sees(browser):
         browser.must_run()
-        lists = [message["online"] for message in messages_of(browser) if "online" in message]
-        return bool(lists) and sorted(lists[-1]) == users
+        return users_seen_by(browser) == users
 
     wait_for(f"{[it.name for it in browsers]} to see {users}", lambda: all(map(sees, browsers)))
 
@@ -160,8 +171,8 @@ def test_a_socket_and_an_event_stream_get_lines_and_published_events(chat):
 
     assert next_event() == {"online": ["ann"]}
     bob = chat.visit("lobby", "bob", "hello")
-    expected = [{"online": ["ann", "bob"]}, {"user": "bob", "text": "hello"}]
-    assert [next_event(), next_event()] == expected
+    hello = {"user": "bob", "text": "hello"}
+    assert [next_event(), next_event()] == [{"joined": "bob"}, hello]
     assert calls.call(chat.gateway, "GET /rooms/lobby/online").value == ["ann", "bob"]
 
     assert calls.succeeds(chat.gateway, "POST /rooms/lobby/topic")
@@ -170,7 +181,7 @@ def test_a_socket_and_an_event_stream_get_lines_and_published_events(chat):
     stream.close()
     connection.close()
     all_see(["bob"], bob)
-    assert messages_of(bob) == [*expected, {"topic": "tea"}, {"online": ["bob"]}]
+    assert messages_of(bob) == [{"online": ["ann", "bob"]}, hello, {"topic": "tea"}, {"left": "ann"}]
 
 
 def test_the_browser_does_not_return_after_a_message_that_is_too_large(chat):
