@@ -76,7 +76,7 @@ class Handler(leasehold.Handler):
 
 async def visit(request):
     # As with a thread pool that is used up, the request hangs and the loop goes on.
-    while (stuck := os.environ.get("APP_STUCK_IF")) and Path(stuck).exists():  # noqa: ASYNC110, ASYNC240
+    while (stuck := os.environ.get("APP_STUCK_IF")) and Path(stuck).exists():
         await asyncio.sleep(0.1)
     async with visits.open(request.path_params["name"]) as count:
         count.state += 1
