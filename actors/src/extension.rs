@@ -135,6 +135,9 @@ pub trait Membership<L, R>: Send + Sync {
     /// Makes the unit warn that the service is waiting for one of its own calls before it has begun to listen.
     fn report_early_call(&self);
 
+    /// Makes the unit probe its link to the executor at `address`, to which a call has failed.
+    fn report_failed_call(&self, address: &Address);
+
     /// Waits until the unit says how the application's life ends. Without `up`, that never happens.
     fn end_by_unit(&self) -> BoxFuture<'static, End>;
 

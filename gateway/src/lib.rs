@@ -40,4 +40,4 @@ mod tests;
 #[cfg(feature = "server")]
 pub mod tunnels;
 
-pub use reachability::probe_service;
+pub use reachability::{Reply, UnitLinks, probe_service};

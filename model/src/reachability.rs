@@ -17,6 +17,16 @@ pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most hosts in each list of a report or its answer.
 pub const MAX_HOSTS: usize = 1024;
 
+/// The reason of a [`Fault`] if requests time out.
+#[doc(hidden)]
+pub const NO_ANSWERS: &str = "requests get no answer";
+/// The reason of a [`Fault`] if requests time out, although the host passes the gateway's probes.
+#[doc(hidden)]
+pub const ONLY_PROBES_ANSWERED: &str = "requests for several shards get no answer, although probes do";
+/// The reason of a [`Fault`] if something in front of the host's middleware refuses each new connection.
+#[doc(hidden)]
+pub const TURNED_AWAY: &str = "new connections get 503 before they reach Leasehold's middleware";
+
 /// What one gateway has found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
@@ -61,7 +71,7 @@ pub enum Finding {
     Identified,
     /// Something answered without an id, as a host without our middleware does.
     Answered,
-    /// This gateway does not connect to the host itself.
+    /// This gateway cannot tell. It does not connect to the host itself, or gets 503 from something in front of it.
     Skipped,
 }
 

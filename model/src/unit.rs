@@ -10,6 +10,7 @@
 //! A process that begins to join first sends an [`Announcement`], before it waits for anything. That goes to a second
 //! socket, because a unit of version 0.1.3 would mistake any connection to the first one for its executor.
 
+use crate::ids::Address;
 use crate::message::Owner;
 use crate::security::SecuritySettings;
 use serde::{Deserialize, Serialize};
@@ -142,6 +143,9 @@ pub struct Report {
     /// The code of a key that has stopped the heartbeats. The unit logs that, since a Rust service may have no logger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_by: Option<String>,
+    /// The addresses of the executors to which one of its calls has just failed. The unit probes those links at once.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_calls: Vec<Address>,
 }
 
 /// What a unit wants of an executor that it has admitted.

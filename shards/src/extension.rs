@@ -17,7 +17,7 @@ use leasehold_model::message::Owner;
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::{End, MAX_KINDS};
-use leasehold_model::{ExecutorId, ShardId};
+use leasehold_model::{Address, ExecutorId, ShardId};
 use prometheus_client::registry::Registry;
 use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
@@ -159,6 +159,10 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn report_early_call(&self) {
         self.0.host.member.calls_early.set(()).ok();
+    }
+
+    fn report_failed_call(&self, address: &Address) {
+        self.0.host.member.failed_calls.add(address);
     }
 
     fn end_by_unit(&self) -> BoxFuture<'static, End> {

@@ -12,6 +12,7 @@ use crate::reporting::OpenProblems;
 use crate::strays::Strays;
 use crate::table_copy::TableCopy;
 use crate::tasks::Tasks;
+use crate::unit::FailedCalls;
 use crate::{Error, Lease, Quotas, Refusal, lock};
 use futures::channel::mpsc::UnboundedSender;
 use leasehold_actors::clock::SharedClock;
@@ -70,6 +71,7 @@ pub(crate) struct Member {
     /// Set if the service seems to wait for a call to an object before it opens its own port. The unit admits the
     /// process only once that port is open, so it logs a warning.
     pub(crate) calls_early: SetOnce<()>,
+    pub(crate) failed_calls: FailedCalls,
     pub(crate) heartbeats: Heartbeats,
     /// How the application's life ends, once the unit has said so.
     pub(crate) end_by_unit: SetOnce<End>,
@@ -169,6 +171,7 @@ impl Member {
             awaits_admission: AtomicBool::new(false),
             aside: watch::Sender::new(None),
             calls_early: SetOnce::new(),
+            failed_calls: FailedCalls::default(),
             end_by_unit: SetOnce::new(),
             has_culprit: false.into(),
             blocked_by: Mutex::default(),

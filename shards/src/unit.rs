@@ -8,15 +8,17 @@ use crate::host::Host;
 use crate::member::Member;
 use crate::{Error, Handler, lock, metrics};
 use leasehold_actors::extension::metrics_socket;
+use leasehold_model::Address;
 use leasehold_model::unit::{
     ADMITTED, Announcement, Heartbeat, Order, PASSWORD_REFUSED, Report, STORE_FAILING, Service, announcement_socket,
 };
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{ReadHalf, WriteHalf};
@@ -26,6 +28,28 @@ use tokio::time::{Instant, sleep};
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How often a heartbeat is made, and how often the last one is reported.
 const BEAT_EVERY: Duration = Duration::from_millis(250);
+/// How long a failed call is reported, and to how many addresses at most.
+const FAILED_CALL_FOR: Duration = Duration::from_secs(1);
+const MAX_FAILED_CALLS: usize = 64;
+
+/// The addresses to which calls have just failed, with the time of the last failure.
+#[derive(Default)]
+pub(crate) struct FailedCalls(Mutex<BTreeMap<Address, Instant>>);
+
+impl FailedCalls {
+    pub(crate) fn add(&self, address: &Address) {
+        let mut failed = lock(&self.0);
+        if failed.len() < MAX_FAILED_CALLS {
+            failed.insert(address.clone(), Instant::now());
+        }
+    }
+
+    fn recent(&self) -> Vec<Address> {
+        let mut failed = lock(&self.0);
+        failed.retain(|_, at| at.elapsed() < FAILED_CALL_FOR);
+        failed.keys().cloned().collect()
+    }
+}
 
 /// The connection to the unit.
 pub(crate) struct Unit {
@@ -150,6 +174,7 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             calls_early: member.calls_early.initialized(),
             has_culprit: member.has_culprit.load(Ordering::Relaxed),
             blocked_by,
+            failed_calls: member.failed_calls.recent(),
         };
 
         if last_sent.as_ref() != Some(&report) {

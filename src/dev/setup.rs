@@ -116,7 +116,7 @@ impl Setup {
             let executor = move || started.get()?.same_serving();
 
             let public = self.program.as_ref().map(|_| Public {
-                is_aside: Arc::new(|| false),
+                links: None,
                 security: Security::default(),
                 health_path: "/readyz".to_owned(),
                 not_ready: Arc::new(not_ready),

@@ -15,6 +15,7 @@ use futures::FutureExt;
 use futures::future::OptionFuture;
 use leasehold_config::GatewayConfig;
 use leasehold_config::Loaded;
+use leasehold_gateway::UnitLinks;
 use leasehold_gateway::cores::Cores;
 use leasehold_gateway::forward::{self, Forwarder};
 use leasehold_gateway::http;
@@ -48,9 +49,8 @@ pub(crate) struct Public {
     pub not_ready: Arc<dyn Fn() -> Option<String> + Send + Sync>,
     /// The unit's own executor, while that is ready. See [`forward::Unit::executor`].
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
-    /// Whether the unit has *stepped aside*: taken itself out of service because of a broken network link. See
-    /// [`forward::Unit::is_aside`].
-    pub is_aside: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// See [`forward::Unit::links`].
+    pub links: Option<Arc<dyn UnitLinks>>,
     /// The metrics of the unit's other parts, which the gateway's `/metrics` can add.
     pub metrics: Arc<UnitMetrics>,
 }
@@ -60,7 +60,7 @@ impl Public {
         forward::Unit {
             health_path: self.health_path.clone(),
             executor: Arc::clone(&self.executor),
-            is_aside: Arc::clone(&self.is_aside),
+            links: self.links.clone(),
         }
     }
 

@@ -5,6 +5,7 @@
 use super::{Application, Children, Launch, Status};
 use crate::cli::Failure;
 use futures::future::{join_all, try_join_all};
+use leasehold_model::Address;
 use leasehold_model::contact::CopyState;
 use leasehold_model::message::Owner;
 use rustix::process::Signal;
@@ -89,6 +90,12 @@ impl Statuses {
 
     pub(crate) fn copy_states(&self) -> Vec<CopyState> {
         self.all.iter().map(|status| status.borrow().copy_state()).collect()
+    }
+
+    /// The addresses of the executors to which a call of a copy has just failed.
+    pub(crate) fn failed_calls(&self) -> Vec<Address> {
+        let of_copy = |status: &Status| status.report.as_ref().map(|report| report.failed_calls.clone());
+        self.all.iter().filter_map(|status| of_copy(&status.borrow())).flatten().collect()
     }
 
     pub(crate) fn any(&self, holds: impl Fn(&Status) -> bool) -> bool {

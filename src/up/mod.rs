@@ -181,13 +181,12 @@ impl Unit {
             }
         };
 
-        let verdict = self.contact.verdict();
         Ok(Public {
             security: load_security(&security)?,
             health_path: self.plan.options.health_path.clone(),
             not_ready: Arc::new(not_ready),
             executor: Arc::new(move || statuses.next_serving()),
-            is_aside: Arc::new(move || verdict.borrow().not_ready.is_some()),
+            links: Some(self.contact.links()),
             metrics: Arc::new(UnitMetrics {
                 manager: self.manager.as_ref().map(|manager| manager.metrics.clone()),
                 copies: self.copies.metrics_sockets().into(),

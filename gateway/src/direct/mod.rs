@@ -58,6 +58,12 @@ impl Chosen {
     pub const fn executor(&self) -> ExecutorId {
         self.0.owner.executor
     }
+
+    /// Where the executor is reached.
+    #[must_use]
+    pub const fn address(&self) -> &Address {
+        &self.0.owner.address
+    }
 }
 
 impl Direct {

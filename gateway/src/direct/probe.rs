@@ -68,6 +68,7 @@ pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Co
 /// another connection, it is only slow. Then only the request's own deadline limits the wait.
 async fn give_up_on_id(host: &Host) {
     sleep(PROBE_TIMEOUT).await;
+    host.doubted.record();
     if host.identifies.load(Ordering::Relaxed) {
         std::future::pending::<()>().await;
     }

@@ -4,6 +4,7 @@
 //! So these texts say only what kind of thing went wrong. The [`Visit`] keeps the whole cause for the operator's log.
 
 use super::access_log::Visit;
+use super::overload::Ticket;
 use super::replay::Replay;
 use super::{Forwarder, Port};
 use crate::direct::Reuse;
@@ -11,6 +12,7 @@ use crate::direct::hop::{Destination, Way};
 use crate::direct::owners::Owners;
 use crate::direct::verdict::{self, Verdict};
 use crate::http::IDEMPOTENCY_KEY;
+use crate::reachability::FailedCall;
 use crate::retry::{Call, Deadline, Repeat, Target};
 use crate::router::policy::Outcome;
 use crate::router::{Attempts, gateway_refused};
@@ -132,14 +134,19 @@ impl<'a> Forwarded<'a> {
         concealed
     }
 
-    /// Finds a way to `to`, and sends nothing of the request. Gives up if the shard gets another owner meanwhile.
-    async fn open(&self, to: &Destination) -> Result<Way<'a>, CallError> {
+    /// Waits for the request's turn and finds a way to `to`, and sends nothing of the request. Gives up if the shard gets
+    /// another owner meanwhile.
+    async fn open(&self, to: &Destination, ticket: &mut Ticket<'_>) -> Result<Way<'a>, CallError> {
         // A request is repeated only once after an unknown outcome. That repeat must not risk an idle connection that
         // the service is just closing.
         let reuse = if self.may_have_run { Reuse::Never } else { Reuse::Pooled };
+        let open = async {
+            ticket.admitted().await;
+            self.forwarder.hops.open(to, reuse).await
+        };
         tokio::select! {
             biased;
-            way = self.forwarder.hops.open(to, reuse) => way,
+            way = open => way,
             () = async { Box::pin(self.rerouted()).await } => {
                 Err(CallError::Unreachable(format!("{} lost the shard before it was reached", to.owner.name)))
             }
@@ -153,15 +160,20 @@ impl<'a> Forwarded<'a> {
         deadline: &Deadline,
         sent: &mut bool,
     ) -> Option<Result<Response<Body>, CallError>> {
-        let way = match deadline.limit(pin!(self.open(to))).await? {
-            Ok(way) => way,
-            Err(error) => return Some(Err(error)),
-        };
+        let mut ticket = Ticket::take(to, self.forwarder.probe_dialer.as_ref());
+        let way = deadline.limit(pin!(self.open(to, &mut ticket))).await?;
 
-        let mut request = self.request.request();
-        request.headers_mut().insert(MEMBER, to.host.member.clone());
-        *sent = true;
-        self.answer_deadline.limit(pin!(self.forwarder.hops.send(to, way, request))).await
+        let answer = match way {
+            Ok(way) => {
+                let mut request = self.request.request();
+                request.headers_mut().insert(MEMBER, to.host.member.clone());
+                *sent = true;
+                self.answer_deadline.limit(pin!(self.forwarder.hops.send(to, way, request))).await?
+            }
+            Err(error) => Err(error),
+        };
+        ticket.end();
+        Some(answer)
     }
 
     /// The outcome of an attempt that was cut off, because its time was up or its executor failed.
@@ -191,22 +203,22 @@ impl<'a> Forwarded<'a> {
     /// Records whether an attempt has reached its executor, for the reports to the leader. `ended` is `None` if
     /// the attempt was cut off.
     fn note_reachability(&self, to: &Destination, ended: Option<&Result<Response<Body>, CallError>>, began: Instant) {
-        let calls = &to.host.calls;
+        let host = &to.host;
         match (ended, self.shard) {
             (Some(Ok(answer)), shard) if verdict::of(answer, to, shard) == Some(Verdict::Stranger) => {
-                calls.not_connected("another member answers at its address");
+                host.note_failed_call(FailedCall::NotConnected("another member answers at its address"));
             }
             (Some(Ok(answer)), _) => {
-                calls.clear();
-                if to.host.is_author_of(answer.headers()) {
-                    to.host.note_activity();
+                host.calls.clear();
+                if host.is_author_of(answer.headers()) {
+                    host.heard.record();
                 }
             }
-            (None, Some(shard)) => calls.timed_out(shard, began.elapsed()),
+            (None, Some(shard)) => host.note_failed_call(FailedCall::TimedOut(shard, began.elapsed())),
             // A broken tunnel needs no report, because the leader knows of it already.
             _ if to.has_tunnel => {}
-            (Some(Err(CallError::Unreachable(why))), _) => calls.not_connected(why),
-            (Some(Err(CallError::Unknown(why))), Some(shard)) => calls.broken(shard, why),
+            (Some(Err(CallError::Unreachable(why))), _) => host.note_failed_call(FailedCall::NotConnected(why)),
+            (Some(Err(CallError::Unknown(why))), Some(shard)) => host.note_failed_call(FailedCall::Broken(shard, why)),
             (Some(Err(_)) | None, _) => {}
         }
     }

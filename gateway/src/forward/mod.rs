@@ -19,6 +19,7 @@ mod error_log;
 mod head;
 mod key;
 mod length;
+mod overload;
 mod replay;
 mod spool;
 #[cfg(test)]
@@ -26,12 +27,14 @@ mod tests;
 mod underscores;
 mod websocket;
 
+pub(crate) use overload::Queue;
+
 use crate::cors::CrossOrigin;
 use crate::direct::hop::{self, Destination, FAILURE, Hops};
 use crate::direct::services::Services;
 use crate::http::{text, unauthorized, within};
 use crate::problem::{EXECUTOR, Problem};
-use crate::reachability::{self, Prober};
+use crate::reachability::{self, Prober, UnitLinks};
 use crate::retry::{Deadline, Retrier, Target, Unanswered};
 use crate::router::{Host, Router, RouterSettings};
 use access_log::{Description, Visit};
@@ -106,9 +109,8 @@ pub struct Unit {
     pub health_path: String,
     /// Returns the unit's own executor, or `None` while it is not ready. Requests without a key go there first.
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
-    /// Whether the unit has stepped aside: stopped serving, because it is cut off from other units. It has no callers
-    /// then, so its gateway reports no unreachable executors.
-    pub is_aside: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The unit's links to other units. `None` under `dev`.
+    pub links: Option<Arc<dyn UnitLinks>>,
 }
 
 /// Forwards the requests of one gateway.
@@ -117,6 +119,8 @@ pub struct Forwarder {
     access: Access,
     settings: Settings,
     hops: Hops,
+    /// Reaches services for the probes that show an overload. `None` without `route.check_hosts`.
+    probe_dialer: Option<Dialer>,
     /// `None` without `route.buffer_uploads`.
     spool: Option<Spool>,
     /// The default time limit for reaching an owner and sending it the request, including retries.
@@ -184,10 +188,10 @@ impl Forwarder {
         let Parts { router, dialer, services, access, settings, deadline, limit, stop, unit } = parts;
 
         let prober = Prober { router: router.clone(), executors: dialer.clone(), services: services.clone() };
-        let own_unit = unit.clone();
-        let is_aside = move || own_unit.as_ref().is_some_and(|it| (it.is_aside)());
-        let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober), is_aside);
+        let links = unit.as_ref().and_then(|unit| unit.links.clone());
+        let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober), links);
 
+        let probe_dialer = services.clone().filter(|_| settings.check_hosts);
         let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
         let hops = Hops::new(router.clone(), dialer, access.security().clone(), services);
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));
@@ -199,6 +203,7 @@ impl Forwarder {
             access,
             settings,
             hops,
+            probe_dialer,
             spool,
             deadline,
             answer_time,
@@ -500,7 +505,7 @@ impl Forwarder {
         let host = self.router.host(executor);
         let author = host.is_author_of(response.headers()).then_some(host);
         if let Some(author) = &author {
-            author.note_activity();
+            author.heard.record();
         }
         Ok(Answer { response, from: None, author, patience: None })
     }

@@ -4,6 +4,7 @@
 //! reported, unless one slow shard would explain all of it.
 
 use leasehold_model::ShardId;
+use leasehold_model::reachability::NO_ANSWERS;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,6 +16,17 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const REMEMBERED: Duration = Duration::from_secs(30);
 /// A call that times out in less than this is ignored, because so short a wait proves nothing about the host.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
+
+/// How a call has failed.
+#[derive(Clone, Copy)]
+pub(crate) enum FailedCall<'a> {
+    /// It got no connection, for this reason.
+    NotConnected(&'a str),
+    /// It was sent, and its connection broke.
+    Broken(ShardId, &'a str),
+    /// It got no answer in this time.
+    TimedOut(ShardId, Duration),
+}
 
 #[derive(Default)]
 pub(crate) struct FailedCalls {
@@ -35,26 +47,16 @@ struct Streak {
 }
 
 impl FailedCalls {
-    pub(crate) fn not_connected(&self, why: &str) {
-        self.add(why, None);
-    }
-
-    /// A request for `shard` was sent, and its connection broke.
-    pub(crate) fn broken(&self, shard: ShardId, why: &str) {
-        self.add(why, Some(shard));
-    }
-
-    pub(crate) fn timed_out(&self, shard: ShardId, waited: Duration) {
-        if waited >= SHORTEST_WAIT {
-            self.add("requests get no answer", Some(shard));
-        }
-    }
-
-    pub(super) fn any(&self) -> bool {
+    fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 
-    /// Ends the streak, because the host has answered a call or passed a probe.
+    /// Whether the latest call of the streak has timed out.
+    pub(super) fn hang(&self) -> bool {
+        self.any() && self.lock().as_ref().is_some_and(|it| it.why == NO_ANSWERS)
+    }
+
+    /// Ends the streak, because the host has answered a call, or a probe has shown that it can be reached again.
     pub(crate) fn clear(&self) {
         if self.any() {
             let mut streak = self.lock();
@@ -76,8 +78,15 @@ impl FailedCalls {
         if slow_shard.is_none() && has_lasted && is_recent { Some(why.clone()) } else { None }
     }
 
-    /// Extends the streak by a failed call, or begins one. `shard` is `None` if the call did not even connect.
-    fn add(&self, why: &str, shard: Option<ShardId>) {
+    /// Extends the streak by a failed call, or begins one. Returns whether the call counts.
+    pub(crate) fn add(&self, failure: FailedCall<'_>) -> bool {
+        let (why, shard) = match failure {
+            FailedCall::NotConnected(why) => (why, None),
+            FailedCall::Broken(shard, why) => (why, Some(shard)),
+            FailedCall::TimedOut(_, waited) if waited < SHORTEST_WAIT => return false,
+            FailedCall::TimedOut(shard, _) => (NO_ANSWERS, Some(shard)),
+        };
+
         let now = Instant::now();
         let mut streak = self.lock();
 
@@ -88,6 +97,7 @@ impl FailedCalls {
 
         *streak = Some(Streak { first, last: now, why: why.to_owned(), slow_shard });
         self.any.store(true, Ordering::Relaxed);
+        true
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Streak>> {

@@ -8,17 +8,20 @@
 
 mod calls;
 mod probes;
+mod reply;
 mod schedule;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use calls::FailedCalls;
+pub(crate) use calls::{FailedCall, FailedCalls};
 pub use probes::probe_service;
 pub(crate) use probes::{PROBE_TIMEOUT, Prober, identify, stranger};
+pub use reply::Reply;
 
 use crate::router::Router;
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture, RemoteHandle};
+use leasehold_model::Address;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::ids::GatewayId;
 use leasehold_model::reachability::{REPORT_INTERVAL, Report, ReportAnswer};
@@ -34,22 +37,34 @@ const TICK: Duration = Duration::from_millis(250);
 /// The most probes under way.
 const MAX_PROBES: usize = 128;
 
+/// What a gateway and its unit (`shard-manager up`) tell each other. The unit probes its links to the other units, and so
+/// the gateway need not. The gateway's traffic in turn saves the unit most of those probes.
+pub trait UnitLinks: Send + Sync {
+    /// Whether the unit has stepped aside: stopped serving, because it is cut off from other units. It has no callers
+    /// then, so its gateway reports no unreachable executors.
+    fn is_aside(&self) -> bool;
+
+    /// Whether the executor at `address` belongs to another unit.
+    fn is_of_other_unit(&self, address: &Address) -> bool;
+
+    /// The executor at `address` has just sent something with its mark.
+    fn heard(&self, address: &Address);
+
+    /// A call to the executor at `address` has just failed.
+    fn call_failed(&self, address: &Address);
+}
+
 /// Starts the task that probes and reports. It runs until the returned handle is dropped.
 ///
-/// `prober` is `None` without `route.check_hosts`. `is_aside` says whether the gateway's unit has stopped serving
-/// because it is cut off. Nothing is reported during that time.
-pub(crate) fn start(
-    router: Router,
-    prober: Option<Prober>,
-    is_aside: impl Fn() -> bool + Send + 'static,
-) -> RemoteHandle<()> {
-    let (task, handle) = run(router, prober.map(Arc::new), is_aside).remote_handle();
+/// `prober` is `None` without `route.check_hosts`.
+pub(crate) fn start(router: Router, prober: Option<Prober>, unit: Option<Arc<dyn UnitLinks>>) -> RemoteHandle<()> {
+    let (task, handle) = run(router, prober.map(Arc::new), unit).remote_handle();
     tokio::spawn(task);
     handle
 }
 
-async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() -> bool) {
-    let mut schedule = Schedule::default();
+async fn run(router: Router, prober: Option<Arc<Prober>>, unit: Option<Arc<dyn UnitLinks>>) {
+    let mut schedule = Schedule::new(unit.clone());
     let mut reporter = Reporter::new(prober.is_some());
     let mut probes = JoinSet::new();
     let mut reporting = Fuse::terminated();
@@ -73,6 +88,8 @@ async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() ->
             schedule.follow(routing.table.owners.iter().map(|owner| (owner, way(owner))), |id| router.host(id));
         }
 
+        schedule.share_traffic();
+
         // Record every probe that has ended, and start those that are due.
         for probe in ended.into_iter().chain(std::iter::from_fn(|| probes.try_join_next())) {
             // A probe is cancelled only when the runtime stops.
@@ -94,7 +111,7 @@ async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() ->
         // aside because it is cut off.
         if reporting.is_terminated() {
             let report = schedule.report(routing.table.cluster.clone(), reporter.id);
-            let is_aside = is_aside();
+            let is_aside = unit.as_ref().is_some_and(|unit| unit.is_aside());
             if !is_aside && reporter.decide_to_send(&report) {
                 reporting = send(&router, report).boxed().fuse();
             } else if is_aside || reporter.has_failed {

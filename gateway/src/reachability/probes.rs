@@ -3,27 +3,26 @@
 //! A probe involves no shard, so a slow shard cannot make it fail. A *stranger* is another process that answers at the
 //! host's address.
 //!
-//! A busy application may take long to accept a new connection. So a probe that has connected and then timed out is
-//! *excused*, and passes, if the application has sent bytes on another connection meanwhile.
+//! A busy application may take long to accept a new connection, or turn it away. So a probe that has connected and then
+//! got no word from the middleware is *excused*, and passes, if the application has lately sent bytes on another
+//! connection.
 
+use super::reply::{self, Reply};
 use crate::router::{Host, Router};
-use http::{Request, StatusCode, header};
 use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::error::CallError;
 use leasehold_model::follow::ExecutorKind;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::Owner;
-use leasehold_model::reachability::Finding;
+use leasehold_model::reachability::{Finding, TURNED_AWAY};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::{Dialer, open_http1};
 use leasehold_rpc::client::ExecutorClient;
 use leasehold_rpc::http1::Connection;
-use leasehold_rpc::middleware::{MEMBER, PROBE_PATH};
-use leasehold_rpc::tunnel::Body;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// How long a host may take to answer a probe.
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -74,25 +73,35 @@ impl Prober {
     /// Probes a host. The error says why it is unreachable.
     pub(super) async fn run(&self, probe: &Probe) -> Result<Finding, String> {
         let host = &probe.host;
-        // Only what the application sends during this probe can excuse it.
-        host.take_activity();
-        let alive = || if host.identifies.load(Ordering::Relaxed) { Finding::Identified } else { Finding::Answered };
+        let began = Instant::now();
 
         let mut is_connecting = false;
         let answer = timeout(PROBE_TIMEOUT, self.ask(probe, &mut is_connecting)).await;
-        match answer {
-            Ok(Ok(finding)) => Ok(finding),
-            Ok(Err(CallError::Unreachable(why) | CallError::Unknown(why))) => Err(why),
+        let is_excused = if is_connecting {
+            // The host's queue of new connections may be full. Only another new connection shows that it is just that.
+            host.identified.is_since(began)
+        } else {
+            Instant::now().checked_sub(PROBE_TIMEOUT).is_some_and(|lately| host.heard.is_since(lately))
+        };
+
+        let why = match answer {
+            Ok(Ok(finding)) => return Ok(finding),
             // A host whose tunnel is full is busy, and not unreachable.
-            Ok(Err(CallError::Refused(_))) => Ok(alive()),
-            Err(_) if is_connecting => Err(format!("no connection within {PROBE_TIMEOUT:?}")),
-            Err(_) if host.take_activity() => Ok(alive()),
-            Err(_) => Err(format!("no answer to a probe within {PROBE_TIMEOUT:?}")),
-        }
+            Ok(Err(CallError::Refused(_))) => return Ok(alive(host)),
+            // A 503 may come from a full server or from a proxy, so this gateway leaves the verdict to the others.
+            Ok(Err(error)) if error == turned_away() => {
+                return Ok(if is_excused { alive(host) } else { Finding::Skipped });
+            }
+            Ok(Err(CallError::Unreachable(why))) if !is_connecting => return Err(why),
+            Ok(Err(CallError::Unreachable(why) | CallError::Unknown(why))) => why,
+            Err(_) if is_connecting => format!("no connection within {PROBE_TIMEOUT:?}"),
+            Err(_) => format!("no answer to a probe within {PROBE_TIMEOUT:?}"),
+        };
+        if is_excused { Ok(alive(host)) } else { Err(why) }
     }
 
-    /// Sends the probe. `is_connecting` is set while its HTTP connection is being made. That can outlast the connect
-    /// timeout, which does not cover the look-up of a name.
+    /// Sends the probe. `is_connecting` is set until its HTTP connection is made. That can outlast the connect timeout,
+    /// which does not cover the look-up of a name.
     async fn ask(&self, probe: &Probe, is_connecting: &mut bool) -> Result<Finding, CallError> {
         let Probe { owner, way, host, .. } = probe;
         match (way, &self.services, self.router.tunnels()) {
@@ -109,7 +118,7 @@ impl Prober {
             // The executor proved its identity when it opened the tunnel, so any answer will do.
             (Way::Tunnel, _, Some(tunnels)) => {
                 let link = tunnels.get(owner.executor).ok_or_else(|| tunnels.not_here())?;
-                link.tunnel.send(request(owner, host)).await.map(|_| Finding::Answered)
+                link.tunnel.send(reply::request(&owner.address, owner.executor)).await.map(|_| Finding::Answered)
             }
             (Way::Http | Way::Tunnel | Way::Indirect, ..) => Ok(Finding::Skipped),
         }
@@ -130,30 +139,34 @@ pub async fn probe_service(dialer: &Dialer, owner: &Owner) -> Result<(), CallErr
 }
 
 /// Asks who is at the other end of `connection`. Once a host has answered with its id, any later answer without that id
-/// counts as a stranger's.
+/// counts as a stranger's, unless it is a rate limiter's.
 ///
 /// # Errors
-/// `Unreachable` if a stranger answers, and `Unknown` if nobody does.
+/// `Unreachable` if the connection must get no request, and `Unknown` if nobody answers.
 pub(crate) async fn identify(connection: &mut Connection, owner: &Owner, host: &Host) -> Result<Finding, CallError> {
-    let closed = |_| CallError::Unknown(format!("{} closed the connection during a probe", owner.address));
-    let answer = connection.send(request(owner, host)).await.map_err(closed)?;
-
-    // `None` if the answer has no id. The status is checked too, so that a server that echoes headers does not pass.
-    let has_right_id = answer.headers().get(MEMBER).map(|member| *member == host.member);
-    if answer.status() == StatusCode::NO_CONTENT && has_right_id == Some(true) {
-        host.identifies.store(true, Ordering::Relaxed);
-        host.note_activity();
-        Ok(Finding::Identified)
-    } else if has_right_id == Some(false) || host.identifies.load(Ordering::Relaxed) {
-        Err(stranger(owner))
-    } else {
-        Ok(Finding::Answered)
+    match Reply::ask(connection, &owner.address, owner.executor).await {
+        Reply::Member => {
+            host.identifies.store(true, Ordering::Relaxed);
+            host.identified.record();
+            host.heard.record();
+            Ok(Finding::Identified)
+        }
+        Reply::Limited => Ok(alive(host)),
+        Reply::Closed => Err(CallError::Unknown(format!("{} closed the connection during a probe", owner.address))),
+        Reply::OtherMember => Err(stranger(owner)),
+        _ if !host.identifies.load(Ordering::Relaxed) => Ok(Finding::Answered),
+        Reply::Unavailable => Err(turned_away()),
+        Reply::BadGateway | Reply::Unmarked => Err(stranger(owner)),
     }
 }
 
-fn request(owner: &Owner, host: &Host) -> Request<Body> {
-    let probe = Request::get(PROBE_PATH).header(header::HOST, owner.address.as_str()).header(MEMBER, &host.member);
-    probe.body(Body::empty()).expect("an address is ASCII")
+/// The finding for a host that is there, but has not given its id this time.
+fn alive(host: &Host) -> Finding {
+    if host.identifies.load(Ordering::Relaxed) { Finding::Identified } else { Finding::Answered }
+}
+
+fn turned_away() -> CallError {
+    CallError::Unreachable(TURNED_AWAY.to_owned())
 }
 
 pub(crate) fn stranger(Owner { name, address, .. }: &Owner) -> CallError {

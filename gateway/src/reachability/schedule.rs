@@ -4,11 +4,12 @@
 //! only if a probe of another host has succeeded since this host's previous failure. A gateway that is cut off thus
 //! blames nobody, not even while its network comes back.
 
+use super::UnitLinks;
 use super::probes::{Probe, Way};
 use crate::router::Host;
 use leasehold_model::ids::GatewayId;
 use leasehold_model::message::Owner;
-use leasehold_model::reachability::{Fault, Finding, MAX_HOSTS, Report, ReportAnswer};
+use leasehold_model::reachability::{Fault, Finding, MAX_HOSTS, ONLY_PROBES_ANSWERED, Report, ReportAnswer};
 use leasehold_model::{ClusterName, ExecutorId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +27,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// A host is unreachable once its probes have failed for this long, and it has [`STRIKES`] strikes.
 const PATIENCE: Duration = Duration::from_secs(5);
 const STRIKES: u32 = 2;
+/// How often the gateway's unit is told of the traffic.
+const SHARE_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Schedule {
@@ -34,6 +37,10 @@ pub(super) struct Schedule {
     passes: u64,
     /// When a healthy host was last probed for comparison.
     compared_at: Option<Instant>,
+    /// The unit that this gateway is part of.
+    unit: Option<Arc<dyn UnitLinks>>,
+    /// When that unit was last told of the traffic.
+    shared_at: Option<Instant>,
 }
 
 struct Entry {
@@ -89,6 +96,11 @@ impl Entry {
     }
 
     fn is_reached(&self) -> bool {
+        self.finding().is_some() && self.way != Some(Way::Indirect)
+    }
+
+    /// Whether the host has passed its last probe.
+    fn has_passed(&self) -> bool {
         self.finding().is_some_and(|finding| finding != Finding::Skipped)
     }
 
@@ -117,11 +129,18 @@ impl Entry {
         let (is_urgent, pause) = match outcome {
             // Many servers open their ports just after they have joined, so the first pauses are short.
             Err(failures) => (false, (*at - failures.since).clamp(RETRY / 10, RETRY)),
-            Ok(_) if self.is_wanted || self.host.calls.any() => (true, RETRY),
+            Ok(_) if self.is_wanted || self.host.doubted.is_since(*at) => (true, RETRY),
             Ok(_) => (false, interval),
         };
         let is_due = *at + pause <= now;
         is_due.then_some(Priority { can_wait: !is_urgent, last_probed: Some(*at) })
+    }
+
+    /// Lets the last probe's result stand for one that is due.
+    const fn postpone(&mut self, now: Instant) {
+        if let Some((at, _)) = &mut self.last {
+            *at = now;
+        }
     }
 
     /// What to report about the host, if its probes or its calls have failed for long enough.
@@ -131,12 +150,19 @@ impl Entry {
             Some((at, Err(failures))) if *at - failures.since >= PATIENCE => {
                 Some(Fault::new(&failures.why, calls.is_some(), failures.strikes >= STRIKES))
             }
+            Some(_) if self.has_passed() && self.host.calls.hang() => {
+                calls.map(|_| Fault::new(ONLY_PROBES_ANSWERED, true, false))
+            }
             Some(_) | None => calls.map(|why| Fault::new(&why, true, false)),
         }
     }
 }
 
 impl Schedule {
+    pub(super) fn new(unit: Option<Arc<dyn UnitLinks>>) -> Self {
+        Self { unit, ..Self::default() }
+    }
+
     /// Replaces the hosts by those of a new routing table. A host keeps its record unless its way has changed.
     pub(super) fn follow<'a>(
         &mut self,
@@ -168,7 +194,13 @@ impl Schedule {
 
         let mut due = Vec::new();
         for entry in self.entries.values_mut() {
-            if let Some(priority) = entry.priority(now, interval) {
+            let Some(priority) = entry.priority(now, interval) else { continue };
+
+            // Each unit's gateway watches that unit's executors, and the units watch the links between them.
+            let is_routine = priority.can_wait && entry.has_passed();
+            if is_routine && self.unit.as_ref().is_some_and(|unit| unit.is_of_other_unit(&entry.owner.address)) {
+                entry.postpone(now);
+            } else {
                 due.push((priority, entry));
             }
         }
@@ -215,6 +247,11 @@ impl Schedule {
         });
         if outcome.is_ok() {
             self.passes += 1;
+        }
+
+        // Requests can hang while probes pass. So a probe says nothing about them, unless the probes have failed too.
+        let passes = outcome.as_ref().is_ok_and(|finding| *finding != Finding::Skipped);
+        if passes && !(entry.has_passed() && entry.host.calls.hang()) {
             entry.host.calls.clear();
         }
 
@@ -227,6 +264,26 @@ impl Schedule {
         entry.last = Some((now, outcome));
         entry.is_running = false;
         entry.is_wanted = false;
+    }
+
+    /// Tells this gateway's unit what callers' requests have shown about its links.
+    pub(super) fn share_traffic(&mut self) {
+        let Some(unit) = &self.unit else { return };
+        let now = Instant::now();
+        let since = *self.shared_at.get_or_insert(now);
+        if now - since < SHARE_EVERY {
+            return;
+        }
+        self.shared_at = Some(now);
+
+        for Entry { owner, host, .. } in self.entries.values() {
+            if host.identifies.load(Ordering::Relaxed) && host.heard.is_since(since) {
+                unit.heard(&owner.address);
+            }
+            if host.doubted.is_since(since) {
+                unit.call_failed(&owner.address);
+            }
+        }
     }
 
     /// A report of the unreachable hosts, and of the findings that the leader has not received yet.

@@ -8,6 +8,7 @@ use super::error::{Attempts, RouterError, TUNNEL_FAILED};
 use super::policy::{self, Facts, Next, Outcome};
 use super::request::Request;
 use super::table::{Located, Ownership};
+use crate::reachability::FailedCall;
 use crate::retry::{Call, Deadline, Repeat, Target, Unanswered};
 use futures::FutureExt;
 use leasehold_model::error::{CallError, Refusal};
@@ -201,9 +202,11 @@ impl Call for AgentCall<'_> {
             Ok(Ok(_) | Err(CallError::Refused(_))) => {
                 let host = self.router.tables.hosts.get(asked);
                 host.calls.clear();
-                host.note_activity();
+                host.heard.record();
             }
-            Ok(Err(CallError::Unreachable(why))) => self.router.tables.hosts.get(asked).calls.not_connected(why),
+            Ok(Err(CallError::Unreachable(why))) => {
+                self.router.tables.hosts.get(asked).note_failed_call(FailedCall::NotConnected(why));
+            }
             Ok(Err(CallError::Unknown(_))) | Err(_) => {}
         }
 

@@ -3,7 +3,7 @@
 //! A *host* is an executor, seen as the target of requests. It has *failed* when the leader reports that it crashed or
 //! that its lease lapsed. The requests that wait for it then end at once.
 
-use crate::reachability::FailedCalls;
+use crate::reachability::{FailedCall, FailedCalls};
 use http::{HeaderMap, HeaderValue};
 use leasehold_model::message::RoutingTable;
 use leasehold_model::routing::Failure;
@@ -12,7 +12,40 @@ use leasehold_rpc::middleware::MEMBER;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 use tokio::sync::{Notify, SetOnce};
+use tokio::time::Instant;
+
+/// When something last happened. All cores record it for each chunk of each answer, so it is written only if it has
+/// advanced by [`Self::PRECISION`].
+pub(crate) struct LastTime {
+    origin: Instant,
+    /// The steps of [`Self::PRECISION`] from `origin`, rounded up. 0 means never.
+    steps: AtomicU64,
+}
+
+impl LastTime {
+    const PRECISION: Duration = Duration::from_millis(Self::PRECISION_MS);
+    const PRECISION_MS: u64 = 50;
+
+    fn never() -> Self {
+        Self { origin: Instant::now(), steps: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn record(&self) {
+        let steps = self.origin.elapsed().as_millis() / Self::PRECISION.as_millis() + 1;
+        let steps = u64::try_from(steps).unwrap_or(u64::MAX);
+        if self.steps.load(Ordering::Relaxed) < steps {
+            self.steps.store(steps, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether it has happened since `instant`, or less than [`Self::PRECISION`] before.
+    pub(crate) fn is_since(&self, instant: Instant) -> bool {
+        let steps = self.steps.load(Ordering::Relaxed);
+        steps > 0 && self.origin + Duration::from_millis(steps.saturating_mul(Self::PRECISION_MS)) > instant
+    }
+}
 
 /// The record of one executor id, which requests and probes share.
 pub(crate) struct Host {
@@ -29,8 +62,15 @@ pub(crate) struct Host {
     pub(crate) calls: FailedCalls,
     /// Whether something in front of the host's Leasehold middleware answers the probes.
     pub(crate) hides_probes: AtomicBool,
-    /// Whether the host's application has sent anything since [`Self::take_activity`].
-    is_active: AtomicBool,
+    /// When the host's application last sent anything.
+    pub(crate) heard: LastTime,
+    /// When it last gave its id on a new connection.
+    pub(crate) identified: LastTime,
+    /// When a call last failed, or had waited long for its connection.
+    pub(crate) doubted: LastTime,
+    /// The forwarded requests that wait because the host is overloaded.
+    #[cfg(feature = "server")]
+    pub(crate) queue: crate::forward::Queue,
     /// The revision at which the host last failed, or 0.
     failed_at: AtomicU64,
     /// Notified at each failure.
@@ -47,7 +87,11 @@ impl Host {
             is_awaited: AtomicBool::new(false),
             calls: FailedCalls::default(),
             hides_probes: AtomicBool::new(false),
-            is_active: AtomicBool::new(false),
+            heard: LastTime::never(),
+            identified: LastTime::never(),
+            doubted: LastTime::never(),
+            #[cfg(feature = "server")]
+            queue: crate::forward::Queue::default(),
             failed_at: AtomicU64::new(0),
             failing: Notify::new(),
         }
@@ -62,17 +106,11 @@ impl Host {
         }
     }
 
-    /// Records that the application has sent bytes. This runs for each chunk of each answer, on all cores, so it
-    /// writes only if the flag changes.
-    pub(crate) fn note_activity(&self) {
-        if !self.is_active.load(Ordering::Relaxed) {
-            self.is_active.store(true, Ordering::Relaxed);
+    /// Records that a call has failed. The host is then probed at once.
+    pub(crate) fn note_failed_call(&self, failure: FailedCall<'_>) {
+        if self.calls.add(failure) {
+            self.doubted.record();
         }
-    }
-
-    /// Whether the application has sent bytes since this was last asked.
-    pub(crate) fn take_activity(&self) -> bool {
-        self.is_active.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn has_failed_since(&self, revision: Revision) -> bool {

@@ -45,12 +45,15 @@ pub(super) fn required(units: &[LiveUnit], ranks: &[Rank]) -> Rank {
     units.iter().zip(ranks).filter(|(unit, _)| can_bar(unit)).map(|(_, rank)| *rank).max().unwrap_or(Rank::Stranger)
 }
 
-/// Returns `(from, to)` if `from` is not known to reach the manager of `to`, or `None` if the two units have contact.
+/// Yields `(from, to)` if `from` is not known to reach the manager of `to`, and nothing if the two units have contact.
 ///
 /// Both directions are checked, because a laptop often reaches units that cannot reach it.
-pub(super) fn lack_of_contact<'a>(one: &'a LiveUnit, other: &'a LiveUnit) -> Option<(&'a LiveUnit, &'a LiveUnit)> {
+pub(super) fn lack_of_contact<'a>(
+    one: &'a LiveUnit,
+    other: &'a LiveUnit,
+) -> impl Iterator<Item = (&'a LiveUnit, &'a LiveUnit)> {
     let directions = [(one, other), (other, one)];
-    directions.into_iter().find(|(from, to)| to.note.manager.is_some() && from.link(to, MANAGER) != Link::Works)
+    directions.into_iter().filter(|(from, to)| to.note.manager.is_some() && from.link(to, MANAGER) != Link::Works)
 }
 
 /// The rank of each unit (U11): [`Rank::Member`] if another unit vouches for it, and otherwise what its row states.
@@ -75,7 +78,7 @@ fn vouches(voucher: &LiveUnit, unit: &LiveUnit, required: Rank) -> bool {
 
     // Contact is proven by probes of managers, so two units without a manager cannot prove it.
     let has_manager = voucher.note.manager.is_some() || unit.note.manager.is_some();
-    if !has_manager || lack_of_contact(voucher, unit).is_some() {
+    if !has_manager || lack_of_contact(voucher, unit).next().is_some() {
         return false;
     }
 

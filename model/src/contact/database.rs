@@ -40,6 +40,8 @@ pub(super) struct Database {
     pub used_ms: Option<i64>,
     /// The spans in which a serving group has used the database, and this unit could not.
     failures: Failures,
+    /// Until when this unit was overloaded, which may be why it could not.
+    excused_until: Tick,
 }
 
 impl Database {
@@ -80,6 +82,12 @@ impl Database {
         }
     }
 
+    /// Records that no failure up to `now` counts against this unit's link.
+    pub const fn excuse(&mut self, now: Tick) {
+        self.failures.excuse();
+        self.excused_until = now;
+    }
+
     /// Whether the last attempt to read the rows has failed.
     pub const fn is_failing(&self) -> bool {
         self.was_away && self.session.is_none()
@@ -105,11 +113,14 @@ impl Database {
         self.failures.break_link(now)
     }
 
-    /// From this unit's last answer to the last known use by a serving group, if that came later.
+    /// From this unit's last answer to the last known use by a serving group, if that came later. Excused time is left out.
     fn missed_span(&self, now: Tick) -> Option<(Tick, Tick)> {
-        let from = self.answered_at?;
+        let answered_at = self.answered_at?;
         let missed_ms = u64::try_from(self.used_ms?.saturating_sub(self.read_ms)).ok().filter(|it| *it > 0)?;
-        Some((from, now.min(from.plus(Duration::from_millis(missed_ms)))))
+
+        let from = answered_at.max(self.excused_until);
+        let until = now.min(answered_at.plus(Duration::from_millis(missed_ms)));
+        (from <= until).then_some((from, until))
     }
 
     /// Whether this unit keeps losing the database while a serving group has it.

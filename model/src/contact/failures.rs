@@ -62,6 +62,11 @@ impl Failures {
         self.current.is_some()
     }
 
+    /// Whether an interruption that counts has ended within the last [`WINDOW`].
+    pub fn was_interrupted(&self, now: Tick) -> bool {
+        self.earlier.back().is_some_and(|it| now.since(it.until) < WINDOW)
+    }
+
     /// Whether the current interruption has lasted for [`BROKEN_AFTER`], or the link flaps.
     pub fn break_link(&self, now: Tick) -> bool {
         self.current.is_some_and(|it| it.length() >= BROKEN_AFTER) || self.flaps(now)

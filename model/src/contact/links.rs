@@ -7,6 +7,9 @@
 //! against a link only while the target's port is open, and both ends are prompt. So neither a crashed application nor
 //! an overloaded machine is mistaken for a broken link.
 //!
+//! A unit sends as many probes among many units as among three, so it probes each sound link the less often, the more
+//! there are. It probes a link in every round once a call on it has failed, or another unit has trouble with its target.
+//!
 //! A unit whose row has expired is still probed for a while. It may only have lost the database, and the greetings that
 //! come with probes are then its only way to learn that the other units still have it.
 
@@ -21,11 +24,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// In a large cluster, links that work are probed less often, so that a round has about this many probes.
-const PROBES_PER_ROUND: usize = 64;
-/// A link whose probes have begun to fail is probed this many times as often. That tells a few lost packets from an
-/// interruption.
-const HASTE_IN_DOUBT: u32 = 4;
 /// A unit that has had no row and sent no greeting for this long is forgotten, unless it is a witness.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
@@ -114,6 +112,13 @@ impl Links {
         }
         self.forget_departed(now, units);
 
+        // Unless all units find a fault at about the same time, the wrong one may step aside.
+        for id in units.iter().filter(|it| it.id != self.own).flat_map(|it| &it.note.doubts) {
+            for port in self.peers.get_mut(id).into_iter().flat_map(|it| &mut it.ports) {
+                port.is_suspected = true;
+            }
+        }
+
         // If this unit's open copies have changed, greet every manager at once. The greeting makes the other units
         // read the rows again, and probe a new copy without delay.
         if open_copies_before != self.row(&self.own).map(Note::open_copies) {
@@ -151,12 +156,27 @@ impl Links {
         }
     }
 
+    /// The time between two probes of a sound link, to a kind of port that the units with `has_port` have. Among three
+    /// units it is one round, and each further unit adds one.
+    fn usual_interval(&self, has_port: impl Fn(&Note) -> bool) -> Duration {
+        let targets = self.rows_of_others().filter(|it| has_port(it)).count();
+        let rounds = targets.saturating_sub(1).max(1);
+        ROUND.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX))
+    }
+
+    /// The link to the copy of another live unit that has this address.
+    pub fn to_copy(&mut self, address: &Address) -> Option<&mut Port> {
+        let mut others = self.peers.iter_mut().filter(|(id, it)| **id != self.own && it.is_live);
+        others.find_map(|(_, peer)| {
+            let index = peer.note.copies.iter().position(|copy| copy.address == *address)?;
+            peer.ports.get_mut(1 + index)
+        })
+    }
+
     /// Returns the probes that are due, and records them as sent. `copies` are this unit's.
     pub fn due(&mut self, now: Tick, own: &Note, copies: &[CopyState]) -> Vec<Probe> {
-        let port_count: usize = self.peers.values().map(|it| it.ports.len()).sum();
-        let rounds = port_count.div_ceil(PROBES_PER_ROUND);
-        let long_interval = ROUND.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
-        let short_interval = ROUND.min(long_interval / HASTE_IN_DOUBT);
+        let manager_interval = self.usual_interval(|it| it.manager.is_some());
+        let copy_interval = self.usual_interval(|it| !it.copies.is_empty());
 
         let mut probes = Vec::new();
         for (id, Peer { note, is_live, ports, .. }) in &mut self.peers {
@@ -176,16 +196,15 @@ impl Links {
                     *is_live && !own.is_worker && note.is_open(number)
                 };
 
-                let interval = if is_own {
-                    ROUND
-                } else if port.is_in_doubt() {
-                    short_interval
-                } else if port.last_outcome() == Some(Outcome::Reached) && !note.leads {
-                    long_interval
+                let is_due = if is_own {
+                    port.probed_at.is_none_or(|at| now.since(at) >= ROUND)
+                } else if number != MANAGER {
+                    port.is_due(now, copy_interval)
+                } else if note.leads || !*is_live {
+                    port.is_due(now, ROUND)
                 } else {
-                    ROUND
+                    port.is_due(now, manager_interval)
                 };
-                let is_due = port.probed_at.is_none_or(|at| now.since(at) >= interval);
 
                 if is_wanted && is_due {
                     port.sent(now);
@@ -205,8 +224,7 @@ impl Links {
         let Some(peer) = self.peers.get_mut(&probe.unit) else { return };
 
         // A copy that does not mark its answers may turn requests away by itself.
-        let may_turn_away =
-            outcome == Outcome::TurnedAway && !matches!(peer.note.method(probe.port), Method::Request(_));
+        let may_turn_away = outcome.is_refusal() && !matches!(peer.note.method(probe.port), Method::Request(_));
         let counts = are_rows_current && is_prompt && peer.should_answer(probe.port) && !may_turn_away;
         let Some(port) = peer.ports.get_mut(probe.port) else { return };
         let evidence = port.probed(now, probe, outcome, !counts);
@@ -217,7 +235,7 @@ impl Links {
         }
         let is_unanswered = match outcome {
             Outcome::Failed => true,
-            Outcome::TurnedAway => !may_turn_away,
+            Outcome::Unavailable | Outcome::TurnedAway => !may_turn_away,
             Outcome::Slow => probe.method == Method::LargeGreeting && is_prompt,
             Outcome::Reached | Outcome::Unmarked | Outcome::OtherUnit => false,
         };
@@ -276,6 +294,7 @@ impl Links {
 
     /// Adds what probes and greetings have shown to this unit's `note`.
     pub fn describe(&self, now: Tick, note: &mut Note) {
+        let is_prompt = self.is_prompt(now);
         for (id, peer) in self.others() {
             // A unit without a row cannot report its own problem, so the units that it has recently greeted report the
             // problem in their rows.
@@ -287,10 +306,16 @@ impl Links {
             }
 
             let manager = &peer.ports[MANAGER];
-            if manager.is_overdue(now) || manager.last_outcome().is_some_and(|it| it != Outcome::Reached) {
+            let is_late = manager.is_overdue(now) || manager.last_outcome() == Some(Outcome::Slow);
+            let has_failed = manager.last_outcome().is_some_and(|it| it != Outcome::Reached && it != Outcome::Slow);
+            if has_failed || (is_late && is_prompt && peer.should_answer(MANAGER)) {
                 note.misses.insert(Arc::clone(id));
-            } else if manager.last_outcome().is_some() && peer.note.is_older() {
+            } else if manager.last_outcome() == Some(Outcome::Reached) && peer.note.is_older() {
                 note.reaches.insert(Arc::clone(id));
+            }
+
+            if peer.ports.iter().any(Port::is_in_doubt) {
+                note.doubts.insert(Arc::clone(id));
             }
 
             // Working links between established units are left out, which keeps the rows of a healthy cluster small.

@@ -194,16 +194,39 @@ impl Contact {
             copy.marks_as = if is_unmarked { None } else { state.executor };
         }
 
+        if !self.links.is_prompt(now) {
+            self.database.excuse(now);
+        }
         self.links.excuse_failures(now, self.database.is_current(now));
         self.links.due(now, own, &parts.copies)
     }
 
     /// Records how a probe has ended.
     pub fn probed(&mut self, now: Tick, probe: &Probe, outcome: Outcome) {
-        if probe.unit == self.id && matches!(outcome, Outcome::Unmarked | Outcome::TurnedAway) {
+        if probe.unit == self.id && (outcome == Outcome::Unmarked || outcome.is_refusal()) {
             self.unmarked_at.insert(probe.port, now);
         }
         self.links.probed(now, probe, outcome, self.database.is_current(now));
+    }
+
+    /// Records that this unit's gateway has got something with the mark of the copy at `address`.
+    pub fn heard(&mut self, now: Tick, address: &Address) {
+        if let Some(port) = self.links.to_copy(address) {
+            port.heard(now);
+        }
+    }
+
+    /// Records that a call from this unit to the copy at `address` has failed. That link is then probed at once.
+    pub fn call_failed(&mut self, address: &Address) {
+        if let Some(port) = self.links.to_copy(address) {
+            port.is_suspected = true;
+        }
+    }
+
+    /// Whether another live unit has a copy at `address`.
+    #[must_use]
+    pub fn is_of_other_unit(&self, address: &Address) -> bool {
+        self.links.rows_of_others().flat_map(|it| &it.copies).any(|copy| copy.address == *address)
     }
 
     /// Whether to try to open a new session with the database, and to call [`Self::tried_login`].
@@ -312,7 +335,9 @@ impl Contact {
         self.links.excuse_failures(now, true);
 
         let others = Vec::from_iter(self.links.rows_of_others());
-        self.leader.read(now, &others, self.parts.asks_in_vain());
+        // On an overloaded machine, a request for a lease may fail although the way to the leader works.
+        let is_prompt = self.links.is_prompt(now);
+        self.leader.read(now, &others, is_prompt && self.parts.asks_in_vain());
         if !others.iter().any(|it| it.can_work) {
             self.logins.reset();
         }
@@ -321,7 +346,7 @@ impl Contact {
         self.update_rank(now, &view, own_index);
 
         let outvoted_since = self.outvoted.take().map_or(now, |(since, _)| since);
-        self.outvoted = view.why_leader_should_yield(own_index).map(|why| (outvoted_since, why));
+        self.outvoted = view.why_leader_should_yield(own_index).filter(|_| is_prompt).map(|why| (outvoted_since, why));
         self.may_stand = view.may_stand(&units[own_index].note);
         self.has_news = false;
     }

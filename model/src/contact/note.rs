@@ -63,7 +63,7 @@ pub struct Note {
     /// The older units whose manager has answered this unit's last probe. In the note of an older unit, this lists the
     /// answering units of every version.
     pub reaches: BTreeSet<UnitId>,
-    /// The units whose manager has not answered this unit's last probe.
+    /// The units whose manager has not answered this unit's last probe, unless an overload explains that.
     pub misses: BTreeSet<UnitId>,
     /// A copy of `had_contact`, under the name that older units read.
     pub has_contact: bool,
@@ -99,6 +99,9 @@ pub struct Note {
     pub can_work: bool,
     /// Why the unit cannot serve well, whatever its links to other units are. It then serves only if no others can.
     pub fault: Option<String>,
+    /// The units to which one of its links has begun to fail. The other units then probe those too.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub doubts: BTreeSet<UnitId>,
 }
 
 impl Note {
@@ -175,6 +178,11 @@ pub struct LiveUnit {
 }
 
 impl LiveUnit {
+    /// Whether this unit's probes of the manager of `to` fail, according to the rows.
+    pub(super) fn misses(&self, to: &Self) -> bool {
+        self.note.is_older() || self.note.misses.contains(&to.id) || self.link(to, MANAGER) == Link::Broken
+    }
+
     /// This unit's link to `port` of the unit `to`, according to the rows.
     pub(super) fn link(&self, to: &Self, port: usize) -> Link {
         match self.note.links.get(&to.id).and_then(|links| links.get(port)) {

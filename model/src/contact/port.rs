@@ -14,12 +14,22 @@ use std::time::Duration;
 const PROMPT: Duration = ROUND;
 /// A port counts as slow for this long after a probe was not prompt, so that every other unit reads that in the row.
 const SLOW_FOR: Duration = Duration::from_secs(6);
+/// A link whose probes have begun to fail is probed this many times as often. That tells a few lost packets from an
+/// interruption.
+const HASTE_IN_DOUBT: u32 = 4;
+/// A link that carries traffic is probed no more often than this. It still needs probes, because a firewall rule may
+/// spare the connections that are open.
+const INTERVAL_WITH_TRAFFIC: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Port {
     pub link: Link,
     /// When the last probe was sent.
     pub probed_at: Option<Tick>,
+    /// Whether something has cast doubt on the link since then: a failed call, or the row of another unit.
+    pub is_suspected: bool,
+    /// When this unit's gateway last got something with the copy's mark.
+    heard_at: Option<Tick>,
     /// Of the probes that have ended, when the latest one was sent, and its outcome.
     last: Option<(Tick, Outcome)>,
     /// When the latest successful probe was sent.
@@ -61,8 +71,35 @@ impl Port {
         self.is_overdue(now) || self.slow_at.is_some_and(|at| now.since(at) < SLOW_FOR)
     }
 
+    /// Whether to send a probe. `usual_interval` applies to a link that works and is idle.
+    pub fn is_due(&self, now: Tick, usual_interval: Duration) -> bool {
+        let Some(probed_at) = self.probed_at else { return true };
+        let has_passed = matches!(self.last_outcome(), Some(Outcome::Reached | Outcome::Unmarked));
+        let is_sound = self.link == Link::Works && has_passed;
+
+        let interval = if self.is_in_doubt() {
+            ROUND.min(usual_interval / HASTE_IN_DOUBT)
+        } else if !is_sound || self.is_suspected || self.failures.was_interrupted(now) {
+            ROUND
+        } else if self.heard_at.is_some_and(|at| at >= probed_at) {
+            usual_interval.max(INTERVAL_WITH_TRAFFIC)
+        } else {
+            usual_interval
+        };
+        now.since(probed_at) >= interval
+    }
+
+    /// Records that something with the copy's mark has crossed the link. So any 503 came from the copy itself.
+    pub fn heard(&mut self, now: Tick) {
+        self.heard_at = Some(now);
+        if self.last_outcome() == Some(Outcome::Unavailable) {
+            self.excuse(now);
+        }
+    }
+
     pub fn sent(&mut self, now: Tick) {
         self.probed_at = Some(now);
+        self.is_suspected = false;
         self.waiting_since.get_or_insert(now);
     }
 
@@ -75,6 +112,13 @@ impl Port {
     /// Records how `probe` has ended, and returns what that says about the link. With `is_excused`, a failure does not
     /// count against the link.
     pub fn probed(&mut self, now: Tick, probe: &Probe, outcome: Outcome, is_excused: bool) -> Evidence {
+        if outcome == Outcome::Reached
+            && matches!(probe.method, Method::Request(_))
+            && self.last_outcome() == Some(Outcome::Unavailable)
+        {
+            self.excuse(now);
+        }
+
         let sent_at = probe.sent_at;
         self.waiting_since.take_if(|since| *since <= sent_at);
         if now.since(sent_at) >= PROMPT {
@@ -94,7 +138,7 @@ impl Port {
             Evidence::Works => self.worked(now, sent_at),
             Evidence::Fails if is_excused => self.excuse(now),
             Evidence::Fails => {
-                if outcome == Outcome::TurnedAway {
+                if outcome.is_refusal() {
                     self.turned_away = Some(probe.method);
                 }
                 self.failed(now, sent_at);

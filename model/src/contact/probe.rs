@@ -45,8 +45,10 @@ pub enum Outcome {
     Reached,
     /// A request got an answer without the mark, and with another status than 502, 503 or 504.
     Unmarked,
-    /// The connection of a request was closed, or the answer was 502, 503 or 504 without the mark. A proxy does that
-    /// when it cannot reach the copy.
+    /// A request got 503 without the mark. A copy that is full answers so, and so does a proxy that cannot reach it.
+    Unavailable,
+    /// The connection of a request was closed, or the answer was 502 or 504 without the mark. A proxy does that when it
+    /// cannot reach the copy.
     TurnedAway,
     /// The connection was made, but no usable answer came: none in time, a reset or a refusal.
     Slow,
@@ -54,6 +56,13 @@ pub enum Outcome {
     OtherUnit,
     /// There was no connection.
     Failed,
+}
+
+impl Outcome {
+    /// Whether something else than the middleware has refused a request.
+    pub(super) const fn is_refusal(self) -> bool {
+        matches!(self, Self::Unavailable | Self::TurnedAway)
+    }
 }
 
 /// What one probe says about its link.
@@ -69,7 +78,7 @@ impl Method {
     pub(super) const fn evidence(self, outcome: Outcome, has_worked: bool) -> Evidence {
         match outcome {
             Outcome::Reached | Outcome::Unmarked => Evidence::Works,
-            Outcome::TurnedAway | Outcome::OtherUnit | Outcome::Failed => Evidence::Fails,
+            Outcome::Unavailable | Outcome::TurnedAway | Outcome::OtherUnit | Outcome::Failed => Evidence::Fails,
             Outcome::Slow => match self {
                 // The target says in its row when it is slow itself, and such failures are not counted.
                 Self::LargeGreeting => Evidence::Fails,

@@ -146,12 +146,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// A unit below the required rank is out if it lacks contact with one of the units that set that rank.
+    /// A unit below the required rank is out if it lacks contact with one of the units that set that rank. A probe that
+    /// only takes long on an overloaded machine does not show that.
     fn finding_below_rank(&self, unit: &LiveUnit) -> Finding {
         for (other, rank) in self.units.iter().zip(&self.ranks) {
             if *rank == self.required
                 && admission::can_bar(other)
-                && let Some((from, to)) = admission::lack_of_contact(unit, other)
+                && let Some((from, to)) = admission::lack_of_contact(unit, other).find(|(from, to)| from.misses(to))
             {
                 return Gap { from, to, port: MANAGER }.out();
             }

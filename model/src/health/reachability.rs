@@ -86,7 +86,7 @@ struct Gateway {
     from: Option<IpAddr>,
     votes: bool,
     unreachable: Arc<BTreeMap<ExecutorId, Fault>>,
-    /// The hosts that this gateway does not probe.
+    /// The hosts of which this gateway's probes say nothing.
     skipped: OrdSet<ExecutorId>,
 }
 

@@ -1,6 +1,7 @@
 //! Which units serve: single rules here, and the outcome for any fault in `properties`.
 
 mod evidence;
+mod load;
 mod properties;
 mod world;
 

@@ -2,7 +2,7 @@
 
 use super::world::{Breakage, Kind, PLAIN, WORKER, World, address};
 use crate::parts::{Part, in_parts};
-use leasehold_model::contact::MANAGER;
+use leasehold_model::contact::{MANAGER, ROUND};
 
 /// Of the 60 s, the rest is for an election and a lease.
 const DECIDED_WITHIN_S: u64 = 40;
@@ -208,7 +208,10 @@ fn u15_larger_clusters_settle_through_newcomers_late_reports_and_healing(part: P
                 world.run(if random.below(8) == 0 { 6 } else { 0 });
             }
             world.set_database(&Vec::from_iter((0..members).filter(|_| random.below(8) == 0)), false);
-            run_with_late_reports(&mut world, &mut random, DECIDED_WITHIN_S + 4);
+
+            // No call fails here. So beyond five units, a link's turn to be probed must come first.
+            let turn_s = ROUND.as_secs() * (all as u64 - 5);
+            run_with_late_reports(&mut world, &mut random, turn_s + DECIDED_WITHIN_S + 4);
             world.assert_settled(members, 80, || format!("seed {seed}, phase {phase}"));
             world.heal();
             run_with_late_reports(&mut world, &mut random, DECIDED_WITHIN_S);

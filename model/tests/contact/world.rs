@@ -33,6 +33,8 @@ pub enum Breakage {
     /// A proxy accepts the connection, and closes it after this many seconds.
     Sidecar(u64),
     LargePackets,
+    /// Something in front of a copy answers 503.
+    Unavailable,
 }
 
 #[derive(Clone)]
@@ -68,6 +70,12 @@ pub struct World {
     /// From, to, port.
     pub broken: BTreeSet<(usize, usize, usize)>,
     pub breakage: Breakage,
+    /// From which unit to the first copy of which a call goes in each round.
+    pub calls: BTreeSet<(usize, usize)>,
+    /// The same for streams on old connections, which no breakage touches.
+    pub streams: BTreeSet<(usize, usize)>,
+    /// How many probes the units have sent to each other.
+    pub probes: usize,
     pub leader: Option<usize>,
     pub witnesses: usize,
     pub session: i32,
@@ -163,7 +171,21 @@ impl World {
         self.run(seconds).changes == before
     }
 
+    fn carry_traffic(&mut self, at: usize) {
+        for (_, to) in self.calls.iter().filter(|(from, _)| *from == at) {
+            if self.works(at, *to, 1) {
+                self.units[at].contact.heard(self.now, &address(*to, 1));
+            } else {
+                self.units[at].contact.call_failed(&address(*to, 1));
+            }
+        }
+        for (_, to) in self.streams.iter().filter(|(from, _)| *from == at) {
+            self.units[at].contact.heard(self.now, &address(*to, 1));
+        }
+    }
+
     fn round(&mut self, at: usize) {
+        self.carry_traffic(at);
         let (now, unit) = (self.now, &mut self.units[at]);
         unit.parts.leads = self.leader == Some(at);
         if !unit.misses_elections {
@@ -202,14 +224,16 @@ impl World {
     /// How the probe ends, and after how many seconds.
     fn probe(&mut self, from: usize, probe: &Probe) -> (Outcome, u64) {
         let (now, to) = (self.now, probe.unit.parse::<usize>().unwrap());
+        self.probes += usize::from(from != to);
         if !self.works(from, to, probe.port) {
             match (self.breakage, probe.method) {
                 (Breakage::NoConnection, _) => return (Outcome::Failed, 0),
-                (Breakage::Sidecar(_), Method::Connect) => return (Outcome::Reached, 0),
+                (Breakage::Unavailable, Method::Request(_)) => return (Outcome::Unavailable, 0),
+                (Breakage::Sidecar(_) | Breakage::Unavailable, Method::Connect) => return (Outcome::Reached, 0),
                 (Breakage::Sidecar(seconds), Method::Request(_)) => return (Outcome::TurnedAway, seconds),
                 (Breakage::Sidecar(seconds), _) => return (Outcome::Slow, seconds.min(10)),
                 (Breakage::LargePackets, Method::LargeGreeting) => return (Outcome::Slow, 10),
-                (Breakage::LargePackets, _) => {}
+                (Breakage::LargePackets | Breakage::Unavailable, _) => {}
             }
         }
 

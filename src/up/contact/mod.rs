@@ -34,6 +34,7 @@ use crate::serve::replica::ReplicaProcess;
 use crate::unit::Statuses;
 use leasehold_actors::manager::HostingUnit;
 use leasehold_config::StandbyGrpc;
+use leasehold_gateway::UnitLinks;
 use leasehold_model::contact::{self, CopyPort, Greeting, Mandate, Note, UnitId, Verdict};
 use leasehold_model::status::ClusterStatus;
 use leasehold_model::{Address, Tick};
@@ -157,6 +158,11 @@ impl Contact {
         self.shared.clone()
     }
 
+    /// What the unit's gateway calls to share what it sees of the links.
+    pub fn links(&self) -> Arc<dyn UnitLinks> {
+        self.shared.clone()
+    }
+
     pub fn mandate(&self) -> watch::Receiver<Mandate> {
         self.shared.mandate.subscribe()
     }
@@ -248,6 +254,24 @@ impl Greeter for Shared {
             core.greeted(now, greeting);
             core.greeting(now, sender)
         })
+    }
+}
+
+impl UnitLinks for Shared {
+    fn is_aside(&self) -> bool {
+        self.verdict.borrow().not_ready.is_some()
+    }
+
+    fn is_of_other_unit(&self, address: &Address) -> bool {
+        self.with_core(|core, _| core.is_of_other_unit(address))
+    }
+
+    fn heard(&self, address: &Address) {
+        self.with_core(|core, now| core.heard(now, address));
+    }
+
+    fn call_failed(&self, address: &Address) {
+        self.with_core(|core, _| core.call_failed(address));
     }
 }
 

@@ -6,18 +6,16 @@
 
 use super::{STEP, Shared, padding};
 use crate::up::address;
-use axum::http::{Request, StatusCode, header};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use leasehold_actors::manager::LeaderStatus;
+use leasehold_gateway::Reply;
 use leasehold_model::contact::{Method, Outcome, Parts, Probe, ROUND};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::witness::Poll;
 use leasehold_model::{Address, ExecutorId, Ttl};
 use leasehold_rpc::channel::{ChannelSettings, Dialer, open_http1};
 use leasehold_rpc::greeting;
-use leasehold_rpc::middleware::{MEMBER, PROBE_PATH};
-use leasehold_rpc::tunnel::Body;
 use leasehold_rpc::witness::{WitnessClient, Witnesses};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -77,6 +75,9 @@ pub(super) async fn run(
         if let Some(statuses) = shared.statuses.get() {
             parts.is_ready = statuses.not_ready().is_none();
             parts.copies = statuses.copy_states();
+            for address in statuses.failed_calls() {
+                shared.with_core(|core, _| core.call_failed(&address));
+            }
         }
 
         for probe in shared.with_core(|core, now| core.tick(now, &parts)) {
@@ -140,20 +141,16 @@ async fn greet(
     Ok(Outcome::Reached)
 }
 
-/// Sends a copy the request that its middleware answers, and looks for the middleware's mark.
+/// Sends a copy the request that its middleware answers.
 async fn ask_copy(dialer: &Dialer, address: &Address, executor: ExecutorId) -> Result<Outcome, CallError> {
-    const PROXY_ERRORS: [StatusCode; 3] =
-        [StatusCode::BAD_GATEWAY, StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT];
-
-    let request = Request::get(PROBE_PATH).header(header::HOST, address.as_str()).header(MEMBER, executor.to_string());
-    let request = request.body(Body::empty()).expect("an address and an id are ASCII");
     let mut connection = open_http1(dialer, address).await?;
 
-    // Any mark will do. The copy's executor may have registered again, under another id, since its row was written.
-    Ok(match timeout(REQUEST_TIMEOUT, connection.send(request)).await {
-        Ok(Ok(answer)) if answer.headers().contains_key(MEMBER) => Outcome::Reached,
-        Ok(Ok(answer)) if !PROXY_ERRORS.contains(&answer.status()) => Outcome::Unmarked,
-        Ok(_) => Outcome::TurnedAway,
+    Ok(match timeout(REQUEST_TIMEOUT, Reply::ask(&mut connection, address, executor)).await {
+        // Any mark will do. The copy's executor may have registered again, under another id, since its row was written.
+        Ok(Reply::Member | Reply::OtherMember) => Outcome::Reached,
+        Ok(Reply::Limited | Reply::Unmarked) => Outcome::Unmarked,
+        Ok(Reply::Unavailable) => Outcome::Unavailable,
+        Ok(Reply::BadGateway | Reply::Closed) => Outcome::TurnedAway,
         Err(_) => Outcome::Slow,
     })
 }

@@ -3,6 +3,7 @@
 mod kept_connections;
 mod lengths;
 mod limits;
+mod load;
 mod members;
 mod public_port;
 mod reachability;

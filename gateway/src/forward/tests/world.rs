@@ -1,5 +1,6 @@
 //! Three hosts with one shard each, on an in-memory network.
 
+use crate::UnitLinks;
 use crate::direct::Direct;
 use crate::forward::{Forwarder, Parts, Unit};
 use crate::router::{Router, RouterSettings};
@@ -28,7 +29,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{future, io};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::WatchStream;
 
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -53,6 +54,8 @@ pub enum Act {
     Withhold,
     Crash,
     Hang,
+    /// Keeps the host's event loop for this time, even if the caller leaves.
+    Compute(Duration),
     /// Closes a connection that was used before, and else answers.
     CloseIfReused,
     /// Answers 500, and runs no further request on that connection.
@@ -75,6 +78,10 @@ pub enum Server {
     AnotherMember,
     Stranger,
     Nobody,
+    /// The member, behind a limiter that answers each probe with this status.
+    RefusesProbes(u16),
+    /// It closes each connection without an answer.
+    Closes,
     /// It takes connections, and reads nothing.
     Frozen,
     /// The member, which accepts each connection only after so many seconds.
@@ -92,6 +99,8 @@ pub struct Host {
     pub runs: usize,
     pub probes: usize,
     pub connections: usize,
+    /// When its event loop has done the work that it has accepted.
+    free_at: Option<Instant>,
 }
 
 /// The manager's side of reports.
@@ -168,19 +177,30 @@ impl World {
 
     /// The gateway has done nothing yet.
     pub fn start(change: impl FnOnce(&mut Settings)) -> Self {
-        Self::start_in(None, change)
+        Self::start_in(None, LIMIT, change)
     }
 
-    /// The gateway of a unit whose own executor is host 0.
-    pub async fn unit(change: impl FnOnce(&mut Settings)) -> Self {
-        let executor = Arc::new(|| Some(owner(0)));
-        let unit = Unit { health_path: "/readyz".to_owned(), executor, is_aside: Arc::new(|| false) };
-        let world = Self::start_in(Some(unit), change);
+    /// The gateway takes thousands of calls.
+    pub async fn roomy(change: impl FnOnce(&mut Settings)) -> Self {
+        let world = Self::start_in(None, 10_000, change);
         sleep(SECOND).await;
         world
     }
 
-    fn start_in(unit: Option<Unit>, change: impl FnOnce(&mut Settings)) -> Self {
+    /// The gateway of a unit whose own executor is host 0.
+    pub async fn unit(change: impl FnOnce(&mut Settings)) -> Self {
+        Self::linked_unit(None, change).await
+    }
+
+    pub async fn linked_unit(links: Option<Arc<dyn UnitLinks>>, change: impl FnOnce(&mut Settings)) -> Self {
+        let executor = Arc::new(|| Some(owner(0)));
+        let unit = Unit { health_path: "/readyz".to_owned(), executor, links };
+        let world = Self::start_in(Some(unit), LIMIT, change);
+        sleep(SECOND).await;
+        world
+    }
+
+    fn start_in(unit: Option<Unit>, limit: usize, change: impl FnOnce(&mut Settings)) -> Self {
         let (owners, routes) = ((0..3).map(owner).collect(), (0..3).map(owned_by).collect());
         let (cluster, manager) = ("test".parse().unwrap(), ManagerId::from_u128(1));
         let table = RoutingTable { cluster, manager, revision: Revision(1), owners, routes };
@@ -197,7 +217,7 @@ impl World {
             access: Access::default(),
             settings,
             deadline: 30 * SECOND,
-            limit: LIMIT as u32,
+            limit: u32::try_from(limit).unwrap(),
             stop: future::pending().boxed(),
             unit,
         });
@@ -237,6 +257,12 @@ impl World {
             (table.revision, table.routes[0]) = (table.revision.next(), route);
             failures.extend(failed.map(|host| Failure { executor: owner(host).executor, revision: table.revision }));
         });
+    }
+
+    pub fn set_route(&self, shard: usize, route: Route) {
+        self.manager
+            .0
+            .send_modify(|(table, ..)| (table.revision, table.routes[shard]) = (table.revision.next(), route));
     }
 
     pub fn unassign_all(&self) {
@@ -320,6 +346,16 @@ async fn answer(
     if server == Server::Frozen {
         return future::pending().await;
     }
+    if server == Server::Closes {
+        return Err(io::ErrorKind::ConnectionReset.into());
+    }
+
+    // A probe waits for the event loop like any request.
+    let free_at = host.lock().unwrap().free_at.filter(|at| *at > Instant::now() && request.uri() == PROBE_PATH);
+    if let Some(free_at) = free_at {
+        sleep_until(free_at).await;
+    }
+
     let id = owner(if server == Server::AnotherMember { 9 } else { number }).executor.to_string();
     let act = {
         let (mut host, is_probe) = (host.lock().unwrap(), request.uri() == PROBE_PATH);
@@ -330,12 +366,17 @@ async fn answer(
                 return Ok(request.headers().clone().into_response());
             }
             Server::Guarded if is_probe => return Ok(StatusCode::UNAUTHORIZED.into_response()),
+            Server::RefusesProbes(status) if is_probe => {
+                return Ok(StatusCode::from_u16(status).unwrap().into_response());
+            }
             _ if request.headers()[MEMBER] != id => {
                 return Ok((StatusCode::MISDIRECTED_REQUEST, [(MEMBER, id)]).into_response());
             }
             _ if is_probe => return Ok((StatusCode::NO_CONTENT, [(MEMBER, id)]).into_response()),
-            Server::Member | Server::Guarded | Server::AnotherMember | Server::Busy(_) => {}
-            Server::Nobody | Server::Frozen | Server::Unresolved => unreachable!("it reads no request"),
+            Server::Member | Server::Guarded | Server::AnotherMember | Server::Busy(_) | Server::RefusesProbes(_) => {}
+            Server::Nobody | Server::Frozen | Server::Unresolved | Server::Closes => {
+                unreachable!("it reads no request")
+            }
         }
         let act =
             if host.script.len() > 1 { host.script.remove(0) } else { *host.script.first().unwrap_or(&Act::Answer(0)) };
@@ -347,6 +388,15 @@ async fn answer(
         host.runs += usize::from(!matches!(act, Act::Refuse(..) | Act::NoShard));
         act
     };
+    if let Act::Compute(cost) = act {
+        let done_at = {
+            let mut host = host.lock().unwrap();
+            let begins_at = host.free_at.map_or_else(Instant::now, |at| at.max(Instant::now()));
+            *host.free_at.insert(begins_at + cost)
+        };
+        sleep_until(done_at).await;
+    }
+
     let mark = (act != Act::DripUnmarked).then_some([(MEMBER, id)]);
     Ok((mark, perform(act, request).await?).into_response())
 }
@@ -363,7 +413,7 @@ async fn perform(act: Act, request: Request<Incoming>) -> io::Result<axum::respo
             let body = request.into_body().collect().await.map_err(io::Error::other)?;
             [("x-length", body.to_bytes().len())].into_response()
         }
-        Act::CloseIfReused => ().into_response(),
+        Act::CloseIfReused | Act::Compute(_) => ().into_response(),
         Act::Mirror => request.headers().clone().into_response(),
         Act::Raise => (StatusCode::INTERNAL_SERVER_ERROR, r#"{"raised": true}"#).into_response(),
         Act::Echo => {

@@ -2,6 +2,7 @@
 
 use super::View;
 use crate::health::{Complaint, Verdict};
+use crate::reachability::{ONLY_PROBES_ANSWERED, TURNED_AWAY};
 use crate::status::ExecutorStatus;
 
 /// Names the gateways of a complaint, such as `the gateway at 10.0.0.9`.
@@ -13,10 +14,31 @@ fn source(complaint: Complaint<'_>) -> String {
     }
 }
 
+/// What to check if the executor is reached and does not serve. `None` if it is not reached.
+fn advice_if_reached(complaint: Complaint<'_>) -> Option<&'static str> {
+    match complaint.why {
+        ONLY_PROBES_ANSWERED => {
+            Some("look for what its handlers wait for, such as a thread pool or a lock, or restart it")
+        }
+        TURNED_AWAY => Some("check whether its server is full, and any proxy in front of it"),
+        _ => None,
+    }
+}
+
+/// What is wrong with the executor. The text follows its name.
+fn summary(complaint: Complaint<'_>) -> String {
+    let source = source(complaint);
+    if advice_if_reached(complaint).is_some() {
+        format!("serves no requests from {source}")
+    } else {
+        format!("is unreachable from {source}")
+    }
+}
+
 impl View {
     /// Says which gateways cannot reach `executor`, if any. The text follows the executor's name.
     pub(super) fn unreachable_doubt(&self, executor: &ExecutorStatus) -> Option<String> {
-        Some(format!("is unreachable from {}", source(self.records.reachability.complaint(executor.id)?)))
+        self.records.reachability.complaint(executor.id).map(summary)
     }
 
     /// The trouble of an executor that gateways cannot reach. `None` if it does not renew either, because its silence
@@ -33,11 +55,11 @@ impl View {
             Some(Verdict::Unreachable | Verdict::Unprobed) => "it is given no shards until it passes a probe; ",
             Some(Verdict::Paused) | None => "",
         };
-        let source = source(complaint);
-        let why = complaint.why;
-        Some(format!(
-            "{name} is unreachable from {source} ({why}): {outcome}check that it listens on {address}, and the network between them"
-        ))
+        let advice = match advice_if_reached(complaint) {
+            Some(advice) => advice.to_owned(),
+            None => format!("check that it listens on {address}, and the network between them"),
+        };
+        Some(format!("{name} {} ({}): {outcome}{advice}", summary(complaint), complaint.why))
     }
 
     pub(super) fn cut_off_note(&self) -> Option<String> {

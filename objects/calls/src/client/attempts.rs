@@ -205,7 +205,13 @@ impl<'a> Attempts<'a> {
         };
         let Response { with, answers, .. } = match (&to, &mut self.course) {
             (Destination::Executor(chosen), Some(course)) => {
-                course.attempt((chosen, deadline), &part.is_sent, exchange).boxed().await?
+                let response = course.attempt((chosen, deadline), &part.is_sent, exchange).boxed().await;
+                if response.is_err()
+                    && let Some(owner) = &client.local
+                {
+                    owner.shards.report_failed_call(chosen.address());
+                }
+                response?
             }
             _ => deadline
                 .limit(exchange.boxed())
