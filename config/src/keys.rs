@@ -107,7 +107,7 @@ key!(
     "store.request_timeout",
     Kind::Duration { min: MS, max: HOUR },
     "3s",
-    "With standbys: how long one call may take. At most half of leadership.leader_lease_ttl."
+    "With standbys: how long one exchange may take. At most half of leadership.leader_lease_ttl."
 );
 key!(
     COMPACTION_RETENTION,

@@ -20,6 +20,7 @@ pub mod oplog;
 #[cfg(feature = "postgres")]
 mod postgres;
 pub mod queue;
+pub mod silence;
 #[cfg(feature = "tls")]
 pub mod tls;
 pub mod url;

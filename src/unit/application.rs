@@ -47,6 +47,8 @@ const STRIKE_PATIENCE: Duration = Duration::from_secs(4);
 /// The log says after this long why an application is not ready, and then again after each [`REPEAT_EVERY`].
 const EXPLAIN_AFTER: Duration = Duration::from_secs(8);
 const REPEAT_EVERY: Duration = Duration::from_secs(30);
+/// How often the unit tries a login while its application has not joined.
+const TRY_LOGIN_EVERY: Duration = Duration::from_secs(4);
 /// How often the temporary files are checked while the application runs.
 const RESTORE_EVERY: Duration = Duration::from_secs(2);
 /// The variable that tells the Python and Node.js packages which program to start as their *holder*: the helper process
@@ -314,6 +316,7 @@ impl Supervisor {
         };
 
         let status = self.status.clone();
+        let logins = OptionFuture::from(self.database.clone().map(|it| try_logins(it, status.clone())));
         tokio::select! {
             end = self.run() => match refusal.get().cloned() {
                 Some(failure) if end.is_ok() => Err(failure),
@@ -322,6 +325,7 @@ impl Supervisor {
             never = link.serve(refuse) => match never {},
             never = announcements.serve() => match never {},
             never = explain_waits(status) => match never {},
+            Some(never) = logins => match never {},
         }
     }
 
@@ -536,6 +540,19 @@ impl Supervisor {
                 "the application has not ended, and is killed; shorten its drain and grace, or raise --stop-within"
             );
         }
+    }
+}
+
+/// Finds out whether the database is why the application does not join. The application cannot tell the unit, because
+/// it connects to the database first.
+async fn try_logins(database: Arc<ClusterValues>, sender: watch::Sender<Status>) -> Infallible {
+    let mut status = sender.subscribe();
+    loop {
+        status.wait_for(|status| status.report.is_none()).await.ok();
+        let has_joined = timeout(TRY_LOGIN_EVERY, status.wait_for(|status| status.report.is_some())).await.is_ok();
+
+        let obstacle = if has_joined { None } else { database.login_obstacle().await };
+        sender.send_modify(|status| status.login_obstacle = obstacle);
     }
 }
 

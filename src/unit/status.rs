@@ -3,6 +3,7 @@
 use leasehold_model::contact::{CopyState, Lease};
 use leasehold_model::message::Owner;
 use leasehold_model::unit::{End, Heartbeat, Report};
+use leasehold_persistence::cause::Cause;
 use rustix::process::Pid;
 use std::process::ExitStatus;
 
@@ -23,6 +24,8 @@ pub(crate) struct Status {
     pub report: Option<Report>,
     /// Why the application is not started, or why its executor is not admitted or has to step aside.
     pub obstacle: Option<String>,
+    /// Why the database gives no new session. It is looked for only while the application has not joined.
+    pub login_obstacle: Option<Cause>,
     /// Whether the executor was admitted, and then told to step aside.
     pub is_aside: bool,
     /// The last heartbeat of this life. It is kept after the executor's connection closes. A hung application does not
@@ -57,6 +60,10 @@ impl Status {
         }
         if self.is_silent {
             return Some("the application is silent; it may be hung".to_owned());
+        }
+
+        if let (None, Some(cause)) = (&self.report, self.login_obstacle) {
+            return Some(format!("the application has not joined, and the database gives no new session; {cause}"));
         }
 
         Some(match (&self.report, &self.obstacle) {

@@ -1,9 +1,11 @@
 """A relay between two sockets of a test, which the test can break."""
 
+import collections
 import contextlib
 import selectors
 import socket
 import threading
+import time
 
 POLL_S = 0.005
 SEND_TIMEOUT_S = 30.0
@@ -16,7 +18,10 @@ def stream(address: Address) -> socket.socket:
 
 
 class Relay(threading.Thread):
-    """While `cut`, it closes every connection. While `silent`, it drops all bytes and closes nothing."""
+    """While `cut`, it closes every connection. While `silent`, it drops all bytes and closes nothing.
+
+    All that it passes on, in either direction, arrives `delay_s` late.
+    """
 
     def __init__(self, listen: Address, target: Address) -> None:
         super().__init__(daemon=True)
@@ -25,6 +30,9 @@ class Relay(threading.Thread):
         self.listener.listen()
         self.cut = self.silent = self.stopped = False
         self.connections = 0
+        self.delay_s = 0.0
+        # When each part is due, and its source. An empty part closes the connection.
+        self.delayed: collections.deque[tuple[float, socket.socket, bytes]] = collections.deque()
         self.selector = selectors.DefaultSelector()
         self.selector.register(self.listener, selectors.EVENT_READ)
         self.peers: dict[socket.socket, socket.socket] = {}
@@ -37,7 +45,9 @@ class Relay(threading.Thread):
                     if key.fileobj is self.listener:
                         self.accept()
                     elif key.fileobj in self.peers:
-                        self.forward(key.fileobj)
+                        self.receive(key.fileobj)
+                while self.delayed and self.delayed[0][0] <= time.monotonic():
+                    self.forward(*self.delayed.popleft()[1:])
                 while self.peers and self.cut:
                     self.close(next(iter(self.peers)))
             while self.peers:
@@ -55,9 +65,19 @@ class Relay(threading.Thread):
             end.settimeout(SEND_TIMEOUT_S)
             self.selector.register(end, selectors.EVENT_READ)
 
-    def forward(self, source: socket.socket) -> None:
+    def receive(self, source: socket.socket) -> None:
+        data = b""
         with contextlib.suppress(ConnectionError):
-            if data := source.recv(65536):
+            data = source.recv(65536)
+        if not data:
+            self.selector.unregister(source)
+        self.delayed.append((time.monotonic() + self.delay_s, source, data))
+
+    def forward(self, source: socket.socket, data: bytes) -> None:
+        if source not in self.peers:
+            return
+        with contextlib.suppress(ConnectionError):
+            if data:
                 if not self.silent:
                     self.peers[source].sendall(data)
                 return
@@ -65,7 +85,8 @@ class Relay(threading.Thread):
 
     def close(self, one: socket.socket) -> None:
         for end in (one, self.peers[one]):
-            self.selector.unregister(end)
+            if end in self.selector.get_map():
+                self.selector.unregister(end)
             del self.peers[end]
             end.close()
 

@@ -8,9 +8,9 @@
 //! election resigns when one of those actors fails. It touches no shard state. It publishes who leads as
 //! [`LeaderStatus`], and its own end as [`ElectionEnd`].
 //!
-//! At most one call of each kind is under way. Each is bounded by `call_deadline`, except the one that waits for the
-//! leader to change. When the election stops for any reason, it closes the [`Gate`] of its leadership. If it only hangs,
-//! the gate closes at its deadline.
+//! At most one call of each kind is under way. Each is given up once the store has been silent for `call_deadline`,
+//! except the one that waits for the leader to change. When the election stops for any reason, it closes the [`Gate`] of
+//! its leadership. If it only hangs, the gate closes at its deadline.
 
 use super::election_metrics::ElectionMetrics;
 use super::front::{LeaderStatus, Leadership};
@@ -28,6 +28,7 @@ use leasehold_model::election::{self, Call, CandidacyId, Effect, End, Event, Kep
 use leasehold_model::{Address, Tick};
 use leasehold_persistence::Elections;
 use leasehold_persistence::cluster::{Class, Error as StoreError};
+use leasehold_persistence::silence;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +58,7 @@ pub struct ElectionParts {
     pub mandate: Option<watch::Receiver<Mandate>>,
     /// The timing of the candidacy.
     pub election: election::Settings,
-    /// How long one call may take.
+    /// How long one exchange with the store may take.
     pub call_deadline: Duration,
     /// The gRPC address that this process publishes while it leads.
     pub address: Address,
@@ -435,7 +436,7 @@ impl Election {
 
 async fn bounded<T>(deadline: Duration, call: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
     let late = |_| Err(StoreError::Unavailable(format!("no answer within {deadline:?}")));
-    timeout(deadline, call).await.unwrap_or_else(late)
+    silence::timeout(deadline, call).await.unwrap_or_else(late)
 }
 
 impl Actor for Election {

@@ -7,6 +7,7 @@
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use leasehold_objects_storage::{Error, Settings, limits, lock};
 use leasehold_persistence::objects::{Error as StoreError, ObjectStore, SecretChange};
+use leasehold_persistence::silence;
 use ring::hmac::{self, HMAC_SHA256, Key};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -19,7 +20,7 @@ const FRESH: Duration = Duration::from_secs(5);
 const READ_PAUSE: Duration = Duration::from_millis(200);
 /// How long a request waits for the database if it can fall back on a secret that was read earlier.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long a request waits for the database if no secret was read yet.
+/// How long a request waits for each answer of the database if no secret was read yet.
 const FIRST_PATIENCE: Duration = Duration::from_secs(5);
 const MIN_BYTES: usize = 16;
 const MAX_FILE_BYTES: u64 = 4096;
@@ -41,7 +42,7 @@ enum Source {
 }
 
 pub(crate) struct Secret {
-    source: Source,
+    source: Arc<Source>,
     /// The result of the last read, and its time. If the database is unavailable, the earlier key is kept.
     known: Mutex<Option<(Result<Key, Error>, Instant)>>,
     /// Held during a read, so that concurrent requests share it.
@@ -58,7 +59,7 @@ impl Secret {
     }
 
     fn new(source: Source) -> Self {
-        Self { source, known: Mutex::default(), reading: tokio::sync::Mutex::default() }
+        Self { source: Arc::new(source), known: Mutex::default(), reading: tokio::sync::Mutex::default() }
     }
 
     /// The key with which to sign requests. Creates the secret if there is none. Pass `was_refused` after an owner has
@@ -67,7 +68,7 @@ impl Secret {
         if was_refused {
             return self.key_within(READ_PAUSE, true).await;
         }
-        let max_age = if matches!(self.source, Source::Executor(..)) { FRESH } else { Duration::MAX };
+        let max_age = if matches!(*self.source, Source::Executor(..)) { FRESH } else { Duration::MAX };
         self.key_within(max_age, true).await
     }
 
@@ -128,10 +129,18 @@ impl Secret {
         }
 
         let older = lock(&self.known).clone().and_then(|(key, _)| key.ok());
-        let patience = if older.is_some() { PATIENCE } else { FIRST_PATIENCE };
         let silent =
-            |_| Err(Error::StoreUnavailable(format!("secret: the database has not answered within {patience:?}")));
-        let key = match (timeout(patience, self.read(creates)).await.unwrap_or_else(silent), older) {
+            |patience| Error::StoreUnavailable(format!("secret: the database has not answered within {patience:?}"));
+        let read = if older.is_some() {
+            // The read goes on if it is late, because dropping it would close its session.
+            let source = Arc::clone(&self.source);
+            let read = tokio::spawn(async move { source.read(creates).await });
+            timeout(PATIENCE, read).await.ok().and_then(Result::ok).unwrap_or_else(|| Err(silent(PATIENCE)))
+        } else {
+            let read = silence::timeout(FIRST_PATIENCE, self.source.read(creates)).await;
+            read.unwrap_or_else(|_| Err(silent(FIRST_PATIENCE)))
+        };
+        let key = match (read, older) {
             (Err(Error::StoreUnavailable(_)), Some(older)) => Ok(older),
             (read, _) => read.map(|secret| Key::new(HMAC_SHA256, secret.as_bytes())),
         };
@@ -139,22 +148,24 @@ impl Secret {
         *lock(&self.known) = Some((key.clone(), Instant::now()));
         key
     }
+}
 
+impl Source {
     async fn read(&self, creates: bool) -> Result<String, Error> {
-        match &self.source {
-            Source::Executor(store, namespace) => match read_stored(&**store, namespace, SecretChange::None).await {
+        match self {
+            Self::Executor(store, namespace) => match read_stored(&**store, namespace, SecretChange::None).await {
                 Err(Error::BadSecret(_)) if creates => {
                     read_stored(&**store, namespace, SecretChange::Create(&random_secret()?)).await
                 }
                 read => read,
             },
-            Source::Worker(SecretSource::Store(settings), cluster) => {
+            Self::Worker(SecretSource::Store(settings), cluster) => {
                 let namespace = settings.namespace.as_deref().unwrap_or(cluster);
                 let (_, secret) = stored_secret(settings.clone(), namespace, false).await?;
                 Ok(secret)
             }
-            Source::Worker(SecretSource::Given(secret), _) => Ok(secret.clone()),
-            Source::Worker(SecretSource::File(path), _) => read_file(path),
+            Self::Worker(SecretSource::Given(secret), _) => Ok(secret.clone()),
+            Self::Worker(SecretSource::File(path), _) => read_file(path),
         }
     }
 }

@@ -6,10 +6,11 @@ use futures::FutureExt;
 use futures::future::select;
 use leasehold_model::backoff::doubled;
 use leasehold_persistence::objects::{self, Error as StoreError, ObjectStore};
+use leasehold_persistence::silence;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
@@ -77,7 +78,8 @@ impl Settings {
             if Instant::now() >= deadline {
                 break;
             }
-            match timeout_at(deadline, call()).await {
+            // An attempt that keeps getting answers may outlast the deadline.
+            match silence::timeout(deadline - Instant::now(), call()).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(StoreError::Invalid(why))) => return Err(Error::InvalidField(format!("store: {why}"))),
                 Ok(Err(error)) => why = error.to_string(),

@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 pub struct Options {
     /// This process's gRPC address. Another process that finds the store taken shows it in its error.
     pub address: Option<String>,
-    /// How long making a connection may take. 5 s by default.
+    /// How long each exchange of a login may take. 5 s by default.
     pub connect_timeout: Duration,
     /// How long to wait for a lock on a row or a table, or for the store's advisory lock. 2 s by default.
     pub lock_timeout: Duration,
@@ -94,9 +94,11 @@ impl PostgresClusterStore {
         setup::session(&server, &mut write_connection).await?;
 
         let key = lock::take(&server, cluster, &mut lock_connection).await?;
-        setup::tables(&server, &mut lock_connection).await?;
+        setup::tables(&server, &mut lock_connection, &[]).await?;
         let token = uuid::Uuid::new_v4().into_bytes();
-        let title = lock::take_over(&server, cluster, &mut lock_connection, token, options.address.as_deref()).await?;
+        let timeline = server.timeline(&mut lock_connection).await?;
+        let address = options.address.as_deref();
+        let title = lock::take_over(&server, cluster, &mut lock_connection, timeline, token, address).await?;
         let lock = lock::spawn(&server, lock_connection, key, title.timeline, options.lock_silence);
 
         let runtime = Handle::current();

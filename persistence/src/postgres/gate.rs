@@ -26,7 +26,8 @@ const MAX_REFUSALS: usize = 256;
 /// The gate is global, because a host counts the logins of all stores together, and the stores share nothing else.
 static GATE: LazyLock<Gate> = LazyLock::new(Gate::new);
 
-/// Connects to `host` and logs in within `limit`. While these credentials are paused, it fails with their last refusal.
+/// Connects to `host` and logs in, with `limit` for each exchange. While these credentials are paused, it fails with
+/// their last refusal.
 pub(super) async fn log_in(host: &Host, limit: Duration) -> Result<PgConnection, Failed> {
     // Boxed, because the state of TLS would enlarge every future that connects.
     GATE.pass(Credentials::of(host), within(limit, Box::pin(host.connect()))).await

@@ -11,6 +11,7 @@ use super::error::{hit_read_only, keeps_session, refused};
 use super::growth::{self, Growth, Limits};
 use super::{Error, Failed, Server, Session, TableGroup, history, progress};
 use crate::cause::Cause;
+use crate::silence;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use leasehold_model::poison::abort_or_recover;
@@ -21,7 +22,7 @@ use sqlx::{AssertSqlSafe, Postgres, raw_sql};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// A session that was idle for this long is checked before it is lent. Otherwise the first write after a restart of the
 /// server would have an unknown outcome.
@@ -442,17 +443,17 @@ impl Pool {
     /// If the session cannot be ended, it is returned, and the caller must [watch](super::unsettled::Unsettled::watch)
     /// it.
     pub async fn bury(&self, mut lost: Lost) -> Option<Lost> {
-        let ended = timeout(self.server.timeouts().silence, self.end(lost.backend)).await;
+        let ended = silence::timeout(self.server.timeouts().silence, self.end(lost.backend)).await;
         let why = match ended {
             Ok(Ok(Fate::Ended)) => return None,
-            Ok(Ok(Fate::Ending | Fate::Committing)) => "its commit may wait for a synchronous standby".to_owned(),
+            Ok(Ok(Fate::Committing)) => "its commit may wait for a synchronous standby".to_owned(),
             Ok(Err(failed)) => {
                 // The server is unreachable. Free the permit, so that other callers fail at once instead of waiting for
                 // it.
                 lost.permit = None;
                 failed.to_string()
             }
-            Err(_) => "it goes on".to_owned(),
+            Ok(Ok(Fate::Ending)) | Err(_) => "it goes on".to_owned(),
         };
 
         let session = lost.backend.process;
@@ -462,10 +463,11 @@ impl Pool {
 
     async fn end(&self, backend: Backend) -> Result<Fate, Failed> {
         let mut member = self.fresh(self.count()).await?;
+        let deadline = Instant::now() + self.server.timeouts().silence;
         loop {
             match self.server.bounded(backend.end(&mut member.session.connection)).await? {
-                Fate::Ending => tokio::time::sleep(LOOK_EVERY).await,
-                Fate::Committing => return Ok(Fate::Committing),
+                Fate::Ending if Instant::now() < deadline => tokio::time::sleep(LOOK_EVERY).await,
+                fate @ (Fate::Ending | Fate::Committing) => return Ok(fate),
                 Fate::Ended => {
                     self.put(member);
                     return Ok(Fate::Ended);

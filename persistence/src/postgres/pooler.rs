@@ -55,6 +55,13 @@ impl Pooler {
         self.state().has_passed
     }
 
+    /// Spares this store its first check if `other`, which must be of the same URL, has passed its own.
+    pub fn trust(&self, other: &Self) {
+        if other.has_passed() && other.allow().is_ok() {
+            self.state().has_passed = true;
+        }
+    }
+
     /// Fails while transaction mode is suspected. Only the check may be sent then.
     pub fn allow(&self) -> Result<(), Failed> {
         if self.state().suspected.is_some() {
@@ -212,7 +219,7 @@ impl Server {
             Err(failed) if is_full(&failed) => return Ok(None),
             second => second?,
         };
-        let seen = within(self.timeouts().silence * 4, compare_sessions(first, &mut second.connection)).await?;
+        let seen = self.bounded(compare_sessions(first, &mut second.connection)).await?;
         self.close(second).await;
 
         if seen.is_some() {
@@ -241,21 +248,18 @@ async fn is_pooled(connection: &mut PgConnection, limit: Duration) -> Result<boo
 /// Between two statements of `first`, `second` holds a session in an open transaction. A pooler in transaction mode
 /// then either gives `second` the session of `first`, or gives `first` another session than before.
 async fn compare_sessions(first: &mut PgConnection, second: &mut PgConnection) -> Result<Option<String>, sqlx::Error> {
-    let mut own = None;
+    let before = backend(first).await?;
     for _ in 0..ROUNDS {
-        let before = backend(first).await?;
-        match raw_sql("BEGIN").execute(&mut *second).await {
+        let other: i32 = match raw_sql("BEGIN; SELECT pg_backend_pid()").fetch_all(&mut *second).await {
             // A pooler in statement mode allows no transaction. PgBouncer uses the same code for a server that is down,
             // which a query on `first` rules out.
             Err(error) if state(&error) == Some("08P01") => return backend(first).await.map(|_| Some(told(&error))),
-            begun => begun?,
+            rows => rows?.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?,
         };
-        let other = backend(second).await?;
         let after = backend(first).await?;
         raw_sql("COMMIT").execute(&mut *second).await?;
 
-        let first_ever = *own.get_or_insert(before);
-        if other == before || after != before || first_ever != before {
+        if other == before || after != before {
             return Ok(Some(format!("one connection met the sessions {before} and {after}, another one {other}")));
         }
     }

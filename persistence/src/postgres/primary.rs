@@ -50,7 +50,7 @@ pub(crate) struct Primary {
 
 impl Primary {
     /// Connects to the only host, or to the primary among several. All are tried at once, so that a dead one costs
-    /// little time. Each host gets `limit`, unless the URL has a `connect_timeout`.
+    /// little time. Each exchange gets `limit`, unless the URL has a `connect_timeout`.
     pub async fn connect(&self, address: &Address, limit: Duration) -> Result<Session, Failed> {
         let limit = address.connect_timeout.unwrap_or(limit);
         if let [only] = &address.hosts[..] {
@@ -136,12 +136,13 @@ impl Primary {
         // A full pooler accepts the login at once, and then lets the first request wait. A slow server is slow at the
         // login too. So if the ping times out after a quick login, report a full pooler.
         let mut connection = connection?;
-        match within(limit.saturating_sub(began.elapsed()), connection.ping()).await {
+        let login_time = began.elapsed();
+        let was_quick = login_time < limit / 2;
+        match within(if was_quick { limit - login_time } else { limit }, connection.ping()).await {
             Ok(()) => Ok(Session { connection, endpoint, timeline: None }),
-            Err(Failed::Silent(waited)) if waited > limit / 2 => {
+            Err(Failed::Silent(_)) if was_quick => {
                 Err(Failed::Found(Cause::PoolerFull, "the login was accepted, but no session came".to_owned()))
             }
-            Err(Failed::Silent(_)) => Err(Failed::Silent(limit)),
             Err(failed) => Err(failed),
         }
     }

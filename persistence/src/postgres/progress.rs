@@ -6,13 +6,14 @@
 
 use super::backend::Backend;
 use super::{Failed, Server, Timeouts};
+use crate::silence;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// While a statement's data is in transit, the server does not show the statement as running. So the transfer gets
 /// extra time, in proportion to its size. At this size, the extra time reaches its maximum: one statement timeout.
 const LARGE_BYTES: u32 = 1 << 20;
-/// How long asking the server about a statement may take, on a new session.
+/// How long each exchange may take while the server is asked about a statement, on a new session.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
 /// How much longer than the statement timeout to wait, so that the server's own timeout error can arrive.
 const ERROR_WITHIN: Duration = Duration::from_secs(1);
@@ -53,5 +54,5 @@ pub(super) async fn await_answer<T>(
 /// here, because the attempt to end the session comes next, and logs it.
 async fn is_working(server: &Server, backend: Backend) -> bool {
     let ask = async { backend.is_working(&mut server.connect_briefly().await.ok()?.connection).await.ok() };
-    timeout(ASK_WITHIN, ask).await == Ok(Some(true))
+    silence::timeout(ASK_WITHIN, ask).await == Ok(Some(true))
 }

@@ -3,12 +3,13 @@
 //! A build refuses a group of a newer version, and ignores groups, tables and columns that it does not know. So a
 //! feature that must not lock older builds out gets a new group of tables, which is made when it is first needed.
 
+use super::session::is_true;
 use super::{Error, Failed, Server};
 use crate::migrations::migrator;
+use crate::silence;
 use sqlx::migrate::MigrateError;
 use sqlx::postgres::PgConnection;
-use sqlx::{AssertSqlSafe, query, query_scalar, raw_sql};
-use tokio::time::timeout;
+use sqlx::{AssertSqlSafe, Row, raw_sql};
 
 /// Where the first group of a schema records its versions.
 const FIRST_VERSIONS: &str = "_sqlx_migrations";
@@ -47,12 +48,11 @@ impl TableGroup {
     pub async fn stored_version(&self, server: &Server, connection: &mut PgConnection) -> Result<i64, Error> {
         let table = format!("{}.{}", server.setup.schema.name, self.versions);
         let read = async {
-            if !exists(connection, &table).await? {
+            if !is_true(connection, &has_table(&table)).await? {
                 return Ok(0);
             }
-            query_scalar(AssertSqlSafe(format!("SELECT coalesce(max(version), 0) FROM {table}")))
-                .fetch_one(connection)
-                .await
+            let newest = raw_sql(AssertSqlSafe(format!("SELECT coalesce(max(version), 0) FROM {table}")));
+            newest.fetch_one(connection).await?.try_get(0)
         };
         server.bounded(read).await.map_err(|failed| server.refused(&failed))
     }
@@ -83,7 +83,7 @@ impl TableGroup {
         let limit = server.timeouts().silence;
         let mut migrations = migrator(self.migrations);
         migrations.dangerous_set_table_name(self.versions);
-        match timeout(limit, migrations.run_direct(None, connection, false)).await {
+        match silence::timeout(limit, migrations.run_direct(None, connection, false)).await {
             Ok(migrated) => migrated.map_err(|error| self.failed_migration(server, error)),
             Err(_) => Err(server.unwritten(&place, &Failed::Silent(limit))),
         }
@@ -142,8 +142,14 @@ impl TableGroup {
     }
 }
 
-async fn exists(connection: &mut PgConnection, table: &str) -> sqlx::Result<bool> {
-    query_scalar("SELECT to_regclass($1) IS NOT NULL").bind(table).fetch_one(connection).await
+/// SQL for whether `table` exists.
+pub(crate) fn has_table(table: &str) -> String {
+    format!("to_regclass('{table}') IS NOT NULL")
+}
+
+/// SQL for whether `table` has `column`.
+pub(crate) fn has_column(table: &str, column: &str) -> String {
+    format!("EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass('{table}') AND attname = '{column}')")
 }
 
 /// The name and columns of a table that has no version.
@@ -152,7 +158,7 @@ pub(crate) type Table = (&'static str, &'static str);
 /// Adds a table unless it is there. The schema's first group must exist already.
 pub(crate) async fn add_table(connection: &mut PgConnection, table: Table) -> sqlx::Result<()> {
     let (name, columns) = table;
-    if !exists(connection, name).await? {
+    if !is_true(connection, &has_table(name)).await? {
         // Both statements are one transaction. The lock keeps two processes from creating the table at once, and blocks
         // no write.
         let add = format!(
@@ -166,8 +172,7 @@ pub(crate) async fn add_table(connection: &mut PgConnection, table: Table) -> sq
 /// Creates a schema unless it is there. It checks for the schema first, because even `IF NOT EXISTS` needs the `CREATE`
 /// privilege on the database.
 async fn add_schema(connection: &mut PgConnection, Schema { name, lock }: &Schema) -> sqlx::Result<()> {
-    const THERE: &str = "SELECT 1 WHERE to_regnamespace($1) IS NOT NULL";
-    if query(THERE).bind(name).fetch_all(&mut *connection).await?.is_empty() {
+    if !is_true(connection, &format!("to_regnamespace('{name}') IS NOT NULL")).await? {
         let add = format!(
             "BEGIN; SELECT pg_advisory_xact_lock(hashtextextended('{lock}', 0)); CREATE SCHEMA IF NOT EXISTS {name}; COMMIT"
         );
@@ -183,8 +188,7 @@ pub(crate) async fn add_text(
     table: &'static str,
     column: &'static str,
 ) -> Result<(), sqlx::Error> {
-    const THERE: &str = "SELECT 1 FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = $2";
-    if query(THERE).bind(table).bind(column).fetch_all(&mut *connection).await?.is_empty() {
+    if !is_true(connection, &has_column(table, column)).await? {
         let add = format!("ALTER TABLE IF EXISTS {table} ADD COLUMN IF NOT EXISTS {column} TEXT");
         raw_sql(AssertSqlSafe(add)).execute(connection).await?;
     }

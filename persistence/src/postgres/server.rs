@@ -26,7 +26,7 @@ const MAX_NAME: usize = 63;
 /// How long a store waits for what.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Timeouts {
-    /// Making a connection, unless the URL has a `connect_timeout`.
+    /// Each exchange of a login, unless the URL has a `connect_timeout`.
     pub connect: Duration,
     /// A statement's wait for a lock.
     pub lock: Duration,

@@ -1,10 +1,10 @@
 //! A connection to one host, and how a call on it is bounded.
 
 use super::error::Failed;
+use crate::silence;
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, FromRow, Row, raw_sql};
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// A connection, and the server that it reaches.
 pub(crate) struct Session {
@@ -16,15 +16,28 @@ pub(crate) struct Session {
     pub timeline: Option<u32>,
 }
 
-/// Awaits the driver for at most `limit`.
+/// Awaits the driver, for at most `limit` in each of its exchanges with the server.
 pub(crate) async fn within<T>(limit: Duration, call: impl Future<Output = sqlx::Result<T>>) -> Result<T, Failed> {
-    timeout(limit, call).await.map_or(Err(Failed::Silent(limit)), |answer| answer.map_err(Failed::Sql))
+    silence::timeout(limit, call).await.map_or(Err(Failed::Silent(limit)), |answer| answer.map_err(Failed::Sql))
+}
+
+/// Quotes `text` as a string of SQL.
+///
+/// A statement with parameters costs two round trips when a session first sends it, because the driver prepares it. So
+/// statements that a session sends only once have their values written in.
+pub(crate) fn literal(text: &str) -> String {
+    format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+}
+
+/// Whether the SQL expression `condition` is true. This takes one round trip.
+pub(crate) async fn is_true(connection: &mut PgConnection, condition: &str) -> sqlx::Result<bool> {
+    raw_sql(AssertSqlSafe(format!("SELECT {condition}"))).fetch_one(connection).await?.try_get(0)
 }
 
 /// Whether the session is read-only. The query is not prepared, so that it also works through a pooler that refuses
 /// prepared statements. Such a pooler is refused later, with advice.
 pub(crate) async fn is_read_only(connection: &mut PgConnection) -> sqlx::Result<bool> {
-    raw_sql("SELECT current_setting('transaction_read_only')::boolean").fetch_one(connection).await?.try_get(0)
+    is_true(connection, "current_setting('transaction_read_only')::boolean").await
 }
 
 /// The first row of `query`, which runs with the rights of the role that logged in.

@@ -75,6 +75,9 @@ pub(crate) struct Asked {
     pub managers: Vec<Address>,
     pub timeout: Duration,
     pub json: bool,
+    /// How long finding the cluster in the database took. A manager may need the database for its answer, so it gets
+    /// this time in addition to `timeout`.
+    lookup_time: Duration,
     store: Option<String>,
     cluster: Option<ClusterName>,
     /// The folder with the tokens that were derived from the cluster's secret. Dropping it removes the files.
@@ -94,7 +97,7 @@ impl Ask {
             None => self.managers.find(ManagerConfig::BINARY, options)?,
         };
 
-        let cluster::Cluster { store, name, secret, .. } = cluster;
+        let cluster::Cluster { store, name, secret, lookup_time, .. } = cluster;
         let mut security = options.security(ManagerConfig::BINARY)?;
         let mut tokens = None;
         if let Some((secret, name)) = secret.zip(name.as_ref()) {
@@ -107,7 +110,16 @@ impl Ask {
         let dialer = Dialer::tcp().secured(&load_security(&security)?);
 
         let store = store.or_else(|| Some(crate::dev::worker_options(managers.first()).ok()?.store));
-        Ok(Asked { dialer, managers, timeout: self.timeout, json: self.json, store, cluster: name, _tokens: tokens })
+        Ok(Asked {
+            dialer,
+            managers,
+            timeout: self.timeout,
+            json: self.json,
+            lookup_time,
+            store,
+            cluster: name,
+            _tokens: tokens,
+        })
     }
 }
 
@@ -119,6 +131,7 @@ impl Asked {
             managers: vec![manager],
             timeout: Duration::from_secs(5),
             json: false,
+            lookup_time: Duration::ZERO,
             store: Some(store),
             cluster: None,
             _tokens: None,
@@ -144,7 +157,8 @@ impl Asked {
     }
 
     pub fn manager(&self) -> Managers {
-        Managers::dial(self.dialer.clone(), &self.managers).deadline(self.timeout.min(WITHIN_MOST))
+        let deadline = self.timeout.saturating_add(self.lookup_time);
+        Managers::dial(self.dialer.clone(), &self.managers).deadline(deadline.min(WITHIN_MOST))
     }
 
     /// Access to the cluster's records in the database of `--store`, if that is PostgreSQL.

@@ -11,6 +11,7 @@ use leasehold_config::typed::variable;
 use leasehold_model::{Address, ClusterName};
 use leasehold_persistence::election::FoundCluster;
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 /// Which cluster, as `up` was told.
 #[derive(Debug, Clone, clap::Args)]
@@ -29,6 +30,8 @@ pub(super) struct Cluster {
     pub store: Option<String>,
     pub name: Option<ClusterName>,
     pub secret: Option<Secret>,
+    /// How long the database took to answer, if the cluster was found there.
+    pub lookup_time: Duration,
     managers: Managers,
 }
 
@@ -72,6 +75,7 @@ impl ClusterArgs {
         let Some(store) = known.store.as_ref().filter(|url| !url.starts_with("sqlite:")) else { return Ok(known) };
 
         let name = self.name.clone().unwrap_or_else(default_name);
+        let began = Instant::now();
         let clusters = match secret::values(store, &name)?.find_clusters(secret::VALUE).await {
             Ok(clusters) => clusters,
             Err(error) => {
@@ -85,7 +89,8 @@ impl ClusterArgs {
 
         let Some(FoundCluster { name, value, has_managers }) = self.choose(clusters)? else { return Ok(known) };
         let managers = if has_managers { Managers::Stored } else { Managers::Unknown };
-        Ok(Cluster { name: Some(ClusterName::new(name)?), managers, secret: value.map(Secret), ..known })
+        let lookup_time = began.elapsed();
+        Ok(Cluster { name: Some(ClusterName::new(name)?), managers, secret: value.map(Secret), lookup_time, ..known })
     }
 
     /// Picks the cluster that `--name` names, or the only one. `None` if no unit uses the database.

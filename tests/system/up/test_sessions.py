@@ -63,6 +63,20 @@ def test_a_unit_starts_and_serves_on_four_sessions(server, units):
         wait_for("four sessions", lambda: sessions() == 4)
 
 
+def test_b2_a_unit_whose_application_gets_no_session_says_so(server, units):
+    role = units.sql("SELECT current_database()")
+    limit_connections(server, units, 3)
+    # The application starts only once the unit has taken all sessions.
+    go = units.folder / "go"
+    unit = units.up("a", *KEY, "--", "sh", "-c", 'until test -e "$0"; do sleep 0.1; done; exec "$@"', go, *APP[1:])
+    units.leader()
+    go.touch()
+    unit.await_health("too many connections: raise max_connections")
+
+    server.sql(f"ALTER ROLE {role} CONNECTION LIMIT -1")
+    unit.await_ready()
+
+
 def replace_three_units(units, *flags):
     serving = [units.up(f"old-{number}", *flags, *KEY, *APP) for number in range(3)]
     units.await_start(*serving)

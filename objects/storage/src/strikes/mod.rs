@@ -30,6 +30,7 @@ use chrono::DateTime;
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
 use leasehold_model::problem::Problem;
 use leasehold_persistence::objects::{Error as StoreError, ObjectStore};
+use leasehold_persistence::silence;
 use leasehold_shards::Lease;
 use prometheus_client::metrics::gauge::Gauge;
 use rules::{Record, Strikes};
@@ -167,7 +168,7 @@ impl Storage {
         *read_at = Some(Instant::now());
 
         // The loads of this process report a database that fails, and a login that may not read the table has no holds.
-        let read = timeout(READ_WITHIN, stored::read(&*self.store, &self.namespace)).await;
+        let read = silence::timeout(READ_WITHIN, stored::read(&*self.store, &self.namespace)).await;
         let may_work_later = !matches!(read, Ok(Ok(_) | Err(StoreError::Invalid(_))));
         self.holds.has_read_failed.store(may_work_later, Ordering::Relaxed);
         if let Ok(Ok(strikes)) = read {

@@ -7,17 +7,18 @@
 use crate::cluster::Error;
 use crate::cluster::rows::signed;
 use crate::postgres::error::{code, keeps_session, refused};
-use crate::postgres::session::fetch_as_login;
+use crate::postgres::session::{fetch_as_login, literal};
 use crate::postgres::{Server, within};
 use leasehold_model::{ClusterName, Ttl};
 use sqlx::postgres::{PgArguments, PgConnection};
 use sqlx::query::Query;
-use sqlx::{Connection, Postgres, Row, query, query_scalar};
+use sqlx::{AssertSqlSafe, Connection, FromRow, Postgres, Row, query, query_scalar, raw_sql};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
+use uuid::Uuid;
 
 /// The most requests that one query answers, and the capacity of their queue. Further callers wait for room.
 const MAX_REQUESTS: usize = 1024;
@@ -50,6 +51,11 @@ pub(crate) fn name(cluster: &ClusterName) -> String {
     format!("leasehold cluster {cluster}")
 }
 
+/// A token in hexadecimal digits, as SQL's `encode` writes it.
+pub(crate) fn hex(token: [u8; 16]) -> String {
+    Uuid::from_bytes(token).simple().to_string()
+}
+
 async fn key(server: &Server, cluster: &ClusterName, connection: &mut PgConnection) -> Result<i64, Error> {
     let key = query_scalar("SELECT hashtextextended($1, 0)").bind(name(cluster)).fetch_one(connection);
     server.bounded(key).await.map_err(|failed| server.unwritten(&server.place, &failed).into())
@@ -73,9 +79,11 @@ pub(crate) async fn try_take(
     cluster: &ClusterName,
     connection: &mut PgConnection,
 ) -> Result<Option<i64>, Error> {
-    let key = key(server, cluster, connection).await?;
-    let taken = server.bounded(query_scalar("SELECT pg_try_advisory_lock($1)").bind(key).fetch_one(connection)).await;
-    let is_taken: bool = taken.map_err(|failed| server.unwritten(&server.place, &failed))?;
+    let name = literal(&name(cluster));
+    let take = format!("SELECT key, pg_try_advisory_lock(key) FROM hashtextextended({name}, 0) AS key");
+    let take = async { FromRow::from_row(&raw_sql(AssertSqlSafe(take)).fetch_one(connection).await?) };
+    let (key, is_taken): (i64, bool) =
+        server.bounded(take).await.map_err(|failed| server.unwritten(&server.place, &failed))?;
     Ok(is_taken.then_some(key))
 }
 
@@ -107,26 +115,30 @@ async fn held_by_another(server: &Server, cluster: &ClusterName, connection: &mu
     Error::NotOwner(format!("{} is held by {who}{address}; {advice}", server.place))
 }
 
-/// Writes the token `owner` into the cluster's row. `connection` must hold the lock.
+/// Writes the token `owner` into the cluster's row. `connection` must hold the lock, and be on `timeline`.
 ///
 /// From then on no write of an earlier owner succeeds, not even one that is still under way.
 pub(crate) async fn take_over(
     server: &Server,
     cluster: &ClusterName,
     connection: &mut PgConnection,
+    timeline: Option<u32>,
     owner: [u8; 16],
     address: Option<&str>,
 ) -> Result<Title, Error> {
-    const TAKE: &str = "INSERT INTO head (cluster, owner, writer, owner_address) VALUES ($1, $2, 0, $3) \
+    let cluster = literal(cluster.as_str());
+    let token = hex(owner);
+    let address = address.map_or_else(|| "NULL".to_owned(), literal);
+    let take = raw_sql(AssertSqlSafe(format!(
+        "INSERT INTO head (cluster, owner, writer, owner_address) VALUES ({cluster}, decode('{token}', 'hex'), 0, {address}) \
          ON CONFLICT (cluster) DO UPDATE \
-         SET owner = excluded.owner, writer = excluded.writer, owner_address = excluded.owner_address RETURNING id";
-    let take = query_scalar(TAKE).bind(cluster.as_str()).bind(owner).bind(address);
+         SET owner = excluded.owner, writer = excluded.writer, owner_address = excluded.owner_address RETURNING id"
+    )));
     // Use `fetch_all`, because `fetch_one` may return before the commit.
-    let id =
-        server.bounded(async { take.fetch_all(&mut *connection).await?.pop().ok_or(sqlx::Error::RowNotFound) }).await;
+    let take = async { take.fetch_all(&mut *connection).await?.pop().ok_or(sqlx::Error::RowNotFound)?.try_get(0) };
+    let id = server.bounded(take).await;
     let id = id.map_err(|failed| server.unwritten(&format!("{}, table head", server.place), &failed))?;
 
-    let timeline = server.timeline(connection).await?;
     if timeline.is_none() {
         tracing::warn!(
             place = server.place,

@@ -1,6 +1,6 @@
 //! The SQL that writes and reads a cluster's rows in PostgreSQL.
 
-use super::lock::Title;
+use super::lock::{Title, hex};
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
 use crate::cluster::{Error, Transaction, history, schema};
 use crate::postgres::schema::Table;
@@ -11,12 +11,18 @@ use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::state::{ClusterState, Executor};
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use sqlx::postgres::{PgConnection, PgRow};
-use sqlx::{Row, query, raw_sql};
+use sqlx::{AssertSqlSafe, RawSql, Row, query, raw_sql};
 
-/// Makes the connection with the number `$3` the only one that may write for the cluster `$1` and the owner `$2`.
+/// The statement that makes the connection with the number `writer` the only one that may write under `title`.
 ///
 /// It waits, up to the lock timeout, for a write that an earlier connection still has under way.
-pub(super) const REJOIN: &str = "UPDATE head SET writer = $3 WHERE id = $1 AND owner = $2 AND writer < $3";
+pub(super) fn rejoin(title: Title, writer: i64) -> RawSql {
+    let id = title.id;
+    let owner = hex(title.owner);
+    raw_sql(AssertSqlSafe(format!(
+        "UPDATE head SET writer = {writer} WHERE id = {id} AND owner = decode('{owner}', 'hex') AND writer < {writer}"
+    )))
+}
 
 /// Builds the statement of a whole write, which is one transaction and one round trip.
 ///
@@ -192,6 +198,8 @@ impl Columns for PgRow {
 }
 
 /// Reads the whole state, as it is at one moment.
+///
+/// Executors' leases run out while a new leader loads, so this saves round trips by preparing few statements.
 pub(super) async fn read_state(
     connection: &mut PgConnection,
     server: &Server,
@@ -203,43 +211,47 @@ pub(super) async fn read_state(
     let unreadable = |table: &'static str| {
         move |error: sqlx::Error| server.failure(&format!("{place}, table {table}"), &Failed::Sql(error))
     };
-    let begin = raw_sql("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY").execute(&mut *connection).await;
-    begin.map_err(unreadable("head"))?;
+    let id = title.id;
+    let owner = hex(title.owner);
 
-    let head =
-        "SELECT cluster, shard_count, revision, oplog_mark, oplog_location, owner = $2 AS ours FROM head WHERE id = $1";
-    let heads =
-        query(head).bind(title.id).bind(title.owner).fetch_all(&mut *connection).await.map_err(unreadable("head"))?;
+    // A store with the schema version for quotas must have the table of records, so read them then too: a missing
+    // table is reported as an error.
+    let head = raw_sql(AssertSqlSafe(format!(
+        "BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY; \
+         SELECT cluster, shard_count, revision, oplog_mark, oplog_location, owner = decode('{owner}', 'hex') AS ours, \
+         to_regclass('records') IS NOT NULL OR EXISTS (SELECT FROM _sqlx_migrations WHERE version = {}) AS has_records \
+         FROM head WHERE id = {id}",
+        schema::WITH_QUOTAS
+    )));
+    let heads = head.fetch_all(&mut *connection).await.map_err(unreadable("head"))?;
     let ours = heads.first().map_or(Ok(false), |row| row.try_get::<bool, _>("ours")).map_err(unreadable("head"))?;
     if !ours {
         return Err(Error::NotOwner(format!("{place}: its row in table head is gone, or another manager's")));
     }
+    let has_records: bool = heads[0].try_get("has_records").map_err(unreadable("head"))?;
+
     // A takeover creates the row before the first write. At revision 0 the store still counts as empty.
     let head = heads.first().filter(|row| row.integer("revision") != Ok(Some(0))).map(|row| row as &dyn Columns);
     let mut state = StateReader::new(place, head, cluster, shard_count)?;
 
-    // Stream the rows: fetching all at once would take many times the memory of the resulting state.
+    // Stream the rows: fetching all at once would take many times the memory of the resulting state. The first query is
+    // prepared, because the driver lends a row's bytes only then.
     let mut rows = query("SELECT * FROM executors WHERE cluster = $1").bind(title.id).fetch(&mut *connection);
     while let Some(row) = rows.try_next().await.map_err(unreadable("executors"))? {
         state.executor(&row)?;
     }
     drop(rows);
 
-    let shards = "SELECT shard, epoch, state, executor, since FROM shards WHERE cluster = $1 ORDER BY shard";
-    let mut rows = query(shards).bind(title.id).fetch(&mut *connection);
+    let shards = format!("SELECT shard, epoch, state, executor, since FROM shards WHERE cluster = {id} ORDER BY shard");
+    let mut rows = raw_sql(AssertSqlSafe(shards)).fetch(&mut *connection);
     while let Some(row) = rows.try_next().await.map_err(unreadable("shards"))? {
         state.shard(&row)?;
     }
     drop(rows);
 
-    // Read the records if their table exists. A store with the schema version for quotas must have that table, so read
-    // them then too: a missing table is reported as an error.
-    const HAS_RECORDS: &str =
-        "SELECT 1 WHERE to_regclass('records') IS NOT NULL UNION SELECT 1 FROM _sqlx_migrations WHERE version = $1";
-    let has_records = query(HAS_RECORDS).bind(schema::WITH_QUOTAS).fetch_all(&mut *connection).await;
-    if !has_records.map_err(unreadable("_sqlx_migrations"))?.is_empty() {
-        let mut rows =
-            query("SELECT key, value FROM records WHERE cluster = $1").bind(title.id).fetch(&mut *connection);
+    if has_records {
+        let records = format!("SELECT key, value FROM records WHERE cluster = {id}");
+        let mut rows = raw_sql(AssertSqlSafe(records)).fetch(&mut *connection);
         while let Some(row) = rows.try_next().await.map_err(unreadable("records"))? {
             state.record(&row)?;
         }

@@ -2,8 +2,9 @@
 
 use super::{Options, rows};
 use crate::cluster::{Error, schema};
-use crate::postgres::schema::{add_table, add_text};
+use crate::postgres::schema::{Table, add_table, add_text, has_column, has_table};
 use crate::postgres::server::Keepalives;
+use crate::postgres::session::is_true;
 use crate::postgres::{self, Schema, Server, Setup, TableGroup, Timeouts};
 use leasehold_model::ClusterName;
 use sqlx::postgres::PgConnection;
@@ -45,13 +46,32 @@ pub(crate) async fn session(server: &Server, connection: &mut PgConnection) -> R
     Ok(server.set_up(connection).await.map_err(|failed| server.failure(&server.place, &failed))?)
 }
 
-/// Makes the tables, unless they are there; refuses those of a newer build.
-pub(crate) async fn tables(server: &Server, connection: &mut PgConnection) -> Result<(), Error> {
+/// Makes the store's tables and `more`, unless they are there; refuses those of a newer build.
+pub(crate) async fn tables(server: &Server, connection: &mut PgConnection, more: &[Table]) -> Result<(), Error> {
     TABLES.prepare(server, connection).await?;
-    for column in ["oplog_mark", "oplog_location"] {
-        server.bounded(add_text(connection, "head", column)).await.map_err(|failed| server.refused(&failed))?;
+
+    let tables = [&[rows::HISTORY], more].concat();
+    let added = server.bounded(add_unversioned(connection, &tables)).await;
+    Ok(added.map_err(|failed| server.refused(&failed))?)
+}
+
+/// Adds `tables`, and the columns that no schema version covers. If all are there, this takes one round trip.
+async fn add_unversioned(connection: &mut PgConnection, tables: &[Table]) -> sqlx::Result<()> {
+    const COLUMNS: [&str; 2] = ["oplog_mark", "oplog_location"];
+
+    let mut conditions = Vec::from(COLUMNS.map(|column| has_column("head", column)));
+    conditions.extend(tables.iter().map(|(name, _)| has_table(name)));
+    if is_true(connection, &conditions.join(" AND ")).await? {
+        return Ok(());
     }
-    Ok(server.bounded(add_table(connection, rows::HISTORY)).await.map_err(|failed| server.refused(&failed))?)
+
+    for column in COLUMNS {
+        add_text(connection, "head", column).await?;
+    }
+    for table in tables {
+        add_table(connection, *table).await?;
+    }
+    Ok(())
 }
 
 impl From<postgres::Error> for Error {

@@ -2,7 +2,7 @@
 //!
 //! A job runs to its end even if its caller has stopped waiting. A lost connection is replaced, but a write may still
 //! be under way on the old one. So each connection has a number, which every write compares with the cluster's row. A
-//! new connection *joins* by storing its number there (see [`rows::REJOIN`]). After that, the old connection's write
+//! new connection *joins* by storing its number there (see [`rows::rejoin`]). After that, the old connection's write
 //! has either been committed or never will be.
 
 use super::lock::{LockHandle, Title};
@@ -12,19 +12,15 @@ use crate::cluster::{Counters, Error, Transaction};
 use crate::postgres::error::{hit_read_only, keeps_session};
 use crate::postgres::schema::add_table;
 use crate::postgres::{Failed, Server};
+use crate::silence;
 use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use sqlx::postgres::PgConnection;
 use sqlx::{Connection, Row, query, query_scalar};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-
-/// A load's timeout is this many times the timeout for one answer (`silence`), because a load consists of several
-/// queries.
-const LOAD_TIMEOUT_FACTOR: u32 = 3;
 
 pub(super) struct Writer {
     server: Arc<Server>,
@@ -89,7 +85,7 @@ impl Writer {
             // Each attempt to join uses a new number. An earlier attempt whose answer was lost may have stored its
             // number, and must not be mistaken for this one.
             self.connection_number += 1;
-            let join = query(rows::REJOIN).bind(self.title.id).bind(self.title.owner).bind(self.connection_number);
+            let join = rows::rejoin(self.title, self.connection_number);
             let joined = self.server.bounded(join.execute(&mut connection)).await;
             let joined = joined.map_err(|failed| self.server.failure(&place, &failed))?;
             if joined.rows_affected() == 0 {
@@ -180,10 +176,10 @@ impl Writer {
 impl Worker for Writer {
     async fn load(&mut self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         let mut connection = self.connection().await?;
-        let patience: Duration = self.server.timeouts().silence * LOAD_TIMEOUT_FACTOR;
+        let patience = self.server.timeouts().silence;
         let place = &self.server.place;
         let read = rows::read_state(&mut connection, &self.server, self.title, cluster, shard_count);
-        let state = timeout(patience, read).await;
+        let state = silence::timeout(patience, read).await;
         let state = state.unwrap_or_else(|_| Err(self.server.unwritten(place, &Failed::Silent(patience)).into()));
 
         // After an error a transaction may be open. Unless it is rolled back, the next job needs a fresh connection.

@@ -3,20 +3,22 @@
 //! Each session is on the primary, and opening it creates any missing tables. The server ends a session that is idle
 //! for the leadership's ttl.
 
+use super::slowness::Slowness;
 use super::{PostgresOptions, locked};
 use crate::cause::Cause;
 use crate::cluster::Error;
 use crate::cluster::postgres::{Options, setup};
 use crate::postgres::primary::Role;
-use crate::postgres::schema::{Table, add_table};
+use crate::postgres::schema::Table;
 use crate::postgres::{Failed, Server, Session, within};
+use crate::silence;
 use futures::FutureExt;
 use leasehold_model::{ClusterName, Ttl};
 use sqlx::postgres::{PgArguments, PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, FromRow, Postgres, raw_sql};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// The first version of PostgreSQL that has `idle_session_timeout`.
 const OLDEST_VERSION: u32 = 14;
@@ -53,6 +55,7 @@ pub(super) struct Database {
     pub is_unit: bool,
     /// The host that last answered a query, and when that query was sent.
     answered: std::sync::Mutex<Option<(String, Instant)>>,
+    slowness: Slowness,
 }
 
 impl Database {
@@ -64,6 +67,7 @@ impl Database {
             server.outlast_errors();
         }
         Ok(Self {
+            slowness: Slowness::new(Arc::clone(&server), ttl.as_duration()),
             server,
             cluster: cluster.clone(),
             ttl,
@@ -85,10 +89,13 @@ impl Database {
     /// [`Error::Incompatible`] when the configuration is wrong, or a newer build wrote the tables.
     pub async fn session(&self) -> Result<Session, Error> {
         let ttl = self.ttl.as_duration();
-        timeout(ttl, self.open().boxed())
-            .await
-            .unwrap_or_else(|_| Err(self.outage(&Failed::Silent(ttl))))
-            .map_err(as_outage)
+        let began = Instant::now();
+        let opened = silence::timeout(ttl, self.open().boxed()).await;
+        let opened = opened.unwrap_or_else(|_| Err(self.outage(&Failed::Silent(ttl))));
+        if opened.is_err() {
+            self.slowness.note_wait(began.elapsed());
+        }
+        opened.map_err(as_outage)
     }
 
     async fn open(&self) -> Result<Session, Error> {
@@ -106,10 +113,7 @@ impl Database {
         }
 
         setup::session(server, connection).await?;
-        setup::tables(server, connection).await?;
-        for table in [HEARTBEATS, MANAGERS] {
-            server.bounded(add_table(connection, table)).await.map_err(|failed| server.refused(&failed))?;
-        }
+        setup::tables(server, connection, &[HEARTBEATS, MANAGERS]).await?;
         self.set_idle_timeout(connection, Some(self.ttl)).await?;
 
         // One login has worked, so a later refusal counts as an outage. For example, a promoted server may lack a line
@@ -133,13 +137,16 @@ impl Database {
         self.server.outage(&self.server.place, failed).into()
     }
 
-    /// The rows of `query`, within the request timeout.
+    /// The rows of `query`. Each exchange may take the request timeout.
     pub async fn fetch<T>(&self, session: &mut Session, query: Query<'_, T>) -> Result<Vec<T>, Failed>
     where
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
         let sent = Instant::now();
-        let rows = within(self.request_timeout, query.fetch_all(&mut session.connection)).await?;
+        let rows = within(self.request_timeout, query.fetch_all(&mut session.connection)).await;
+        self.slowness.note_wait(sent.elapsed());
+
+        let rows = rows?;
         *locked(&self.answered) = Some((session.endpoint.clone(), sent));
         Ok(rows)
     }

@@ -5,10 +5,13 @@ use crate::cluster::Error;
 use crate::postgres::error::{DENIED, code, is_transient};
 use crate::postgres::schema::{Table, add_table};
 use crate::postgres::{Failed, Session};
+use crate::silence::{self, Silent};
 use sqlx::FromRow;
 use sqlx::postgres::PgRow;
+use std::pin::pin;
 use std::sync::Arc;
-use tokio::sync::Mutex;
+use std::time::Duration;
+use tokio::sync::{Mutex, Notify};
 
 /// A shared session that is opened when it is needed.
 ///
@@ -18,6 +21,8 @@ use tokio::sync::Mutex;
 pub(super) struct Link {
     database: Arc<Database>,
     session: Arc<Mutex<Option<Session>>>,
+    /// Notified whenever a query on the session has been answered.
+    answered: Arc<Notify>,
 }
 
 fn keeps_session<T>(answer: &Result<T, Failed>) -> bool {
@@ -26,12 +31,27 @@ fn keeps_session<T>(answer: &Result<T, Failed>) -> bool {
 
 impl Link {
     pub fn new(database: Arc<Database>) -> Self {
-        Self { database, session: Arc::default() }
+        Self { database, session: Arc::default(), answered: Arc::default() }
     }
 
     /// A link with the same session, and with the timeouts of `database`, which must have the same URL.
     pub fn shared_with(&self, database: Arc<Database>) -> Self {
-        Self { database, session: Arc::clone(&self.session) }
+        Self { database, ..self.clone() }
+    }
+
+    /// As [`silence::timeout`], for a `call` that uses this link. The answers to other users count as its progress,
+    /// because it may be queued behind them.
+    pub async fn timeout<F: Future>(&self, limit: Duration, call: F) -> Result<F::Output, Silent> {
+        let call = async {
+            let mut call = pin!(call);
+            loop {
+                tokio::select! {
+                    output = &mut call => return output,
+                    () = self.answered.notified() => {}
+                }
+            }
+        };
+        silence::timeout(limit, call).await
     }
 
     /// Returns the session `kept`. Opens a new one if there is none, or if a failover has replaced its server.
@@ -49,6 +69,9 @@ impl Link {
         let mut kept = self.session.lock().await;
         let mut session = self.current(kept.take()).await?;
         let rows = self.database.fetch(&mut session, query).await;
+        if rows.is_ok() {
+            self.answered.notify_waiters();
+        }
         *kept = keeps_session(&rows).then_some(session);
         rows.map_err(|failed| self.database.outage(&failed))
     }

@@ -16,6 +16,7 @@ mod presence;
 mod probe;
 mod reserve;
 mod roster;
+mod slowness;
 mod units;
 mod values;
 
@@ -27,6 +28,7 @@ use super::Elections;
 use crate::cluster::postgres::lock::{self, Heartbeat};
 use crate::cluster::{Error, PostgresClusterStore, StateStore, check_head};
 use crate::postgres::{Failed, Session, promotions};
+use crate::silence;
 use async_trait::async_trait;
 use database::{Database, as_outage};
 use leasehold_model::election::{CandidacyId, Kept, Leading};
@@ -37,6 +39,7 @@ use link::Link;
 use observation::{LoneLeader, Observation, Vacancy, Watch};
 use presence::LeaderProof;
 use reserve::Reserve;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -63,7 +66,7 @@ pub struct PostgresOptions {
     pub url: String,
     /// The leadership's ttl. The server ends a session of the election that is silent for so long.
     pub ttl: Ttl,
-    /// How long connecting, or one query, may take.
+    /// How long one exchange with the database may take.
     pub request_timeout: Duration,
     /// Whether this manager is a witness, which extends leases while there is no leader. Executors need a witness
     /// during an outage, so it must keep running. A refused login therefore counts as an outage, even when the process
@@ -111,9 +114,12 @@ struct Candidacy {
     id: CandidacyId,
     /// The manager's address, which is set when the candidacy is enlisted.
     address: OnceLock<Address>,
-    /// Held during a takeover and during a keepalive. So a keepalive never overlaps a takeover: either it ends before
-    /// the takeover's first heartbeat, or it comes afterwards and commits a heartbeat itself.
+    /// Held during a takeover and during a keepalive. So a keepalive either begins before the takeover's first
+    /// heartbeat, or it comes afterwards and commits a heartbeat itself.
     turn: tokio::sync::Mutex<()>,
+    /// Whether a takeover runs and has not begun its first heartbeat. Keepalives then succeed without a turn and without
+    /// a query, or else the takeover's round trips would use up the candidacy's lease.
+    is_preparing: AtomicBool,
     /// The leader's store and heartbeat, which are set when the candidacy wins. It can win only once.
     won: OnceLock<(Arc<PostgresClusterStore>, Heartbeat)>,
 }
@@ -124,6 +130,22 @@ impl Drop for Candidacy {
         if let Some((store, _)) = self.won.get() {
             store.lock().release();
         }
+    }
+}
+
+/// Sets [`Candidacy::is_preparing`] until it is dropped.
+struct Preparing<'a>(&'a Candidacy);
+
+impl<'a> Preparing<'a> {
+    fn begin(candidacy: &'a Candidacy) -> Self {
+        candidacy.is_preparing.store(true, Ordering::SeqCst);
+        Self(candidacy)
+    }
+}
+
+impl Drop for Preparing<'_> {
+    fn drop(&mut self) {
+        self.0.is_preparing.store(false, Ordering::SeqCst);
     }
 }
 
@@ -285,41 +307,41 @@ impl PostgresElections {
             // This process's own failed takeover may have left its name in the row. That does not make it the leader.
             (Vacancy::Taken(Some(leading)), Some(own)) if own.id == leading.candidacy => Ok(None),
             (Vacancy::Taken(leading), _) => Ok(leading),
-            (Vacancy::Open, Some(candidacy)) => {
-                let ttl = self.database.ttl.as_duration();
-                let place = &self.database.server.place;
-                let late = |_| Err(Error::Unavailable(format!("{place}: the takeover did not commit within {ttl:?}")));
-                timeout(ttl, self.take_over(&candidacy)).await.unwrap_or_else(late).map_err(as_outage)
-            }
+            (Vacancy::Open, Some(candidacy)) => self.take_over(&candidacy).await.map_err(as_outage),
             (Vacancy::Open | Vacancy::NotYet, _) => Ok(None),
         }
     }
 
-    /// Takes the lock on `session`, and returns its key. It first looks again on that session, because the last look
-    /// may have queried another server.
-    async fn try_lock(&self, session: &mut Session) -> Result<Option<i64>, Error> {
+    /// Whether the lock may be taken on `session`. The last look does not tell, because it may have queried another
+    /// server.
+    async fn is_open(&self, session: &mut Session) -> Result<bool, Error> {
         let database = &self.database;
         let observed = database.fetch(session, Observation::query(&database.cluster)).await;
         let observation = observed.map_err(|failed| database.outage(&failed))?.remove(0);
-        if self.judge(observation)? != Vacancy::Open {
-            return Ok(None);
-        }
-        lock::try_take(&database.server, &database.cluster, &mut session.connection).await
+        Ok(self.judge(observation)? == Vacancy::Open)
     }
 
     /// Takes the lock, writes the token and commits the first heartbeat, all in one session. `None` if it may not lead.
     async fn take_over(&self, candidacy: &Candidacy) -> Result<Option<Leading>, Error> {
         let Some(address) = candidacy.address.get() else { return Ok(None) };
-        let server = &self.database.server;
+        let Database { server, cluster, ttl, .. } = &*self.database;
         let mut reserve = self.reserve.lock().await;
         if candidacy.won.get().is_some() {
             return Ok(None);
         }
+        let preparing = Preparing::begin(candidacy);
         reserve.refresh(&self.database).await?;
 
         let _turn = candidacy.turn.lock().await;
         let mut session = self.link.take().await?;
-        let Some(key) = self.try_lock(&mut session).await? else {
+        // The candidacy may have ended while the sessions were opened.
+        let key = if self.is_open(&mut session).await? && self.candidacy(candidacy.id).is_some() {
+            let take = lock::try_take(server, cluster, &mut session.connection);
+            silence::timeout(ttl.as_duration(), take).await.map_err(|_| self.late_takeover())??
+        } else {
+            None
+        };
+        let Some(key) = key else {
             self.link.replace(Some(session)).await;
             // If the number of sessions is limited, a standby must not keep a spare one. Close the session that was
             // opened for this attempt.
@@ -329,30 +351,55 @@ impl PostgresElections {
             return Ok(None);
         };
 
-        // The reserved session becomes the leader's writer. It may be idle for a long time, so turn its idle timeout
-        // off.
-        let mut session = session.connection;
-        let mut writer = reserve.take().connection;
-        self.database.set_idle_timeout(&mut writer, None).await?;
+        // The lock keeps all other managers from leading. So like a leader, a takeover may hold it for only one ttl
+        // without a heartbeat.
+        let lead = self.begin_to_lead(preparing, address, key, session, reserve.take());
+        timeout(ttl.as_duration(), lead).await.map_err(|_| self.late_takeover())?.map(Some)
+    }
 
-        // Name this candidacy as the leader in the cluster's row.
-        let cluster = &self.database.cluster;
+    fn late_takeover(&self) -> Error {
+        let Database { server, ttl, .. } = &*self.database;
+        Error::Unavailable(format!("{}: the takeover did not commit within {:?}", server.place, ttl.as_duration()))
+    }
+
+    /// The rest of a takeover, once `session` holds the lock `key`. The reserved session becomes the leader's `writer`.
+    async fn begin_to_lead(
+        &self,
+        preparing: Preparing<'_>,
+        address: &Address,
+        key: i64,
+        session: Session,
+        writer: Session,
+    ) -> Result<Leading, Error> {
+        let Database { server, cluster, ttl, is_unit, .. } = &*self.database;
+        let Session { mut connection, timeline, .. } = session;
+        let mut writer = writer.connection;
+        let candidacy = preparing.0;
+
+        // Name this candidacy as the leader in the cluster's row. The writer may be idle for a long time, so turn its
+        // idle timeout off meanwhile.
         let token = observation::token(candidacy.id);
-        if self.database.is_unit {
-            let held = server.bounded(presence::hold_token(&mut session, token)).await;
-            held.map_err(|failed| self.database.outage(&failed))?;
-        }
-        let title = lock::take_over(server, cluster, &mut session, token, Some(address.as_str())).await?;
-        let lock = lock::spawn(server, session, key, title.timeline, self.database.ttl.as_duration());
+        let name_leader = async {
+            if *is_unit {
+                let held = server.bounded(presence::hold_token(&mut connection, token)).await;
+                held.map_err(|failed| self.database.outage(&failed))?;
+            }
+            lock::take_over(server, cluster, &mut connection, timeline, token, Some(address.as_str())).await
+        };
+        let (title, ()) = tokio::try_join!(name_leader, self.database.set_idle_timeout(&mut writer, None))?;
+        let lock = lock::spawn(server, connection, key, title.timeline, ttl.as_duration());
 
-        let heartbeat = Heartbeat { title, ttl: self.database.ttl };
+        // A keepalive that is sent from now on would extend the lease beyond the first heartbeat's ttl. So it has to
+        // wait for its turn, and commit a heartbeat of its own.
+        drop(preparing);
+        let heartbeat = Heartbeat { title, ttl: *ttl };
         lock.beat(heartbeat)
             .await
             .map_err(|error| Error::Unavailable(format!("the first heartbeat failed: {error}")))?;
 
         let store = PostgresClusterStore::owning(Arc::clone(server), cluster, lock, title, writer, &self.storing);
         candidacy.won.get_or_init(|| (Arc::new(store), heartbeat));
-        Ok(Some(observation::leading(&token, address.clone())))
+        Ok(observation::leading(&token, address.clone()))
     }
 }
 
@@ -373,8 +420,13 @@ impl Elections for PostgresElections {
     async fn join(&self, _ttl: Ttl) -> Result<(CandidacyId, Ttl), Error> {
         self.look().await?;
         let id = observation::candidacy(Uuid::new_v4().as_bytes());
-        let candidacy =
-            Arc::new(Candidacy { id, address: OnceLock::new(), turn: Default::default(), won: OnceLock::new() });
+        let candidacy = Arc::new(Candidacy {
+            id,
+            address: OnceLock::new(),
+            turn: Default::default(),
+            is_preparing: AtomicBool::new(false),
+            won: OnceLock::new(),
+        });
 
         // If the number of sessions is limited, a standby reserves none in advance. It opens one when it takes over, in
         // place of a session that the previous leader has closed.
@@ -397,6 +449,10 @@ impl Elections for PostgresElections {
 
     async fn keep_alive(&self, id: CandidacyId) -> Result<Kept<Ttl>, Error> {
         let Some(candidacy) = self.candidacy(id) else { return Ok(Kept::Gone) };
+        if candidacy.is_preparing.load(Ordering::SeqCst) {
+            return Ok(Kept::Held(self.database.ttl));
+        }
+
         let _turn = candidacy.turn.lock().await;
         let kept = match candidacy.won.get() {
             Some((store, heartbeat)) => {

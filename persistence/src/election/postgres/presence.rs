@@ -5,9 +5,11 @@
 //! of version 0.1.3, hold no such lock. They count as present once their row is seen to change.
 
 use super::database::Query;
+use crate::cluster::postgres::lock::hex;
 use leasehold_model::Address;
 use leasehold_model::election::CandidacyId;
 use sqlx::postgres::PgConnection;
+use sqlx::{AssertSqlSafe, raw_sql};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -15,8 +17,8 @@ use tokio::time::Instant;
 /// Takes the advisory lock that is named after `token`. While `connection` lasts, it proves that this leader has a
 /// session here.
 pub(super) async fn hold_token(connection: &mut PgConnection, token: [u8; 16]) -> sqlx::Result<()> {
-    const HOLD: &str = "SELECT pg_advisory_lock(hashtextextended('leasehold leader ' || encode($1, 'hex'), 0))";
-    sqlx::query(HOLD).bind(token).execute(connection).await.map(drop)
+    let hold = format!("SELECT pg_advisory_lock(hashtextextended('leasehold leader {}', 0))", hex(token));
+    raw_sql(AssertSqlSafe(hold)).execute(connection).await.map(drop)
 }
 
 /// What one look shows of the leader that the cluster's row names.
@@ -40,8 +42,8 @@ pub(super) struct LeaderProof {
     /// The number of the heartbeat at the previous look.
     last_number: Option<i64>,
     /// A leader that has made no heartbeat, and since when the row has named it. A leader that runs without standbys
-    /// never makes one. It counts as proved once the row has named it for more than the ttl, because no takeover takes
-    /// that long.
+    /// never makes one. It counts as proved once the row has named it for more than the ttl, because a takeover holds
+    /// the lock for no longer than that.
     lone_since: Option<(CandidacyId, Instant)>,
 }
 

@@ -19,7 +19,7 @@ pub(super) const DEADLINE: Duration = Duration::from_millis(800);
 /// A failed probe is repeated this long after the probing began. The roster pings its own session at the same time, and
 /// this leaves time for that answer to arrive.
 const REPEAT_AFTER: Duration = Duration::from_millis(300);
-/// How long connecting may take. It is below [`DEADLINE`], so that a pooler without a free connection can be
+/// How long each exchange of a login may take. It is below [`DEADLINE`], so that a pooler without a free connection can be
 /// distinguished from a server that does not answer.
 const DIAL_WITHIN: Duration = Duration::from_millis(750);
 
@@ -38,6 +38,8 @@ pub(super) enum State {
     ReadOnly,
     /// The probe failed, but the election's open sessions work there.
     InUse,
+    /// The election's open sessions work there, but the server is too slow to be probed in time.
+    Slow,
     /// The server has no free connection, so its role is unknown.
     Full,
     /// The server has not answered within this time, so its role is unknown.
@@ -67,8 +69,9 @@ pub(super) enum Loss {
 }
 
 impl Probe {
-    /// Probes `host`, twice if need be. It ends within [`DEADLINE`] of `began`.
-    pub async fn of(database: &Database, host: &Host, began: Instant) -> Self {
+    /// Probes `host`, twice if need be, until [`DEADLINE`] after `began`. If that fails, it waits for `pinged`, which
+    /// ends once the election's open session has had its chance to answer.
+    pub async fn of(database: &Database, host: &Host, began: Instant, pinged: impl Future<Output = ()>) -> Self {
         let endpoint = host.endpoint();
         let twice = async {
             match ask(database, host).await {
@@ -78,6 +81,9 @@ impl Probe {
             ask(database, host).await
         };
         let answer = timeout_at(began + DEADLINE, twice).await.unwrap_or(Err(Failed::Silent(DEADLINE)));
+        if answer.is_err() {
+            pinged.await;
+        }
 
         let cause = match &answer {
             Ok(State::ReadOnly) => Some(Cause::ReadOnly),
@@ -86,6 +92,7 @@ impl Probe {
         };
         let state = match answer {
             Ok(state) => state,
+            Err(Failed::Silent(DEADLINE)) if database.has_answered(&endpoint, began) => State::Slow,
             Err(_) if database.has_answered(&endpoint, began) => State::InUse,
             Err(failed) if is_full(&failed) => State::Full,
             Err(Failed::Silent(waited)) => State::Silent(waited),

@@ -16,15 +16,17 @@ use crate::election::{Findings, JoinTokens, Roster};
 use crate::postgres::Failed;
 use crate::postgres::causes::cause_of_all;
 use async_trait::async_trait;
+use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use leasehold_model::report::{MISSING_REPORTED_FOR, ManagerRole, ManagerStatus, MemberState, StoreMember};
 use leasehold_model::unit::{PASSWORD_ADVICE, PASSWORD_REFUSED};
 use leasehold_model::{Address, ClusterName};
 use sqlx::query_as;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// How often a manager renews its row. A unit's manager may wait longer, since its advisory lock shows that it lives.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
@@ -42,9 +44,10 @@ pub struct PostgresRoster {
     probes: Mutex<Option<(Instant, Vec<Probe>)>>,
 }
 
-async fn bounded<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+/// Awaits a `call` on `link`, unless the database is silent for [`DEADLINE`].
+async fn bounded<T>(link: &Link, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let late = |_| Err(Error::Unavailable(format!("PostgreSQL: no answer within {DEADLINE:?}")));
-    timeout(DEADLINE, call).await.unwrap_or_else(late)
+    link.timeout(DEADLINE, call).await.unwrap_or_else(late)
 }
 
 /// Describes the problem if more than one server accepts writes.
@@ -98,14 +101,29 @@ impl PostgresRoster {
         Self { link, tokens, database, proof: Default::default(), probes: Mutex::default() }
     }
 
-    /// Uses the session of `values`, which must have the same URL.
+    /// Uses the session of `values`, which must have the same URL. The election then also relies on the check for a
+    /// pooler that `values` has made.
     #[must_use]
     pub fn sharing_session(self, values: &ClusterValues) -> Self {
+        self.database.server.pooler.trust(&values.database.server.pooler);
         Self { link: values.link.shared_with(Arc::clone(&self.database)), ..self }
     }
 
     fn cluster(&self) -> &str {
         self.database.cluster.as_str()
+    }
+
+    /// Runs the queries of a report in a task of their own. Whoever asks for the report may stop waiting, and dropping
+    /// a statement's future would close the session, with the locks that show this unit to be live.
+    async fn read<T, F>(&self, queries: impl FnOnce(Link, Arc<Database>) -> F) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let link = self.link.clone();
+        let queries = queries(self.link.clone(), Arc::clone(&self.database));
+        let task = tokio::spawn(async move { bounded(&link, queries).await });
+        task.await.unwrap_or_else(|error| Err(Error::Unavailable(format!("PostgreSQL: {error}"))))
     }
 
     /// Renews this manager's row, and returns whether the row is new.
@@ -176,9 +194,16 @@ impl PostgresRoster {
         // The ping shows that a server works even if it gives no new session. It runs as a task of its own, because
         // dropping a statement's future would close the session.
         let link = self.link.clone();
-        tokio::spawn(async move { link.ping().await });
+        let ping = tokio::spawn(async move { link.ping().await });
+        let pinged = self.link.timeout(DEADLINE, ping).map(drop).shared();
 
-        let probes = join_all(hosts.iter().map(|host| Probe::of(&self.database, host, began))).await;
+        let probes = join_all(hosts.iter().map(|host| Probe::of(&self.database, host, began, pinged.clone())));
+        let mut probes = pin!(probes);
+        // The ping's time limit runs beside the probes, so that a silent server costs it only once.
+        let probes = tokio::select! {
+            probes = &mut probes => probes,
+            () = pinged.clone() => probes.await,
+        };
         *kept = Some((Instant::now(), probes.clone()));
         probes
     }
@@ -225,14 +250,15 @@ impl Roster for PostgresRoster {
         }
 
         let remove = query_as::<_, ()>(REMOVE).bind(self.cluster()).bind(address.as_str());
-        if let Err(error) = bounded(self.link.fetch(remove)).await {
+        if let Err(error) = bounded(&self.link, self.link.fetch(remove)).await {
             tracing::warn!(%error, "this manager's entry was not removed: `status` reports it as missing for a while");
         }
     }
 
     async fn http_port(&self, address: &Address) -> Result<Option<u16>, Error> {
         let port = query_as::<_, (i32,)>("SELECT http_port FROM managers WHERE cluster = $1 AND address = $2");
-        let mut ports = bounded(self.link.fetch(port.bind(self.cluster()).bind(address.as_str()))).await?;
+        let port = port.bind(self.cluster().to_owned()).bind(address.as_str().to_owned());
+        let mut ports = self.read(|link, _| async move { link.fetch(port).await }).await?;
         Ok(ports.pop().and_then(|(port,)| port.try_into().ok()))
     }
 
@@ -241,13 +267,13 @@ impl Roster for PostgresRoster {
              AND pid IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database()) AS present \
              FROM managers WHERE cluster = $1 ORDER BY present DESC, address LIMIT 1024";
         let silence = self.silence().as_secs_f64();
-        let read = async {
-            let observation = self.link.fetch(Observation::query(&self.database.cluster)).await?.remove(0);
-            let listed =
-                self.link.fetch(query_as::<_, (String, bool)>(LIST).bind(self.cluster()).bind(silence)).await?;
-            Ok((observation.leader().map(|leader| leader.address), listed))
-        };
-        let (leader, listed) = bounded(read).await?;
+        let list = query_as::<_, (String, bool)>(LIST).bind(self.cluster().to_owned()).bind(silence);
+        let read = self.read(|link, database| async move {
+            // Both queries queue for the session together, so that other users do not come between them.
+            let (observed, listed) = tokio::join!(link.fetch(Observation::query(&database.cluster)), link.fetch(list));
+            Ok((observed?.remove(0).leader().map(|leader| leader.address), listed?))
+        });
+        let (leader, listed) = read.await?;
 
         let mut managers = Vec::from_iter(leader.map(|address| ManagerStatus { address, role: ManagerRole::Leader }));
         for (address, present) in listed {
@@ -262,7 +288,9 @@ impl Roster for PostgresRoster {
     }
 
     async fn live_managers(&self) -> Result<Vec<Address>, Error> {
-        let rows = bounded(self.link.fetch(ManagerProof::query(self.cluster()))).await?;
+        let read =
+            self.read(|link, database| async move { link.fetch(ManagerProof::query(database.cluster.as_str())).await });
+        let rows = read.await?;
         Ok(locked(&self.proof).accepted(&rows))
     }
 
@@ -276,7 +304,7 @@ impl Roster for PostgresRoster {
     }
 
     async fn unlist_join_tokens(&self) -> Result<(), Error> {
-        bounded(self.tokens.remove(&self.link)).await
+        bounded(&self.link, self.tokens.remove(&self.link)).await
     }
 
     async fn join_tokens(&self) -> Result<Vec<JoinTokens>, Error> {
@@ -289,7 +317,7 @@ impl Roster for PostgresRoster {
                 State::Writable(Writable { is_blocked: true, .. }) => {
                     (Some("primary, waiting for a synchronous replica"), MemberState::Unavailable)
                 }
-                State::Writable(_) | State::InUse => (Some("primary"), MemberState::Healthy),
+                State::Writable(_) | State::InUse | State::Slow => (Some("primary"), MemberState::Healthy),
                 State::ReadOnly => (Some("read-only"), MemberState::Healthy),
                 State::Full => (Some("no free connection"), MemberState::Unavailable),
                 State::Silent(_) | State::Failed(_) => (None, MemberState::Unavailable),
@@ -307,7 +335,7 @@ impl Roster for PostgresRoster {
                 State::Writable(Writable { is_blocked: true, .. }) => {
                     format!("{endpoint} waits for a synchronous replica")
                 }
-                State::Writable(_) | State::InUse => return self.obstacle(&probes),
+                State::Writable(_) | State::InUse | State::Slow => return self.obstacle(&probes),
                 State::ReadOnly => format!("{endpoint} is read-only"),
                 State::Full => format!("{endpoint} has no free connection"),
                 State::Silent(waited) => format!("{endpoint}: {}", Failed::Silent(*waited)),
@@ -351,6 +379,12 @@ impl Roster for PostgresRoster {
             if matches!(state, State::InUse) && !is_refused {
                 let advice = cause.map_or_else(|| "check max_connections and its log".to_owned(), |it| it.to_string());
                 notes.push(format!("PostgreSQL server {endpoint} serves open sessions but gave no new one: {advice}"));
+            }
+            if matches!(state, State::Slow) {
+                notes.push(format!(
+                    "PostgreSQL server {endpoint} serves open sessions, but is too slow to be examined within {DEADLINE:?}, \
+                     so its locks and replicas are not checked"
+                ));
             }
         }
         let lossy = probes.iter().filter_map(Probe::writable).find_map(|it| Some((it.loss.as_ref()?, it.timeline)));

@@ -9,6 +9,7 @@ use super::join_tokens::TokenTable;
 use super::link::Link;
 use super::presence::ManagerProof;
 use super::units::UNITS;
+use crate::cause::Cause;
 use crate::cluster::Error;
 use crate::postgres::causes::{cause_of, find_lock};
 use crate::postgres::error::{code, is_full};
@@ -100,6 +101,18 @@ impl ClusterValues {
                 tracing::debug!(error = %failed, "a login has failed");
                 code(&failed).is_some() || is_full(&failed) || self.was_password_refused()
             }
+        }
+    }
+
+    /// Tries a new login, and returns why the database gives no session, if the cause is a known one.
+    pub async fn login_obstacle(&self) -> Option<Cause> {
+        let server = &self.database.server;
+        match server.connect_briefly().await {
+            Ok(session) => {
+                server.close(session).await;
+                None
+            }
+            Err(failed) => cause_of(&failed),
         }
     }
 
