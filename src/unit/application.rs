@@ -548,11 +548,13 @@ impl Supervisor {
 async fn try_logins(database: Arc<ClusterValues>, sender: watch::Sender<Status>) -> Infallible {
     let mut status = sender.subscribe();
     loop {
-        status.wait_for(|status| status.report.is_none()).await.ok();
         let has_joined = timeout(TRY_LOGIN_EVERY, status.wait_for(|status| status.report.is_some())).await.is_ok();
 
         let obstacle = if has_joined { None } else { database.login_obstacle().await };
         sender.send_modify(|status| status.login_obstacle = obstacle);
+        if has_joined {
+            status.wait_for(|status| status.report.is_none()).await.ok();
+        }
     }
 }
 

@@ -4,10 +4,9 @@
 //! feature that must not lock older builds out gets a new group of tables, which is made when it is first needed.
 
 use super::session::is_true;
-use super::{Error, Failed, Server};
+use super::{Error, Server};
 use crate::migrations::migrator;
-use crate::silence;
-use sqlx::migrate::MigrateError;
+use crc::{CRC_32_ISO_HDLC, Crc};
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row, raw_sql};
 
@@ -80,34 +79,63 @@ impl TableGroup {
         let created = server.bounded(add_schema(connection, server.setup.schema)).await;
         created.map_err(|failed| server.refused_schema(&failed))?;
 
-        let limit = server.timeouts().silence;
-        let mut migrations = migrator(self.migrations);
-        migrations.dangerous_set_table_name(self.versions);
-        match silence::timeout(limit, migrations.run_direct(None, connection, false)).await {
-            Ok(migrated) => migrated.map_err(|error| self.failed_migration(server, error)),
-            Err(_) => Err(server.unwritten(&place, &Failed::Silent(limit))),
-        }
+        let migrated = server.bounded(self.migrate(connection)).await;
+        migrated.map_err(|failed| server.unwritten(&format!("{place}: making the tables"), &failed))
     }
 
-    /// A SQL script with which an administrator can create the tables by hand, as [`Self::prepare`] would. `more` is
-    /// added after the migrations. The script is safe to run twice if the migrations are.
-    pub fn script(&self, schema: &Schema, more: &str) -> String {
-        let name = schema.name;
+    /// Applies the migrations that are missing. This takes three round trips. The driver's migrator takes nineteen, and
+    /// meanwhile keeps other processes waiting for its lock.
+    async fn migrate(&self, connection: &mut PgConnection) -> sqlx::Result<()> {
+        let database: String = raw_sql("SELECT current_database()").fetch_one(&mut *connection).await?.try_get(0)?;
+        let key = migration_lock(&database);
+
+        // The lock gets a transaction of its own, so that the next one sees what its last holder has made.
         let versions = self.versions;
-        let mut parts = vec![format!(
-            "BEGIN;\nSET LOCAL search_path TO {name};\n\nCREATE TABLE IF NOT EXISTS {versions} (\n    \
+        let read = format!(
+            "BEGIN; SELECT pg_advisory_lock({key}); COMMIT; {} SELECT coalesce(max(version), 0) FROM {versions}",
+            self.create_versions()
+        );
+        let rows = raw_sql(AssertSqlSafe(read)).fetch_all(&mut *connection).await?;
+        let stored = rows.last().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
+
+        let migrations = self.migrations_after(stored).concat();
+        let apply = format!("BEGIN; {migrations} COMMIT; SELECT pg_advisory_unlock({key})");
+        raw_sql(AssertSqlSafe(apply)).execute(connection).await.map(drop)
+    }
+
+    /// SQL that creates the table of versions, as the driver's migrator would.
+    fn create_versions(&self) -> String {
+        let versions = self.versions;
+        format!(
+            "CREATE TABLE IF NOT EXISTS {versions} (\n    \
              version BIGINT PRIMARY KEY, description TEXT NOT NULL, installed_on TIMESTAMPTZ NOT NULL DEFAULT now(),\n    \
              success BOOLEAN NOT NULL, checksum BYTEA NOT NULL, execution_time BIGINT NOT NULL\n);\n"
-        )];
+        )
+    }
 
+    /// For each migration after the version `stored`, SQL that applies and records it.
+    fn migrations_after(&self, stored: i64) -> Vec<String> {
+        let versions = self.versions;
+        let mut parts = Vec::new();
         for ((version, description, sql), made) in self.migrations.iter().zip(migrator(self.migrations).iter()) {
+            if *version <= stored {
+                continue;
+            }
             let checksum: String = made.checksum.iter().map(|byte| format!("{byte:02x}")).collect();
             parts.push(format!(
                 "{sql}\nINSERT INTO {versions} VALUES ({version}, '{description}', now(), true, decode('{checksum}', 'hex'), 0)\n\
                  ON CONFLICT DO NOTHING;\n"
             ));
         }
+        parts
+    }
 
+    /// A SQL script with which an administrator can create the tables by hand, as [`Self::prepare`] would. `more` is
+    /// added after the migrations. The script is safe to run twice if the migrations are.
+    pub fn script(&self, schema: &Schema, more: &str) -> String {
+        let name = schema.name;
+        let mut parts = vec![format!("BEGIN;\nSET LOCAL search_path TO {name};\n\n{}", self.create_versions())];
+        parts.extend(self.migrations_after(0));
         parts.push(format!("{more}\nCOMMIT;"));
         parts.join("\n")
     }
@@ -119,27 +147,12 @@ impl TableGroup {
             format!("{}, table {}", server.place, self.versions)
         }
     }
+}
 
-    #[allow(
-        clippy::wildcard_enum_match_arm,
-        reason = "the type is open: whatever is added, the schema is not known to be right"
-    )]
-    fn failed_migration(&self, server: &Server, error: MigrateError) -> Error {
-        let place = self.place(server);
-        match error {
-            MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _) => {
-                server.unwritten(&format!("{place}: making the tables"), &Failed::Sql(error))
-            }
-            MigrateError::VersionMismatch(version) => {
-                Error::Misconfigured(format!("{place}: schema version {version} is not the one that this build knows"))
-            }
-            MigrateError::Dirty(version) => Error::Corrupt {
-                place: format!("{}, table {}, version {version}", server.place, self.versions),
-                what: "the migration was not completed".into(),
-            },
-            other => Error::Misconfigured(format!("{place}: {other}")),
-        }
-    }
+/// The key of the advisory lock by which processes take turns to migrate `database`. It must stay that of the driver's
+/// migrator, which older builds use.
+fn migration_lock(database: &str) -> i64 {
+    0x3d32_ad9e * i64::from(Crc::<u32>::new(&CRC_32_ISO_HDLC).checksum(database.as_bytes()))
 }
 
 /// SQL for whether `table` exists.

@@ -11,7 +11,8 @@ use sqlx::postgres::PgRow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::time::Instant;
 
 /// A shared session that is opened when it is needed.
 ///
@@ -66,7 +67,13 @@ impl Link {
     where
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
-        let mut kept = self.session.lock().await;
+        self.fetch_on(self.session.lock().await, query).await
+    }
+
+    async fn fetch_on<T>(&self, mut kept: MutexGuard<'_, Option<Session>>, query: Query<'_, T>) -> Result<Vec<T>, Error>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+    {
         let mut session = self.current(kept.take()).await?;
         let rows = self.database.fetch(&mut session, query).await;
         if rows.is_ok() {
@@ -76,10 +83,12 @@ impl Link {
         rows.map_err(|failed| self.database.outage(&failed))
     }
 
-    /// Sends an empty query if a session is open. [`Database::has_answered`] then tells whether it was answered.
-    pub async fn ping(&self) {
-        if self.session.lock().await.is_some() {
-            self.fetch(sqlx::query_as::<_, ()>("SELECT")).await.ok();
+    /// Sends an empty query if a session is open, unless one that was sent after `since` has been answered on it.
+    /// [`Database::has_answered`] then tells whether the session works.
+    pub async fn ping(&self, since: Instant) {
+        let kept = self.session.lock().await;
+        if kept.as_ref().is_some_and(|session| !self.database.has_answered(&session.endpoint, since)) {
+            self.fetch_on(kept, sqlx::query_as::<_, ()>("SELECT")).await.ok();
         }
     }
 

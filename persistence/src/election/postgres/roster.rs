@@ -3,15 +3,15 @@
 //! Each manager renews its row in the table `managers`, and deletes it when it stops cleanly. A row whose session is
 //! gone, or that is not renewed, is a manager that vanished.
 
-use super::database::Database;
+use super::database::{Database, Query};
 use super::join_tokens::TokenTable;
 use super::link::Link;
-use super::observation::Observation;
 use super::presence::ManagerProof;
 use super::probe::{DEADLINE, Loss, Probe, State, Writable};
 use super::{ClusterValues, PostgresOptions, locked};
 use crate::cause::Cause;
 use crate::cluster::Error;
+use crate::cluster::postgres::lock;
 use crate::election::{Findings, JoinTokens, Roster};
 use crate::postgres::Failed;
 use crate::postgres::causes::cause_of_all;
@@ -21,7 +21,8 @@ use futures::future::{BoxFuture, join_all};
 use leasehold_model::report::{MISSING_REPORTED_FOR, ManagerRole, ManagerStatus, MemberState, StoreMember};
 use leasehold_model::unit::{PASSWORD_ADVICE, PASSWORD_REFUSED};
 use leasehold_model::{Address, ClusterName};
-use sqlx::query_as;
+use sqlx::postgres::PgRow;
+use sqlx::{FromRow, query_as};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -113,16 +114,14 @@ impl PostgresRoster {
         self.database.cluster.as_str()
     }
 
-    /// Runs the queries of a report in a task of their own. Whoever asks for the report may stop waiting, and dropping
-    /// a statement's future would close the session, with the locks that show this unit to be live.
-    async fn read<T, F>(&self, queries: impl FnOnce(Link, Arc<Database>) -> F) -> Result<T, Error>
+    /// Runs the query of a report in a task of its own. Whoever asks for the report may stop waiting, and dropping a
+    /// statement's future would close the session, with the locks that show this unit to be live.
+    async fn read<T>(&self, query: Query<'static, T>) -> Result<Vec<T>, Error>
     where
-        T: Send + 'static,
-        F: Future<Output = Result<T, Error>> + Send + 'static,
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin + 'static,
     {
         let link = self.link.clone();
-        let queries = queries(self.link.clone(), Arc::clone(&self.database));
-        let task = tokio::spawn(async move { bounded(&link, queries).await });
+        let task = tokio::spawn(async move { bounded(&link, link.fetch(query)).await });
         task.await.unwrap_or_else(|error| Err(Error::Unavailable(format!("PostgreSQL: {error}"))))
     }
 
@@ -194,7 +193,7 @@ impl PostgresRoster {
         // The ping shows that a server works even if it gives no new session. It runs as a task of its own, because
         // dropping a statement's future would close the session.
         let link = self.link.clone();
-        let ping = tokio::spawn(async move { link.ping().await });
+        let ping = tokio::spawn(async move { link.ping(began).await });
         let pinged = self.link.timeout(DEADLINE, ping).map(drop).shared();
 
         let probes = join_all(hosts.iter().map(|host| Probe::of(&self.database, host, began, pinged.clone())));
@@ -258,29 +257,33 @@ impl Roster for PostgresRoster {
     async fn http_port(&self, address: &Address) -> Result<Option<u16>, Error> {
         let port = query_as::<_, (i32,)>("SELECT http_port FROM managers WHERE cluster = $1 AND address = $2");
         let port = port.bind(self.cluster().to_owned()).bind(address.as_str().to_owned());
-        let mut ports = self.read(|link, _| async move { link.fetch(port).await }).await?;
+        let mut ports = self.read(port).await?;
         Ok(ports.pop().and_then(|(port,)| port.try_into().ok()))
     }
 
     async fn managers(&self) -> Result<Vec<ManagerStatus>, Error> {
-        const LIST: &str = "SELECT address, seen > now() - make_interval(secs => $2) \
-             AND pid IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database()) AS present \
-             FROM managers WHERE cluster = $1 ORDER BY present DESC, address LIMIT 1024";
-        let silence = self.silence().as_secs_f64();
-        let list = query_as::<_, (String, bool)>(LIST).bind(self.cluster().to_owned()).bind(silence);
-        let read = self.read(|link, database| async move {
-            // Both queries queue for the session together, so that other users do not come between them.
-            let (observed, listed) = tokio::join!(link.fetch(Observation::query(&database.cluster)), link.fetch(list));
-            Ok((observed?.remove(0).leader().map(|leader| leader.address), listed?))
-        });
-        let (leader, listed) = read.await?;
+        // If the cluster's lock $3 is held, the first row has the leader's address, and NULL for `present`.
+        const LIST: &str = "SELECT owner_address AS address, NULL AS present FROM head WHERE cluster = $1 \
+             AND owner_address IS NOT NULL AND NOT pg_try_advisory_xact_lock_shared(hashtextextended($3, 0)) \
+             UNION ALL SELECT address, seen > now() - make_interval(secs => $2) \
+             AND pid IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database()) \
+             FROM managers WHERE cluster = $1 ORDER BY present DESC NULLS FIRST, address LIMIT 1025";
+        let list = query_as::<_, (String, Option<bool>)>(LIST)
+            .bind(self.cluster().to_owned())
+            .bind(self.silence().as_secs_f64())
+            .bind(lock::name(&self.database.cluster));
+        let listed = self.read(list).await?;
 
-        let mut managers = Vec::from_iter(leader.map(|address| ManagerStatus { address, role: ManagerRole::Leader }));
+        let mut managers: Vec<ManagerStatus> = Vec::new();
         for (address, present) in listed {
             let place = format!("{}, table managers", self.database.server.place);
             let address = Address::new(address).map_err(|error| Error::Corrupt { place, what: error.to_string() })?;
             if managers.first().is_none_or(|first| first.address != address) {
-                let role = if present { ManagerRole::Standby } else { ManagerRole::Missing };
+                let role = match present {
+                    None => ManagerRole::Leader,
+                    Some(true) => ManagerRole::Standby,
+                    Some(false) => ManagerRole::Missing,
+                };
                 managers.push(ManagerStatus { address, role });
             }
         }
@@ -288,9 +291,7 @@ impl Roster for PostgresRoster {
     }
 
     async fn live_managers(&self) -> Result<Vec<Address>, Error> {
-        let read =
-            self.read(|link, database| async move { link.fetch(ManagerProof::query(database.cluster.as_str())).await });
-        let rows = read.await?;
+        let rows = self.read(ManagerProof::query(self.cluster())).await?;
         Ok(locked(&self.proof).accepted(&rows))
     }
 
