@@ -28,7 +28,7 @@ pub(crate) struct Address {
     pub hosts: Vec<Host>,
     /// What to check if the password is refused.
     pub password_advice: String,
-    /// How long connecting to one host may take. `None` if the URL does not set `connect_timeout`.
+    /// How long each exchange of a login may take. `None` if the URL does not set `connect_timeout`.
     pub connect_timeout: Option<Duration>,
     /// The most sessions that the store of objects may keep open. `None` if the URL sets no such limit.
     pub max_sessions: Option<usize>,

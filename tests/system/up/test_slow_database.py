@@ -8,12 +8,13 @@ from collections.abc import Iterator
 import pytest
 
 from system.up.certificates import AUTHORITY, Certificates
-from system.up.programs import APP, KEY, visit
+from system.up.programs import APP, KEY
+from testbed.calls import call
 from testbed.clusters.units import LocalUnits, Unit
 from testbed.ports import free_port
 from testbed.relay import Relay
 from testbed.stores.postgres import ROLE, PostgresServer, postgres_url
-from testbed.waiting import PATIENCE, eventually, wait_for
+from testbed.waiting import PATIENCE, wait_for
 
 ROUND_TRIP_S = 0.3
 POLL_S = 0.5
@@ -45,11 +46,21 @@ def await_ready(unit: Unit) -> Unit:
     return unit
 
 
+def visit_once_stored(unit: Unit, name: str) -> int:
+    """Repeats a visit while it gets 503, which says that nothing was stored. Returns the count of visits."""
+
+    def visit() -> int | None:
+        answer = call(unit.public, f"GET /visits/{name}")
+        return None if answer.status == 503 else answer.value["visits"]
+
+    return wait_for("a visit to be stored", visit, POLL_S)
+
+
 @pytest.mark.slow
 def test_b2_units_start_elect_roll_out_and_serve_far_from_their_database(units: LocalUnits, link: Relay) -> None:
     link.delay_s = ROUND_TRIP_S / 2
     old = await_ready(units.up("old", *KEY, *APP))
-    assert visit(old.public, "ann") == 1
+    assert visit_once_stored(old, "ann") == 1
 
     new = await_ready(units.up("new", *KEY, *APP))
     status = units.run("status")
@@ -59,7 +70,7 @@ def test_b2_units_start_elect_roll_out_and_serve_far_from_their_database(units: 
     old.signal(signal.SIGTERM)
     assert old.exit_code() == 0
     assert units.leader() is new
-    assert eventually(lambda: visit(new.public, "ann")) == 2
+    assert visit_once_stored(new, "ann") == 2
     assert SLOW not in old.output() + new.output()
 
 
@@ -76,4 +87,4 @@ def test_b2_the_log_says_how_slow_a_database_is_that_the_lease_cannot_bear(
     assert logged and round_trip_ms <= int(logged[1]) < 2 * round_trip_ms, unit.output()
 
     link.delay_s = 0
-    assert eventually(lambda: visit(unit.public, "ann")) == 1
+    assert visit_once_stored(unit, "ann") == 1

@@ -6,18 +6,17 @@ use crate::postgres::error::{DENIED, code, is_transient};
 use crate::postgres::schema::{Table, add_table};
 use crate::postgres::{Failed, Session};
 use crate::silence::{self, Silent};
-use sqlx::FromRow;
 use sqlx::postgres::PgRow;
+use sqlx::{Execute, FromRow, query_as_with};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
 /// A shared session that is opened when it is needed.
 ///
-/// The session is replaced after a failover, after a statement's future was dropped, and after any failure other than
-/// overload or a missing privilege.
+/// The session is replaced after a failover, and after any failure other than overload or a missing privilege.
 #[derive(Clone)]
 pub(super) struct Link {
     database: Arc<Database>,
@@ -65,28 +64,42 @@ impl Link {
 
     pub async fn fetch<T>(&self, query: Query<'_, T>) -> Result<Vec<T>, Error>
     where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin + 'static,
     {
-        self.fetch_on(self.session.lock().await, query).await
+        self.fetch_on(Arc::clone(&self.session).lock_owned().await, query).await
     }
 
-    async fn fetch_on<T>(&self, mut kept: MutexGuard<'_, Option<Session>>, query: Query<'_, T>) -> Result<Vec<T>, Error>
+    /// Runs `query` in a task of its own, which goes on if the caller stops waiting. Dropping the statement would close
+    /// the session. That would free the locks that show a unit to be live, and the next user would wait for a login.
+    async fn fetch_on<T>(
+        &self,
+        mut kept: OwnedMutexGuard<Option<Session>>,
+        mut query: Query<'_, T>,
+    ) -> Result<Vec<T>, Error>
     where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin + 'static,
     {
+        let failed = |error| self.database.outage(&Failed::Sql(error));
+        let arguments = query.take_arguments().map_err(|error| failed(sqlx::Error::Encode(error)))?;
+        let query = query_as_with(query.sql(), arguments.unwrap_or_default());
+
         let mut session = self.current(kept.take()).await?;
-        let rows = self.database.fetch(&mut session, query).await;
-        if rows.is_ok() {
-            self.answered.notify_waiters();
-        }
-        *kept = keeps_session(&rows).then_some(session);
-        rows.map_err(|failed| self.database.outage(&failed))
+        let link = self.clone();
+        let task = tokio::spawn(async move {
+            let rows = link.database.fetch(&mut session, query).await;
+            if rows.is_ok() {
+                link.answered.notify_waiters();
+            }
+            *kept = keeps_session(&rows).then_some(session);
+            rows.map_err(|failed| link.database.outage(&failed))
+        });
+        task.await.map_err(|error| failed(sqlx::Error::Io(error.into())))?
     }
 
     /// Sends an empty query if a session is open, unless one that was sent after `since` has been answered on it.
     /// [`Database::has_answered`] then tells whether the session works.
     pub async fn ping(&self, since: Instant) {
-        let kept = self.session.lock().await;
+        let kept = Arc::clone(&self.session).lock_owned().await;
         if kept.as_ref().is_some_and(|session| !self.database.has_answered(&session.endpoint, since)) {
             self.fetch_on(kept, sqlx::query_as::<_, ()>("SELECT")).await.ok();
         }

@@ -80,12 +80,12 @@ pub(super) struct ManagerProof(BTreeMap<String, String>);
 impl ManagerProof {
     /// Selects the managers whose stored process id belongs to a current session of this database, the most recently
     /// renewed first. That alone is no proof, because in a copy the ids may match by chance.
-    pub fn query(cluster: &str) -> Query<'static, ManagerRow> {
+    pub fn query(cluster: &str) -> Query<'_, ManagerRow> {
         const LIST: &str = "SELECT address, extract(epoch FROM seen)::text, \
              NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold manager ' || cluster || ' ' || address, 0)) \
              FROM leasehold.managers WHERE cluster = $1 \
              AND pid IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database()) ORDER BY seen DESC LIMIT 1024";
-        sqlx::query_as(LIST).bind(cluster.to_owned())
+        sqlx::query_as(LIST).bind(cluster)
     }
 
     /// The managers of `rows` that have shown that they use this database.

@@ -114,15 +114,11 @@ impl PostgresRoster {
         self.database.cluster.as_str()
     }
 
-    /// Runs the query of a report in a task of its own. Whoever asks for the report may stop waiting, and dropping a
-    /// statement's future would close the session, with the locks that show this unit to be live.
-    async fn read<T>(&self, query: Query<'static, T>) -> Result<Vec<T>, Error>
+    async fn fetch<T>(&self, query: Query<'_, T>) -> Result<Vec<T>, Error>
     where
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin + 'static,
     {
-        let link = self.link.clone();
-        let task = tokio::spawn(async move { bounded(&link, link.fetch(query)).await });
-        task.await.unwrap_or_else(|error| Err(Error::Unavailable(format!("PostgreSQL: {error}"))))
+        bounded(&self.link, self.link.fetch(query)).await
     }
 
     /// Renews this manager's row, and returns whether the row is new.
@@ -190,8 +186,8 @@ impl PostgresRoster {
 
         let hosts = self.database.server.address().await.hosts;
         let began = Instant::now();
-        // The ping shows that a server works even if it gives no new session. It runs as a task of its own, because
-        // dropping a statement's future would close the session.
+        // The ping shows that a server works even if it gives no new session. It runs as a task of its own, so that
+        // it goes on beside the probes.
         let link = self.link.clone();
         let ping = tokio::spawn(async move { link.ping(began).await });
         let pinged = self.link.timeout(DEADLINE, ping).map(drop).shared();
@@ -249,15 +245,15 @@ impl Roster for PostgresRoster {
         }
 
         let remove = query_as::<_, ()>(REMOVE).bind(self.cluster()).bind(address.as_str());
-        if let Err(error) = bounded(&self.link, self.link.fetch(remove)).await {
+        if let Err(error) = self.fetch(remove).await {
             tracing::warn!(%error, "this manager's entry was not removed: `status` reports it as missing for a while");
         }
     }
 
     async fn http_port(&self, address: &Address) -> Result<Option<u16>, Error> {
         let port = query_as::<_, (i32,)>("SELECT http_port FROM managers WHERE cluster = $1 AND address = $2");
-        let port = port.bind(self.cluster().to_owned()).bind(address.as_str().to_owned());
-        let mut ports = self.read(port).await?;
+        let port = port.bind(self.cluster()).bind(address.as_str());
+        let mut ports = self.fetch(port).await?;
         Ok(ports.pop().and_then(|(port,)| port.try_into().ok()))
     }
 
@@ -269,10 +265,10 @@ impl Roster for PostgresRoster {
              AND pid IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database()) \
              FROM managers WHERE cluster = $1 ORDER BY present DESC NULLS FIRST, address LIMIT 1025";
         let list = query_as::<_, (String, Option<bool>)>(LIST)
-            .bind(self.cluster().to_owned())
+            .bind(self.cluster())
             .bind(self.silence().as_secs_f64())
             .bind(lock::name(&self.database.cluster));
-        let listed = self.read(list).await?;
+        let listed = self.fetch(list).await?;
 
         let mut managers: Vec<ManagerStatus> = Vec::new();
         for (address, present) in listed {
@@ -291,7 +287,7 @@ impl Roster for PostgresRoster {
     }
 
     async fn live_managers(&self) -> Result<Vec<Address>, Error> {
-        let rows = self.read(ManagerProof::query(self.cluster())).await?;
+        let rows = self.fetch(ManagerProof::query(self.cluster())).await?;
         Ok(locked(&self.proof).accepted(&rows))
     }
 

@@ -11,6 +11,7 @@ use super::presence::ManagerProof;
 use super::units::UNITS;
 use crate::cause::Cause;
 use crate::cluster::Error;
+use crate::postgres::Failed;
 use crate::postgres::causes::{cause_of, find_lock};
 use crate::postgres::error::{code, is_full};
 use crate::postgres::schema::Table;
@@ -20,7 +21,7 @@ use sqlx::{FromRow, query_as, raw_sql};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const VALUES: Table = ("cluster_values", "cluster TEXT, name TEXT, value TEXT NOT NULL, PRIMARY KEY (cluster, name)");
 
@@ -90,9 +91,13 @@ impl ClusterValues {
 
     /// Whether the server answers a new login in time. A refusal is an answer too, since it shows that the way to the
     /// server works.
+    ///
+    /// Here the time limit is for the whole login. A unit asks only if it has lost the database while others have it,
+    /// and must then also step aside if its link is too slow to serve over.
     pub async fn answers_login(&self) -> bool {
         let server = &self.database.server;
-        match server.connect_briefly().await {
+        let limit = server.address().await.connect_timeout.unwrap_or(self.database.request_timeout);
+        match timeout(limit, server.connect_briefly()).await.unwrap_or(Err(Failed::Silent(limit))) {
             Ok(session) => {
                 server.close(session).await;
                 true
@@ -123,7 +128,7 @@ impl ClusterValues {
         query: Query<'_, T>,
     ) -> Result<Vec<T>, Error>
     where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin + 'static,
     {
         if !exists.load(Ordering::Relaxed) {
             self.link.add_table(*table).await?;
