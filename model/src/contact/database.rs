@@ -12,8 +12,11 @@ use std::time::Duration;
 
 /// How long each unit has to reconnect after an outage or a failover, before it can count as cut off.
 const TIME_TO_FIND: Duration = Duration::from_secs(30);
+/// A reading that takes this long makes the database count as slow, for [`SLOW_FOR`].
+const SLOW_READING: Duration = Duration::from_millis(500);
+const SLOW_FOR: Duration = Duration::from_secs(10);
 
-/// What the database reports about itself each time that a unit reads the rows.
+/// What a unit learns about the database each time that it reads the rows.
 #[derive(Debug, Clone, Copy)]
 pub struct Reading {
     /// Identifies the database session that has read the rows.
@@ -21,6 +24,8 @@ pub struct Reading {
     /// The time on the database's clock. Units compare their readings by this clock, so a greeting that arrives late
     /// cannot mislead them.
     pub time_ms: i64,
+    /// How long the unit has waited for the rows.
+    pub took: Duration,
 }
 
 /// What one unit knows about the database.
@@ -28,6 +33,8 @@ pub struct Reading {
 pub(super) struct Database {
     /// When the database last answered this unit.
     answered_at: Option<Tick>,
+    /// When a reading was last slow.
+    slow_at: Option<Tick>,
     /// When this unit last read the rows, on the database's clock.
     read_ms: i64,
     /// The current database session, and since when it has read the rows without a failure. A quick failover may cause
@@ -50,6 +57,10 @@ impl Database {
         self.session.is_some() && self.answered_at.is_some_and(|at| now.since(at) < LIVE_FOR)
     }
 
+    pub fn is_slow(&self, now: Tick) -> bool {
+        self.slow_at.is_some_and(|at| now.since(at) < SLOW_FOR)
+    }
+
     /// Records a successful reading. `has_group` says whether the rows show a serving group.
     pub fn read(&mut self, now: Tick, reading: Reading, has_group: bool) {
         if let Some((_, until)) = self.missed_span(now) {
@@ -67,6 +78,9 @@ impl Database {
         self.session = Some((reading.session, unbroken_since.unwrap_or(now)));
         self.answered_at = Some(now);
         self.read_ms = reading.time_ms;
+        if reading.took >= SLOW_READING {
+            self.slow_at = Some(now);
+        }
 
         let is_in_use = has_group && unbroken_since.is_some_and(|since| now.since(since) >= TIME_TO_FIND);
         self.used_ms = if is_in_use { Some(reading.time_ms) } else { None };

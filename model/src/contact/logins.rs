@@ -2,8 +2,9 @@
 //!
 //! A firewall rule or a slow link may spare a session that is already open. The unit's rows then show nothing, while
 //! its application can neither load nor store. Logins are too costly to try all the time. So the unit begins to try
-//! them when an executor reports that its database fails, and goes on until one succeeds. The report alone would not do:
-//! it also appears when one partition is away for all units, and it ends when the executor has given up its shards.
+//! them when an executor reports that its database fails, or its own rounds are slow, and goes on until one succeeds. The
+//! report alone would not do: it also appears when one partition is away for all units, and it ends when the executor has
+//! given up its shards.
 //!
 //! A unit that has stepped aside for any reason also tries them, so that it does not return only to fail.
 

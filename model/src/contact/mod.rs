@@ -175,7 +175,7 @@ impl Contact {
 
         let own = &mut self.own;
         own.leads = parts.leads;
-        own.can_work = parts.can_work();
+        own.can_work = parts.can_work() && !self.database.is_slow(now);
 
         // A unit without an application counts as ready once it leads or is a member.
         let is_ready = if own.copies.is_empty() { own.leads || own.had_contact } else { parts.is_ready };
@@ -233,7 +233,8 @@ impl Contact {
     #[must_use]
     pub fn wants_login(&self, now: Tick) -> bool {
         // After an outage, the executors need time to reconnect.
-        let is_newly_in_doubt = self.parts.store_fails() && !self.database.has_just_returned(now);
+        let has_trouble = self.parts.store_fails() || self.database.is_slow(now);
+        let is_newly_in_doubt = has_trouble && !self.database.has_just_returned(now);
         let others_work = self.database.is_current(now) && self.links.rows_of_others().any(|it| it.can_work);
         others_work && (is_newly_in_doubt || self.logins.are_in_doubt())
     }

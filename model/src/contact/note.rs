@@ -95,7 +95,7 @@ pub struct Note {
     pub takes_large_probes: bool,
     /// The numbers of its ports that are slow to answer its own probes.
     pub slow_ports: BTreeSet<usize>,
-    /// Whether one of its executors has a lease, and a database that works.
+    /// Whether one of its executors has a lease, and a database that works and is not slow.
     pub can_work: bool,
     /// Why the unit cannot serve well, whatever its links to other units are. It then serves only if no others can.
     pub fault: Option<String>,

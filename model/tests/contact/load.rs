@@ -2,6 +2,7 @@
 
 use super::world::{Breakage, PLAIN, World};
 use leasehold_model::contact::{Lease, Outcome};
+use std::time::Duration;
 
 fn all(count: usize) -> Vec<usize> {
     Vec::from_iter(0..count)
@@ -131,4 +132,17 @@ fn b1_an_overloaded_unit_does_not_step_aside_for_the_database_until_it_is_prompt
     world.units[2].is_slow = false;
     assert!(world.stays(20));
     assert_eq!(world.run(20).ready(), [0, 1]);
+}
+
+#[test]
+fn b2_a_unit_whose_logins_are_too_slow_steps_aside_only_if_the_database_is_quick_for_another() {
+    for (slow_units, ready) in [(&[2][..], &[0, 1][..]), (&[0, 1, 2], &[0, 1, 2])] {
+        let mut world = World::plain(3);
+        for at in slow_units {
+            world.units[*at].round_trip = Duration::from_secs(1);
+            world.units[*at].can_log_in = false;
+        }
+        assert_eq!(world.run(24).ready(), ready);
+        assert!(world.stays(120));
+    }
 }

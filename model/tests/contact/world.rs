@@ -45,6 +45,8 @@ pub struct Unit {
     pub parts: Parts,
     pub runs: bool,
     pub has_database: bool,
+    /// How long it waits for the rows.
+    pub round_trip: Duration,
     /// Whether it can open a new session.
     pub can_log_in: bool,
     /// Whether its manager accepts connections and gives no answer.
@@ -120,6 +122,7 @@ impl World {
             parts: Parts { copies: vec![copy; copies], ..Parts::default() },
             runs: true,
             has_database: true,
+            round_trip: Duration::ZERO,
             can_log_in: true,
             is_slow: false,
             has_slow_copies: false,
@@ -208,7 +211,8 @@ impl World {
             };
             let rows = Vec::from_iter(self.units.iter().filter_map(live));
             let time_ms = self.skew_ms + i64::try_from(now.since(Tick::ZERO).as_millis()).unwrap();
-            self.units[at].contact.read(now, Reading { session: self.session, time_ms }, &rows);
+            let reading = Reading { session: self.session, time_ms, took: self.units[at].round_trip };
+            self.units[at].contact.read(now, reading, &rows);
         } else {
             self.units[at].contact.failed(now);
         }

@@ -105,8 +105,8 @@ impl JoinTokens {
 
 /// Reports which managers take part in an election, and how its store is doing. No lease depends on this.
 ///
-/// Each query ends once the store has been silent for a second, except that listing and reading join tokens may take as long as any call to the
-/// store.
+/// Each query ends once the store has been silent for a second, except that listing and reading join tokens may take as
+/// long as any call to the store.
 #[async_trait]
 pub trait Roster: Send + Sync + 'static {
     /// Lists the manager at `address` until `stop`, then removes it.

@@ -65,13 +65,14 @@ impl Rounds {
         let own_note = serde_json::to_string(&own_note).expect("its keys are strings");
         let is_large = self.large_at.is_none_or(|at| at.elapsed() >= LARGE_EVERY);
         let padding = if is_large { padding() } else { Vec::new() };
+        let began = Instant::now();
         let rows = self.shared.values.renew_unit(&self.shared.id, &own_note, &padding).await?;
 
         // The row that was just written shows the database's clock, and which session has answered.
         let Some(own_row) = rows.iter().find(|row| *row.id == *self.shared.id) else {
             return Err(corrupt("this unit's row was not written".to_owned()));
         };
-        let reading = Reading { session: own_row.read_by, time_ms: own_row.seen_ms };
+        let reading = Reading { session: own_row.read_by, time_ms: own_row.seen_ms, took: began.elapsed() };
 
         let mut units = Vec::new();
         for UnitRow { id, note, .. } in rows {

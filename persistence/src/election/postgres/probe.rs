@@ -19,8 +19,8 @@ pub(super) const DEADLINE: Duration = Duration::from_millis(800);
 /// A failed probe is repeated this long after the probing began. The roster pings its own session at the same time, and
 /// this leaves time for that answer to arrive.
 const REPEAT_AFTER: Duration = Duration::from_millis(300);
-/// How long each exchange of a login may take. It is below [`DEADLINE`], so that a pooler without a free connection can be
-/// distinguished from a server that does not answer.
+/// How long each exchange of a login may take. It is below [`DEADLINE`], so that a pooler without a free connection
+/// can be distinguished from a server that does not answer.
 const DIAL_WITHIN: Duration = Duration::from_millis(750);
 
 /// How one server answered.
