@@ -39,6 +39,7 @@ from testbed.stranger import stranger_on
 from testbed.unsteady import in_background
 
 PROBE_PATH = "/.well-known/leasehold-member"
+CALL_PATH = "/.well-known/leasehold-call"
 OLD_NETWORK, NEW_NETWORK = MACHINES[:3], MACHINES[3:]
 
 
@@ -114,7 +115,8 @@ def stranger(trial: LedgerTrial) -> None:
     with stranger_on(trial.site.network, unit) as paths:
         break_and_heal(trial, [Link(it, unit, APPLICATION, Damage.MISDIRECTED) for it in others])
     trial.expect("the stranger has been probed", PROBE_PATH in paths)
-    trial.expect_none("requests that it has got", [it for it in paths if it != PROBE_PATH])
+    # Only gateways probe a new connection. The signed calls between executors go without a probe.
+    trial.expect_none("callers' requests that it has got", [it for it in paths if it not in (PROBE_PATH, CALL_PATH)])
 
 
 def twelve_units(trial: LedgerTrial) -> None:
