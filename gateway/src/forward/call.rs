@@ -214,6 +214,10 @@ impl<'a> Forwarded<'a> {
                     host.heard.record();
                 }
             }
+            // A caller that shortens its deadline says nothing about a host that passes its probes.
+            (None, Some(shard)) if self.answer_deadline.within() >= self.forwarder.answer_time => {
+                host.note_failed_call(FailedCall::Hung(shard, began.elapsed()));
+            }
             (None, Some(shard)) => host.note_failed_call(FailedCall::TimedOut(shard, began.elapsed())),
             // A broken tunnel needs no report, because the leader knows of it already.
             _ if to.has_tunnel => {}

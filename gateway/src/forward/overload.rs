@@ -9,7 +9,8 @@
 //! - The host is slow to answer probes, which shows that its event loop is behind. So requests that only wait, such as
 //!   long polls, are no load.
 //!
-//! The limit then falls while most answers are late, and otherwise rises.
+//! The limit then falls while most answers are late and probes stay slow, and otherwise rises. If probes are slow even
+//! at the lowest limit, the requests are not the cause. That time then counts as the host's usual one.
 
 use crate::direct::hop::Destination;
 use crate::reachability::probe_service;
@@ -19,15 +20,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// A host is watched once this many callers have given up within [`COUNTED_FOR`].
 const MANY_DEPARTURES: u32 = 10;
 const COUNTED_FOR: Duration = Duration::from_secs(1);
 /// The watch ends, with any limit, when that has not happened for this long.
 const CALM_FOR: Duration = Duration::from_secs(3);
-/// A probe that takes longer shows that the host is behind with its work.
-const SLOW_PROBE: Duration = Duration::from_millis(50);
+/// A probe that takes longer, beyond twice the host's usual time, shows that the host is behind with its work.
+const SLOW_PROBE: Duration = Duration::from_millis(200);
+/// A probe is given up after this long.
+const LONGEST_PROBE: Duration = Duration::from_secs(2);
 /// An answer that takes longer is late.
 const LATE_ANSWER: Duration = Duration::from_millis(250);
 /// The pause between two adjustments of the limit, and between two probes while there is no limit.
@@ -64,6 +67,8 @@ struct State {
     /// How the admitted requests have ended since the last adjustment.
     timely: u32,
     late: u32,
+    /// How long a probe takes without the requests, as far as the lowest limit has shown that.
+    usual_probe: Duration,
 }
 
 impl State {
@@ -97,21 +102,27 @@ impl State {
         are_many
     }
 
-    /// Changes the limit by what was seen since the last change. `is_behind` says whether a probe was slow, and is `None`
-    /// if none was sent.
-    fn adjust(&mut self, is_behind: Option<bool>) {
+    /// Changes the limit by what was seen since the last change. `probe` is how long a probe took, if one was sent.
+    fn adjust(&mut self, probe: Option<Duration>) {
         let are_late = self.late > self.timely;
         let is_needed = !self.waiting.is_empty();
         self.timely = 0;
         self.late = 0;
 
-        self.limit = match (self.limit, is_behind) {
-            (None, Some(true)) => Some(FIRST_LIMIT),
-            (None, _) => None,
-            (Some(limit), Some(false)) => is_needed.then_some(limit.saturating_mul(2)),
-            (Some(limit), Some(true)) if are_late => Some((limit * 7 / 8).max(LOWEST_LIMIT)),
-            (Some(limit), _) if is_needed => Some(limit + limit.div_ceil(8)),
-            (Some(limit), _) => Some(limit),
+        if let Some(took) = probe.filter(|took| *took < LONGEST_PROBE) {
+            let is_lowest = self.limit == Some(LOWEST_LIMIT);
+            self.usual_probe = if is_lowest { took } else { self.usual_probe.min(took) };
+        }
+        let slow = (SLOW_PROBE + 2 * self.usual_probe).min(LONGEST_PROBE);
+        let is_behind = probe.is_some_and(|took| took >= slow);
+        let is_idle = probe.is_some_and(|took| took < slow / 4);
+
+        self.limit = match self.limit {
+            None => is_behind.then_some(FIRST_LIMIT),
+            Some(limit) if is_behind && are_late => Some((limit * 7 / 8).max(LOWEST_LIMIT)),
+            Some(limit) if is_idle => is_needed.then_some(limit.saturating_mul(2)),
+            Some(limit) if is_needed => Some(limit + limit.div_ceil(8)),
+            Some(limit) => Some(limit),
         };
         self.admit_newest();
     }
@@ -130,6 +141,7 @@ impl Queue {
             self.is_crowded.store(false, Ordering::Relaxed);
             state.is_watched = false;
             state.limit = None;
+            state.usual_probe = Duration::ZERO;
             state.admit_newest();
         }
         is_calm
@@ -218,24 +230,37 @@ impl Drop for Ticket<'_> {
 /// Sets and adjusts the limit of a host, for as long as its callers keep giving up.
 async fn watch(to: Destination, dialer: Dialer) {
     let queue = &to.host.queue;
+    let executor = &to.owner.name;
+    let mut was_limited = false;
+
     while !queue.end_watch_if_calm() {
         // Timely answers say enough, and cost the host nothing.
         let are_timely = {
             let state = queue.lock();
             state.timely > state.late
         };
-        let is_behind = if are_timely { None } else { Some(is_behind(&to, &dialer).await) };
+        let probe = if are_timely { None } else { Some(time_probe(&to, &dialer).await) };
 
         let has_limit = {
             let mut state = queue.lock();
-            state.adjust(is_behind);
+            state.adjust(probe);
             state.limit.is_some()
         };
+        if has_limit && !was_limited {
+            was_limited = true;
+            tracing::warn!(%executor, "this executor is overloaded, so its requests wait at the gateway; add capacity");
+        }
         sleep(if has_limit { ADJUST_EVERY } else { CHECK_EVERY }).await;
+    }
+
+    if was_limited {
+        tracing::info!(%executor, "requests for this executor are sent at once again");
     }
 }
 
-/// Whether the host is slow to answer a probe. One that refuses it at once is not.
-async fn is_behind(to: &Destination, dialer: &Dialer) -> bool {
-    tokio::time::timeout(SLOW_PROBE, probe_service(dialer, &to.owner)).await.is_err()
+/// How long the host takes to answer a probe, or to refuse it.
+async fn time_probe(to: &Destination, dialer: &Dialer) -> Duration {
+    let began = Instant::now();
+    timeout(LONGEST_PROBE, probe_service(dialer, &to.owner)).await.ok();
+    began.elapsed()
 }

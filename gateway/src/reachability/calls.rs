@@ -24,7 +24,9 @@ pub(crate) enum FailedCall<'a> {
     NotConnected(&'a str),
     /// It was sent, and its connection broke.
     Broken(ShardId, &'a str),
-    /// It got no answer in this time.
+    /// It got no answer in this time, which is at least the gateway's own limit.
+    Hung(ShardId, Duration),
+    /// It got no answer in this time, which is shorter.
     TimedOut(ShardId, Duration),
 }
 
@@ -44,6 +46,8 @@ struct Streak {
     /// Set if all calls of the streak got a connection and were for this one shard. The fault may then be the shard's
     /// and not the host's.
     slow_shard: Option<ShardId>,
+    /// Whether its latest call has [hung](FailedCall::Hung).
+    hangs: bool,
 }
 
 impl FailedCalls {
@@ -51,9 +55,9 @@ impl FailedCalls {
         self.any.load(Ordering::Relaxed)
     }
 
-    /// Whether the latest call of the streak has timed out.
+    /// Whether the latest call of the streak has [hung](FailedCall::Hung).
     pub(super) fn hang(&self) -> bool {
-        self.any() && self.lock().as_ref().is_some_and(|it| it.why == NO_ANSWERS)
+        self.any() && self.lock().as_ref().is_some_and(|it| it.hangs)
     }
 
     /// Ends the streak, because the host has answered a call, or a probe has shown that it can be reached again.
@@ -72,7 +76,7 @@ impl FailedCalls {
         }
 
         let streak = self.lock();
-        let Streak { first, last, why, slow_shard } = streak.as_ref()?;
+        let Streak { first, last, why, slow_shard, .. } = streak.as_ref()?;
         let has_lasted = *last - *first >= PATIENCE;
         let is_recent = last.elapsed() < REMEMBERED;
         if slow_shard.is_none() && has_lasted && is_recent { Some(why.clone()) } else { None }
@@ -83,8 +87,8 @@ impl FailedCalls {
         let (why, shard) = match failure {
             FailedCall::NotConnected(why) => (why, None),
             FailedCall::Broken(shard, why) => (why, Some(shard)),
-            FailedCall::TimedOut(_, waited) if waited < SHORTEST_WAIT => return false,
-            FailedCall::TimedOut(shard, _) => (NO_ANSWERS, Some(shard)),
+            FailedCall::Hung(_, waited) | FailedCall::TimedOut(_, waited) if waited < SHORTEST_WAIT => return false,
+            FailedCall::Hung(shard, _) | FailedCall::TimedOut(shard, _) => (NO_ANSWERS, Some(shard)),
         };
 
         let now = Instant::now();
@@ -95,7 +99,8 @@ impl FailedCalls {
         let is_same_shard = earlier.is_none_or(|it| it.slow_shard == shard);
         let slow_shard = if is_same_shard { shard } else { None };
 
-        *streak = Some(Streak { first, last: now, why: why.to_owned(), slow_shard });
+        let hangs = matches!(failure, FailedCall::Hung(..));
+        *streak = Some(Streak { first, last: now, why: why.to_owned(), slow_shard, hangs });
         self.any.store(true, Ordering::Relaxed);
         true
     }

@@ -9,7 +9,9 @@ use super::probes::{Probe, Way};
 use crate::router::Host;
 use leasehold_model::ids::GatewayId;
 use leasehold_model::message::Owner;
-use leasehold_model::reachability::{Fault, Finding, MAX_HOSTS, ONLY_PROBES_ANSWERED, Report, ReportAnswer};
+use leasehold_model::reachability::{
+    Fault, Finding, MAX_HOSTS, ONLY_PROBES_ANSWERED, Report, ReportAnswer, TURNED_AWAY,
+};
 use leasehold_model::{ClusterName, ExecutorId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -289,6 +291,8 @@ impl Schedule {
     /// A report of the unreachable hosts, and of the findings that the leader has not received yet.
     pub(super) fn report(&self, cluster: ClusterName, gateway: GatewayId) -> Report {
         let faults = self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.fault()?)));
+        // Units tell a full server from a proxy by themselves, and a full server is no fault.
+        let faults = faults.filter(|(_, fault)| self.unit.is_none() || fault.why != TURNED_AWAY);
         let untold = self.entries.iter().filter(|(_, entry)| !entry.is_told);
         Report {
             cluster,

@@ -273,7 +273,8 @@ fn a_greeting_that_shows_a_changed_row_makes_one_round_urgent() {
     world.units[0].contact.greeted(world.now, greeting);
     assert!(world.units[0].contact.is_round_urgent(world.now));
 
-    world.run(2);
+    // It has probed the closed port meanwhile, and needs one more round to withdraw that doubt.
+    world.run(4);
     assert!(!world.units[0].contact.is_round_urgent(world.now));
 }
 

@@ -80,6 +80,12 @@ async fn b1_case_122_requests_that_hang_are_reported_while_probes_pass() {
     for shard in [0, 1] {
         world.ask(request("POST", shard).header("leasehold-timeout", "3s")).await;
     }
+    sleep(3 * SECOND).await;
+    assert_eq!(fault(&world), None, "these callers have shortened their deadlines");
+
+    let first = world.ask(request("POST", 0));
+    sleep(3 * SECOND).await;
+    tokio::join!(first, world.ask(request("POST", 1)));
 
     let probes = world.host(0).probes;
     sleep(25 * SECOND).await;
@@ -134,6 +140,14 @@ async fn b3_a_units_gateway_probes_the_executors_of_other_units_only_when_they_a
     assert!(world.leader().reports.last().unwrap().unreachable[&owner(2).executor].fails_probes);
 }
 
+#[tokio::test(start_paused = true)]
+async fn b1_a_units_gateway_does_not_report_a_full_server() {
+    let world = World::linked_unit(Some(Arc::new(Links::default())), |settings| settings.check_hosts = true).await;
+    world.host(0).server = Server::RefusesProbes(503);
+    assert_eq!(world.ask(request("POST", 0)).await.1["reason"], "UNREACHABLE");
+    assert!(world.leader().reports.iter().all(|it| it.unreachable.is_empty()));
+}
+
 /// A host that does one thing at a time, and needs `cost` for a request.
 async fn with_one_loop(cost: Duration) -> World {
     let world = World::roomy(|settings| settings.check_hosts = true).await;
@@ -179,6 +193,22 @@ async fn b4_a_request_whose_caller_has_left_the_queue_is_not_sent() {
     flood(&world, 30, 30, SECOND).await;
     sleep(60 * SECOND).await;
     assert!(world.runs()[0] < 400, "{} of 900 have run, with time for 300", world.runs()[0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn b4_a_service_that_is_slow_by_nature_is_not_throttled_after_a_burst_of_cancelled_calls() {
+    for probe_ms in [0, 60, 150, 250, 600] {
+        let world = World::roomy(|settings| settings.check_hosts = true).await;
+        world.host(0).script = vec![Act::Answer(1)];
+        world.host(0).probe_time = probe_ms * MS;
+
+        let (_, _, served) =
+            tokio::join!(flood(&world, 100, 1, SECOND / 2), flood(&world, 30, 40, 2 * SECOND), async {
+                sleep(40 * SECOND).await;
+                flood(&world, 30, 10, 2 * SECOND).await
+            });
+        assert_eq!(served, 300, "with probes of {probe_ms} ms");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -99,6 +99,8 @@ pub struct Host {
     pub runs: usize,
     pub probes: usize,
     pub connections: usize,
+    /// How long a probe takes, even while the host is idle.
+    pub probe_time: Duration,
     /// When its event loop has done the work that it has accepted.
     free_at: Option<Instant>,
 }
@@ -348,6 +350,11 @@ async fn answer(
     }
     if server == Server::Closes {
         return Err(io::ErrorKind::ConnectionReset.into());
+    }
+
+    let probe_time = host.lock().unwrap().probe_time;
+    if request.uri() == PROBE_PATH && !probe_time.is_zero() {
+        sleep(probe_time).await;
     }
 
     // A probe waits for the event loop like any request.
