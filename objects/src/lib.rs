@@ -82,6 +82,7 @@ mod tasks;
 pub mod testkit;
 mod trace;
 mod turn;
+mod updates;
 mod watch;
 
 // The manual's samples are among the tests, and name this crate as a service does.
@@ -104,7 +105,11 @@ pub use layer::{CallLayer, CallService};
 pub use leasehold_objects_macros::{live, object};
 #[doc(inline)]
 pub use leasehold_objects_storage::{Encoded, Error, error::CursorLoss};
-pub use live::{Close, Connection, Frame, Instance, Live, LiveObject, LiveOptions, Loading, Payload, Subscription};
+#[doc(hidden)]
+pub use live::DocumentFunctions;
+pub use live::{
+    Close, Connection, Frame, Instance, Live, LiveDocument, LiveObject, LiveOptions, Loading, Payload, Subscription,
+};
 pub use methods::{
     Args, AsyncHandler, CallError, Failure, Handler, Kind, Method, MethodError, MethodResult, Methods, OrFail, Refusal,
     TaskHandler,

@@ -76,10 +76,12 @@ export type {
   Live,
   LiveConnection,
   LiveData,
+  LiveDocumentOptions,
   LiveInput,
   LiveObjects,
   LiveOptions,
   LiveSocket,
+  LiveUpdates,
 } from "./objects/live/api.js";
 export type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "./objects/values/schema.js";
 export type { ConnectOptions, JoinOptions } from "./options.js";

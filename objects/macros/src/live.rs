@@ -7,7 +7,7 @@ use quote::quote;
 use syn::{Error, ImplItem, ImplItemFn, ImplItemType, ItemImpl, Result, Signature, parse_quote};
 
 const OPTIONS: Known =
-    Known { with_value: &["save_delay", "idle", "max_message_bytes", "retry"], flags: &["must_exist"] };
+    Known { with_value: &["save_delay", "idle", "max_message_bytes", "retry"], flags: &["must_exist", "document"] };
 
 /// The block is completed even if its options are wrong, so that no further errors follow.
 pub fn complete(options: TokenStream, block: &mut ItemImpl) -> Result<()> {
@@ -16,7 +16,10 @@ pub fn complete(options: TokenStream, block: &mut ItemImpl) -> Result<()> {
     }
 
     let options = Options::read(options, &OPTIONS);
-    let given = options.iter().flat_map(|it| &it.0).map(|Given { name, value }| quote!(.#name(#value)));
+    let (document, others): (Vec<_>, Vec<_>) =
+        options.iter().flat_map(|it| &it.0).partition(|it| it.name == "document");
+    // `document` changes a default, so it comes first.
+    let given = document.iter().chain(&others).map(|Given { name, value }| quote!(.#name(#value)));
     let library = library::path(Span::call_site());
     let has_save = has(block, "save");
     let has_reload = has(block, "reload");
@@ -44,6 +47,13 @@ pub fn complete(options: TokenStream, block: &mut ItemImpl) -> Result<()> {
             ::std::future::ready(::std::result::Result::Ok(<Self as ::std::default::Default>::default()))
         }
     });
+    if !document.is_empty() {
+        block.items.push(parse_quote! {
+            fn document_functions() -> ::std::option::Option<#library::DocumentFunctions<Self>> {
+                ::std::option::Option::Some(::std::default::Default::default())
+            }
+        });
+    }
     options.map(drop)
 }
 

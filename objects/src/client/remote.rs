@@ -4,7 +4,7 @@ use super::feeds::{Asker, unexpected};
 use super::{Appended, Call, Client, DEFAULT_TIMEOUT, FollowedPage, Output, Start, TaskRef, follow, output, watch};
 use crate::codec::Codec;
 use crate::page::{self, Named, only};
-use crate::{Args, Encoded, Error, Kind, Method, Page, State, TaskDefinition, limits};
+use crate::{Args, Encoded, Error, Kind, Method, Page, State, TaskDefinition, limits, updates};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt};
 use leasehold_objects_calls::{Answer, Query};
@@ -48,6 +48,12 @@ impl<T> Remote<T> {
     /// Its map with this name.
     pub fn map<V>(&self, name: &str) -> RemoteMap<V> {
         RemoteMap(self.entries(false, name), PhantomData)
+    }
+
+    /// The stored updates of a [`LiveDocument`](crate::LiveDocument), in order. They add up to a whole document that is no
+    /// older than this call. It needs no instance.
+    pub async fn updates(&self) -> Result<Vec<Vec<u8>>, Error> {
+        updates::read_from_anywhere(&self.log(updates::LOG)).await
     }
 
     /// Streams the items that a task of `definition` [emits](crate::Task::emit), each once and in order. It can be

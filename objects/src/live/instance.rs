@@ -2,11 +2,12 @@
 
 use super::budget::{Budget, Share};
 use super::closing::End;
+use super::document::Document;
 use super::gate::Gate;
 use super::handler::{Origin, Step, code_of};
 use super::outbox::Outbox;
 use super::registry::Registry;
-use super::{Close, Connection, Live, Payload};
+use super::{Close, Connection, Live, LiveDocument, Payload};
 use crate::declared::Shared;
 use crate::{Client, Error, MethodResult, lock};
 use hashlink::LinkedHashMap;
@@ -65,6 +66,8 @@ pub struct Instance<L: Live> {
     pub(super) registry: Arc<Registry<L>>,
     pub(super) gate: Arc<Gate>,
     pub(super) budget: Budget,
+    /// Set for a [`LiveDocument`].
+    pub(super) document: Option<Document<L>>,
     stage: watch::Sender<Stage>,
     model: Mutex<L>,
     connections: Mutex<LinkedHashMap<u64, Connection<L::Peer>>>,
@@ -72,7 +75,13 @@ pub struct Instance<L: Live> {
 }
 
 impl<L: Live> Instance<L> {
-    pub(super) fn new(registry: Arc<Registry<L>>, id: ObjectId, lease: Lease, model: L) -> Self {
+    pub(super) fn new(
+        registry: Arc<Registry<L>>,
+        id: ObjectId,
+        lease: Lease,
+        model: L,
+        document: Option<Document<L>>,
+    ) -> Self {
         let gate = Arc::new(Gate::new(&registry.options));
         Self {
             id,
@@ -81,6 +90,7 @@ impl<L: Live> Instance<L> {
             registry,
             budget: Budget::new(Arc::clone(&gate)),
             gate,
+            document,
             stage: watch::Sender::new(Stage::Running),
             model: Mutex::new(model),
             connections: Mutex::default(),
@@ -157,6 +167,10 @@ impl<L: Live> Instance<L> {
         });
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.stage().end().is_none()
+    }
+
     pub(super) fn stage(&self) -> watch::Ref<'_, Stage> {
         self.stage.borrow()
     }
@@ -230,6 +244,19 @@ impl<L: Live> Instance<L> {
 
     pub(super) fn remove(&self, connection: &Connection<L::Peer>) {
         lock(&self.connections).remove(&connection.id());
+    }
+}
+
+impl<L: LiveDocument> Instance<L> {
+    /// Stores an update that the model has applied. Output waits for it as after [`changed`](Self::changed), and any
+    /// [`Live::save`] runs. An update of more than 64 MiB fails that save.
+    ///
+    /// # Panics
+    /// If the model's `#[live]` lacks the option `document`.
+    pub fn store(&self, update: impl AsRef<[u8]>) {
+        let document = self.document.as_ref().expect("store() was called, but the model lacks `#[live(document)]`");
+        lock(&document.writer).add(update.as_ref());
+        self.gate.changed();
     }
 }
 

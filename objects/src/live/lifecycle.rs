@@ -76,8 +76,8 @@ pub(super) async fn serve<L: Live>(
     let loaded = within(&lease, lease.ending(), Box::pin(load)).await;
     let loaded = loaded.unwrap_or_else(|panic| Err(End::of_step(Step::Load, &panic)));
     registry.reporter.step_ended(&key, Step::Load, loaded.as_ref().err());
-    let model = match loaded {
-        Ok(model) => model,
+    let (model, document) = match loaded {
+        Ok(loaded) => loaded,
         Err(end) => {
             let end = end.in_step(Step::Load);
             for arrival in registry.remove(&key, &end, arrivals) {
@@ -87,7 +87,7 @@ pub(super) async fn serve<L: Live>(
         }
     };
 
-    let instance = Instance::new(Arc::clone(&registry), id, lease.clone(), model);
+    let instance = Instance::new(Arc::clone(&registry), id, lease.clone(), model, document);
     if loading.is_changed {
         instance.gate.changed();
     }
@@ -231,7 +231,7 @@ impl<L: Live> Attended<'_, L> {
                 () = instance.lease.ending() => return End::moved(&instance.lease),
                 Some(arrival) = arrivals.recv() => self.add(arrival),
                 Some(()) = self.all.next() => {}
-                () = sleep(instance.registry.options.idle), if is_unused => return End::unused(),
+                () = idle(instance), if is_unused => return End::unused(),
             }
         }
     }
@@ -262,6 +262,14 @@ impl<L: Live> Attended<'_, L> {
 
     async fn finish(&mut self) {
         while self.all.next().await.is_some() {}
+    }
+}
+
+/// Waits until an unused instance should end.
+async fn idle<L: Live>(instance: &Instance<L>) {
+    sleep(instance.registry.options.idle).await;
+    if let Some(document) = &instance.document {
+        document.finish_chores(instance).await;
     }
 }
 

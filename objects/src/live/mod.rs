@@ -9,6 +9,7 @@
 //! | `instance`, `lifecycle` | Hold the model, and take it through its stages from its load to its end |
 //! | `connection`, `handler` | Run the handlers of one client, each within its time |
 //! | `saver`, `notices`, `parts` | Run the instance's turns, and judge what other turns change |
+//! | `document` | Keeps a model's updates in a log |
 //! | `gate` | Holds output until it is stored |
 //! | `budget` | Holds input while too much is unsaved |
 //! | `newcomer` | Holds a connection's output while its `connect` runs |
@@ -19,6 +20,7 @@ mod back_off;
 mod budget;
 mod closing;
 mod connection;
+mod document;
 mod gate;
 mod handle;
 mod handler;
@@ -41,6 +43,7 @@ mod subscription;
 
 pub use closing::Close;
 pub use connection::Connection;
+pub use document::{DocumentFunctions, LiveDocument};
 pub use handle::LiveObject;
 pub use instance::{Instance, Loading};
 pub(crate) use notices::{News, Notices};
@@ -69,6 +72,13 @@ pub trait Live: Sized + Send + 'static {
 
     /// The attribute `#[live]` writes this. It is called once, when the service starts.
     fn options() -> LiveOptions;
+
+    /// The attribute `#[live(document)]` writes this.
+    #[doc(hidden)]
+    #[must_use]
+    fn document_functions() -> Option<DocumentFunctions<Self>> {
+        None
+    }
 
     /// Builds the model, once for all who arrive meanwhile. It is a turn that may only read. A rejection refuses those
     /// who have arrived. Default: `Self::default()`.

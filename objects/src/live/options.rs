@@ -1,5 +1,6 @@
 //! The options of a live model.
 
+use crate::updates::MAX_UPDATE_BYTES;
 use std::time::Duration;
 
 /// What the attribute [`live`](macro@crate::live) says of a model. Each of its options is the function of that name here.
@@ -30,6 +31,12 @@ impl LiveOptions {
             has_reload,
             has_event,
         }
+    }
+
+    /// Says that the model is a [`LiveDocument`](super::LiveDocument). A client may then bring 64 MiB in one message, unless
+    /// [`max_message_bytes`](Self::max_message_bytes) is given.
+    pub const fn document(self) -> Self {
+        Self { max_message_bytes: MAX_UPDATE_BYTES, ..self }
     }
 
     /// Refuses connections to an object that is not stored. So no client can bring a deleted object back.

@@ -5,7 +5,7 @@
 use super::closing::{Cause, End, Limit};
 use super::handler::Step;
 use super::record::Record;
-use crate::lock;
+use crate::{Error, lock};
 use std::collections::HashMap;
 use std::sync::{Mutex, Once};
 use std::time::Duration;
@@ -22,6 +22,7 @@ enum Topic {
     Limit(Limit),
     Obsolete,
     InvalidCloseCode,
+    Snapshot,
 }
 
 struct Window {
@@ -102,6 +103,13 @@ impl Reporter {
         let kind = self.kind;
         let advice = "use 1000, or 4000 to 4999";
         tracing::error!(kind, key, code, advice, left_out, "a WebSocket cannot send this close code, so it sends 1011");
+    }
+
+    pub fn snapshot_skipped(&self, key: &str, error: &Error) {
+        let Some(Line { left_out }) = self.line(Topic::Snapshot) else { return };
+
+        let kind = self.kind;
+        tracing::warn!(kind, key, %error, left_out, "a snapshot is skipped, so the document's log goes on growing");
     }
 
     pub fn not_routed(&self) {

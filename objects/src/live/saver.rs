@@ -1,17 +1,21 @@
 //! The turns of an instance: its load, its saves, and its reloads. Also follows what other turns do to its object.
+//!
+//! A document also has commits that run no code of the user's. Its writer says which, and what they write.
 
 use super::closing::{Cause, End};
+use super::document::Document;
 use super::gate::Reports;
 use super::handler::{Step, call, in_event, limited};
 use super::instance::Stage;
-use super::notices::Notices;
-use super::parts::{Changed, Parts, Verdict};
+use super::notices::{News, Notices};
+use super::parts::{Changed, Part, Parts, Verdict};
 use super::{Close, Instance, Live, LiveOptions, Loading, Payload};
 use crate::cache::InUse;
 use crate::object::{Answers, Object, Prepared, TurnGuard};
 use crate::objects::Declared;
 use crate::turn::{Base, Changes, IN_TURN};
-use crate::{Error, MethodError, MethodResult, Turn, lock};
+use crate::{Effects, Error, MethodError, MethodResult, Turn, lock, updates};
+use futures::future::OptionFuture;
 use leasehold_objects_storage::Row;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -55,7 +59,7 @@ impl Saver {
         self.object.evict();
     }
 
-    pub async fn load<L: Live>(&self, loading: &mut Loading) -> MethodResult<L> {
+    pub async fn load<L: Live>(&self, loading: &mut Loading) -> MethodResult<(L, Option<Document<L>>)> {
         let _turn = self.object.take_turn(&self.kind.cache.metrics.waiting).await?;
         // No commit can happen during this turn. So the instance is told of exactly the commits after its load.
         self.object.tell(&self.notices);
@@ -67,12 +71,17 @@ impl Saver {
 
         let mut turn = Turn::<L::Object>::begin_reading(self.base(row))?;
         let (state, effects) = turn.split();
-        let model = limited(IN_TURN.scope((), async move { L::load(&*state, effects, loading).await })).await?;
+        let load = async move {
+            let mut model = L::load(&*state, effects, loading).await?;
+            let document = Document::load(&mut model, effects).await?;
+            Ok((model, document))
+        };
+        let loaded = limited(IN_TURN.scope((), load)).await?;
 
         let opened = turn.end_reading()?;
         *lock(&self.parts) = Parts::new(opened, self.options.has_event);
         self.kind.turns.unchanged.inc();
-        Ok(model)
+        Ok(loaded)
     }
 
     /// Handles the notices of other turns as they come, until one ends the instance.
@@ -85,10 +94,13 @@ impl Saver {
 
     /// Saves whenever the model has changed, until that fails or the instance is obsolete.
     pub async fn keep_saving<L: Live>(&self, instance: &Instance<L>) -> Result<Infallible, End> {
+        let document = instance.document.as_ref();
+        let mut did_chore_last = false;
         loop {
             let is_due = tokio::select! {
                 biased;
                 () = instance.gate.save_is_due() => true,
+                Some(()) = OptionFuture::from(document.map(|it| it.next_chore(instance))) => false,
                 () = self.needs_reload.notified() => false,
                 end = instance.until(Stage::refusal) => {
                     if !instance.gate.is_changed() {
@@ -110,10 +122,28 @@ impl Saver {
                 instance.reported(Step::Reload, instance.watched(Step::Reload, reload).await)?;
             }
             let obsolete = instance.stage().refusal().cloned();
-            if is_due {
-                self.save(instance, turn, row).await?;
-                // The save's own events and its delete come before the end.
-                self.read_notices(instance)?;
+
+            // Saves and chores take turns, so that neither can starve the other.
+            let is_chore_next = document.is_some_and(|it| it.has_chore(instance)) && !(is_due && did_chore_last);
+            did_chore_last = is_chore_next;
+            match document {
+                Some(document) if is_chore_next => {
+                    self.write_log(instance, turn, row, |effects| document.do_chore(instance, effects)).await?;
+                }
+                Some(document) if is_due && lock(&document.writer).must_write_ahead() => {
+                    self.write_log(instance, turn, row, |effects| document.write_ahead(effects)).await?;
+                    continue;
+                }
+                _ if is_due => {
+                    self.save(instance, turn, row).await?;
+                    // The save's own events and its delete come before the end.
+                    self.read_notices(instance)?;
+                }
+                _ => {}
+            }
+
+            if let Some(document) = document {
+                document.note_commit();
             }
             if let Some(end) = obsolete {
                 return Err(end);
@@ -168,12 +198,16 @@ impl Saver {
     }
 
     /// Acts on what other turns have changed.
-    fn follow<L: Live>(&self, instance: &Instance<L>, changed: Changed) {
-        if self.options.has_reload {
+    fn follow<L: Live>(&self, instance: &Instance<L>, mut changed: Changed) {
+        // Neither `reload` nor an event can bring the writer of a document up to date.
+        let is_updates = |part: &Part| matches!(part, Part::Entries(of) if of.is_log && *of.name == *updates::LOG);
+        let changes_document = instance.document.is_some() && changed.parts.iter().any(is_updates);
+        if changes_document {
+            changed.unpublished.clone_from(&changed.parts);
+        } else if self.options.has_reload {
             self.is_stale.store(true, Ordering::Relaxed);
             return self.needs_reload.notify_one();
-        }
-        if !self.options.has_save {
+        } else if !self.options.has_save {
             return;
         }
 
@@ -213,16 +247,48 @@ impl Saver {
     ) -> Result<(), End> {
         let changes = self.run_save(instance, row.clone()).map_err(|error| End::of_step(Step::Save, &error))?;
         let is_empty = changes.is_empty();
-        let counter = if is_empty { &self.kind.turns.unchanged } else { &self.kind.turns.committed };
+        let (_turn, news) = self.commit(turn, row, changes).await?;
+
+        let has_effect = !is_empty || !news.events.is_empty();
+        if has_effect && !reports.by_model {
+            lock(&self.parts).stop_probing();
+        }
+
+        // The output comes before the save's own events and its delete, and those before any other turn's.
+        instance.gate.end_save();
+        self.notices.committed(&news);
+        Ok(())
+    }
+
+    /// Commits what `write` does to the log of a document. No output waits for that.
+    async fn write_log<L: Live>(
+        &self,
+        instance: &Instance<L>,
+        turn: TurnGuard,
+        row: Row,
+        write: impl FnOnce(&mut Effects<L::Object>) -> MethodResult,
+    ) -> Result<(), End> {
+        let changes = call(|| self.changes_by::<L>(row.clone(), |_, effects| write(effects)));
+        let written = match changes {
+            Ok(changes) => self.commit(turn, row, changes).await.map(drop),
+            Err(error) => Err(End::of_step(Step::Save, &error)),
+        };
+
+        if let Err(end) = &written {
+            instance.registry.reporter.step_ended(instance.key(), Step::Save, Some(end));
+            self.kind.turns.failed.inc();
+        }
+        written
+    }
+
+    /// Fails if `changes` would overwrite another turn's. Returns the turn, and what the instance must hear of the commit.
+    async fn commit(&self, turn: TurnGuard, row: Row, changes: Changes) -> Result<(TurnGuard, News), End> {
+        let counter = if changes.is_empty() { &self.kind.turns.unchanged } else { &self.kind.turns.committed };
 
         let mut prepared = self.object.prepare(&row, changes, Answers::default()).map_err(End::of_save)?;
         let mut news = std::mem::take(&mut prepared.news);
         let written = std::mem::take(&mut news.changed).parts;
         lock(&self.parts).written_by_save(written).map_err(End::obsolete)?;
-        let has_effect = !is_empty || !news.events.is_empty();
-        if has_effect && !reports.by_model {
-            lock(&self.parts).stop_probing();
-        }
 
         // A commit must not be cancelled. So it has a task of its own, which keeps the turn even if the instance ends.
         let (answer, answered) = oneshot::channel();
@@ -236,23 +302,30 @@ impl Saver {
 
         let unfinished = |_| Err(Error::OutcomeUnknown("a commit did not finish".to_owned()));
         let committed = answered.await.unwrap_or_else(unfinished);
-        let _turn = committed.map_err(End::of_save)?;
+        let turn = committed.map_err(End::of_save)?;
         counter.inc();
-
-        // The output comes before the save's own events and its delete, and those before any other turn's.
-        instance.gate.end_save();
-        self.notices.committed(&news);
-        Ok(())
+        Ok((turn, news))
     }
 
     fn run_save<L: Live>(&self, instance: &Instance<L>, row: Row) -> MethodResult<Changes> {
-        let save = || {
-            let (mut turn, before) = Turn::<L::Object>::begin(self.base(row))?;
-            let (state, effects) = turn.split();
-            IN_TURN.sync_scope((), || instance.model().save(state, effects))?;
-            Ok(turn.end(&before)?)
+        let save = |state: &mut L::Object, effects: &mut Effects<L::Object>| {
+            if let Some(document) = &instance.document {
+                document.save(instance, effects)?;
+            }
+            instance.model().save(state, effects)
         };
-        instance.watched_call(Step::Save.name(), || call(save))
+        instance.watched_call(Step::Save.name(), || call(|| self.changes_by::<L>(row, save)))
+    }
+
+    fn changes_by<L: Live>(
+        &self,
+        row: Row,
+        write: impl FnOnce(&mut L::Object, &mut Effects<L::Object>) -> MethodResult,
+    ) -> MethodResult<Changes> {
+        let (mut turn, before) = Turn::<L::Object>::begin(self.base(row))?;
+        let (state, effects) = turn.split();
+        IN_TURN.sync_scope((), || write(state, effects))?;
+        Ok(turn.end(&before)?)
     }
 
     fn base(&self, row: Row) -> Base {

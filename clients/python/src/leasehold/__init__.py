@@ -51,7 +51,7 @@ from ._objects.errors import (
 )
 from ._objects.live.connection import Connection
 from ._objects.live.handle import LiveObjects
-from ._objects.live.model import Live
+from ._objects.live.model import Live, LiveDocument
 from ._objects.live.sockets import Socket
 from ._objects.owner.entries import Log, Map
 from ._objects.owner.turn import Turn
@@ -77,6 +77,7 @@ __all__ = [
     "LeaseOver",
     "LeaseholdError",
     "Live",
+    "LiveDocument",
     "LiveObjects",
     "Log",
     "LogPage",

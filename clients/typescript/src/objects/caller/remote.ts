@@ -16,6 +16,8 @@ import type { AnyEntries, EntryReader, PageOptions } from "../definitions/turn.j
 import { asNotRun, hasCode, noted } from "../errors.js";
 import { peek } from "../owner/peeks.js";
 import { checkWhole, collect, oneEntry, pageRange, pageThrough } from "../ranges.js";
+import { UPDATES_LOG } from "../updates/format.js";
+import { readFromAnywhere } from "../updates/reading.js";
 import { encoded, stateIn } from "../values/encoding.js";
 import type { Collection, Follow, Position, Range, Target } from "../wire.js";
 import { DEFAULT_TIMEOUT_MS } from "./caller.js";
@@ -105,6 +107,14 @@ export class RemoteObject<T, E = AnyEntries> {
   /** The object's map of that name. */
   map<Name extends keyof E & string>(name: Name): EntryReader<string, E[Name]> {
     return this.#entries("map", name);
+  }
+
+  /**
+   * The stored updates of a live document, in order. They add up to a whole document that is no older than this call.
+   * It needs no instance, and reads all of them before it yields the first.
+   */
+  async *updates(): AsyncGenerator<Uint8Array, void, undefined> {
+    yield* await notingErrors(() => readFromAnywhere(this.#entries<number, unknown>("log", UPDATES_LOG)));
   }
 
   /** Like {@link Method.call}, for a method that has no definition in this process. */

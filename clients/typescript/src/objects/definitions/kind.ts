@@ -5,7 +5,7 @@ import { LeaseholdError } from "../../core/errors.js";
 import type { Awaitable } from "../../core/service.js";
 import { RemoteObject } from "../caller/remote.js";
 import { callOptionsIn } from "../checks.js";
-import type { LiveObjects, LiveOptions } from "../live/api.js";
+import type { LiveDocumentOptions, LiveObjects, LiveOptions } from "../live/api.js";
 import { type AnyLiveOptions, LiveDefinition } from "../live/definition.js";
 import { LocalKind } from "../owner/local.js";
 import type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "../values/schema.js";
@@ -107,16 +107,21 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
     return new TaskDefinition(this.definition.addTask(name, ...settingsAndBody(rest)), {});
   }
 
+  /** Makes the kind's objects live documents, whose updates Leasehold stores. */
+  live<Model, Value = unknown, Event = unknown>(
+    options: LiveDocumentOptions<T, E, Model, Value, Event>,
+  ): LiveObjects<Model, Value>;
   /**
    * Makes the kind's objects live: a key that is in use has one instance in its owner's memory, with a model and
    * connections. A kind has one such definition.
    */
   live<Model = undefined, Value = unknown, Event = unknown>(
-    options: LiveOptions<T, E, Model, Value, Event> = {},
-  ): LiveObjects<Model, Value> {
+    options?: LiveOptions<T, E, Model, Value, Event>,
+  ): LiveObjects<Model, Value>;
+  live(options: unknown = {}): LiveObjects<unknown> {
     const live = new LiveDefinition(this.definition as KindDefinition, options as AnyLiveOptions);
     this.definition.setLive(live);
-    return live as LiveObjects<Model, Value>;
+    return live;
   }
 
   /** A page of the keys of all stored objects, ordered by their bytes in UTF-8. A short page is the last. */

@@ -68,6 +68,30 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
   closeCode?: (code: number) => number;
 }
 
+/** How a model such as a Yjs or Automerge document is made from updates. None of these may return a promise. */
+export interface LiveUpdates<Model, Value = unknown> {
+  /** Makes an empty model. */
+  create(live: Live<Value>): Model;
+  /** Applies a stored update or snapshot during the load. If it throws, the load fails. */
+  apply(model: Model, update: Uint8Array): unknown;
+  /**
+   * Gives the whole model as one update, of up to 64 MiB. It replaces the stored updates when that pays. If it throws
+   * or is too large, that is logged, and the updates stay.
+   */
+  snapshot(model: Model): Uint8Array;
+}
+
+/** The options of {@link Kind.live} for a model whose updates Leasehold stores. Hand each to {@link Live.store}. */
+export interface LiveDocumentOptions<T, E = AnyEntries, Model = unknown, Value = unknown, Event = unknown>
+  extends Omit<LiveOptions<T, E, Model, Value, Event>, "load" | "maxMessageBytes"> {
+  /** Makes the model from its stored updates, and a snapshot from the model. */
+  updates: LiveUpdates<Model, Value>;
+  /** Reads whatever else the model needs, after the stored updates have been applied. See {@link LiveOptions.load}. */
+  load?: (turn: Turn<T, E>, live: Live<Value>, model: Model) => unknown;
+  /** A larger message closes its connection with 1009. Default: 64 MiB. */
+  maxMessageBytes?: number;
+}
+
 /** The instances of one kind. Each key has at most one, at its owner. */
 export interface LiveObjects<Model = undefined, Value = unknown> {
   /**
@@ -95,7 +119,7 @@ export interface LiveObjects<Model = undefined, Value = unknown> {
   use<R>(key: string, work: (model: Model, live: Live<Value>) => Awaitable<R>): Promise<R>;
 }
 
-/** One instance. After its end, `changed` and `broadcast` do nothing. */
+/** One instance. After its end, `changed`, `store` and `broadcast` do nothing. */
 export interface Live<Value = unknown> {
   /** The object's key. */
   readonly key: string;
@@ -109,6 +133,13 @@ export interface Live<Value = unknown> {
    * @throws TypeError if there is no `save`.
    */
   readonly changed: () => void;
+  /**
+   * Stores an update that the model has applied. Output waits for it as after {@link changed}, and any `save` runs. An
+   * update that is no `Uint8Array`, or has more than 64 MiB, fails that save. It does nothing while the stored updates
+   * are being applied. It can be passed as a callback.
+   * @throws TypeError without the option `updates`.
+   */
+  readonly store: (update: Uint8Array) => void;
   /** Like {@link LiveConnection.send}, for all connections. */
   broadcast(
     data: LiveData,

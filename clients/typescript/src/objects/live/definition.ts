@@ -9,14 +9,16 @@ import type { KindDefinition } from "../definitions/definition.js";
 import type { AnyEntries } from "../definitions/turn.js";
 import { noted } from "../errors.js";
 import type { LocalKind } from "../owner/local.js";
-import type { Live, LiveInput, LiveObjects, LiveOptions, LiveSocket } from "./api.js";
+import { MAX_UPDATE_BYTES } from "../updates/format.js";
+import type { Live, LiveDocumentOptions, LiveInput, LiveObjects, LiveSocket } from "./api.js";
 import { Registry } from "./registry.js";
 
 const HANDLERS = ["load", "save", "reload", "connect", "message", "disconnect", "event", "closeCode"] as const;
-const OPTIONS: string[] = [...HANDLERS, "mustExist", "saveDelayMs", "idleMs", "maxMessageBytes", "retryMs"];
+const OPTIONS: string[] = [...HANDLERS, "updates", "mustExist", "saveDelayMs", "idleMs", "maxMessageBytes", "retryMs"];
+const UPDATE_HANDLERS = ["create", "apply", "snapshot"] as const;
 const MAX_MESSAGE_BYTES = 1024 * 1024 * 1024;
 
-export type AnyLiveOptions = LiveOptions<unknown, AnyEntries, unknown>;
+export type AnyLiveOptions = Partial<LiveDocumentOptions<unknown, AnyEntries>>;
 /** The options, with their defaults. */
 export type Settings = AnyLiveOptions & Required<Pick<AnyLiveOptions, "idleMs" | "maxMessageBytes" | "retryMs">>;
 
@@ -55,6 +57,15 @@ export class LiveDefinition implements LiveObjects<unknown> {
   }
 }
 
+function checkUpdates(updates: NonNullable<AnyLiveOptions["updates"]>): void {
+  if (typeof updates !== "object" || !updates) refuse("updates", updates, `{ ${UPDATE_HANDLERS.join(", ")} }`);
+  for (const name of UPDATE_HANDLERS) {
+    const handler = updates[name];
+    const isPlain = typeof handler === "function" && !types.isAsyncFunction(handler);
+    if (!isPlain) refuse(`updates.${name}`, handler, "a function that is not async");
+  }
+}
+
 function settingsIn(options: AnyLiveOptions): Settings {
   const expected = `{ ${OPTIONS.join(", ")} }`;
   if (typeof options !== "object" || !options) refuse("options", options, expected);
@@ -68,14 +79,18 @@ function settingsIn(options: AnyLiveOptions): Settings {
     if (types.isAsyncFunction(options[name])) refuse(name, options[name], "a function that is not async");
   }
 
-  const { mustExist = false, saveDelayMs, idleMs = 5000, maxMessageBytes = 512 * 1024, retryMs = 30_000 } = options;
+  if (options.updates !== undefined) checkUpdates(options.updates);
+
+  const { mustExist = false, saveDelayMs, idleMs = 5000, retryMs = 30_000 } = options;
+  const { maxMessageBytes = options.updates ? MAX_UPDATE_BYTES : 512 * 1024 } = options;
   if (typeof mustExist !== "boolean") refuse("mustExist", mustExist, "true or false");
   checkUpTo("idleMs", idleMs, MAX_DELAY_MS, 0);
   checkUpTo("maxMessageBytes", maxMessageBytes, MAX_MESSAGE_BYTES);
   checkUpTo("retryMs", retryMs, MAX_DELAY_MS, 0);
 
   if (saveDelayMs !== undefined) {
-    if (!options.save) refuse("saveDelayMs", saveDelayMs, "it only with the option save");
+    if (!options.save && !options.updates)
+      refuse("saveDelayMs", saveDelayMs, "it only with the option save or updates");
     checkUpTo("saveDelayMs", saveDelayMs, MAX_DELAY_MS, 0);
   }
   return { ...options, idleMs, maxMessageBytes, retryMs };

@@ -34,6 +34,8 @@ import { Deadline } from "./ticker.js";
 const WIND_DOWN_MS = 1000;
 /** Outside a hand-over, an orderly end may take this much longer than a save's retries. */
 const STOP_SECONDS = 30;
+/** How often an unused instance looks whether its document's chores are done. */
+const CHORES_POLL_MS = 50;
 
 /** An instance is "obsolete" when a commit has deleted its object, or has changed what its model rests on. */
 type Stage = "loading" | "running" | "stopping" | "obsolete" | "ended";
@@ -120,12 +122,20 @@ export class Instance implements Live, Observer, Resident {
 
   readonly changed = (): void => {
     if (!this.#registry.settings.save) throw new TypeError("changed: this live object has no save");
-    if (this.#isEnded) return;
+    if (!this.#isEnded) this.#onChanged();
+  };
 
+  readonly store = (update: Uint8Array): void => {
+    const { document } = this.#saver;
+    if (!document) throw new TypeError("store: this live object lacks the option updates");
+    if (!this.#isEnded && document.store(update)) this.#onChanged();
+  };
+
+  #onChanged(): void {
     const run = currentRun();
     const isAuthor = run?.name === "message" && run.connection.live === this;
     this.#saver.onChanged(isAuthor ? run.connection : undefined);
-  };
+  }
 
   broadcast(data: LiveData, options?: { except?: LiveConnection }): void {
     const message = new Message(data);
@@ -158,13 +168,18 @@ export class Instance implements Live, Observer, Resident {
     return this.#stage === "loading" || this.#stage === "running";
   }
 
+  /** Whether it has loaded, and has not begun to end. */
+  get isRunning(): boolean {
+    return this.#stage === "running";
+  }
+
   /** Whether a connection that has arrived still gets its `connect`. */
   get handlesInput(): boolean {
     return this.#stage === "running" || this.#isStopping;
   }
 
   /** Runs the application's code `name` as the work of this instance (C10). */
-  runAs<T>(name: Step | "use", step: () => T, run?: HandlerRun): T {
+  runAs<T>(name: Step | "use" | "snapshot", step: () => T, run?: HandlerRun): T {
     const { address, shard } = this.#object;
     const { kind, key } = address;
     return shard.context.watch.run({ kind, key, name, role: "live", owner: this.#lifetime }, step, run);
@@ -202,10 +217,21 @@ export class Instance implements Live, Observer, Resident {
 
     if (this.#members.size === 0 && this.#uses === 0) {
       const { idleMs } = this.#registry.settings;
-      this.#timer ??= inHeldShard(() => setTimeout(() => void this.#stop(MOVED), idleMs).unref());
+      this.#timer ??= inHeldShard(() => setTimeout(() => this.#onIdle(), idleMs).unref());
     } else if (this.#timer) {
       this.#clearTimer();
     }
+  }
+
+  #onIdle(): void {
+    this.#saver.wantSnapshot();
+    this.#stopAfterChores();
+  }
+
+  /** A document that is only ever opened briefly must get its snapshots too. */
+  #stopAfterChores(): void {
+    if (this.#saver.hasChore) this.#timer = setTimeout(() => this.#stopAfterChores(), CHORES_POLL_MS).unref();
+    else void this.#stop(MOVED);
   }
 
   /** Runs `work`, and holds its outcome in the gate. It gives nothing if the instance ends before `work` can run. */

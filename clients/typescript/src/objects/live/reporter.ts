@@ -97,6 +97,11 @@ export class Reporter {
     this.#logBounded("obsolete", "warn", key, () => `the instance ends, because ${cause}; ${OBSOLETE_ADVICE}`);
   }
 
+  snapshotSkipped(key: string, error: unknown): void {
+    const text = () => `a snapshot is skipped, so the document's log goes on growing: ${inspect(error)}`;
+    this.#logBounded("snapshot", "warn", key, text);
+  }
+
   stopTimedOut(key: string, seconds: number): void {
     this.#logBounded(
       "stop",

@@ -3,6 +3,8 @@
  *
  * A save must not overwrite what another turn has written since the load. With `reload`, the model catches up with
  * other turns before each save. Without it, `Parts` says when the model is obsolete.
+ *
+ * A document also has commits that run no code of the application's. Its `Writer` says which, and what they write.
  */
 
 import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
@@ -10,13 +12,18 @@ import { readable } from "../../core/errors.js";
 import { inBlock, inHeldShard } from "../../core/scope.js";
 import type { Awaitable } from "../../core/service.js";
 import { isThenable } from "../../core/waiting.js";
+import type { Log } from "../definitions/turn.js";
 import { hasCode, NotFound, ObjectError, OutcomeUnknown } from "../errors.js";
 import type { Access } from "../owner/access.js";
 import { changeBetween, Draft, type Effect } from "../owner/draft.js";
 import { queueFor } from "../owner/local.js";
 import type { CachedObject, Committed, Row } from "../owner/object.js";
+import { partName } from "../owner/writes.js";
+import { UPDATES_LOG } from "../updates/format.js";
+import type { Change } from "../wire.js";
 import type { LiveConnection } from "./api.js";
 import { closeFor, closeForLoad, FAILED, isFailure, MOVED, STALE, UNSAVABLE } from "./closing.js";
+import { Document } from "./document.js";
 import type { Instance } from "./instance.js";
 import { Parts, partsOf } from "./parts.js";
 import type { Registry } from "./registry.js";
@@ -24,10 +31,13 @@ import type { Failure, Step } from "./reporter.js";
 import { Deadline } from "./ticker.js";
 
 const RETRY_PAUSE_MS = 200;
+const UPDATES_PART = partName("log", UPDATES_LOG);
 
 export class Saver {
   /** The work under way. It never rejects. */
   running: Promise<void> | undefined;
+  /** It is set for a model of updates. */
+  readonly document: Document | undefined;
   readonly #instance: Instance;
   readonly #registry: Registry;
   readonly #object: CachedObject;
@@ -37,6 +47,7 @@ export class Saver {
   #isLoaded = false;
   #isSaveDue = false;
   #isReloadDue = false;
+  #didChoreLast = false;
   /** Whether the model has reported a change since the last save began. The gate also counts a probe as one. */
   #hasChange = false;
   #mayProbe = true;
@@ -51,6 +62,9 @@ export class Saver {
     this.#instance = instance;
     this.#registry = registry;
     this.#object = object;
+
+    const { updates } = registry.settings;
+    this.document = updates && new Document(instance, updates, registry.reporter);
   }
 
   async load(): Promise<void> {
@@ -70,7 +84,7 @@ export class Saver {
       const draft = new Draft(access, kind, object.row);
       // No commit can pass while this turn runs, so the instance learns of exactly those that its load has not seen.
       object.observer = instance;
-      model = await this.#read("load", access, draft, () => settings.load?.(draft, instance));
+      model = await this.#read("load", access, draft, () => this.#runLoad(draft));
       this.#parts.noteLoad(draft.openedParts);
     } catch (thrown) {
       const error = readable(thrown);
@@ -84,6 +98,16 @@ export class Saver {
     reporter.stepEnded(instance.key, "load");
     instance.onLoaded(model);
     this.#start();
+  }
+
+  #runLoad(draft: Draft<unknown>): Awaitable<unknown> {
+    const { load } = this.#registry.settings;
+    if (!this.document) return load?.(draft, this.#instance, undefined);
+
+    return this.document.load(draft).then(async (model) => {
+      await load?.(draft, this.#instance, model);
+      return model;
+    });
   }
 
   /** @param author The connection whose message has made the change. */
@@ -106,9 +130,23 @@ export class Saver {
     this.#start();
   }
 
+  /** Lets a document try a snapshot, because its edits have ended. */
+  wantSnapshot(): void {
+    this.document?.writer?.wantSnapshot();
+    this.#start();
+  }
+
+  /** An instance that ends leaves its chores to the next one. */
+  get hasChore(): boolean {
+    return this.#instance.isRunning && this.document?.writer?.hasChore === true;
+  }
+
   /** Notes what another turn has changed. Returns why the model is obsolete, if it is. */
   noteOtherTurn(commit: Committed): string | undefined {
     const { save, reload, event } = this.#registry.settings;
+    // Neither `reload` nor an event can bring the writer of a document up to date.
+    if (this.document && partsOf(commit).includes(UPDATES_PART)) return this.#parts.noteOtherTurn(commit, false);
+
     if (reload) {
       this.#isReloadDue ||= partsOf(commit).length > 0;
       this.#start();
@@ -141,7 +179,7 @@ export class Saver {
   }
 
   get #isDue(): boolean {
-    return (this.#isSaveDue || this.#isReloadDue) && this.#isLoaded && !this.#isClosed;
+    return (this.#isSaveDue || this.#isReloadDue || this.hasChore) && this.#isLoaded && !this.#isClosed;
   }
 
   #start(): void {
@@ -152,12 +190,12 @@ export class Saver {
     do {
       // Let the input that has already arrived be handled first, so that its changes share this save.
       await nextIteration();
-      await this.#reloadAndSave();
+      await this.#useTurn();
     } while (this.#isDue);
     this.running = undefined;
   }
 
-  async #reloadAndSave(): Promise<void> {
+  async #useTurn(): Promise<void> {
     const { settings, kind, reporter } = this.#registry;
     let step: Step = "save";
     try {
@@ -172,7 +210,15 @@ export class Saver {
         step = "save";
       }
 
-      if (this.#isSaveDue) await this.#save(access, row);
+      // Saves and chores take turns, so that neither can starve the other.
+      const writer = this.document?.writer;
+      const isChoreNext = this.hasChore && (!this.#isSaveDue || !this.#didChoreLast);
+      this.#didChoreLast = isChoreNext;
+
+      if (writer && isChoreNext) await this.#writeLog(access, row, (log) => writer.doChore(log));
+      else if (writer?.mustWriteAhead && this.#isSaveDue)
+        await this.#writeLog(access, row, (log) => writer.writeAhead(log));
+      else if (this.#isSaveDue) await this.#save(access, row);
     } catch (thrown) {
       const error = readable(thrown);
       const close = closeFor(error);
@@ -186,15 +232,12 @@ export class Saver {
   async #save(access: Access, row: Row): Promise<void> {
     const { kind, reporter } = this.#registry;
     const instance = this.#instance;
-    const object = this.#object;
-    const { stall } = object.shard.context;
+    const { stall } = this.#object.shard.context;
 
     const isOnlyProbe = !this.#hasChange;
     const effect = this.#runSave(access, row);
-    const conflict = effect && this.#parts.noteSave(effect);
-    if (!effect || conflict) {
+    if (!effect || !this.#mayCommit(effect)) {
       kind.turns.failed++;
-      if (conflict) instance.onSaveRefused(conflict);
       return;
     }
 
@@ -206,19 +249,43 @@ export class Saver {
     // A probe that always writes might cause itself, for example through a task whose end changes the state.
     if (isOnlyProbe && (changes || hasEvents(effect))) this.#mayProbe = false;
 
-    try {
-      if (changes) await this.#retrying(() => access.commit(change, effect.next));
-    } catch (error) {
-      kind.turns.failed++;
-      if (error instanceof OutcomeUnknown) object.alarmAssigned ||= effect.alarmAssigned;
-      throw error;
-    }
-    object.alarmAssigned ||= effect.alarmAssigned;
-    kind.turns[changes ? "committed" : "unchanged"]++;
+    await this.#commit(access, change, effect);
     reporter.stepEnded(instance.key, "save");
 
     while (stall.mustWait()) await stall.decided;
     instance.onSaved(effect);
+  }
+
+  /** Commits what `write` does to the document's log. No output waits for that. */
+  async #writeLog(access: Access, row: Row, write: (log: Log<unknown>) => void): Promise<void> {
+    const draft = new Draft(access, this.#registry.kind, row);
+    write(draft.log(UPDATES_LOG));
+
+    const effect = draft.finish();
+    if (this.#mayCommit(effect)) await this.#commit(access, changeBetween(row, effect.next, effect.writes), effect);
+  }
+
+  /** Ends the instance if `effect` would overwrite another turn's change. */
+  #mayCommit(effect: Effect): boolean {
+    const conflict = this.#parts.noteSave(effect);
+    if (conflict) this.#instance.onSaveRefused(conflict);
+    return !conflict;
+  }
+
+  async #commit(access: Access, change: Change, effect: Effect): Promise<void> {
+    const { turns } = this.#registry.kind;
+    const object = this.#object;
+    const changes = Object.keys(change).length > 0;
+
+    try {
+      if (changes) await this.#retrying(() => access.commit(change, effect.next));
+    } catch (error) {
+      turns.failed++;
+      if (error instanceof OutcomeUnknown) object.alarmAssigned ||= effect.alarmAssigned;
+      throw error;
+    }
+    object.alarmAssigned ||= effect.alarmAssigned;
+    turns[changes ? "committed" : "unchanged"]++;
   }
 
   /** Runs `save`. If that fails, it ends the instance and returns nothing. */
@@ -236,6 +303,7 @@ export class Saver {
     instance.gate.beginSave();
 
     try {
+      this.document?.writer?.save(draft.log(UPDATES_LOG), instance.isRunning);
       const result = instance.runAs("save", () => inBlock(instance.held, () => settings.save?.(draft, instance.model)));
       if (isThenable(result)) throw new TypeError("it returned a promise, but must be synchronous");
       return draft.finish();

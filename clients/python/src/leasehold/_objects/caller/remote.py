@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable
+from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
 from ..._core.channel import Message
@@ -10,6 +11,8 @@ from ..definitions.definition import MAX_KEY_BYTES, Definition, Encoded, check_n
 from ..errors import ObjectError
 from ..ranges import MAX_NUMBER, MAX_PAGE, Named, check_number, rest_of_range
 from ..scheduler import note_activity
+from ..updates import reading
+from ..updates.format import UPDATES_LOG
 from ..values.json import BadValue
 from ..values.typed import bounded_json, values_of
 from . import feeds
@@ -141,6 +144,26 @@ class RemoteObject(Generic[T]):
             timeout: For how many seconds it is repeated through moves and crashes.
         """
         return self._call(method, arguments).with_options(idempotency_key, timeout).run_blocking()
+
+    async def updates(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> AsyncGenerator[bytes, None]:
+        """Yields the stored updates of a `LiveDocument`, in order. It needs no instance.
+
+        They add up to a whole document that is no older than this call. It reads all of them before it yields the first.
+
+        Args:
+            timeout: For how many seconds it waits for each page.
+        """
+        for update in await reading.run(reading.from_anywhere(), partial(self.log(UPDATES_LOG).page, timeout=timeout)):
+            yield update
+
+    def updates_blocking(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> list[bytes]:
+        """What `updates` yields, as one list.
+
+        Args:
+            timeout: For how many seconds it waits for each page.
+        """
+        page = partial(self.log(UPDATES_LOG).page_blocking, timeout=timeout)
+        return reading.run_blocking(reading.from_anywhere(), page)
 
     def _call(self, method: str, arguments: tuple[object, ...]) -> Call:
         with before_sending():

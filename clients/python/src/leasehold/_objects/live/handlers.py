@@ -33,7 +33,7 @@ class HandlerRun:
         """Raises `TimeoutError` if the handler waits for too long. A plain handler runs without any wait."""
         running.set(self)
         with work.marked():
-            result = _call(handler, *arguments)
+            result = call_handler(handler, *arguments)
             if result is not None and inspect.isawaitable(result):
                 await self._wait_for(watch_steps(result, work))
 
@@ -78,13 +78,13 @@ running: ContextVar[HandlerRun | None] = ContextVar("leasehold.live_handler", de
 def run_plain_handler(work: Work, handler: Callable[..., object], argument: object) -> None:
     """Calls a handler that must not wait. A decorator may hide an `async def`, so the result is checked."""
     with work.marked():
-        result = _call(handler, argument)
+        result = call_handler(handler, argument)
     if inspect.isawaitable(result):
         discard(result)
         raise TypeError("save and event must not be `async`, but this one returned an awaitable")
 
 
-def _call(handler: Callable[..., object], *arguments: object) -> object:
+def call_handler(handler: Callable[..., object], *arguments: object) -> object:
     """Nothing can interrupt code that does not wait, so an error that looks like an interruption is its own."""
     try:
         return handler(*arguments)

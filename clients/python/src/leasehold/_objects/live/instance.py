@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 WIND_DOWN_S = 1.0
 # Outside a hand-over, an orderly end may take this much longer than a save's retries.
 STOP_S = 30.0
+# How often an unused instance looks whether its document's chores are done.
+CHORES_POLL_S = 0.05
 
 
 class Stage(Enum):
@@ -141,6 +143,10 @@ class Instance:
     @property
     def has_ended(self) -> bool:
         return self.stage is Stage.ENDED
+
+    @property
+    def is_running(self) -> bool:
+        return self.stage is Stage.RUNNING
 
     @property
     def is_obsolete(self) -> bool:
@@ -264,7 +270,19 @@ class Instance:
             self._cancel_idle_timer()
         elif self._idle_timer is None:
             loop = self.store.membership.loop
-            self._idle_timer = loop.call_later(self.definition.idle, self.stop, MOVED, context=self._context)
+            self._idle_timer = loop.call_later(self.definition.idle, self._on_idle, context=self._context)
+
+    def _on_idle(self) -> None:
+        self._saver.want_snapshot()
+        self._stop_after_chores()
+
+    def _stop_after_chores(self) -> None:
+        """A document that is only ever opened briefly must get its snapshots too."""
+        if self._saver.has_chore:
+            loop = self.store.membership.loop
+            self._idle_timer = loop.call_later(CHORES_POLL_S, self._stop_after_chores, context=self._context)
+        else:
+            self.stop(MOVED)
 
     def _cancel_idle_timer(self) -> None:
         if self._idle_timer is not None:
@@ -274,9 +292,15 @@ class Instance:
     def changed(self) -> None:
         if not self.definition.has("save"):
             raise TypeError(f"changed() needs a save, and {self.definition.model.__name__} has none")
-        if self.has_ended:
-            return
+        if not self.has_ended:
+            self._note_change()
 
+    def store_update(self, update: object) -> None:
+        document = self._saver.document
+        if not self.has_ended and document is not None and document.store(update):
+            self._note_change()
+
+    def _note_change(self) -> None:
         self._saver.changed()
         run = running.get()
         if run is not None and run.step == "message" and run.connection and run.connection._instance is self:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from ..._core.errors import InvalidOption, milliseconds
 from ..definitions.definition import Definition
 from ..owner.turn import Turn
+from ..updates.format import MAX_UPDATE_BYTES
 from ..values.binary import to_json_with_bytes
 from .reporter import Reporter
 
@@ -18,6 +19,8 @@ if TYPE_CHECKING:
     from .instance import Instance
 
 V = TypeVar("V")
+
+MAX_MESSAGE_BYTES = 512 * 1024
 
 
 class Live(Generic[V]):
@@ -131,6 +134,53 @@ class Live(Generic[V]):
         self._live_instance.spawn(work)
 
 
+class LiveDocument(Live[V]):
+    """A model that is made from updates, such as a document of pycrdt. Leasehold stores them, so it needs no `save`.
+
+        class Editor(leasehold.LiveDocument[None]):
+            def __init__(self) -> None:
+                self.doc = pycrdt.Doc()
+
+            def apply(self, update: bytes) -> None:
+                self.doc.apply_update(update)
+
+            def snapshot(self) -> bytes:
+                return self.doc.get_update()
+
+            def message(self, connection: Connection[None], data: str | bytes) -> None:
+                if isinstance(data, bytes):
+                    self.apply(data)
+                    self.store(data)
+                    self.broadcast(data)  # leaves when the update is stored
+
+    It may still have a `load`, which runs after the stored updates have been applied, and a `save`.
+    """
+
+    def apply(self, update: bytes, /) -> None:
+        """Applies a stored update or snapshot during the load. If it raises, the load fails."""
+        raise NotImplementedError
+
+    def snapshot(self) -> bytes:
+        """Gives the whole model as one update, of up to 64 MiB. It replaces the stored updates when that pays.
+
+        If it raises or is too large, that is logged, and the updates stay.
+        """
+        raise NotImplementedError
+
+    def store(self, update: bytes, /) -> None:
+        """Stores an update that the model has applied. Output waits for it as after `changed`, and any `save` runs.
+
+        An update that is not bytes, or has more than 64 MiB, fails that save. It does nothing while the stored updates
+        are being applied.
+        """
+        self._live_instance.store_update(update)
+
+
+def default_message_limit(model: object) -> int:
+    """A client may bring a whole document in one message."""
+    return MAX_UPDATE_BYTES if isinstance(model, type) and issubclass(model, LiveDocument) else MAX_MESSAGE_BYTES
+
+
 @dataclass(eq=False)
 class LiveDefinition:
     """The arguments of `Kind.live`, and the kind's numbers for the metrics."""
@@ -155,6 +205,11 @@ class LiveDefinition:
             if inspect.iscoroutinefunction(getattr(self.model, handler)):
                 raise InvalidOption(f"{self.model.__name__}.{handler} must be a plain `def`, not `async`")
 
+        for handler in ("apply", "snapshot") if self.is_document else ():
+            function = getattr(self.model, handler)
+            if function is getattr(LiveDocument, handler) or inspect.iscoroutinefunction(function):
+                raise InvalidOption(f"{self.model.__name__} must have a plain `def {handler}`, as a LiveDocument")
+
         if not isinstance(self.must_exist, bool):
             raise InvalidOption(f"must_exist must be True or False, not {self.must_exist!r}")
         if type(self.max_message_bytes) is not int or self.max_message_bytes < 1:
@@ -163,8 +218,12 @@ class LiveDefinition:
         _check_seconds("retry", self.retry)
         if self.save_delay is not None:
             _check_seconds("save_delay", self.save_delay)
-            if not self.has("save"):
+            if not self.has("save") and not self.is_document:
                 raise InvalidOption(f"save_delay is given, but {self.model.__name__} has no save")
+
+    @property
+    def is_document(self) -> bool:
+        return issubclass(self.model, LiveDocument)
 
     def has(self, handler: str) -> bool:
         """Whether the model overrides `handler`."""

@@ -52,6 +52,10 @@ class Reporter:
         cure = "to keep it, add the handler reload, or publish the change of a log or map that it only reads to event"
         self._log(logging.WARNING, "obsolete", key, f"the instance ends, because {cause}; {cure}")
 
+    def snapshot_skipped(self, key: str, error: BaseException) -> None:
+        text = "a snapshot is skipped, so the document's log goes on growing"
+        self._log(logging.WARNING, "snapshot", key, text, error)
+
     def save_unknown(self, key: str) -> None:
         self._log(logging.WARNING, "unknown", key, "a save may not have been stored, so the instance ends")
 

@@ -7,6 +7,8 @@ A save must not overwrite what another turn has stored. A model with `reload` re
 
 A save that writes back an equal state does not show that it writes the state. So another turn's change of the state is
 followed by a probe: a save for which the model has reported no change.
+
+A document also has commits that run no code of the model's. Its `Writer` says which, and what they write.
 """
 
 from __future__ import annotations
@@ -25,9 +27,13 @@ from ..errors import MethodError, NotFound, ObjectError, OutcomeUnknown
 from ..owner.access import Access
 from ..owner.block import Block, TurnAccess
 from ..owner.change import Change
+from ..owner.entries import Log
 from ..owner.evidence import text_of
 from ..owner.turn import Turn, begin_turn, change_of, writes_besides_state
+from ..updates.format import UPDATES_LOG
+from ..updates.writer import Writer
 from .closing import MOVED, STALE, UNAVAILABLE, UNSAVABLE, close_for, has_shard_left, is_refusal
+from .document import Document
 from .handlers import HandlerRun, run_plain_handler
 from .parts import Parts
 from .pump import Pump
@@ -41,6 +47,7 @@ RETRY_PAUSE_S = 0.2
 # A message that has arrived needs this many iterations of the event loop to reach its handler. A save waits for those,
 # so that edits which arrive together share it.
 ITERATIONS_TO_HANDLER = 3
+UPDATES_PART = ("log", UPDATES_LOG)
 
 
 class Saver:
@@ -67,6 +74,24 @@ class Saver:
         # Whether the model has reported a change since the last save began. The gate also counts a probe as one.
         self._has_change = False
         self._may_probe = True
+
+        self.document = Document(instance) if self._definition.is_document else None
+        self._did_chore_last = False
+
+    @property
+    def _writer(self) -> Writer | None:
+        return None if self.document is None else self.document.writer
+
+    @property
+    def has_chore(self) -> bool:
+        """An instance that ends leaves its chores to the next one."""
+        return self._writer is not None and self._writer.has_chore and self._instance.is_running
+
+    def want_snapshot(self) -> None:
+        """Lets a document try a snapshot, because its edits have ended."""
+        if self._writer is not None:
+            self._writer.want_snapshot()
+            self.changes.notify()
 
     def changed(self) -> None:
         self._has_change = True
@@ -144,7 +169,7 @@ class Saver:
             access.cached.observer = self
             with instance.work("load").marked():
                 instance.model = self._definition.make_model(instance)
-            await self._read(access, "load", instance.model.load)
+            await self._read(access, "load", (self.document or instance.model).load)
 
     async def _read(self, access: TurnAccess, step: str, handler: Callable[[Turn[Any]], object]) -> None:
         """Runs `load` or `reload` as a turn that must not write.
@@ -186,11 +211,14 @@ class Saver:
         return self._changed_at + delay - now()
 
     async def _wait_for_work(self) -> None:
-        while not self._must_reload and (left := self._time_until_save()) > 0:
+        def has_other_work() -> bool:
+            return self._must_reload or self.has_chore
+
+        while not has_other_work() and (left := self._time_until_save()) > 0:
             if left == math.inf:
-                await self.changes.until(lambda: self._must_reload or self._time_until_save() < math.inf)
+                await self.changes.until(lambda: has_other_work() or self._time_until_save() < math.inf)
             else:
-                await self.changes.until(lambda: self._must_reload or self._time_until_save() <= 0, left)
+                await self.changes.until(lambda: has_other_work() or self._time_until_save() <= 0, left)
 
         for _ in range(ITERATIONS_TO_HANDLER):
             await asyncio.sleep(0)
@@ -217,10 +245,46 @@ class Saver:
                 await self._read(access, step, instance.model.reload)
 
             step = "save"
-            if self._time_until_save() <= 0 and not instance.has_ended:
-                await self._save(access)
+            if not instance.has_ended:
+                await self._write(access)
         except BaseException as error:  # noqa: BLE001 - it is reported, and ends the instance
             self._fail(error, step)
+
+    async def _write(self, access: TurnAccess) -> None:
+        """Saves and chores take turns, so that neither can starve the other."""
+        writer = self._writer
+        is_save_due = self._time_until_save() <= 0
+        is_chore_next = self.has_chore and not (is_save_due and self._did_chore_last)
+        self._did_chore_last = is_chore_next
+
+        if writer is not None and is_chore_next:
+            await self._write_log(access, writer.do_chore)
+        elif writer is not None and is_save_due and writer.must_write_ahead:
+            await self._write_log(access, writer.write_ahead)
+        elif is_save_due:
+            await self._save(access)
+
+    async def _write_log(self, access: TurnAccess, write: Callable[[Log[Any]], None]) -> None:
+        """Commits what `write` does to the document's log. No output waits for that."""
+        change = await _change_by(access, lambda turn: write(turn.log(UPDATES_LOG)))
+        if self._instance.has_ended or not self._may_commit(change) or change.is_empty(access.cached.alarm):
+            return
+
+        outcome = "failed"
+        self._committing = access
+        try:
+            await self._commit(access, change)
+            outcome = "committed"
+        finally:
+            self._committing = None
+            self._kind.turns[outcome] += 1
+
+    def _may_commit(self, change: Change) -> bool:
+        """Ends the instance if `change` would overwrite another turn's."""
+        cause = self._parts.note_save(change.parts())
+        if cause:
+            self._end_after_conflict(cause)
+        return not cause
 
     async def _save(self, access: TurnAccess) -> None:
         instance = self._instance
@@ -228,11 +292,8 @@ class Saver:
         outcome = "committed"
         is_only_probe = not self._has_change
         try:
-            change = await self._run_save(access)
-            if instance.has_ended:
-                return
-            if cause := self._parts.note_save(change.parts()):
-                self._end_after_conflict(cause)
+            change = await _change_by(access, self._run_save)
+            if instance.has_ended or not self._may_commit(change):
                 return
 
             # A save that always writes might cause itself, for example through a task whose end changes the state.
@@ -254,8 +315,7 @@ class Saver:
             self._committing = None
             self._kind.turns[outcome if self._is_stored else "failed"] += 1
 
-    async def _run_save(self, access: TurnAccess) -> Change:
-        turn = _begin(access)
+    def _run_save(self, turn: Turn[Any]) -> None:
         self._must_probe = False
         self._has_change = False
         self._saving_authors = self.authors
@@ -263,15 +323,9 @@ class Saver:
         self._gate.begin_save()
         self._instance.budget.begin_save()
 
-        try:
-            run_plain_handler(self._instance.work("save"), self._instance.model.save, turn)
-            # The state may be the model's own, so it is encoded before any handler can change it again.
-            change = change_of(turn)
-        except BaseException as error:
-            await _end(turn, error)
-            raise
-        await _end(turn, None)
-        return change
+        if self._writer is not None:
+            self._writer.save(turn.log(UPDATES_LOG), may_snapshot=self._instance.is_running)
+        run_plain_handler(self._instance.work("save"), self._instance.model.save, turn)
 
     async def _commit(self, access: TurnAccess, change: Change) -> None:
         give_up = now() + self._definition.retry
@@ -315,7 +369,11 @@ class Saver:
 
     def _note_foreign_change(self, change: Change) -> None:
         definition = self._definition
-        if definition.has("reload"):
+        if self.document is not None and UPDATES_PART in change.parts():
+            # Neither `reload` nor an event can bring the writer of a document up to date.
+            if cause := self._parts.note_foreign(change.parts(), change.parts()):
+                self._instance.end_after_save(cause)
+        elif definition.has("reload"):
             self._must_reload = True
         elif definition.has("save"):
             untold = change.unpublished_parts() if definition.has("event") else change.parts()
@@ -343,6 +401,19 @@ def _begin(access: TurnAccess) -> Turn[Any]:
     turn._block.note_start(turn.state)
     access.begin_block()
     return turn
+
+
+async def _change_by(access: TurnAccess, write: Callable[[Turn[Any]], None]) -> Change:
+    turn = _begin(access)
+    try:
+        write(turn)
+        # The state may be the model's own, so it is encoded before any handler can change it again.
+        change = change_of(turn)
+    except BaseException as error:
+        await _end(turn, error)
+        raise
+    await _end(turn, None)
+    return change
 
 
 async def _end(turn: Turn[Any], error: BaseException | None) -> None:

@@ -1,0 +1,74 @@
+/** Connects a model of updates to its log: it loads the model, takes its updates, and asks it for snapshots (N7). */
+
+import { setImmediate as nextIteration } from "node:timers/promises";
+import { readable } from "../../core/errors.js";
+import type { Draft } from "../owner/draft.js";
+import { UPDATES_LOG } from "../updates/format.js";
+import { readUpTo } from "../updates/reading.js";
+import { Replay } from "../updates/replay.js";
+import { checkUpdate, Writer } from "../updates/writer.js";
+import type { LiveUpdates } from "./api.js";
+import type { Instance } from "./instance.js";
+import type { Reporter } from "./reporter.js";
+
+/** A load lets other work run after it has applied updates for this long. */
+const SLICE_MS = 20;
+
+export class Document {
+  /** It is unset until the stored updates have been applied. */
+  writer: Writer | undefined;
+  readonly #instance: Instance;
+  readonly #updates: LiveUpdates<unknown>;
+  readonly #reporter: Reporter;
+
+  constructor(instance: Instance, updates: LiveUpdates<unknown>, reporter: Reporter) {
+    this.#instance = instance;
+    this.#updates = updates;
+    this.#reporter = reporter;
+  }
+
+  /** Returns the model, with all stored updates applied. */
+  async load(draft: Draft<unknown>): Promise<unknown> {
+    const log = draft.log(UPDATES_LOG);
+    const replay = new Replay();
+    await readUpTo(log.last, log, replay);
+
+    const model = this.#updates.create(this.#instance);
+    let sliceEnd = performance.now() + SLICE_MS;
+    for (const update of replay.updates) {
+      if (performance.now() > sliceEnd) {
+        await nextIteration();
+        this.#instance.signal.throwIfAborted();
+        sliceEnd = performance.now() + SLICE_MS;
+      }
+      this.#updates.apply(model, update);
+    }
+
+    this.writer = new Writer(replay, log.last, () => this.#snapshot());
+    return model;
+  }
+
+  /** Returns whether the model has changed. A library may report the updates of the load too, which are stored. */
+  store(update: unknown): boolean {
+    const { writer } = this;
+    if (!writer) return false;
+
+    try {
+      writer.add(checkUpdate("update", update));
+    } catch (error) {
+      writer.refuse(error as Error);
+    }
+    return true;
+  }
+
+  #snapshot(): Uint8Array | undefined {
+    const instance = this.#instance;
+    try {
+      const snapshot = instance.runAs("snapshot", () => this.#updates.snapshot(instance.model));
+      return checkUpdate("snapshot", snapshot);
+    } catch (error) {
+      this.#reporter.snapshotSkipped(instance.key, readable(error));
+      return undefined;
+    }
+  }
+}

@@ -1,0 +1,13 @@
+//! A document's updates in a log (N7).
+//!
+//! `format` has the entries, `replay` joins them into updates, and `reading` asks for their pages. The `writer` decides
+//! what each commit of an instance writes.
+
+mod format;
+mod reading;
+mod replay;
+mod writer;
+
+pub(crate) use format::{Entry, LOG, MAX_UPDATE_BYTES, check_size};
+pub(crate) use reading::{read_from_anywhere, read_in_turn};
+pub(crate) use writer::Writer;
