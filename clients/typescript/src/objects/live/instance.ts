@@ -230,7 +230,7 @@ export class Instance implements Live, Observer, Resident {
 
   /** A document that is only ever opened briefly must get its snapshots too. */
   #stopAfterChores(): void {
-    if (this.#saver.hasChore) this.#timer = setTimeout(() => this.#stopAfterChores(), CHORES_POLL_MS).unref();
+    if (this.#saver.isTidying) this.#timer = setTimeout(() => this.#stopAfterChores(), CHORES_POLL_MS).unref();
     else void this.#stop(MOVED);
   }
 

@@ -132,12 +132,19 @@ export class Saver {
 
   /** Lets a document try a snapshot, because its edits have ended. */
   wantSnapshot(): void {
-    this.document?.writer?.wantSnapshot();
+    const writer = this.document?.writer;
+    writer?.wantSnapshot();
+    if (writer?.awaitsSave) this.saveSoon();
     this.#start();
   }
 
+  /** Whether an unused instance should stay for its document's sake. */
+  get isTidying(): boolean {
+    return this.#hasChore || this.document?.writer?.awaitsSave === true;
+  }
+
   /** An instance that ends leaves its chores to the next one. */
-  get hasChore(): boolean {
+  get #hasChore(): boolean {
     return this.#instance.isRunning && this.document?.writer?.hasChore === true;
   }
 
@@ -179,7 +186,7 @@ export class Saver {
   }
 
   get #isDue(): boolean {
-    return (this.#isSaveDue || this.#isReloadDue || this.hasChore) && this.#isLoaded && !this.#isClosed;
+    return (this.#isSaveDue || this.#isReloadDue || this.#hasChore) && this.#isLoaded && !this.#isClosed;
   }
 
   #start(): void {
@@ -212,13 +219,16 @@ export class Saver {
 
       // Saves and chores take turns, so that neither can starve the other.
       const writer = this.document?.writer;
-      const isChoreNext = this.hasChore && (!this.#isSaveDue || !this.#didChoreLast);
+      const isChoreNext = this.#hasChore && (!this.#isSaveDue || !this.#didChoreLast);
       this.#didChoreLast = isChoreNext;
 
-      if (writer && isChoreNext) await this.#writeLog(access, row, (log) => writer.doChore(log));
-      else if (writer?.mustWriteAhead && this.#isSaveDue)
+      if (writer && isChoreNext) {
+        await this.#writeLog(access, row, (log) => writer.doChore(log));
+      } else if (writer?.mustWriteAhead && this.#isSaveDue) {
         await this.#writeLog(access, row, (log) => writer.writeAhead(log));
-      else if (this.#isSaveDue) await this.#save(access, row);
+      } else if (this.#isSaveDue) {
+        await this.#save(access, row);
+      }
     } catch (thrown) {
       const error = readable(thrown);
       const close = closeFor(error);

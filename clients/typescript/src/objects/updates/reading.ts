@@ -24,13 +24,13 @@ export async function readFromAnywhere(log: Reader): Promise<Uint8Array[]> {
   for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
     const replay = new Replay();
     replay.add(await log.page({ limit: PAGE_ENTRIES }));
+    if (!replay.base) return [];
 
     // The goal is taken after the first page. So it includes any snapshot that has replaced entries before that page.
     const [[goal] = [0]] = await log.page({ reverse: true, limit: 1 });
     await readUpTo(goal, log, replay);
 
     const { base } = replay;
-    if (!base) return [];
     const entry = await log.get(base.number);
     if (entry !== undefined && checkPart(entry, base.number).data === base.data) return replay.updates;
   }

@@ -94,12 +94,17 @@ export class Writer {
     this.#partsAhead = 0;
 
     const hasGrown = this.#weight - this.#weightAtTry >= Math.max(MIN_GROWTH, this.#weightAtTry / 4);
-    if (maySnapshot && hasGrown) this.#trySnapshot(log);
+    if (maySnapshot && (hasGrown || this.#isTryWanted)) this.#trySnapshot(log);
   }
 
   /** Call this when the edits have ended. A small update may have emptied a large document. */
   wantSnapshot(): void {
     this.#isTryWanted = this.#hasUntriedUpdates && this.#weight >= MIN_GROWTH;
+  }
+
+  /** Whether a snapshot is wanted, but shows updates that must be saved first. Their save then tries it. */
+  get awaitsSave(): boolean {
+    return this.#isTryWanted && this.#unsavedBytes > 0;
   }
 
   get hasChore(): boolean {

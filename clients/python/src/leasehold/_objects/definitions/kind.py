@@ -9,7 +9,7 @@ from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, overload
 from ..._core.errors import InvalidOption
 from ..caller.task import Task
 from ..live.handle import LiveObjects
-from ..live.model import Live, LiveDefinition, default_message_limit
+from ..live.model import Live, LiveDefinition, with_defaults_of_documents
 from ..owner.turn import Turn
 from ..values.codec import Codec
 from .definition import Definition
@@ -306,6 +306,7 @@ class Kind(Objects[T]):
 
         return add if function is None else add(function)
 
+    @with_defaults_of_documents
     def live(
         self,
         model: type[L],
@@ -314,7 +315,7 @@ class Kind(Objects[T]):
         must_exist: bool = False,
         save_delay: float | None = None,
         idle: float = 5,
-        max_message_bytes: int | None = None,
+        max_message_bytes: int = 512 * 1024,
         retry: float = 30,
     ) -> LiveObjects[L]:
         """Gives each key that is in use an instance of `model` in memory, at its owner, with its connections.
@@ -327,13 +328,10 @@ class Kind(Objects[T]):
             save_delay: Saves this many seconds after the first unsaved change, and sends at once. Clients then see
                 changes that a crash can still lose. By default, what is sent waits until the changes are stored.
             idle: The instance ends after this many seconds without a connection or a `use`.
-            max_message_bytes: A larger message closes its connection with 1009. Default: 512 KiB, or 64 MiB for a
-                `LiveDocument`.
+            max_message_bytes: A larger message closes its connection with 1009. For a `LiveDocument`, the default is
+                64 MiB.
             retry: For how many seconds a save waits for a database that is away or overloaded.
         """
-        if max_message_bytes is None:
-            max_message_bytes = default_message_limit(model)
-
         definition = LiveDefinition(self._kind, model, must_exist, save_delay, idle, max_message_bytes, retry)
         if self._kind.live is not None:
             raise InvalidOption(f"kind {self._kind.name} is live already; keep what the first call returned")

@@ -278,7 +278,7 @@ class Instance:
 
     def _stop_after_chores(self) -> None:
         """A document that is only ever opened briefly must get its snapshots too."""
-        if self._saver.has_chore:
+        if self._saver.is_tidying:
             loop = self.store.membership.loop
             self._idle_timer = loop.call_later(CHORES_POLL_S, self._stop_after_chores, context=self._context)
         else:

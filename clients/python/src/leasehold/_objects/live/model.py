@@ -5,7 +5,8 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from ..._core.errors import InvalidOption, milliseconds
 from ..definitions.definition import Definition
@@ -19,8 +20,7 @@ if TYPE_CHECKING:
     from .instance import Instance
 
 V = TypeVar("V")
-
-MAX_MESSAGE_BYTES = 512 * 1024
+F = TypeVar("F", bound=Callable[..., object])
 
 
 class Live(Generic[V]):
@@ -176,9 +176,19 @@ class LiveDocument(Live[V]):
         self._live_instance.store_update(update)
 
 
-def default_message_limit(model: object) -> int:
-    """A client may bring a whole document in one message."""
-    return MAX_UPDATE_BYTES if isinstance(model, type) and issubclass(model, LiveDocument) else MAX_MESSAGE_BYTES
+def with_defaults_of_documents(live: F) -> F:
+    """Lets a client bring a whole document in one message, unless the call of `Kind.live` gives a limit.
+
+    The signature of `Kind.live` has the default of other models, so its body cannot tell whether a limit was given.
+    """
+
+    @wraps(live)
+    def call(kind: object, model: object, /, **options: object) -> object:
+        if isinstance(model, type) and issubclass(model, LiveDocument):
+            options.setdefault("max_message_bytes", MAX_UPDATE_BYTES)
+        return live(kind, model, **options)
+
+    return cast(F, call)
 
 
 @dataclass(eq=False)

@@ -83,9 +83,18 @@ class Saver:
         return None if self.document is None else self.document.writer
 
     @property
-    def has_chore(self) -> bool:
+    def _has_chore(self) -> bool:
         """An instance that ends leaves its chores to the next one."""
         return self._writer is not None and self._writer.has_chore and self._instance.is_running
+
+    @property
+    def _snapshot_awaits_save(self) -> bool:
+        return self._writer is not None and self._writer.awaits_save
+
+    @property
+    def is_tidying(self) -> bool:
+        """Whether an unused instance should stay for its document's sake."""
+        return self._has_chore or self._snapshot_awaits_save
 
     def want_snapshot(self) -> None:
         """Lets a document try a snapshot, because its edits have ended."""
@@ -200,7 +209,7 @@ class Saver:
 
     def _time_until_save(self) -> float:
         """The seconds until a save is due. They are infinite if there is nothing to save."""
-        if self._must_probe:
+        if self._must_probe or self._snapshot_awaits_save:
             return 0
         if not self._gate.is_changed:
             return math.inf
@@ -212,7 +221,7 @@ class Saver:
 
     async def _wait_for_work(self) -> None:
         def has_other_work() -> bool:
-            return self._must_reload or self.has_chore
+            return self._must_reload or self._has_chore
 
         while not has_other_work() and (left := self._time_until_save()) > 0:
             if left == math.inf:
@@ -254,7 +263,7 @@ class Saver:
         """Saves and chores take turns, so that neither can starve the other."""
         writer = self._writer
         is_save_due = self._time_until_save() <= 0
-        is_chore_next = self.has_chore and not (is_save_due and self._did_chore_last)
+        is_chore_next = self._has_chore and not (is_save_due and self._did_chore_last)
         self._did_chore_last = is_chore_next
 
         if writer is not None and is_chore_next:

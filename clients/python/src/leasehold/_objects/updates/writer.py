@@ -84,7 +84,7 @@ class Writer:
 
         self._append(log, has_more=False)
         has_grown = self._weight - self._weight_at_try >= max(MIN_GROWTH, self._weight_at_try / 4)
-        if may_snapshot and has_grown:
+        if may_snapshot and (has_grown or self._is_try_wanted):
             self._try_snapshot(log)
 
     def _append(self, log: Log[Any], *, has_more: bool) -> None:
@@ -96,6 +96,11 @@ class Writer:
     def want_snapshot(self) -> None:
         """Call it when the edits have ended. A small update may have emptied a large document."""
         self._is_try_wanted = self._has_untried_updates and self._weight >= MIN_GROWTH
+
+    @property
+    def awaits_save(self) -> bool:
+        """Whether a snapshot is wanted, but shows updates that must be saved first. Their save then tries it."""
+        return self._is_try_wanted and bool(self._unsaved)
 
     @property
     def has_chore(self) -> bool:
