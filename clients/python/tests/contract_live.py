@@ -5,7 +5,7 @@ import json
 import logging
 
 from contract_boxes import numbered
-from leasehold import Live
+from leasehold import Live, LiveDocument
 from live_boards import Database
 
 # How long a step may wait, and the moment that some steps let pass first. Both are simulated.
@@ -143,17 +143,57 @@ class Listening:
         self.play(None, script)
 
 
+def shortened(text, max_length=20):
+    return len(text) if len(text) > max_length else text
+
+
+def describe_entry(number, entry):
+    fields = entry | {"data": shortened(entry["data"], 40)}
+    return " ".join([str(number), *(f"{name}={json.dumps(fields[name])}".replace('"', "") for name in sorted(fields))])
+
+
+class Document(LiveDocument):
+    def __init__(self):
+        self.words = []
+
+    def apply(self, update):
+        for word in update.decode().split():
+            if word == "!":
+                self.words.clear()
+            else:
+                self.words.append(word)
+
+    def snapshot(self):
+        self.play(None, self.options.get("snapshot", []))
+        return " ".join(self.words).encode() + b" " * self.options.get("snapshot_pad", 0)
+
+    def act(self, connection, action):
+        match action:
+            case ["store", value]:
+                self.act(connection, ["store", value, 0])
+            case ["store", value, pad]:
+                update = self.boxes.value(self, value).encode()
+                self.apply(update)
+                self.store(update + b" " * pad)
+            case ["words"]:
+                connection.send(json.dumps([shortened(it) for it in self.words]))
+            case _:
+                super().act(connection, action)
+
+
 def make_live(boxes, options):
     handlers = {Saving: options.get("save", []) is not None, Reloading: "reload" in options}
     handlers[Listening] = options.get("event", False)
+    handlers[Document] = options.get("document", False)
     bases = [base for base, is_wanted in handlers.items() if is_wanted]
     model = type("Box", (*bases, Room), {"boxes": boxes, "options": options})
 
     times = {"idle": 200} | {it: options[it] for it in ("idle", "save_delay", "retry") if it in options}
+    limit = options.get("max_message_bytes", 10_000)
     return boxes.kind.live(
         model,
         must_exist=options.get("must_exist", False),
-        max_message_bytes=options.get("max_message_bytes", 10_000),
+        **({} if limit is None else {"max_message_bytes": limit}),
         **{name: ms / 1000 for name, ms in times.items()},
     )
 
@@ -250,6 +290,9 @@ class Rooms:
                 return await self.live.use(key, lambda room: room.play(None, script))
             case {"use_who": key}:
                 return await self.live.use(key, Room.names)
+            case {"updates": key}:
+                updates = [it async for it in self.boxes.kind.at(key).updates()]
+                return [[shortened(word) for word in it.decode().split()] for it in updates]
             case {"pass": ms}:
                 await asyncio.sleep(ms / 1000)
             case {"database": how}:
@@ -269,6 +312,8 @@ class Rooms:
             case {"logged": texts}:
                 lines = [it.getMessage() for it in self.caplog.records if it.levelno >= logging.WARNING]
                 return sum(all(text in line for text in texts) for line in lines)
+            case {"entries": key}:
+                return [describe_entry(*it) for it in await self.boxes.kind.at(key).log("leasehold.updates").all()]
             case {"gauges": None}:
                 lines = (await self.test.shards.metrics()).splitlines()
                 values = dict(line.split(" ") for line in lines if line.startswith("leasehold_objects_live_"))

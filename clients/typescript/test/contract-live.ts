@@ -2,14 +2,14 @@
 
 import assert from "node:assert/strict";
 import type { TestContext } from "node:test";
-import type { Live, LiveConnection, LiveData, LiveInput, LiveObjects } from "leasehold";
+import type { Live, LiveConnection, LiveData, LiveInput, LiveObjects, LiveOptions } from "leasehold";
 import { Changes } from "#internal/core/waiting";
 import { Cache } from "#internal/objects/owner/cache";
 import type { running } from "./chat.js";
 import { type Actions, act, type Box, type Boxes, expanded, type Json, play, type Script } from "./contract-boxes.js";
 import { SimulatedClock } from "./contract-clock.js";
 import { interceptCommits, metricOf, refuseCommit } from "./live.js";
-import { LONG_MS } from "./support.js";
+import { collect, LONG_MS } from "./support.js";
 
 /** Some steps first let this much time pass. */
 const MOMENT_MS = 10;
@@ -66,8 +66,22 @@ class Client {
   }
 }
 
+function wordsIn(update: Uint8Array): string[] {
+  return Buffer.from(update).toString().match(/[^ ]+/g) ?? [];
+}
+
+function shortened(text: string, maxLength = 20): string | number {
+  return text.length > maxLength ? text.length : text;
+}
+
+function describeEntry([number, entry]: [number, Json]): string {
+  const fields = Object.entries({ ...entry, data: shortened(entry.data, 40) });
+  return [number, ...fields.map(([name, value]) => `${name}=${value}`).sort()].join(" ");
+}
+
 class Model {
   notes: unknown[] = [];
+  words: string[] = [];
   readonly unsaved: unknown[] = [];
   copy: unknown[] = [];
   readonly #boxes: Boxes;
@@ -108,6 +122,18 @@ class Model {
     playAll(script);
   }
 
+  apply(update: Uint8Array): void {
+    for (const word of wordsIn(update)) {
+      if (word === "!") this.words = [];
+      else this.words.push(word);
+    }
+  }
+
+  snapshot(script: Script, pad: number): Uint8Array {
+    void this.play(script);
+    return Buffer.from(this.words.join(" ") + " ".repeat(pad));
+  }
+
   /** Returns a promise only if the script waits. */
   play(script: Script, connection?: LiveConnection<Client>): Promise<void> | undefined {
     const actions = this.#actions(connection);
@@ -141,6 +167,12 @@ class Model {
         live.changed();
       },
       changed: live.changed,
+      store: (value, pad = 0) => {
+        const update = String(boxes.value(live, value));
+        this.apply(Buffer.from(update));
+        live.store(Buffer.from(update + " ".repeat(pad)));
+      },
+      words: () => own().send(JSON.stringify(this.words.map((word) => shortened(word)))),
       reply: (value) => own().send(text(value)),
       tell(name, value) {
         for (const other of live.connections) if (other.value.name === name) other.send(text(value));
@@ -158,6 +190,7 @@ class Model {
 
 function defineLive(boxes: Boxes, options: Json): LiveObjects<Model, Client> {
   const { load = [], save = [], disconnect = [], reload, event, tick } = options;
+  const { max_message_bytes: maxMessageBytes = 10_000, snapshot = [], snapshot_pad: snapshotPad = 0 } = options;
   const { marks } = boxes;
   const handlers = {
     save: (box: Box, model: Model) => model.save(box, save),
@@ -165,24 +198,24 @@ function defineLive(boxes: Boxes, options: Json): LiveObjects<Model, Client> {
     event: (model: Model, script: unknown) => model.play(script as Script),
   };
 
-  return boxes.kind.live<Model, Client>({
+  async function loadInto(box: Box, live: Live<Client>, model: Model): Promise<Model> {
+    marks.push("load");
+    await model.read(box, load);
+
+    live.onEnd(() => marks.push("end"));
+    if (tick) {
+      const timer = setInterval(() => marks.push("tick") && model.play([["edit", "tick"]]), tick);
+      live.signal.addEventListener("abort", () => clearInterval(timer));
+    }
+    return model;
+  }
+
+  const common: Omit<LiveOptions<unknown[], Json, Model, Client>, "load"> = {
     idleMs: options.idle ?? 200,
-    maxMessageBytes: options.max_message_bytes ?? 10_000,
+    maxMessageBytes: maxMessageBytes ?? undefined,
     mustExist: options.must_exist,
     saveDelayMs: options.save_delay,
     retryMs: options.retry,
-    async load(box, live) {
-      marks.push("load");
-      const model = new Model(boxes, live);
-      await model.read(box, load);
-
-      live.onEnd(() => marks.push("end"));
-      if (tick) {
-        const timer = setInterval(() => marks.push("tick") && model.play([["edit", "tick"]]), tick);
-        live.signal.addEventListener("abort", () => clearInterval(timer));
-      }
-      return model;
-    },
     save: save ? handlers.save : undefined,
     reload: reload ? handlers.reload : undefined,
     event: event ? handlers.event : undefined,
@@ -195,6 +228,21 @@ function defineLive(boxes: Boxes, options: Json): LiveObjects<Model, Client> {
       marks.push(`disconnect ${connection.value.name}`);
       return model.play(disconnect, connection);
     },
+  };
+
+  const create = (live: Live<Client>) => new Model(boxes, live);
+  if (!options.document) {
+    return boxes.kind.live<Model, Client>({ ...common, load: (box, live) => loadInto(box, live, create(live)) });
+  }
+
+  return boxes.kind.live<Model, Client>({
+    ...common,
+    updates: {
+      create,
+      apply: (model, update) => model.apply(update),
+      snapshot: (model) => model.snapshot(snapshot, snapshotPad),
+    },
+    load: loadInto,
   });
 }
 
@@ -237,6 +285,10 @@ export class Rooms {
         const lines = logs.map((entry) => entry.replace(/\n.*/s, ""));
         return lines.filter((line) => texts.every((text) => line.includes(text))).length;
       }),
+      entries: soon(async (key) => {
+        const entries = await this.#boxes.kind.at(key).log("leasehold.updates").all();
+        return entries.map(describeEntry);
+      }),
       gauges: soon(() =>
         Promise.all(["instances", "connections"].map((it) => metricOf(shards, `live_${it}{kind="box"}`))),
       ),
@@ -271,6 +323,10 @@ export class Rooms {
       leave: (name) => this.#client(name).leave(),
       use: (key) => this.#live.use<unknown>(key, (model) => model.play(step.do) ?? [...model.notes]),
       use_who: (key) => this.#live.use(key, (model) => model.names),
+      updates: async (key) => {
+        const updates = await collect(this.#boxes.kind.at(key).updates());
+        return updates.map((update) => wordsIn(update).map((word) => shortened(word)));
+      },
       database: (how) => this.setDatabase(how),
     };
   }
