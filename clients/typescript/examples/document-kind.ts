@@ -1,23 +1,16 @@
 /**
- * A Yjs document as a live object: how it is stored, and the protocol of `y-websocket`.
- *
- * A document can be larger than one save may write, so it is a log of updates. Each save appends one update, in several
- * entries if it is large. The small updates at the log's end are its "run", which a save merges into one when it has
- * grown. Merging keeps deleted text, so the log never gets much smaller than all that was typed.
+ * A Yjs document as a live object, with the protocol of `y-websocket`. Leasehold stores its updates.
+ * `clients/python/examples/document.py` serves the same documents.
  */
 
-import { Kind, type Live, type LiveConnection, Rejected, type Turn } from "leasehold";
+import { Kind, type Live, type LiveConnection, Rejected } from "leasehold";
 import * as decoding from "lib0/decoding";
 import * as encoding from "lib0/encoding";
 import { Awareness, applyAwarenessUpdate, encodeAwarenessUpdate, removeAwarenessStates } from "y-protocols/awareness";
 import * as Y from "yjs";
 
-// Base64 adds a third to these sizes. An entry may then have 1 MiB, and a save 4 MiB.
-const PART_BYTES = 512 * 1024;
-const MAX_MESSAGE_BYTES = 3_100_000;
-// A run is merged when it has this many entries or bytes. An update of that size is not small, and ends the run.
-const RUN_ENTRIES = 100;
-const RUN_BYTES = 64 * 1024;
+/** A client may bring a whole document in one message. */
+export const MAX_MESSAGE_BYTES = 32 * 1024 * 1024;
 
 // A message is one of these headers, followed by bytes with their length.
 const SYNC = 0;
@@ -27,21 +20,17 @@ const UPDATE = [SYNC, 2];
 const AWARENESS = [1];
 
 type State = { createdAt?: string };
-type Entries = { updates: { part: Uint8Array; isLast: boolean } };
 type AwarenessChange = { added: number[]; updated: number[]; removed: number[] };
 
 interface Model {
   doc: Y.Doc;
-  unsaved: Uint8Array[];
-  /** The updates of the run, by the numbers of their entries. */
-  run: Map<number, Uint8Array>;
   /** Who is here. It is never stored. */
   awareness: Awareness;
   /** The connection on which each Yjs client last reported itself. */
   clients: Map<number, unknown>;
 }
 
-export const documents = new Kind<State, Entries>("document", { initial: () => ({}) });
+export const documents = new Kind<State>("document", { initial: () => ({}) });
 
 export const create = documents.method("create", (document) => {
   document.state.createdAt ??= document.now().toISOString();
@@ -53,8 +42,12 @@ export const editors = documents.live<Model>({
   // Only `create` makes a document, so a tab that returns with its copy cannot revive a deleted one.
   mustExist: true,
   maxMessageBytes: MAX_MESSAGE_BYTES,
-  load,
-  save,
+  updates: {
+    create: createModel,
+    apply: ({ doc }, update) => Y.applyUpdate(doc, update),
+    snapshot: ({ doc }) => Y.encodeStateAsUpdate(doc),
+  },
+  load: (_, live, model) => relayChanges(model, live),
   connect({ doc, awareness }, connection) {
     connection.send(encode(STATE_VECTOR, Y.encodeStateVector(doc)));
     connection.send(encode(AWARENESS, encodeAwarenessUpdate(awareness, [...awareness.getStates().keys()])));
@@ -75,62 +68,27 @@ export const editors = documents.live<Model>({
   },
 });
 
-async function load(document: Turn<State, Entries>, live: Live): Promise<Model> {
+function createModel(live: Live): Model {
   const doc = new Y.Doc();
   const awareness = new Awareness(doc);
-  const model: Model = { doc, unsaved: [], run: new Map(), awareness, clients: new Map() };
   awareness.setLocalState(null);
   live.onEnd(() => doc.destroy());
+  return { doc, awareness, clients: new Map() };
+}
 
-  const parts: Uint8Array[] = [];
-  for await (const [number, { part, isLast }] of document.log("updates").entries()) {
-    parts.push(part);
-    if (!isLast) continue;
-    const update = Buffer.concat(parts.splice(0));
-    Y.applyUpdate(doc, update);
-    noteStored(model, number, update);
-  }
-
+function relayChanges({ doc, awareness, clients }: Model, live: Live): void {
   // Yjs reports only what is new, also of a message that it has applied in part. The broadcast waits for the save.
   doc.on("update", (update: Uint8Array, sender: LiveConnection) => {
-    model.unsaved.push(update);
-    live.changed();
+    live.store(update);
     live.broadcast(encode(UPDATE, update), { except: sender });
   });
 
   // The sender gets its own report too, because `y-websocket` gives up a socket that is silent for 30 s.
   awareness.on("update", ({ added, updated, removed }: AwarenessChange, sender: unknown) => {
-    for (const client of [...added, ...updated]) model.clients.set(client, sender);
-    for (const client of removed) model.clients.delete(client);
+    for (const client of [...added, ...updated]) clients.set(client, sender);
+    for (const client of removed) clients.delete(client);
     live.broadcast(encode(AWARENESS, encodeAwarenessUpdate(awareness, [...added, ...updated, ...removed])));
   });
-  return model;
-}
-
-function save(document: Turn<State, Entries>, model: Model): void {
-  if (model.unsaved.length === 0) return;
-  const log = document.log("updates");
-  let update = Y.mergeUpdates(model.unsaved.splice(0));
-
-  // A large update may fill its save, so only a small one takes the run with it.
-  const run = [...model.run.values()];
-  const runBytes = run.reduce((sum, { length }) => sum + length, 0);
-  if (update.length < RUN_BYTES && (run.length >= RUN_ENTRIES || runBytes >= RUN_BYTES)) {
-    update = Y.mergeUpdates([...run, update]);
-    for (const number of model.run.keys()) log.delete(number);
-    model.run.clear();
-  }
-
-  for (let start = 0; start < update.length; start += PART_BYTES) {
-    const end = start + PART_BYTES;
-    log.append({ part: update.subarray(start, end), isLast: end >= update.length });
-  }
-  noteStored(model, log.last, update);
-}
-
-function noteStored({ run }: Model, number: number, update: Uint8Array): void {
-  if (update.length < RUN_BYTES) run.set(number, update);
-  else run.clear();
 }
 
 /** The reader of `y-protocols` is not used, because it only logs an update that cannot be applied. */

@@ -14,7 +14,7 @@ import websocket from "@fastify/websocket";
 import * as esbuild from "esbuild";
 import Fastify from "fastify";
 import { join, ShardMiddleware } from "leasehold";
-import { create, documents, editors, remove } from "./document-kind.js";
+import { create, documents, editors, MAX_MESSAGE_BYTES, remove } from "./document-kind.js";
 
 interface Route {
   Params: { key: string };
@@ -34,7 +34,7 @@ const shards = await join(null, { service: "document", kinds: [documents], stric
 const app = Fastify();
 new ShardMiddleware(shards).attach(app.server);
 await app.register(websocket, {
-  options: { maxPayload: 4 * 1024 * 1024 },
+  options: { maxPayload: 2 * MAX_MESSAGE_BYTES },
   // The default handler cuts the connection, so a client that is still sending would never read its close code.
   errorHandler(error, socket) {
     console.warn(`a socket failed: ${error}`);

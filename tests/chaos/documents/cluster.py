@@ -1,80 +1,26 @@
-"""The clusters of `make demo-live`, and their clients."""
+"""The clusters of `make demo-live`."""
 
 import re
 import signal
 from pathlib import Path
-from typing import Any
 
 from chaos.up.cluster import MACHINES, Shop
-from testbed import calls, commands
-from testbed.checks import Failed, expect
+from testbed import commands
 from testbed.clusters.base import Cluster
 from testbed.clusters.units import POLL_S, Unit, Variables
-from testbed.paths import NODE, ROOT, example
+from testbed.paths import example
 from testbed.ports import free_port
 from testbed.processes import Child
-from testbed.waiting import poll, wait_for
-
-CLIENTS = Path(__file__).resolve().with_name("clients.mjs")
-
-
-class Clients:
-    """The process that has all editors and tabs."""
-
-    def __init__(self, cluster: Cluster, service: str) -> None:
-        port = free_port()
-        self.address = f"127.0.0.1:{port}"
-        process = Child(cluster, "clients", ["env", "-C", ROOT, NODE, CLIENTS, port, service])
-        wait_for("the clients", lambda: process.must_run() or calls.passes(self.address, "/"), POLL_S)
-
-    def editor(self, name: str, key: str) -> "Client":
-        """A stock client that has got the document."""
-        editor = Client(self, name)
-        editor.do("openEditor", key)
-        editor.await_sync()
-        return editor
-
-    def tab(self, name: str, path: str) -> "Client":
-        tab = Client(self, name)
-        tab.do("openTab", path)
-        return tab
-
-
-class Client:
-    """An editor or a tab of clients.mjs, which has the actions."""
-
-    def __init__(self, clients: Clients, name: str) -> None:
-        self.clients = clients
-        self.name = name
-
-    def do(self, action: str, *arguments: object) -> Any:
-        answer = calls.call(self.clients.address, f"POST /{action}", [self.name, *arguments])
-        expect(answer.status == 200, f"{self.name} failed to {action}: {answer.text}")
-        return answer.value
-
-    def status(self, field: str) -> Any:
-        return self.do("status")[field]
-
-    def await_sync(self) -> None:
-        wait_for(f"{self.name} to get the document", lambda: self.status("synced"), POLL_S)
-
-    def await_text_of(self, other: "Client") -> None:
-        digest = other.status("digest")
-        wait_for(f"{self.name} to get the text of {other.name}", lambda: self.status("digest") == digest)
-
-    def await_close(self) -> int:
-        return wait_for(f"the socket of {self.name} to close", lambda: self.status("closes"), POLL_S)[0]
-
-    def await_shown(self, selector: str, text: str) -> None:
-        if not poll(lambda: self.do("read", selector) == text):
-            raise Failed(f"waited in vain for {self.name} to show {text!r}; it shows {self.do('read', selector)!r}")
+from testbed.waiting import wait_for
+from testbed.workloads.editors import Clients, create_document
 
 
 class Documents(Shop):
     """The example `document` on three units behind HAProxy."""
 
-    def __init__(self, folder: str, binaries: str | Path) -> None:
+    def __init__(self, folder: str, binaries: str | Path, language: str) -> None:
         super().__init__(folder, binaries)
+        self.language = language
         self.name = "document"
         self.shards = 64
 
@@ -88,7 +34,7 @@ class Documents(Shop):
         return Clients(self, self.front)
 
     def start_units(self, *machines: str) -> None:
-        application = tuple(example("node", "document"))
+        application = tuple(example(self.language, "document"))
         units = [self.start(it, application, "--key", "path:/documents/{key}", name=self.name) for it in machines]
         self.await_rotation(*units)
 
@@ -99,9 +45,13 @@ class Documents(Shop):
         return old.exit_code()
 
     def create(self) -> str:
-        answer = calls.call(self.front, "POST /documents")
-        expect(answer.status == 303, f"no document was created: {answer.status} {answer.text}")
-        return answer.headers["Location"].removeprefix("/documents/")
+        return create_document(self.front)
+
+    def create_beside(self, key: str) -> str:
+        """Another document of the same shard, which so has the same owner."""
+        while self.shard_of(other := self.create()) != self.shard_of(key):
+            pass
+        return other
 
     def owner_of(self, key: str) -> str:
         return wait_for(f"an owner of {key}", lambda: self.owners()[self.shard_of(key)], POLL_S)
@@ -123,9 +73,13 @@ class Documents(Shop):
     def count(self, table: str, key: str) -> int:
         return int(self.sql(f"SELECT count(*) FROM leasehold_objects.{table} WHERE key = '{key}'"))
 
-    def appends(self, key: str) -> int:
-        """How many entries the document's log has ever got."""
-        return int(self.sql(f"SELECT max(number) FROM leasehold_objects.entries WHERE key = '{key}'"))
+    def stored_bytes(self, key: str) -> int:
+        return int(self.sql(f"SELECT sum(length(value::text)) FROM leasehold_objects.entries WHERE key = '{key}'"))
+
+    def peak_mib(self, key: str) -> int:
+        """The most memory that the application has ever had, in the unit that owns this key."""
+        status = Path(f"/proc/{self.units[self.owner_of(key)].application().pid}/status").read_text()
+        return int(re.findall(r"VmHWM:\s*(\d+)", status)[0]) // 1024
 
 
 class Auction(Cluster):

@@ -4,25 +4,29 @@ A Yjs client sends again whatever the server lacks, and so hides a loss. Therefo
 stored, when all others have left and the owner was killed.
 """
 
-from chaos.documents.cluster import Auction, Client, Clients, Documents
+import time
+
+from chaos.documents.cluster import Auction, Documents
 from testbed import calls
 from testbed.clusters.units import POLL_S
-from testbed.rows import Judge
+from testbed.rows import Finding, Judge
 from testbed.waiting import wait_for
+from testbed.workloads.editors import Client, Clients
 
 PASTE = 3_000_000
-# The live object refuses the first, and already the package `ws` the second.
-TOO_LARGE = (3_200_000, 20_000_000)
+LARGE = 20_000_000
+# The examples take messages of 32 MiB. The live object refuses the first, and the second is not read to its end.
+TOO_LARGE, FAR_TOO_LARGE = 34_000_000, 400_000_000
+# What messages of any size may add to the application's memory. Garbage waits for its collector.
+REFUSALS_MIB = 256
 # `y-websocket` pauses for at most 2.5 s before it connects again.
 LONGEST_PAUSE_MS = 2500
 MARKUP = "<img src=x onerror=a()>"
 OFFLINE = "Offline. Connecting again…"
 # Messages with an update that Yjs cannot apply.
-BAD_UPDATES = {
-    "cut short": [0, 2, 3, 1, 1, 7],
-    # Client 7 inserts "a" behind its own 100th character.
-    "built on itself": [0, 2, 10, 1, 1, 7, 0, 132, 7, 99, 1, 97, 0],
-}
+CUT_SHORT = [0, 2, 3, 1, 1, 7]
+# Client 7 inserts "a" behind its own 100th character. pycrdt sets that aside, and does not fail.
+BUILT_ON_ITSELF = [0, 2, 10, 1, 1, 7, 0, 132, 7, 99, 1, 97, 0]
 
 
 class Typists:
@@ -101,36 +105,87 @@ def short(judge: Judge, site: Documents, clients: Clients) -> None:
     typists.expect_no_loss()
 
 
-def compaction(judge: Judge, site: Documents, clients: Clients) -> None:
-    """The log of a document stays short, also when another owner goes on with it."""
+def snapshots(judge: Judge, site: Documents, clients: Clients) -> None:
+    """The rows of a document follow its size and not its history, also when another owner goes on with it."""
     key = site.create()
     writer = clients.editor("ann", key)
 
-    def save_each(count: int, part: str) -> Client:
+    def rewrite(times: int) -> Client:
         """An edit that has reached the reader is stored, so the next one gets a save of its own."""
         reader = clients.editor(f"reader of {writer.name}", key)
-        for number in range(count):
-            if number % 5 == 4:
-                writer.do("erase", 3)
-            else:
-                writer.do("append", f"{number}{part} ")
+        for number in range(times):
+            writer.do("append", "é", 5000)
+            writer.do("erase", 5000)
+            writer.do("append", f"{number} ")
             reader.await_text_of(writer)
         return reader
 
-    reader = save_each(280, "é")
-    saves = site.appends(key)
-    entries = site.count("entries", key)
-    judge.expect(f"{saves} saves leave {entries} entries", saves >= 280 and entries <= 100)
-    writer = expect_stored(judge, site, clients, key, writer, reader)
+    for owner in ("first", "next"):
+        reader = rewrite(100)
+        stored = site.stored_bytes(key)
+        judge.expect(f"the {owner} owner gets 1 MB of edits, and keeps {stored:,} bytes", stored < 100_000)
+        writer = expect_stored(judge, site, clients, key, writer, reader)
 
-    reader = save_each(30, "é")
-    judge.expect("the next owner merges the earlier one's entries too", site.count("entries", key) <= 30)
-    reader.do("leave")
 
-    reader = save_each(100, "x" * 10_000)
-    entries = site.count("entries", key)
-    judge.expect(f"100 more saves, with 800 kB, leave {entries} entries in several merged runs", 5 < entries <= 25)
-    expect_stored(judge, site, clients, key, writer, reader)
+class Neighbours:
+    """Two editors of another document in the same process. One types 20 words a second, and the other waits for them."""
+
+    def __init__(self, judge: Judge, clients: Clients, key: str, when: str) -> None:
+        self.judge = judge
+        self.when = when
+        self.typist = clients.editor(f"typist {when}", key)
+        self.reader = clients.editor(f"reader {when}", key)
+        self.typist.do("startTyping")
+        self.reader.do("watchPauses")
+
+    def expect_no_long_wait(self) -> None:
+        self.judge.expect_within(f"another room's longest wait {self.when}", self.reader.do("longestPause") / 1000, 1)
+        self.typist.do("leave")
+        self.reader.do("leave")
+
+
+def large_document(judge: Judge, site: Documents, clients: Clients) -> None:
+    """A stock client brings a document of 20 MB, and other rooms go on while it is stored, loaded and replaced."""
+    key = site.create()
+    other_key = site.create_beside(key)
+    # The process of `clients` is busy with the large document.
+    other_clients = Clients(site, site.front, "other-clients")
+
+    ann = clients.editor("ann", key)
+    bob = clients.editor("bob", key)
+    ann.do("disconnect")
+    # One string takes Yjs little time, so the waits are Leasehold's. Random text cannot be compressed.
+    ann.do("appendRandom", LARGE)
+
+    neighbours = Neighbours(judge, other_clients, other_key, "during the save")
+    began = time.monotonic()
+    ann.do("connect")
+    bob.await_length(LARGE)
+    judge.say(f"the partner has it after {time.monotonic() - began:.1f} s; peak memory {site.peak_mib(key)} MiB")
+    neighbours.expect_no_long_wait()
+    judge.expect_none("closed sockets of the partner", bob.status("closes"))
+
+    ann.do("leave")
+    bob.do("leave")
+    site.kill_owners(key)
+    site.await_balance(3)
+
+    neighbours = Neighbours(judge, other_clients, other_key, "during the load")
+    began = time.monotonic()
+    eve = clients.editor("eve", key)
+    judge.say(f"it opens in {time.monotonic() - began:.1f} s; peak memory {site.peak_mib(key)} MiB")
+    neighbours.expect_no_long_wait()
+    judge.expect("after a kill, a fresh client has all of it", eve.status("digest") == ann.status("digest"))
+
+    neighbours = Neighbours(judge, other_clients, other_key, "during a snapshot")
+    zoe = clients.editor("zoe", key)
+    eve.do("erase", LARGE // 2)
+    zoe.await_length(LARGE // 2)
+    eve.do("leave")
+    zoe.do("leave")
+    wait_for("a snapshot to replace the updates", lambda: site.stored_bytes(key) < LARGE, 10 * POLL_S)
+    neighbours.expect_no_long_wait()
+    expect_stored(judge, site, clients, key, eve)
 
 
 def pastes(judge: Judge, site: Documents, clients: Clients) -> None:
@@ -139,11 +194,7 @@ def pastes(judge: Judge, site: Documents, clients: Clients) -> None:
     ann = clients.editor("ann", key)
     bob = clients.editor("bob", key)
 
-    # This run of small updates is due for merging, but does not fit into a paste's save.
-    for _ in range(2):
-        ann.do("append", "a", 60_000)
-        bob.await_text_of(ann)
-    ann.do("append", "b", PASTE + 90_000)
+    ann.do("append", "b", PASTE)
     ann.do("append", "c", PASTE)
     bob.await_text_of(ann)
     judge.expect_none("closed sockets", ann.status("closes") + bob.status("closes"))
@@ -160,17 +211,32 @@ def refusals(judge: Judge, site: Documents, clients: Clients) -> None:
     key = site.create()
     ann = clients.editor("ann", key)
     bob = clients.editor("bob", key)
+    peak_before = site.peak_mib(key)
 
-    for length in TOO_LARGE:
-        sender = clients.editor(f"sender of {length}", key)
-        sender.do("append", "x", length)
-        judge.expect(f"a paste of {length:,} bytes gets 1009", sender.await_close() == 1009)
+    sender = clients.editor("paster", key)
+    sender.do("append", "x", TOO_LARGE)
+    judge.expect(f"a paste of {TOO_LARGE:,} bytes gets 1009", sender.await_close() == 1009)
+    sender.do("leave")
+    lines = site.units[site.owner_of(key)].output().splitlines()
+    judge.expect("the log names its key", any(key in line and "1009" in line for line in lines))
+
+    for number, length in enumerate([TOO_LARGE] * 10 + [FAR_TOO_LARGE]):
+        sender = clients.editor(f"sender {number}", key)
+        sender.do("sendZeros", length)
+        code = sender.await_close()
         sender.do("leave")
+    judge.expect(f"a message of {FAR_TOO_LARGE:,} bytes gets 1009", code == 1009)
+    added = site.peak_mib(key) - peak_before
+    judge.note(Finding("memory for 12 such messages", f"{added} MiB", f"at most {REFUSALS_MIB}", added <= REFUSALS_MIB))
 
-    for name, message in BAD_UPDATES.items():
-        sender = clients.editor(name, key)
-        sender.do("sendBytes", message)
-        judge.expect(f"an update that is {name} gets 4403", sender.await_close() == 4403)
+    sender = clients.editor("cut short", key)
+    sender.do("sendBytes", CUT_SHORT)
+    judge.expect("an update that is cut short gets 4403", sender.await_close() == 4403)
+
+    sender = clients.editor("built on itself", key)
+    sender.do("sendBytes", BUILT_ON_ITSELF)
+    if site.language == "node":
+        judge.expect("an update that is built on itself gets 4403", sender.await_close() == 4403)
 
     ann.do("skipAnEdit")
     bob.await_text_of(ann)
@@ -234,12 +300,11 @@ def tabs(judge: Judge, site: Documents, clients: Clients) -> None:
     judge.say("after a kill they are offline, return, and lose nothing")
 
     sockets = ann.status("sockets")
-    for length in TOO_LARGE:
-        paster = clients.tab(f"paster of {length}", path)
-        paster.await_shown("textarea", "🙃 and one two")
-        paster.do("paste", length)
-        expect_no_return(judge, paster, "your change is too large, and was not saved. Reload to go on without it")
-        paster.do("leave")
+    paster = clients.tab("paster", path)
+    paster.await_shown("textarea", "🙃 and one two")
+    paster.do("paste", TOO_LARGE)
+    expect_no_return(judge, paster, "your change is too large, and was not saved. Reload to go on without it")
+    paster.do("leave")
     ann.do("type", " three")
     bob.await_shown("textarea", "🙃 and one two three")
     judge.expect("another tab keeps its socket meanwhile", ann.status("sockets") == sockets)
@@ -287,4 +352,5 @@ def auction(judge: Judge, site: Auction, clients: Clients) -> None:
     judge.expect("a lower bid is refused", eve.do("read", "#lot") == "eve bids 10")
 
 
-ALL = (rollout_and_kill, compaction, pastes, refusals, deletion, tabs, auction)
+WITHOUT_BROWSER = (rollout_and_kill, snapshots, large_document, pastes, refusals, deletion)
+ALL = (*WITHOUT_BROWSER, tabs, auction)

@@ -1,7 +1,7 @@
-// The clients of demo.py: stock `y-websocket` providers, and tabs in Chromium. Each has a name, and demo.py posts
+// The clients of editors.py: stock `y-websocket` providers, and tabs in Chromium. Each has a name, and editors.py posts
 // [name, …arguments] to /ACTION. Usage: PORT SERVICE_ADDRESS.
 
-import { createHash } from "node:crypto";
+import { createHash, randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { createRequire } from "node:module";
@@ -52,12 +52,38 @@ class Editor {
     this.text.insert(this.text.length, part.repeat(times));
   }
 
+  appendRandom(length) {
+    this.append(randomBytes(length).toString("base64").slice(0, length));
+  }
+
+  length() {
+    return this.text.length;
+  }
+
   erase(length) {
     this.text.delete(this.text.length - length, length);
   }
 
   sendBytes(bytes) {
     this.provider.ws.send(Uint8Array.from(bytes));
+  }
+
+  sendZeros(length) {
+    this.provider.ws.send(new Uint8Array(length));
+  }
+
+  // From now on, notes the longest time in which the document does not change.
+  watchPauses() {
+    this.changedAt = performance.now();
+    this.longestPauseMs = 0;
+    this.doc.on("update", () => {
+      this.longestPauseMs = this.longestPause();
+      this.changedAt = performance.now();
+    });
+  }
+
+  longestPause() {
+    return Math.max(this.longestPauseMs, performance.now() - this.changedAt);
   }
 
   // Sends only the second of two edits, as happens when a client types just after it has returned.
