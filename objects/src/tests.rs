@@ -13,6 +13,8 @@ mod inbox;
 mod live;
 #[path = "../../tests/system/objects/manual.rs"]
 mod manual;
+#[path = "../../tests/system/objects/manual_documents.rs"]
+mod manual_documents;
 #[cfg(feature = "websocket")]
 #[path = "../../tests/system/objects/manual_live.rs"]
 mod manual_live;

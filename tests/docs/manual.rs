@@ -57,6 +57,12 @@ fn the_rust_samples_of_live_objects_are_compiled() {
     assert_compiled(&read("docs/build/live.md"), "tests/system/objects/manual_live.rs");
 }
 
+/// `tests/system/objects/test_manual_documents.py` runs the samples in the other languages.
+#[test]
+fn the_rust_samples_of_documents_are_compiled() {
+    assert_compiled(&read("docs/build/documents.md"), "tests/system/objects/manual_documents.rs");
+}
+
 #[test]
 fn the_readmes_rust_is_a_part_of_the_first_service() {
     assert_compiled(&read("README.md"), "examples/first-service.rs");

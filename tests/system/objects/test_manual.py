@@ -158,7 +158,7 @@ def build(folder, language, programs, imports=IMPORTS):
         return [[PYTHON, "-B", folder / f"{name}.py"] for name in programs]
     (folder / "node_modules").mkdir()
     (folder / "node_modules/leasehold").symlink_to(PACKAGE)
-    for name in ("zod", "@types", "fastify", "@fastify"):
+    for name in ("zod", "@types", "fastify", "@fastify", "yjs"):
         (folder / "node_modules" / name).symlink_to(PACKAGE / "node_modules" / name)
     options = {"rootDir": ".", "outDir": ".", "noUnusedLocals": False, "declaration": False}
     project = {
