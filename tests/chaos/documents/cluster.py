@@ -66,8 +66,12 @@ class Documents(Shop):
     def kill_owners(self, *keys: str) -> None:
         """Kills the units that own these keys, and starts them again."""
         owners = {self.owner_of(it) for it in keys}
+        applications = [self.units[machine].application() for machine in owners]
         for machine in owners:
             self.kill(machine)
+
+        # An application with much memory keeps its port for a moment after its unit has gone.
+        wait_for("the applications to end", lambda: all(it.has_ended() for it in applications))
         self.start_units(*owners)
 
     def count(self, table: str, key: str) -> int:
