@@ -53,6 +53,12 @@ impl<P> Page<P> {
         Self { before: bound.into(), ..self }
     }
 
+    /// Lets a test make a page shorter.
+    #[cfg(test)]
+    pub(crate) fn at_most(self, limit: u32) -> Self {
+        Self { limit: self.limit.min(limit), ..self }
+    }
+
     fn range_by(self, position: impl Fn(P) -> Position) -> Range {
         let Self { after, before, limit, reverse } = self;
         Range { after: after.map(&position), before: before.map(&position), limit, reverse, ..Range::default() }

@@ -53,7 +53,8 @@ impl<T> Remote<T> {
     /// The stored updates of a [`LiveDocument`](crate::LiveDocument), in order. They add up to a whole document that is no
     /// older than this call. It needs no instance.
     pub async fn updates(&self) -> Result<Vec<Vec<u8>>, Error> {
-        updates::read_from_anywhere(&self.log(updates::LOG)).await
+        let log = self.log(updates::LOG);
+        updates::read_from_anywhere(|page| log.page(page)).await
     }
 
     /// Streams the items that a task of `definition` [emits](crate::Task::emit), each once and in order. It can be

@@ -75,8 +75,8 @@ impl<L: Live> Document<L> {
 
     /// Writes the document's share of a save.
     pub fn save(&self, instance: &Instance<L>, turn: &mut Effects<L::Object>) -> MethodResult {
-        let has_grown = lock(&self.writer).save(&mut turn.log(updates::LOG))?;
-        if has_grown && instance.is_running() {
+        let wants_snapshot = lock(&self.writer).save(&mut turn.log(updates::LOG))?;
+        if wants_snapshot && instance.is_running() {
             self.try_snapshot(instance, turn)?;
         }
         Ok(())
@@ -129,7 +129,12 @@ impl<L: Live> Document<L> {
     pub async fn finish_chores(&self, instance: &Instance<L>) {
         lock(&self.writer).want_snapshot();
         self.chore_wanted.notify_one();
-        while self.has_chore(instance) {
+
+        let awaits_save = || lock(&self.writer).awaits_save();
+        if awaits_save() {
+            instance.gate.hurry();
+        }
+        while self.has_chore(instance) || awaits_save() {
             self.chore_done.notified().await;
         }
     }

@@ -145,7 +145,8 @@ impl Saver {
             if let Some(document) = document {
                 document.note_commit();
             }
-            if let Some(end) = obsolete {
+            // A turn that was taken for a chore has saved nothing, so the next round looks for unsaved changes.
+            if is_due && let Some(end) = obsolete {
                 return Err(end);
             }
         }

@@ -13,7 +13,7 @@ pub(crate) const LOG: &str = "leasehold.updates";
 pub(crate) const MAX_UPDATE_BYTES: usize = 64 << 20;
 pub(super) const PART_BYTES: usize = 512 << 10;
 /// Reading and applying an update takes about as long as for this many more bytes of a snapshot.
-const UPDATE_OVERHEAD: usize = 320;
+const UPDATE_OVERHEAD: usize = 384;
 
 /// One part of a batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

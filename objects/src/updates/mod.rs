@@ -8,6 +8,6 @@ mod reading;
 mod replay;
 mod writer;
 
-pub(crate) use format::{Entry, LOG, MAX_UPDATE_BYTES, check_size};
+pub(crate) use format::{LOG, MAX_UPDATE_BYTES, check_size};
 pub(crate) use reading::{read_from_anywhere, read_in_turn};
 pub(crate) use writer::Writer;

@@ -2,9 +2,9 @@
 
 use super::format::Entry;
 use super::replay::Replay;
-use crate::{Error, Log, Page, RemoteLog};
+use crate::{Error, Log, Page};
 
-const PAGE: Page<u64> = Page::first(1000);
+const PAGE: Page<u64> = Page::LARGEST;
 const MAX_ATTEMPTS: u32 = 10;
 
 pub(crate) async fn read_in_turn(log: &Log<'_, Entry>) -> Result<Replay, Error> {
@@ -14,17 +14,24 @@ pub(crate) async fn read_in_turn(log: &Log<'_, Entry>) -> Result<Replay, Error> 
 }
 
 /// The updates of a whole document. It reads again if a snapshot or a delete has removed entries under it.
-pub(crate) async fn read_from_anywhere(log: &RemoteLog<Entry>) -> Result<Vec<Vec<u8>>, Error> {
+pub(crate) async fn read_from_anywhere<F>(read: impl Fn(Page<u64>) -> F) -> Result<Vec<Vec<u8>>, Error>
+where
+    F: Future<Output = Result<Vec<(u64, Entry)>, Error>>,
+{
     for _ in 0..MAX_ATTEMPTS {
         let mut replay = Replay::default();
-        replay.add(log.page(PAGE).await?)?;
+        replay.add(read(PAGE).await?)?;
+        if replay.base.is_none() {
+            return Ok(Vec::new());
+        }
 
         // The goal is taken after the first page. So it includes any snapshot that has replaced entries before that page.
-        let goal = log.page(Page::last(1)).await?.first().map_or(0, |(number, _)| *number);
-        read_up_to(goal, &mut replay, |page| log.page(page)).await?;
+        let goal = read(Page::last(1)).await?.first().map_or(0, |(number, _)| *number);
+        read_up_to(goal, &mut replay, &read).await?;
 
-        let Some((number, base)) = replay.base else { return Ok(Vec::new()) };
-        if log.get(number).await? == Some(base) {
+        if let Some((number, base)) = replay.base
+            && read(Page::first(1).after(number - 1)).await? == [(number, base)]
+        {
             return Ok(replay.updates);
         }
     }

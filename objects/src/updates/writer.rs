@@ -96,7 +96,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the rest of the batch in a save. Returns whether the log has grown enough to try a snapshot.
+    /// Writes the rest of the batch in a save. Returns whether that save should try a snapshot.
     pub fn save(&mut self, log: &mut Log<'_, Entry>) -> Result<bool, Error> {
         if let Some(refusal) = &self.refusal {
             return Err(refusal.clone());
@@ -110,12 +110,17 @@ impl Writer {
         log.append(&Entry::of_updates(&rest, std::mem::take(&mut self.parts_ahead), false))?;
 
         let has_grown = self.weight - self.weight_at_try >= MIN_GROWTH.max(self.weight_at_try / 4);
-        Ok(has_grown && self.snapshot.is_none())
+        Ok((has_grown || self.is_try_wanted) && self.snapshot.is_none())
     }
 
     /// Call this when the edits have ended. A small update may have emptied a large document.
     pub const fn want_snapshot(&mut self) {
         self.is_try_wanted = self.has_untried_updates && self.weight >= MIN_GROWTH && self.snapshot.is_none();
+    }
+
+    /// Whether a snapshot is wanted, but shows updates that must be saved first. Their save then tries it.
+    pub fn awaits_save(&self) -> bool {
+        self.is_try_wanted && !self.unsaved.is_empty()
     }
 
     /// Whether a chore should try a snapshot. That shows the unsaved updates too, so it must wait until there are none.

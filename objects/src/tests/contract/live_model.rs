@@ -4,8 +4,8 @@ use super::kind::{BOXES, Notes, RUN_EXISTING};
 use super::scripts::{Scripts, list, number, numbered, text};
 use crate::__generated::{Shared, serve_live};
 use crate::{
-    Connection, Effects, Error, Instance, Kind, Live, LiveOptions, Loading, MethodResult, Methods, Object, Payload,
-    Store,
+    Connection, DocumentFunctions, Effects, Error, Instance, Kind, Live, LiveDocument, LiveOptions, Loading,
+    MethodResult, Methods, Object, Payload, Store,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ thread_local! {
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
     idle: u64,
-    max_message_bytes: usize,
+    max_message_bytes: Option<usize>,
     must_exist: bool,
     save_delay: Option<u64>,
     retry: Option<u64>,
@@ -34,13 +34,16 @@ pub struct Options {
     reload: Option<Value>,
     event: bool,
     tick: Option<u64>,
+    document: bool,
+    snapshot: Vec<Value>,
+    snapshot_pad: usize,
 }
 
 impl Default for Options {
     fn default() -> Self {
         Self {
             idle: 200,
-            max_message_bytes: 10_000,
+            max_message_bytes: Some(10_000),
             must_exist: false,
             save_delay: None,
             retry: None,
@@ -50,6 +53,9 @@ impl Default for Options {
             reload: None,
             event: false,
             tick: None,
+            document: false,
+            snapshot: Vec::new(),
+            snapshot_pad: 0,
         }
     }
 }
@@ -84,6 +90,7 @@ pub struct Model {
     unsaved: Notes,
     /// Of the state.
     copy: Notes,
+    words: Vec<String>,
     scripts: Arc<Scripts>,
 }
 
@@ -100,8 +107,13 @@ impl Live for Model {
     fn options() -> LiveOptions {
         let given = options();
         let mut options = LiveOptions::new(given.save.is_some(), given.reload.is_some(), given.event)
-            .idle(Duration::from_millis(given.idle))
-            .max_message_bytes(given.max_message_bytes);
+            .idle(Duration::from_millis(given.idle));
+        if given.document {
+            options = options.document();
+        }
+        if let Some(limit) = given.max_message_bytes {
+            options = options.max_message_bytes(limit);
+        }
         if given.must_exist {
             options = options.must_exist();
         }
@@ -112,6 +124,10 @@ impl Live for Model {
             options = options.retry(Duration::from_millis(retry));
         }
         options
+    }
+
+    fn document_functions() -> Option<DocumentFunctions<Self>> {
+        options().document.then(DocumentFunctions::default)
     }
 
     async fn load(state: &Notes, turn: &mut Effects<Notes>, loading: &mut Loading) -> MethodResult<Self> {
@@ -129,7 +145,7 @@ impl Live for Model {
             }
         }
         notes.extend(unsaved.clone());
-        Ok(Self { notes, unsaved, copy: state.clone(), scripts })
+        Ok(Self { notes, unsaved, copy: state.clone(), words: Vec::new(), scripts })
     }
 
     fn save(&mut self, state: &mut Notes, turn: &mut Effects<Notes>) -> MethodResult {
@@ -138,7 +154,7 @@ impl Live for Model {
             turn.log("notes").append(note)?;
         }
 
-        for action in &options().save.unwrap() {
+        for action in &options().save.unwrap_or_default() {
             let (times, action) = match text(&action[0]) {
                 "write_copy" => {
                     state.clone_from(&self.copy);
@@ -199,6 +215,41 @@ impl Live for Model {
     }
 }
 
+impl LiveDocument for Model {
+    fn apply(&mut self, update: &[u8]) -> MethodResult {
+        for word in words_in(update) {
+            if word == "!" {
+                self.words.clear();
+            } else {
+                self.words.push(word.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> MethodResult<Vec<u8>> {
+        for action in &options().snapshot {
+            match text(&action[0]) {
+                "mark" => self.scripts.mark(action[1].clone()),
+                _ => self.scripts.fail(action)?,
+            }
+        }
+        Ok(padded(&self.words.join(" "), options().snapshot_pad))
+    }
+}
+
+pub fn words_in(update: &[u8]) -> impl Iterator<Item = &str> {
+    str::from_utf8(update.trim_ascii_end()).unwrap().split(' ').filter(|word| !word.is_empty())
+}
+
+pub fn shortened(word: &str) -> Value {
+    if word.len() > 20 { json!(word.len()) } else { json!(word) }
+}
+
+fn padded(text: &str, spaces: usize) -> Vec<u8> {
+    [text, &" ".repeat(spaces)].concat().into_bytes()
+}
+
 async fn stored_notes(turn: &mut Effects<Notes>) -> Result<Notes, Error> {
     Ok(turn.log("notes").all().await?.into_iter().map(|(_, note)| note).collect())
 }
@@ -246,6 +297,11 @@ fn act(instance: &Instance<Model>, connection: Option<&Connection<Peer>>, action
             instance.changed();
         }
         "changed" => instance.changed(),
+        "store" => {
+            instance.model().apply(text(&first).as_bytes())?;
+            instance.store(padded(text(&first), second.as_u64().unwrap_or(0).try_into()?));
+        }
+        "words" => reply(instance.model().words.iter().map(|word| shortened(word)).collect()),
         "reply" => reply(first),
         "tell" => {
             for other in instance.connections().iter().filter(|it| first == it.peer().name) {

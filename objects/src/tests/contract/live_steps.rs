@@ -1,7 +1,8 @@
 //! Takes the steps that are about live objects.
 
 use super::caller::Caller;
-use super::live_model::{Model, Peer, names, play};
+use super::kind::BOXES;
+use super::live_model::{Model, Peer, names, play, shortened, words_in};
 use super::scripts::{list, number, numbered, text};
 use crate::testkit::TestStore;
 use crate::tests::live::{Warnings, gauges};
@@ -15,9 +16,9 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-pub const VERBS: [&str; 13] = [
+pub const VERBS: [&str; 15] = [
     "connect", "join", "say", "hear", "quiet", "closed", "reason", "leave", "use", "use_who", "database", "logged",
-    "gauges",
+    "gauges", "updates", "entries",
 ];
 /// The time that a step lets pass before it looks.
 pub const MOMENT: Duration = Duration::from_millis(10);
@@ -41,7 +42,7 @@ impl Rooms {
         verb: &str,
         step: &Value,
     ) -> Result<Value, Error> {
-        if matches!(verb, "quiet" | "logged" | "gauges") {
+        if matches!(verb, "quiet" | "logged" | "gauges" | "entries") {
             sleep(MOMENT).await;
         }
 
@@ -57,6 +58,14 @@ impl Rooms {
                     return test.store().client().live(key).with(function).await?;
                 }
                 ("use_who", Some(key)) => return test.store().client().live(key).with(names).await,
+                ("updates", Some(key)) => {
+                    let updates = test.store().client().at(BOXES, key).updates().await?;
+                    return Ok(updates.iter().map(|it| Value::from_iter(words_in(it).map(shortened))).collect());
+                }
+                ("entries", Some(key)) => {
+                    let entries = test.store().client().at(BOXES, key).log("leasehold.updates").all().await?;
+                    return Ok(entries.iter().map(|(number, entry)| describe_entry(*number, entry)).collect());
+                }
                 ("database", Some("away")) => test.rows.set_health(Health::Away),
                 ("database", Some("slow")) => test.rows.set_health(Health::Slow),
                 ("database", Some("well")) => test.rows.set_health(Health::Well),
@@ -119,4 +128,16 @@ impl Rooms {
         }
         Value::Null
     }
+}
+
+fn describe_entry(number: u64, entry: &BTreeMap<String, Value>) -> String {
+    let mut words = vec![number.to_string()];
+    for (name, value) in entry {
+        words.push(match value.as_str() {
+            Some(data) if data.len() > 40 => format!("{name}={}", data.len()),
+            Some(data) => format!("{name}={data}"),
+            None => format!("{name}={value}"),
+        });
+    }
+    words.join(" ")
 }

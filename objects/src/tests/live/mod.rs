@@ -1,6 +1,7 @@
 //! What only Rust's live objects have. `tests/contract/live-*.json` has the rest. Time is paused, so a `sleep` costs nothing.
 
 mod attribute;
+mod documents;
 mod panics;
 mod runtime;
 #[cfg(feature = "websocket")]
