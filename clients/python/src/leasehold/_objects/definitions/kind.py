@@ -9,7 +9,7 @@ from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, overload
 from ..._core.errors import InvalidOption
 from ..caller.task import Task
 from ..live.handle import LiveObjects
-from ..live.model import Live, LiveDefinition
+from ..live.model import Live, LiveDefinition, with_defaults_of_documents
 from ..owner.turn import Turn
 from ..values.codec import Codec
 from .definition import Definition
@@ -306,6 +306,7 @@ class Kind(Objects[T]):
 
         return add if function is None else add(function)
 
+    @with_defaults_of_documents
     def live(
         self,
         model: type[L],
@@ -327,7 +328,8 @@ class Kind(Objects[T]):
             save_delay: Saves this many seconds after the first unsaved change, and sends at once. Clients then see
                 changes that a crash can still lose. By default, what is sent waits until the changes are stored.
             idle: The instance ends after this many seconds without a connection or a `use`.
-            max_message_bytes: A larger message closes its connection with 1009.
+            max_message_bytes: A larger message closes its connection with 1009. For a `LiveDocument`, the default is
+                64 MiB.
             retry: For how many seconds a save waits for a database that is away or overloaded.
         """
         definition = LiveDefinition(self._kind, model, must_exist, save_delay, idle, max_message_bytes, retry)
