@@ -19,7 +19,7 @@ MAX_UPDATE_BYTES = 64 * 1024 * 1024
 PART_BYTES = 512 * 1024
 LENGTH_BYTES = 4
 # Reading and applying an update takes about as long as for this many more bytes of a snapshot.
-UPDATE_OVERHEAD = 320
+UPDATE_OVERHEAD = 384
 
 
 @dataclass(frozen=True, slots=True)
