@@ -3,7 +3,9 @@
 import contextlib
 import math
 import os
+import shutil
 import statistics
+import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator
@@ -13,7 +15,7 @@ from typing import Any, NamedTuple
 from testbed.calls import call, succeeds
 from testbed.clusters.local import LocalCluster
 from testbed.clusters.units import LocalUnits
-from testbed.paths import NODE
+from testbed.paths import NODE, ROOT
 from testbed.ports import free_port
 from testbed.processes import Child
 from testbed.stores.postgres import postgres_server
@@ -27,6 +29,7 @@ SHARDS, LEASE = 1024, 60
 KEYS, CONNECTIONS = 1000, 64
 # What the programs append to a log.
 LINE = "0123456789" * 10
+INSTALL_S = 600
 
 
 class Figure(NamedTuple):
@@ -36,6 +39,20 @@ class Figure(NamedTuple):
 
 def ratio(figure: Figure) -> float:
     return figure.value / figure.baseline
+
+
+def npm_project(name: str) -> Path:
+    """Copies this folder into target/, and installs its pinned packages unless they are there."""
+    installed = ROOT / "target" / name
+    shutil.copytree(HERE / name, installed, dirs_exist_ok=True)
+
+    wanted = (installed / "package-lock.json").read_text()
+    stamp = installed / "node_modules/.installed"
+    if not stamp.exists() or stamp.read_text() != wanted:
+        command = [ROOT / "scripts/node-env.sh", "npm", "ci", "--prefer-offline"]
+        subprocess.run(command, cwd=installed, stdout=sys.stderr, check=True, timeout=INSTALL_S)
+        stamp.write_text(wanted)
+    return installed
 
 
 class Server(Child):

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import alarms
 import deployed
+import documents
 import growth
 import hot_keys
 import idle_fleet
@@ -44,6 +45,9 @@ class Plan(NamedTuple):
 def as_deployed(measure: Measure, worse: Callable[[list[Figure]], Figure] = LOWEST_RATIO) -> Plan:
     return Plan(measure, worse, (*LANGUAGES, "rust"), set_up=deployed.set_up)
 
+
+OF_UPDATES = Plan(documents.growth, HIGHEST_RATIO, set_up=documents.set_up)
+OF_OPENING = Plan(documents.against_hocuspocus, HIGHEST_RATIO, languages=("node",), set_up=documents.set_up)
 
 FIGURES = {
     "deployed_write_vs_sql": as_deployed(deployed.writes),
@@ -84,6 +88,11 @@ FIGURES = {
         live.idle_statements, HIGHEST_RATIO, settings=tasks.COUNT_STATEMENTS, set_up=live.set_up
     ),
     "live_memory_growth": Plan(live.memory_growth, HIGHEST_RATIO, set_up=partial(live.set_up, units=1)),
+    "updates_load_growth": OF_UPDATES,
+    "updates_rows_growth": OF_UPDATES,
+    "updates_written": OF_UPDATES,
+    "open_vs_hocuspocus": OF_OPENING,
+    "open_snapshot_vs_hocuspocus": OF_OPENING,
     "flood_vs_capacity": Plan(load.flood_of_units, LOWEST_RATIO, set_up=load.set_up),
     "sql_flood_vs_capacity": Plan(load.flood_of_copies, LOWEST_RATIO),
     "long_polls_vs_nginx": Plan(load.long_polls, HIGHEST_RATIO, set_up=partial(load.set_up, units=1)),
