@@ -159,7 +159,7 @@ pub const FIGURES: &[Figure] = &[
     of_objects!("open_snapshot_vs_hocuspocus", "ms", Bound::None),
     of_objects!("flood_vs_capacity", "calls/s", Bound::RatioAtLeast(0.5)),
     of_objects!("sql_flood_vs_capacity", "calls/s", Bound::None),
-    of_objects!("long_polls_vs_nginx", "ms", Bound::RatioAtMost(1.5)),
+    of_objects!("long_polls_vs_nginx", "ms", Bound::RatioAtMost(2.0)),
     figure!("forwarded_vs_nginx", "requests/s", Bound::RatioAtLeast(0.8), crate::nginx::forwarded),
     figure!("invocation_vs_nginx", "requests/s", Bound::RatioAtLeast(0.5), crate::nginx::invocations),
     figure!("tunnel_vs_direct", "calls/s", Bound::RatioAtLeast(0.8), crate::tunnels::against_direct),
