@@ -165,7 +165,7 @@ impl Links {
     }
 
     /// The link to the copy of another live unit that has this address.
-    pub fn to_copy(&mut self, address: &Address) -> Option<&mut Port> {
+    pub fn link_to_copy(&mut self, address: &Address) -> Option<&mut Port> {
         let mut others = self.peers.iter_mut().filter(|(id, it)| **id != self.own && it.is_live);
         others.find_map(|(_, peer)| {
             let index = peer.note.copies.iter().position(|copy| copy.address == *address)?;

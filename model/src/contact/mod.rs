@@ -211,14 +211,14 @@ impl Contact {
 
     /// Records that this unit's gateway has got something with the mark of the copy at `address`.
     pub fn heard(&mut self, now: Tick, address: &Address) {
-        if let Some(port) = self.links.to_copy(address) {
+        if let Some(port) = self.links.link_to_copy(address) {
             port.heard(now);
         }
     }
 
     /// Records that a call from this unit to the copy at `address` has failed. That link is then probed at once.
     pub fn call_failed(&mut self, address: &Address) {
-        if let Some(port) = self.links.to_copy(address) {
+        if let Some(port) = self.links.link_to_copy(address) {
             port.is_suspected = true;
         }
     }

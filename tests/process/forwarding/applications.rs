@@ -89,7 +89,7 @@ fn the_access_log_is_off_by_default_and_has_shard_owner_attempts_and_time_but_no
 }
 
 #[test]
-fn f4_probes_answer_when_websockets_fill_the_gateway_and_other_requests_wait_or_are_refused() {
+fn f4_probes_answer_when_websockets_fill_the_gateway_and_other_requests_are_refused_at_once() {
     let cluster = Cluster::start(Way::Direct, &[BY_PATH, "limits.connections=2"]);
     let sockets = [cluster.websocket(), cluster.websocket()];
     assert!(cluster.head("GET /rooms/a HTTP/1.0|Leasehold-Timeout: 100ms").starts_with("HTTP/1.0 429"));
@@ -97,7 +97,6 @@ fn f4_probes_answer_when_websockets_fill_the_gateway_and_other_requests_wait_or_
     for probe in ["livez", "readyz", "metrics"] {
         assert!(cluster.head(&format!("GET /{probe} HTTP/1.1|Host: a")).starts_with("HTTP/1.1 200"));
     }
-    drop(sockets);
     callers.iter().for_each(|caller| caller.0.get_ref().set_nonblocking(true).unwrap());
     let (mut callers, mut statuses) = (callers, std::collections::BTreeSet::new());
     wait_for("every answer", || {
@@ -105,7 +104,10 @@ fn f4_probes_answer_when_websockets_fill_the_gateway_and_other_requests_wait_or_
         callers.retain_mut(|caller| caller.0.read_exact(&mut start).map(|()| statuses.insert(start)).is_err());
         callers.is_empty().then_some(())
     });
-    assert_eq!(statuses, [*b"HTTP/1.0 200", *b"HTTP/1.0 429"].into());
+    assert_eq!(statuses, [*b"HTTP/1.0 429"].into());
+
+    drop(sockets);
+    wait_for("a free place", || cluster.head("GET /rooms/a HTTP/1.0").starts_with("HTTP/1.0 200").then_some(()));
 }
 
 #[test]
