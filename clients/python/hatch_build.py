@@ -1,6 +1,7 @@
 """Puts shard-manager and shard-executor into the wheel, and tags it for the platforms on which they run.
 
 The programs come from the folder LEASEHOLD_BIN_DIR if that is set, and otherwise from a release build of the checkout.
+That build gets its protoc from the package grpcio-tools, unless the variable PROTOC names another.
 The sdist has no Rust source, so its wheel is pure Python. LEASEHOLD_WHEEL_PLATFORM sets the platform tag.
 """
 
@@ -24,13 +25,23 @@ MACHINES = {"EM_X86_64": "x86_64", "EM_AARCH64": "aarch64"}
 # A manylinux wheel may count on these.
 SYSTEM_LIBRARIES = re.compile(r"(libc|libm|libdl|librt|libpthread|libgcc_s|ld-linux[\w-]*)\.so\.\d+")
 OLDEST_GLIBC_MINOR = 17
+# etcd's client needs protoc and its include files, and gRPC's package has both. Its wheels are for one version of Python
+# each, so an exact pin would make a later Python compile it.
+PROTOC_PACKAGE = "grpcio-tools>=1.85"
+PACKAGED_PROTOC = "python-grpc-tools-protoc"
 
 
 class ProgramsHook(BuildHookInterface[Any]):
+    def dependencies(self) -> list[str]:
+        """Asks for protoc only if Rust is compiled, so that the sdist installs on platforms that its package lacks."""
+        compiles = self.target_name == "wheel" and self._checkout() and not os.environ.get("LEASEHOLD_BIN_DIR")
+        if compiles and not os.environ.get("PROTOC"):
+            return [PROTOC_PACKAGE]
+        return []
+
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         self._stage = tempfile.TemporaryDirectory()
         root = Path(self.root)
-        checkout = None if (root / "PKG-INFO").exists() else root.parent.parent
         if self.target_name == "sdist":
             # The licence files are links, which would lead nowhere outside the checkout.
             included = build_data["force_include"]
@@ -38,8 +49,13 @@ class ProgramsHook(BuildHookInterface[Any]):
             return
         if given := os.environ.get("LEASEHOLD_BIN_DIR"):
             self._add_programs(Path(given), build_data)
-        elif checkout:
+        elif checkout := self._checkout():
             self._add_programs(build(checkout), build_data)
+
+    def _checkout(self) -> Path | None:
+        """The folder with the Rust source. An sdist has none."""
+        root = Path(self.root)
+        return None if (root / "PKG-INFO").exists() else root.parent.parent
 
     def _add_programs(self, built: Path, build_data: dict[str, Any]) -> None:
         programs = [stripped_copy(built / name, Path(self._stage.name)) for name in PROGRAMS]
@@ -54,16 +70,17 @@ class ProgramsHook(BuildHookInterface[Any]):
 def build(checkout: Path) -> Path:
     """Makes a release build, and returns its folder."""
     cargo = os.environ.get("CARGO") or "cargo"
-    protoc = os.environ.get("PROTOC") or "protoc"
+    # A build without isolation may lack the package, and then takes the system's protoc.
+    protoc = os.environ.get("PROTOC") or shutil.which(PACKAGED_PROTOC) or "protoc"
     if not shutil.which(cargo):
         sys.exit(f"leasehold: {cargo} was not found. Install Rust, or install a wheel that `make wheel` has built.")
     if not shutil.which(protoc):
-        sys.exit(f"leasehold: {protoc} was not found. On Debian: apt-get install protobuf-compiler libprotobuf-dev")
+        sys.exit(f"leasehold: {protoc} was not found. Install grpcio-tools, or Debian's protobuf-compiler and libprotobuf-dev.")
 
     target = checkout / (os.environ.get("CARGO_TARGET_DIR") or "target")
     command = [cargo, "build", "--locked", "--release", "--bins", "--target-dir", str(target)]
     # Huge pages make the compiler about a tenth faster.
-    environment = {"MALLOC_CONF": "thp:always,metadata_thp:always", **os.environ}
+    environment = {"MALLOC_CONF": "thp:always,metadata_thp:always", **os.environ, "PROTOC": protoc}
     if code := subprocess.run(command, cwd=checkout, env=environment, check=False).returncode:
         sys.exit(f"leasehold: `{' '.join(command)}` ended with {code}")
     return target / os.environ.get("CARGO_BUILD_TARGET", "") / "release"

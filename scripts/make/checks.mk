@@ -13,7 +13,7 @@ ALL_TESTS = test test-root test-clients test-objects test-up test-partitions tes
   demo-links-intact demo-tasks demo-live demo-supervision test-split faults zombie soak model model-bugs sim-many sim-bugs \
   demo-bad-key demo-bad-key-innocent demo-load demo-fleet \
   test-calls calls-bugs test-crowd test-crates library-outside test-first-run test-wheel test-npm test-package test-image \
-  test-manual release test-release
+  test-git-install test-manual release test-release
 
 # Three suites run at once, because each often waits. nextest comes last, so that its summary closes the output.
 verify: lint build-tests ## `make test` without its first step, which installs the servers

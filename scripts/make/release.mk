@@ -29,6 +29,10 @@ test-first-run: python-env ## `make example` in a clone of the last commit, with
 	@scripts/install.sh python3-venv:/usr/share/doc/python3-venv
 	$(PYTHON) tests/release/first_run.py
 
+test-git-install: python-env ## `pip install` from the git URL of the last commit, without root or protoc; its binaries must accept etcd
+	@scripts/install.sh python3-venv:/usr/share/doc/python3-venv
+	$(PYTHON) tests/release/first_run.py pip
+
 UPGRADE_FROM = $(LAST_RELEASE)
 test-upgrade: tools python-env ## build an earlier release from git, upgrade its running clusters and switch witnesses on and off, under load; no caller may see an error
 	tests/release/upgrade/build-release.sh $(UPGRADE_FROM)
@@ -85,4 +89,4 @@ test-alerts: python-env ## check and test the alert rules, and parse the dashboa
 	$(ISOLATED) tests/release/alerts.py
 
 .PHONY: release test-release package image manifests test-workflows test-upgrade test-kubernetes test-package
-.PHONY: test-first-run test-manual test-image test-chart test-crates test-alerts
+.PHONY: test-first-run test-git-install test-manual test-image test-chart test-crates test-alerts

@@ -23,8 +23,11 @@ LONGEST_S, TURN_S = 3 * 3600, 6
 # Of this commit against the release.
 AT_MOST = {"example_s": 0.75, "install_s": 0.5, "second_test_s": 0.7}
 AT_LEAST = {"installed_speed": 0.85, "lone_caller_speed": 1.0}
-# A newcomer has no settings of make or of Cargo's builds, and no binaries.
-UNSET = ("MAKE", "MFLAGS", "ONLY", "BIN", "LEASEHOLD_", "CARGO_PROFILE_", "CARGO_TARGET_DIR", "CARGO_INCREMENTAL", "MALLOC_")
+# A newcomer has no settings of make or of Cargo's builds, and no binaries. Without PROTOC, pip fetches its own.
+UNSET = (
+    *("MAKE", "MFLAGS", "ONLY", "BIN", "LEASEHOLD_", "PROTOC"),
+    *("CARGO_PROFILE_", "CARGO_TARGET_DIR", "CARGO_INCREMENTAL", "MALLOC_"),
+)
 
 # Each name with its values, that of this commit first.
 Figures = Iterator[tuple[str, list[float]]]

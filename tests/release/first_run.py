@@ -1,9 +1,11 @@
 """Runs `make example` as a newcomer does: in a fresh clone of the last commit, without root, sudo or protoc.
 
 `make test-first-run` runs it. Started by root, the newcomer is the user `nobody`. The binaries that it builds have no
-etcd, and are kept in target/first-run.
+etcd, and are kept in target/first-run. With the argument `pip`, which `make test-git-install` gives, the newcomer installs
+the Python package from the clone's URL instead. Those binaries have etcd.
 """
 
+import argparse
 import os
 import re
 import shutil
@@ -57,10 +59,12 @@ def make_newcomer(home: Path) -> list[str]:
     return [*AS_NOBODY, *in_clone]
 
 
-def the_example_serves(check: Check, newcomer: list[str]) -> None:
+def the_newcomer_has_neither_root_nor_protoc(newcomer: list[str]) -> None:
     expect(run(*newcomer, "id", "-u").strip() != "0", "the newcomer is root")
     expect(attempt(*newcomer, "sh", "-c", "command -v protoc").returncode != 0, "the newcomer has protoc")
 
+
+def the_example_serves(check: Check, newcomer: list[str]) -> None:
     port = free_port()
     gateway = f"127.0.0.1:{port}"
     began = time.monotonic()
@@ -95,13 +99,36 @@ def each_command_that_starts_a_manager_refuses_etcd(newcomer: list[str]) -> None
         expect(is_refused, f"{command} ended with {ended.returncode}: {ended.stderr}")
 
 
+def pip_installs_binaries_with_etcd_from_a_git_url(check: Check, newcomer: list[str]) -> None:
+    home = check.folder / "home"
+    run(*newcomer, "python3", "-m", "venv", home / "venv")
+
+    began = time.monotonic()
+    url = f"git+{(home / 'clone').as_uri()}#subdirectory=clients/python"
+    pip = check.start(*newcomer, home / "venv/bin/pip", "install", url)
+    code = pip.exit_code(BUILT_WITHIN_S)
+    expect(code == 0, f"pip ended with {code}")
+    say(f"`pip install` took {time.monotonic() - began:.0f} s")
+
+    setting = f"store.url=etcd:http://127.0.0.1:{free_port()}"
+    run(*newcomer, home / "venv/bin/shard-manager", "--set", setting, "config", "check")
+
+
 def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("way", nargs="?", choices=("example", "pip"), default="example")
+    way = parser.parse_args().way
+
     exit_on_signals()
     with Check() as check:
         check.folder.chmod(0o755)
         newcomer = make_newcomer(check.folder / "home")
-        the_example_serves(check, newcomer)
-        each_command_that_starts_a_manager_refuses_etcd(newcomer)
+        the_newcomer_has_neither_root_nor_protoc(newcomer)
+        if way == "pip":
+            pip_installs_binaries_with_etcd_from_a_git_url(check, newcomer)
+        else:
+            the_example_serves(check, newcomer)
+            each_command_that_starts_a_manager_refuses_etcd(newcomer)
     say("passed")
 
 
