@@ -31,6 +31,8 @@ spec:
               app.kubernetes.io/component: manager
     - ports: [{port: grpc}, {port: http}]
       from: [{"podSelector":{"matchLabels":{"leasehold-member":"true"}}}]
+    - ports: [{port: 15008}]
+      from: [{"podSelector":{"matchLabels":{"app.kubernetes.io/instance":"leasehold","app.kubernetes.io/name":"leasehold"}}},{"podSelector":{"matchLabels":{"leasehold-member":"true"}}}]
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -56,6 +58,8 @@ spec:
               app.kubernetes.io/instance: "leasehold"
     - ports: [{port: grpc}, {port: http}]
       from: [{"podSelector":{}}]
+    - ports: [{port: 15008}]
+      from: [{"podSelector":{"matchLabels":{"app.kubernetes.io/instance":"leasehold","app.kubernetes.io/name":"leasehold"}}},{"podSelector":{}}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -91,6 +95,44 @@ spec:
       app.kubernetes.io/instance: "leasehold"
       app.kubernetes.io/component: gateway
 ---
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasehold-manager-pods
+  labels:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: manager-pods
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: manager
+  ports:
+    - {name: grpc, port: 7470, appProtocol: tls}
+    - {name: http, port: 7471, appProtocol: https}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasehold-gateway-pods
+  labels:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: gateway-pods
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: gateway
+  ports:
+    - {name: grpc, port: 7490, appProtocol: tls}
+    - {name: http, port: 7491, appProtocol: https}
+---
 # Lists every pod, for the StatefulSets and for Prometheus.
 apiVersion: v1
 kind: Service
@@ -106,7 +148,7 @@ spec:
     app.kubernetes.io/name: leasehold
     app.kubernetes.io/instance: "leasehold"
   ports:
-    - {name: metrics, port: 7471, targetPort: http}
+    - {name: metrics, port: 7471, targetPort: http, appProtocol: https}
 ---
 apiVersion: v1
 kind: Service

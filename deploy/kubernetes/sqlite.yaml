@@ -29,6 +29,8 @@ spec:
               app.kubernetes.io/name: leasehold
               app.kubernetes.io/instance: "leasehold"
               app.kubernetes.io/component: manager
+    - ports: [{port: 15008}]
+      from: [{"podSelector":{"matchLabels":{"app.kubernetes.io/instance":"leasehold","app.kubernetes.io/name":"leasehold"}}}]
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -52,6 +54,8 @@ spec:
             matchLabels:
               app.kubernetes.io/name: leasehold
               app.kubernetes.io/instance: "leasehold"
+    - ports: [{port: 15008}]
+      from: [{"podSelector":{"matchLabels":{"app.kubernetes.io/instance":"leasehold","app.kubernetes.io/name":"leasehold"}}}]
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -77,6 +81,8 @@ spec:
               app.kubernetes.io/instance: "leasehold"
     - ports: [{port: grpc}, {port: http}]
       from: [{"podSelector":{}}]
+    - ports: [{port: 15008}]
+      from: [{"podSelector":{"matchLabels":{"app.kubernetes.io/instance":"leasehold","app.kubernetes.io/name":"leasehold"}}},{"podSelector":{}}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -155,6 +161,63 @@ spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 1Gi}}
 ---
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasehold-manager-pods
+  labels:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: manager-pods
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: manager
+  ports:
+    - {name: grpc, port: 7470, appProtocol: tls}
+    - {name: http, port: 7471, appProtocol: https}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasehold-executor-pods
+  labels:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: executor-pods
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: executor
+  ports:
+    - {name: grpc, port: 7480, appProtocol: tls}
+    - {name: http, port: 7481, appProtocol: https}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: leasehold-gateway-pods
+  labels:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: gateway-pods
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: leasehold
+    app.kubernetes.io/instance: "leasehold"
+    app.kubernetes.io/component: gateway
+  ports:
+    - {name: grpc, port: 7490, appProtocol: tls}
+    - {name: http, port: 7491, appProtocol: https}
+---
 # Lists every pod, for the StatefulSets and for Prometheus.
 apiVersion: v1
 kind: Service
@@ -170,7 +233,7 @@ spec:
     app.kubernetes.io/name: leasehold
     app.kubernetes.io/instance: "leasehold"
   ports:
-    - {name: metrics, port: 7471, targetPort: http}
+    - {name: metrics, port: 7471, targetPort: http, appProtocol: https}
 ---
 apiVersion: v1
 kind: Service

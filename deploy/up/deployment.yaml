@@ -46,6 +46,20 @@ spec:
   selector: {app: visits}
   ports: [{port: 80, targetPort: 8080}]
 ---
+# Only a service mesh needs this. It declares the ports that units dial at each other's addresses.
+apiVersion: v1
+kind: Service
+metadata: {name: visits-peers}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: visits}
+  ports:
+    - {name: manager, port: 7470, appProtocol: tcp}
+    - {name: page, port: 7471, appProtocol: tcp}
+    - {name: application, port: 7472, appProtocol: tcp}
+    - {name: gateway, port: 7473, appProtocol: tcp}
+---
 # Drains of nodes stop one unit at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -56,6 +70,7 @@ spec:
   selector: {matchLabels: {app: visits}}
 ---
 # Anyone reaches the public port. Only units and workers reach the private ones.
+# Istio's ambient mode reaches every port through 15008. There, also add the AuthorizationPolicy of docs/kubernetes.md.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: visits}
@@ -63,7 +78,7 @@ spec:
   podSelector: {matchLabels: {app: visits}}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 8080}]
+    - ports: [{port: 8080}, {port: 15008}]
     - from:
         - podSelector: {matchLabels: {app: visits}}
         - podSelector: {matchLabels: {app: visits-worker}}

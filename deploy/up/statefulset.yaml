@@ -51,6 +51,12 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app: visits}
+  # Only a service mesh needs these. They are the ports that units dial at each other's addresses.
+  ports:
+    - {name: manager, port: 7470, appProtocol: tcp}
+    - {name: page, port: 7471, appProtocol: tcp}
+    - {name: application, port: 7472, appProtocol: tcp}
+    - {name: gateway, port: 7473, appProtocol: tcp}
 ---
 apiVersion: v1
 kind: Service
@@ -68,6 +74,7 @@ spec:
   selector: {matchLabels: {app: visits}}
 ---
 # Anyone reaches the public port. Only units and workers reach the private ones.
+# Istio's ambient mode reaches every port through 15008. There, also add the AuthorizationPolicy of docs/kubernetes.md.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: {name: visits}
@@ -75,7 +82,7 @@ spec:
   podSelector: {matchLabels: {app: visits}}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 8080}]
+    - ports: [{port: 8080}, {port: 15008}]
     - from:
         - podSelector: {matchLabels: {app: visits}}
         - podSelector: {matchLabels: {app: visits-worker}}

@@ -7,6 +7,7 @@ import secrets
 import shlex
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import yaml
 
@@ -20,6 +21,8 @@ from testbed.waiting import eventually
 CHART = ROOT / "deploy/helm"
 EXAMPLE = ROOT / "deploy/kubernetes/example/visits.yaml"
 MANUAL = "docs/kubernetes.md"
+# Istio's ambient mode carries all traffic between the pods of its mesh through this port.
+MESH_PORT = 15008
 UNITS = (ROOT / "deploy/up/deployment.yaml", ROOT / "deploy/up/statefulset.yaml")
 # Turns on what the shipped values leave off.
 OPTIONS = {
@@ -434,9 +437,68 @@ def check_units(file: Path) -> None:
     expect(budget["selector"] == own_pods and budget["maxUnavailable"] == 1, f"the budget is {budget}")
 
     policy = specs["NetworkPolicy"]
-    public = {"ports": [{"port": 8080, "protocol": "TCP"}]}
+    public = {"ports": [{"port": port, "protocol": "TCP"} for port in (8080, MESH_PORT)]}
     private = {"from": [{"podSelector": own_pods}, {"podSelector": {"matchLabels": {"app": "visits-worker"}}}]}
     expect(policy["podSelector"] == own_pods and policy["ingress"] == [public, private], f"the policy is {policy}")
+
+
+def admitted_by(rules: list[dict[str, Any]]) -> set[str]:
+    """Each peer that one of these rules admits, as JSON, or only "any"."""
+    if any("from" not in rule for rule in rules):
+        return {"any"}
+    return {json.dumps(peer, sort_keys=True) for rule in rules for peer in rule["from"]}
+
+
+def check_policies_admit_the_mesh() -> None:
+    say("the mesh's port admits exactly those who may reach another port, except the port of tunnels")
+    peers = {name: [{"podSelector": {"matchLabels": {"app": name}}}] for name in ("callers", "members", "monitoring")}
+    for found in [
+        objects(EXAMPLE.read_text()),
+        layout("postgres-ha"),
+        layout("postgres-ha", {"networkPolicy": peers, "gateway": {"tunnels": {"enabled": True}}}),
+        layout("service", {"networkPolicy": {"callers": None}}),
+        layout("service", {"gateway": {"serviceType": "LoadBalancer"}}),
+    ]:
+        policies = {name: item["spec"]["ingress"] for name, item in found.items() if item["kind"] == "NetworkPolicy"}
+        expect(bool(policies), f"there is no policy among {list(found)}")
+
+        for name, rules in policies.items():
+            others = [rule for rule in rules if any(it["port"] not in (MESH_PORT, 7492) for it in rule["ports"])]
+            # The managers have a rule of their own, but the peer for all pods of the release covers them.
+            expected = {peer for peer in admitted_by(others) if '"manager"' not in peer}
+            admitted = admitted_by([rule for rule in rules if {"port": MESH_PORT} in rule["ports"]])
+            expect(admitted == expected, f"{name} admits {admitted} to the mesh's port, not {expected}")
+
+
+def ports_of_headless_services(found: dict[str, Any], workload: str) -> dict[int, str | None]:
+    """The ports that a mesh knows at the address of each of the workload's pods, ready or not, with their protocols."""
+    labels = found[workload]["spec"]["template"]["metadata"]["labels"].items()
+    ports = {}
+    for service in (item["spec"] for item in found.values() if item["kind"] == "Service"):
+        is_headless = service.get("clusterIP") == "None" and service.get("publishNotReadyAddresses")
+        if is_headless and service["selector"].items() <= labels:
+            ports |= {it["port"]: it.get("appProtocol") for it in service.get("ports", []) if "targetPort" not in it}
+    return ports
+
+
+def check_headless_services() -> None:
+    say("a headless Service declares each port that is dialled at a pod's address, and none as HTTP")
+    chart = layout("postgres-ha")
+    with_all_ports = layout("service", {"gateway": {"tunnels": {"enabled": True}, "config": {"route.keyless": "any"}}})
+    # A mesh routes HTTP by the header Host, and so would not deliver a request to the owner of its key.
+    of_units = dict.fromkeys(range(7470, 7474), "tcp")
+    for found, workload, expected in [
+        (chart, "StatefulSet/leasehold-manager", {7470: "tls", 7471: "https"}),
+        (chart, "StatefulSet/leasehold-executor", {7480: "tls", 7481: "https"}),
+        (chart, "Deployment/leasehold-gateway", {7490: "tls", 7491: "https"}),
+        (with_all_ports, "Deployment/leasehold-gateway", {7490: "tls", 7491: "https", 7492: "tls", 7493: "https"}),
+        (objects(EXAMPLE.read_text()), "Deployment/visits", {8080: "tcp"}),
+        (objects(UNITS[0].read_text()), "Deployment/visits", of_units),
+        (objects(UNITS[1].read_text()), "StatefulSet/visits", of_units),
+    ]:
+        ports = ports_of_headless_services(found, workload)
+        expect(ports == expected, f"{workload} has {ports}, not {expected}")
+    validate(yaml.safe_dump_all(with_all_ports.values()), "--warnings-as-errors")
 
 
 def check_drain(file: Path, page: str) -> None:
@@ -481,6 +543,8 @@ def check_chart(check):
         check_drain(file, "docs/run/deployment.md")
     check_drain(EXAMPLE, MANUAL)
 
+    check_policies_admit_the_mesh()
+    check_headless_services()
     check_callers()
     check_stop()
     check_standbys()

@@ -30,6 +30,8 @@ spec:
   podSelector:
     matchLabels: {{- include "leasehold.labels" $pod | nindent 6 }}
   policyTypes: [Ingress]
+  {{- $peers := list (dict "podSelector" (dict "matchLabels" (include "leasehold.labels" (dict "root" $) | fromYaml))) }}
+  {{- $isOpen := false }}
   ingress:
     - ports: [{port: grpc}]
       from:
@@ -45,10 +47,14 @@ spec:
     - ports: [{port: grpc}, {port: http}{{ if include "leasehold.apiPort" $pod }}, {port: forward}{{ end }}]
       {{- if kindIs "slice" . }}
       from: {{ toJson . }}
+      {{- $peers = concat $peers . }}
       {{- else if ne (toString .) "auto" }}
       {{- fail (printf "networkPolicy.callers: must be a list of peers, null or auto, not %v" .) }}
       {{- else if not (has $.Values.gateway.serviceType (list "LoadBalancer" "NodePort")) }}
       from: [{"podSelector":{}}]
+      {{- $peers = append $peers (dict "podSelector" dict) }}
+      {{- else }}
+      {{- $isOpen = true }}
       {{- end }}
     {{- end }}
     {{- if and (eq $role "gateway") $.Values.gateway.tunnels.enabled }}
@@ -57,10 +63,17 @@ spec:
     {{- with and (eq $role "manager") $.Values.networkPolicy.members }}
     - ports: [{port: grpc}, {port: http}]
       from: {{ toJson . }}
+      {{- $peers = concat $peers . }}
     {{- end }}
     {{- with $.Values.networkPolicy.monitoring }}
     - ports: [{port: http}]
       from: {{ toJson . }}
+      {{- $peers = concat $peers . }}
     {{- end }}
+    {{- /* Istio's ambient mode carries the traffic of all these peers through one port. Tunnels come from outside the mesh. */}}
+    - ports: [{port: 15008}]
+      {{- if not $isOpen }}
+      from: {{ toJson $peers }}
+      {{- end }}
 {{- end }}
 {{- end }}

@@ -9,7 +9,7 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "leasehold.labels" (dict "root" .) | nindent 4 }}
   ports:
-    - {name: metrics, port: 7471, targetPort: http}
+    - {name: metrics, port: 7471, targetPort: http, appProtocol: https}
 {{- range $role, $type := dict "manager" "ClusterIP" "gateway" .Values.gateway.serviceType }}
 {{- $pod := dict "root" $ "role" $role }}
 ---

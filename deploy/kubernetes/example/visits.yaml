@@ -1,5 +1,5 @@
 # A service that holds shards, in the namespace of a release `leasehold` with values-service-ha.yaml. See docs/kubernetes.md.
-# It needs no Service: gateways dial the owner's IP address, whether its pod is ready or not.
+# Callers need no Service of it: gateways dial the owner's IP address, whether its pod is ready or not.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -70,6 +70,18 @@ spec:
         - name: tmp
           emptyDir: {}
 ---
+# Only a service mesh needs this. As HTTP, the mesh would route a request by its header Host, and not to its key's owner.
+apiVersion: v1
+kind: Service
+metadata:
+  name: visits-pods
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: visits}
+  ports:
+    - {name: application, port: 8080, appProtocol: tcp}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -90,7 +102,7 @@ spec:
     matchLabels: {app.kubernetes.io/name: visits}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: http}]
+    - ports: [{port: http}, {port: 15008}]  # the second is for Istio's ambient mode
       from:
         - podSelector:
             matchLabels:
