@@ -64,6 +64,20 @@ fn the_rust_samples_of_documents_are_compiled() {
 }
 
 #[test]
+fn every_example_of_our_style_is_in_the_code() {
+    let bare = |code: &str| code.split_whitespace().collect::<String>();
+    let sources: Vec<_> = files(&[".rs"]).iter().map(|file| bare(&read(file))).collect();
+    let page = read("docs/internals/style.md");
+    let samples: Vec<_> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
+    assert!(!samples.is_empty());
+
+    for sample in samples {
+        let wanted = bare(sample);
+        assert!(sources.iter().any(|source| source.contains(&wanted)), "no file has:\n{sample}");
+    }
+}
+
+#[test]
 fn the_readmes_rust_is_a_part_of_the_first_service() {
     assert_compiled(&read("README.md"), "examples/first-service.rs");
 }
