@@ -175,9 +175,80 @@ async def m16_the_response_has_the_data_beside_the_code_also_after_pickling():
         assert (error.status, error.data, body["code"]) == (422, own, "SHORT")
         assert body["data"] == {"missing": 2, "receipt": {"$leasehold:bytes": "cg=="}}
 
-    called.data = "replaced"
-    assert json.loads(called.body)["data"] == "replaced"
     assert "data" not in json.loads(Rejected("no").body)
+
+
+class SetsLate(Rejected):
+    def __init__(self, data):
+        super().__init__("no", code="NO")
+        self.data = data
+
+
+class SetsEarly(Rejected):
+    def __init__(self, data):
+        self.data = data
+        super().__init__("no", code="NO")
+
+
+class HasProperty(Rejected):
+    def __init__(self, data):
+        self._data = self._received = self._plain_data = data
+        super().__init__("no", code="NO")
+
+    @property
+    def data(self):
+        return self._data
+
+
+@dataclass
+class HasFields(Rejected):
+    data: object
+    too_large: bool
+    reason: str
+
+    def __post_init__(self):
+        super().__init__(self.reason, code="NO")
+
+
+@pytest.mark.parametrize("own", [Shortfall(97), {"score": 97}, object()], ids=["declared", "json", "no json"])
+@pytest.mark.parametrize("make", [SetsLate, SetsEarly, HasProperty, lambda own: HasFields(own, False, "no")])
+async def m16_a_subclass_keeps_its_own_field_data_from_callers(make, own, caplog):
+    error = make(own)
+
+    def refuse(room):
+        raise error
+
+    async with opened():
+        with raises(Rejected, "NO", "no") as raised:
+            await run(refuse)
+
+    assert (error.data, raised.value.data, take.refusal_of(error)) == (own, None, None)
+    assert "data" not in json.loads(error.body) and "lacks its data" not in caplog.text
+
+
+def m16_only_the_argument_of_the_constructor_is_sent():
+    class Typed(Rejected):
+        @property
+        def data(self) -> Shortfall:
+            return super().data
+
+    assigned = Rejected("no", data="public")
+    assigned.data = "private"
+    assert (assigned.data, json.loads(assigned.body)["data"]) == ("private", "public")
+    assert Typed("no", data=Shortfall(1)).data == Shortfall(1)
+
+
+def m16_a_subclass_may_have_its_own_field_too_large():
+    assert HasFields(None, "the parcel", "no").too_large == "the parcel"
+
+
+def m16_a_refusal_that_release_0_1_6_has_pickled_keeps_its_data():
+    class Released:
+        def __reduce__(self):
+            return Rejected, ("no", "NO"), {"_data": {"left": 2}, "_received": None}
+
+    error = pickle.loads(pickle.dumps(Released()))
+    assert error.data == json.loads(error.body)["data"] == {"left": 2}
 
 
 def m16_a_response_whose_data_cannot_be_encoded_is_logged(caplog):

@@ -132,6 +132,43 @@ test("M16: a Rejected from a block of open keeps its data as it is", async () =>
   assert.equal(error.data, data);
 });
 
+/** A subclass that sets fields of its own, as a program in JavaScript may. */
+class Declined extends Rejected {
+  constructor(own: unknown, sent?: unknown) {
+    super("declined", { code: "DECLINED", data: sent });
+    Object.assign(this, { data: own, plainData: own, tooLarge: own });
+  }
+}
+
+/** What the caller of a method gets if that throws `error`. */
+async function receivedFor(error: unknown): Promise<Rejected> {
+  const { run } = await working(() => {
+    throw error;
+  });
+  return errorOf(run.call("a"));
+}
+
+test("M16: a subclass keeps its own fields, and only the constructor's data is sent", async () => {
+  const { take } = await refusing(undefined, { refusal: Shortfall });
+  for (const own of [SHORTFALL, { at: new Date() }]) {
+    for (const sent of [undefined, "public"]) {
+      const error = new Declined(own, sent);
+      assert.deepEqual([error.data, error.tooLarge, take.refusalOf(error)], [own, own, undefined]);
+      assert.deepEqual([error.status, JSON.parse(error.body).data], [422, sent]);
+
+      const received = await receivedFor(error);
+      assert.deepEqual([received.code, received.data], ["DECLINED", sent]);
+    }
+  }
+});
+
+test("M16: a rejection from a copy of release 0.1.6 sends its data, and one of 0.1.5 does not send a field", async () => {
+  const marks = { [Symbol.for("leasehold.Rejected")]: true, code: "NO" };
+  const ofOlderCopy = (fields: object) => Object.assign(new Error("no"), marks, fields);
+  assert.equal((await receivedFor(ofOlderCopy({ data: 1, plainData: 1 }))).data, 1);
+  assert.equal((await receivedFor(ofOlderCopy({ data: 1 }))).data, undefined);
+});
+
 test("M16: another release's data that does not fit, or has a long integer, still arrives as Rejected", async (t) => {
   const { kind, expect } = await scripted(t);
   const take = kind.method("take", { refusal: Shortfall }, () => {});

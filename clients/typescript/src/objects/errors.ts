@@ -88,6 +88,11 @@ export class ObjectError extends LeaseholdError {
     return saysTooLarge(this.message);
   }
 
+  /** @internal A subclass may have a field of this name, so the package itself does not read it. */
+  set tooLarge(value: boolean) {
+    shadow(this, "tooLarge", value);
+  }
+
   /** The HTTP status. */
   get status(): number {
     return ALL_RESPONSES[this.reason][0];
@@ -161,6 +166,9 @@ export class OutcomeUnknown extends ObjectError {
   }
 }
 
+/** All copies of the package read a rejection's data under this key, which no field of a subclass can have. */
+const PLAIN_DATA = Symbol.for("leasehold.Rejected.plainData");
+
 /**
  * Throw it in a method to refuse on purpose. The turn stores nothing, and the caller gets this error. If a message ran
  * the method, that message is not delivered again.
@@ -174,10 +182,12 @@ export class Rejected extends ObjectError {
   /**
    * The value that the method has refused with, if any. A caller gets it as JSON, or as the method's schema `refusal`
    * decodes it. {@link Method.refusalOf} gives it with its type.
+   *
+   * Only the constructor's option is sent. A subclass's own field of this name stays in this process.
    */
   declare readonly data: unknown;
-  /** The data as it has arrived, if a schema has decoded it since. */
-  #arrived: unknown;
+  /** The constructor's option, or the data as it has arrived, before any schema has decoded it. */
+  #plainData: unknown;
 
   /**
    * @param message What is wrong. The HTTP response sends it to the caller.
@@ -193,19 +203,30 @@ export class Rejected extends ObjectError {
     }
 
     this.code = code.toWellFormed();
+    this.#plainData = data;
     if (data !== undefined) this.data = data;
   }
 
   /** @internal The same rejection, with what a schema has made of its data. */
   withDecodedData(data: unknown): Rejected {
     const decoded = new Rejected(this.message, { code: this.code, data });
-    decoded.#arrived = this.data;
+    decoded.#plainData = this.#plainData;
     return decoded;
   }
 
-  /** @internal The data before any schema has decoded it. */
+  /** @internal */
+  get [PLAIN_DATA](): unknown {
+    return this.#plainData;
+  }
+
+  /** @internal A copy of release 0.1.6 reads the data under this name. A subclass may have a field of that name. */
   get plainData(): unknown {
-    return this.#arrived === undefined ? this.data : this.#arrived;
+    return this.#plainData;
+  }
+
+  /** @internal */
+  set plainData(value: unknown) {
+    shadow(this, "plainData", value);
   }
 
   /** The HTTP status: 422, or 500 if `data` is not JSON. */
@@ -227,13 +248,24 @@ export class Rejected extends ObjectError {
 
   /** The data for the HTTP response. Nothing has checked it yet if a route or a block of `open` has made this error. */
   #dataToSend(): { data?: unknown } | { fault: string } {
-    if (this.plainData === undefined) return {};
+    if (this.#plainData === undefined) return {};
     try {
-      return { data: JSON.parse(toJsonWithBytes("data", this.plainData)) };
+      return { data: JSON.parse(toJsonWithBytes("data", this.#plainData)) };
     } catch (error) {
       return { fault: describe(error) };
     }
   }
+}
+
+/** @internal The data that `error` sends, before any schema has decoded it. `error` may come from another copy. */
+export function plainDataOf(error: Rejected): unknown {
+  const isOfOlderCopy = !Reflect.has(error, PLAIN_DATA);
+  return isOfOlderCopy ? error.plainData : error[PLAIN_DATA];
+}
+
+/** Gives `error` an ordinary field in place of the accessor that it inherits. */
+function shadow(error: ObjectError, name: string, value: unknown): void {
+  Object.defineProperty(error, name, { value, writable: true, enumerable: true, configurable: true });
 }
 
 /** The method threw another error than `Rejected`, and stored nothing. The owner has logged it with its stack. */

@@ -1,9 +1,10 @@
 """Why a turn, a call or a read failed, and the HTTP response that says so."""
 
 import logging
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .._core.responses import PROBLEM_HEADERS, ErrorWithResponse, problem_body
+from .shadowable import Shadowable
 from .values.binary import from_json_with_bytes, tagged, to_json_with_bytes
 from .values.codec import codec_for
 from .values.records import record_of
@@ -59,6 +60,15 @@ class ObjectError(ErrorWithResponse):
     docs/build/objects.md and docs/build/calls.md explain each `code`.
     """
 
+    too_large: bool
+    """Whether the cause is a size limit, and not a bug, so that less data would succeed.
+
+    It is set for a state, an entry, arguments, a result, a refusal's data or an emitted item, and for a turn with too
+    many changes, sends or bytes. It is not set for a key or a name.
+    """
+    if not TYPE_CHECKING:
+        too_large = Shadowable(lambda error: is_marked_too_large(error.message))
+
     def __init__(self, code: str, message: str, detail: str | None = None) -> None:
         """Makes an error with the HTTP response for `code`.
 
@@ -70,15 +80,6 @@ class ObjectError(ErrorWithResponse):
         self._status, general = RESPONSES.get(code, OTHER_RESPONSE)
         is_held = code == "OVERLOADED" and message.endswith(HELD_MARK)
         self._detail = detail or (HELD_DETAIL if is_held else general)
-
-    @property
-    def too_large(self) -> bool:
-        """Whether the cause is a size limit, and not a bug, so that less data would succeed.
-
-        It is set for a state, an entry, arguments, a result, a refusal's data or an emitted item, and for a turn with
-        too many changes, sends or bytes. It is not set for a key or a name.
-        """
-        return is_marked_too_large(self.message)
 
     @property
     def status(self) -> int:
@@ -141,6 +142,21 @@ class Rejected(ObjectError):
     a 422 with the error's `code`, text and `data`.
     """
 
+    data: Any
+    """The refusal's value, or `None`.
+
+    A caller gets the type that the method declares as `refusal`. If it declares none, or if the value does not fit that
+    type, the caller gets JSON and bytes. Only the constructor's argument is sent. A value that you assign here, or a
+    subclass's own field of this name, stays in this process.
+    """
+    if not TYPE_CHECKING:
+        data = Shadowable(lambda error: error._leasehold_data)
+
+    # The constructor's argument. The prefix keeps these names apart from the private fields of a subclass.
+    _leasehold_data: object = None
+    # The data as JSON and bytes, if it came with the outcome of a call.
+    _leasehold_received: object = None
+
     def __init__(self, message: str, code: str = "REJECTED", *, data: object = None) -> None:
         """Makes a refusal.
 
@@ -152,41 +168,36 @@ class Rejected(ObjectError):
         """
         super().__init__("REJECTED", str(message), str(message))
         self.args, self.code = (self.message, code), str(code)
-        self._data = data
-        # The data as JSON and bytes, if it came with the outcome of a call.
-        self._received: object = None
+        self._leasehold_data = data
 
-    @property
-    def data(self) -> Any:
-        """The refusal's value, or `None`.
+    def __setstate__(self, state: dict[str, Any] | None, /) -> None:
+        super().__setstate__(state)
 
-        A caller gets the type that the method declares as `refusal`. If it declares none, or if the value does not fit
-        that type, the caller gets JSON and bytes.
-        """
-        return self._data
-
-    @data.setter
-    def data(self, data: object) -> None:
-        self._data = data
-        self._received = None
-
-    def _plain_data(self) -> object:
-        """The data as JSON and bytes. It raises if the data has no such form."""
-        if self._received is not None:
-            return self._received
-        hint = type(self._data) if record_of(self._data) else Any
-        return from_json_with_bytes(to_json_with_bytes(codec_for(hint, is_state=False).encode(self._data)))
+        # Release 0.1.6 has pickled the data under these names.
+        if type(self) is Rejected and state and "_received" in state:
+            self._leasehold_data = state.get("_data")
+            self._leasehold_received = state["_received"]
 
     @property
     def body(self) -> bytes:
         """The body of the HTTP response, as `application/problem+json`."""
         fields: dict[str, object] = {"code": self.code}
-        if self._data is not None:
+        if self._leasehold_data is not None:
             try:
-                fields["data"] = tagged(self._plain_data(), "")
+                fields["data"] = tagged(plain_data_of(self), "")
             except Exception:  # A user's class may raise anything.
                 log.exception("the response to the refusal %s lacks its data, which cannot be encoded", self.code)
         return problem_body(self.status, "REJECTED", self.message, fields)
+
+
+def plain_data_of(rejected: Rejected) -> object:
+    """The refusal's data as JSON and bytes. It raises if the data has no such form."""
+    if rejected._leasehold_received is not None:
+        return rejected._leasehold_received
+
+    data = rejected._leasehold_data
+    hint = type(data) if record_of(data) else Any
+    return from_json_with_bytes(to_json_with_bytes(codec_for(hint, is_state=False).encode(data)))
 
 
 class CursorLost(ObjectError):

@@ -1,7 +1,7 @@
 /** A method of a kind, as callers and senders see it. */
 
 import { callOptionsIn } from "../checks.js";
-import { Rejected } from "../errors.js";
+import { plainDataOf, Rejected } from "../errors.js";
 import type { Schema } from "../values/schema.js";
 import type { CallOptions } from "./api.js";
 import type { MethodDefinition } from "./definition.js";
@@ -61,7 +61,7 @@ export class Method<Args extends unknown[] = any, Result = unknown, Refusal = un
   /** The data of `error`, if it is a `Rejected` whose data fits the method's `refusal`. Otherwise `undefined`. */
   refusalOf(error: unknown): Refusal | undefined {
     if (!(error instanceof Rejected)) return undefined;
-    return this.definition.decodeRefusal(error.plainData) as Refusal | undefined;
+    return this.definition.decodeRefusal(plainDataOf(error)) as Refusal | undefined;
   }
 
   /** The same method, with options for `call`. */

@@ -5,7 +5,7 @@
  */
 
 import { inspect } from "node:util";
-import { describe } from "../../core/errors.js";
+import { describe, saysTooLarge } from "../../core/errors.js";
 import type { Logger } from "../../core/service.js";
 import { ObjectError } from "../errors.js";
 import { SPLIT_ADVICE } from "../owner/writes.js";
@@ -144,7 +144,7 @@ export class Reporter {
 }
 
 function textOf({ error, close }: Failure): string {
-  if (close === UNSAVABLE && error instanceof ObjectError && error.tooLarge) {
+  if (close === UNSAVABLE && error instanceof ObjectError && saysTooLarge(error.message)) {
     // The error's own advice is for other turns. A save cannot be split.
     return `${error.message.replace(SPLIT_ADVICE, "")}; ${SAVE_ADVICE}`;
   }

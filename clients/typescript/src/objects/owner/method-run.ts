@@ -11,7 +11,7 @@ import { inBlock } from "../../core/scope.js";
 import type { Code } from "../../core/watch/code.js";
 import { NotMine } from "../../responses/not-mine.js";
 import type { MethodDefinition } from "../definitions/definition.js";
-import { hasCode, ObjectError, type Reason, Rejected } from "../errors.js";
+import { hasCode, ObjectError, plainDataOf, type Reason, Rejected } from "../errors.js";
 import { type RunTrace, traceRun } from "../traces.js";
 import { encoded } from "../values/encoding.js";
 import {
@@ -214,10 +214,12 @@ export class MethodRun {
 
   #threw(error: unknown): Execution {
     if (!(error instanceof Rejected)) return failed(error, this.consumesMessage);
-    if (this.consumesMessage || error.plainData === undefined) return { verdict: rejected(error) };
+
+    const plainData = plainDataOf(error);
+    if (this.consumesMessage || plainData === undefined) return { verdict: rejected(error) };
 
     try {
-      const data = this.method.encodeRefusal(error.plainData, this.kind.encoding.defaultPolicy);
+      const data = this.method.encodeRefusal(plainData, this.kind.encoding.defaultPolicy);
       return { verdict: rejected(error, data) };
     } catch (fault) {
       return failed(fault, false);

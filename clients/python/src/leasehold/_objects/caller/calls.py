@@ -116,5 +116,5 @@ class Call:
                 data = self._refusals.from_plain(deepcopy(received))
 
         rejected = Rejected(fields["message"], fields["code"], data=data)
-        rejected._received = received
+        rejected._leasehold_received = received
         return rejected

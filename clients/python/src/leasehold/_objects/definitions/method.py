@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple
 from ..._core.errors import InvalidOption
 from ..caller.calls import Call
 from ..caller.requests import DEFAULT_TIMEOUT_S, Requests
-from ..errors import Rejected
+from ..errors import Rejected, plain_data_of
 from ..values.json import BadValue
 from ..values.typed import converted
 from .definition import Definition
@@ -121,11 +121,11 @@ class MethodWithRefusal(Method[*Arguments, R], Generic[E, *Arguments, R]):
 
     def refusal_of(self, error: BaseException, /) -> E | None:
         """The data of `error` as the declared type, or `None` unless it is a `Rejected` whose data fits that type."""
-        if not isinstance(error, Rejected) or error.data is None:
+        if not isinstance(error, Rejected) or error._leasehold_data is None:
             return None
 
         try:
-            refusal: E = self._signature.refusal.from_plain(deepcopy(converted(error._plain_data)))
+            refusal: E = self._signature.refusal.from_plain(deepcopy(converted(plain_data_of, error)))
         except BadValue:
             return None
         return refusal

@@ -224,12 +224,12 @@ class Run:
             self.is_error = True
 
     def _rejected(self, access: TurnAccess, rejected: Rejected) -> None:
-        if rejected.data is None or self.consumes_message:
+        if rejected._leasehold_data is None or self.consumes_message:
             self.outcome = rejected_outcome(rejected)
             return
 
         try:
-            data = self.method._signature.encode_refusal(access.cached.key, rejected.data)
+            data = self.method._signature.encode_refusal(access.cached.key, rejected._leasehold_data)
         except ObjectError as error:
             self.failure = error
         else:
