@@ -41,6 +41,20 @@ async def read_output(boxes, key, step):
     return list(map(described, events))
 
 
+async def catch_up(box, step):
+    count = 0
+    script = step["do"]
+    async with aclosing(collection(box, step["of"]).follow_pages()) as pages:
+        async for page in pages:
+            count += len(page.entries)
+            if page.caught_up:
+                return count
+            if script:
+                await box.call("run", script)
+                script = None
+    pytest.fail("the follower has ended")
+
+
 async def perform(test, boxes, rooms, step):
     kind = boxes.kind
     match step:
@@ -57,6 +71,8 @@ async def perform(test, boxes, rooms, step):
             return await read_output(boxes, key, step)
         case {"follow": key, "of": of, "after": number, "take": count}:
             return [value for _, value in await take(collection(kind.at(key), of).follow(after=number), count)]
+        case {"catch_up": key}:
+            return await catch_up(kind.at(key), step)
         case {"bytes": key, "method": method, "parts": parts}:
             return [it.hex() for it in await boxes.methods[method].call(key, [bytes.fromhex(it) for it in parts])]
         case {"read": key}:

@@ -223,7 +223,37 @@ async def m7_a_follower_knows_when_it_has_caught_up_though_the_log_keeps_growing
         assert (await next_page(follower))[1:] == (3 * FOLLOW_PAGE, True)
 
 
-async def m7_the_first_page_comes_at_once_and_later_ones_are_never_empty():
+async def m7_a_follower_whose_goal_was_deleted_catches_up_and_then_waits_for_appends():
+    async with opened() as shop, following_pages() as follower:
+        await say(*range(FOLLOW_PAGE + 1))
+        assert (await next_page(follower))[1:] == (FOLLOW_PAGE, False)
+        await run(lambda room: room.log("chat").delete(FOLLOW_PAGE + 1))
+        assert await next_page(follower) == ([], FOLLOW_PAGE, True)
+
+        coming = await started(next_page(follower))
+        await say("a")
+        assert await coming == (["a"], FOLLOW_PAGE + 2, True)
+        assert shop.sent("follow")[-1]["wait"]
+
+
+async def m7_a_follower_does_not_catch_up_by_an_empty_answer_from_before_it_began():
+    async with opened() as shop, following_pages() as early, following_pages() as late:
+        await say(*range(FOLLOW_PAGE + 1))
+        cursor = (await anext(early)).cursor
+        await run(lambda room: room.log("chat").delete(FOLLOW_PAGE + 1))
+        shop.holding.add("follow")
+        asking = await started(next_page(early))
+        asked = await shop.held()
+        shop.holding.clear()
+
+        await say("a")
+        assert (await next_page(late))[1:] == (FOLLOW_PAGE, False)
+        joining = await started(next_page(late))
+        shop.shards._objects.store.receive({"type": "appended", "to": asked["line"], "cursor": cursor, "entries": []})
+        assert await joining == await asking == (["a"], FOLLOW_PAGE + 2, True)
+
+
+async def m7_the_first_page_comes_at_once_and_an_empty_answer_gives_no_page():
     async with opened(), following_pages() as follower:
         assert await next_page(follower) == ([], 0, True)
         coming = await started(next_page(follower))

@@ -45,6 +45,17 @@ function stepsOf(cluster: TestShards, boxes: Boxes, step: Json): Actions {
       const entries = collection(kind.at(key), step.of).follow({ after: step.after });
       return (await collect<Json>(entries, step.take)).map(({ value }) => value);
     },
+    async catch_up(key) {
+      let count = 0;
+      let script = step.do;
+      for await (const { entries, caughtUp } of collection(kind.at(key), step.of).followPages()) {
+        count += entries.length;
+        if (caughtUp) return count;
+        if (script) await kind.at(key).call("run", script);
+        script = undefined;
+      }
+      return assert.fail("the follower has ended");
+    },
     bytes: async (key) => (await methods[method].call(key, step.parts.map(fromHex))).map(toHex),
     read: (key) => kind.at(key).read(),
     blobs: async (key) => (await kind.at(key).log("blobs").page()).map(([, bytes]) => toHex(bytes)),

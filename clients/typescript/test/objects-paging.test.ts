@@ -125,6 +125,20 @@ test("M7: a follower catches up with a log whose last entries were deleted", asy
   assert.deepEqual((await collect(log.followPages(), 1)).flatMap(summary), [2, true]);
 });
 
+test("M7: a follower whose goal was deleted catches up, and then waits for appends", async () => {
+  const { kind, log, append } = await filled(1001);
+  const pages = log.followPages();
+  const next = async () => summary((await pages.next()).value ?? undefined);
+  assert.deepEqual(await next(), [1000, false]);
+  await kind.open("a", (turn) => turn.log("log").delete(1001));
+  assert.deepEqual(await next(), [0, true]);
+
+  const coming = next();
+  await append();
+  assert.deepEqual(await coming, [1, true]);
+  await pages.return();
+});
+
 test("M7: followPages ends with its signal or its process, and throws for a lost cursor", async () => {
   const { log, shards } = await filled(1);
   await assert.rejects(log.followPages({ after: 9 }).next(), { name: "CursorLost", code: "LOG_REWOUND" });
@@ -138,7 +152,7 @@ test("M7: followPages ends with its signal or its process, and throws for a lost
   await Promise.all([assert.rejects(stopped.next(), { code: "UNREACHABLE" }), shards.leave()]);
 });
 
-test("M7: followers that begin together ask once for the newest entry, and get no later empty page", async (t) => {
+test("M7: followers that begin together ask once for the newest entry, and do not catch up by one empty answer", async (t) => {
   const { kind, expect, now } = await scripted(t);
   now.mock.restore();
   const taking = [1, 2].map(() => collect(kind.at("b").log("sums").followPages(), 2));

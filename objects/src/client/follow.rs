@@ -4,12 +4,12 @@
 //! one request and its decoded entries. The last pages are kept for followers that are a little behind. A follower that
 //! is further behind makes requests of its own.
 
-use super::feeds::{Asker, Feeds, spawn, unexpected};
+use super::feeds::{Asker, Feed, Feeds, spawn, unexpected};
 use crate::page::Named;
 use crate::{Error, lock};
 use futures::future::{RemoteHandle, Shared, WeakShared};
 use futures::stream::BoxStream;
-use futures::{FutureExt, Stream, StreamExt, TryStreamExt, future, stream};
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use leasehold_objects_calls::{Answer, Follow, Query};
 use leasehold_objects_storage::entries::Position;
 use serde::de::DeserializeOwned;
@@ -135,15 +135,28 @@ impl<V> Answered<V> {
         Ok(Arc::new(Self { entries, next, bytes, is_last }))
     }
 
-    /// This page for a follower, which has caught up once it has passed the entry `newest`.
-    fn followed(&self, newest: u64) -> Result<FollowedPage<V>, Error> {
-        let cursor = match self.entries.last() {
-            Some(last) => Arc::clone(&last.cursor),
-            None => self.next.clone()?,
-        };
+    /// Whether the owner has answered that there is no entry.
+    fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.next.is_ok()
+    }
+
+    /// Where to go on after the entries that could be decoded.
+    fn cursor(&self) -> Result<Arc<str>, Error> {
+        match self.entries.last() {
+            Some(last) => Ok(Arc::clone(&last.cursor)),
+            None => self.next.clone(),
+        }
+    }
+
+    /// Whether a follower of this page has passed the entry `number`.
+    fn reaches(&self, number: u64) -> Result<bool, Error> {
         // The text of a cursor begins with the number of its entry.
-        let number: u64 = cursor.split('-').next().and_then(|it| it.parse().ok()).ok_or_else(unexpected)?;
-        Ok(FollowedPage { entries: self.entries.clone(), cursor, caught_up: number >= newest })
+        let own: u64 = self.cursor()?.split('-').next().and_then(|it| it.parse().ok()).ok_or_else(unexpected)?;
+        Ok(own >= number)
+    }
+
+    fn followed(&self, caught_up: bool) -> Result<FollowedPage<V>, Error> {
+        Ok(FollowedPage { entries: self.entries.clone(), cursor: self.cursor()?, caught_up })
     }
 }
 
@@ -154,8 +167,18 @@ type Request<V> = RemoteHandle<Result<Arc<Answered<V>>, Error>>;
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Wanted {
     start: Start,
-    /// Whether the request waits until there is an entry. A follower's first request does not.
-    waits: bool,
+    phase: Phase,
+}
+
+/// How far a follower has come, which decides what its request waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Phase {
+    /// The request waits for nothing, so that an error shows at once.
+    First,
+    /// The request waits for the owner, but not for an entry.
+    CatchingUp,
+    /// The request waits until there is an entry.
+    Waiting,
 }
 
 struct Pages<V: 'static> {
@@ -191,11 +214,23 @@ impl<S: Source<V>, V: Send + Sync + 'static> LogFeed<S, V> {
                 return Ok(Arc::clone(page));
             }
 
-            let may_share = wanted.waits || S::SHARES_FIRST_READ;
+            let may_share = wanted.phase != Phase::First || S::SHARES_FIRST_READ;
             let asked = if may_share { pages.asked.get(&wanted).and_then(WeakShared::upgrade) } else { None };
             asked.unwrap_or_else(|| self.ask(&mut pages, wanted))
         };
         request.await
+    }
+
+    /// Reads on without waiting for an append. The page is empty only if the log had no more during this call.
+    async fn stored_after(&self, cursor: Arc<str>) -> Result<Arc<Answered<V>>, Error> {
+        let wanted = Wanted { start: Start::After(cursor), phase: Phase::CatchingUp };
+        let page = self.page(wanted.clone()).await?;
+        if !page.is_empty() {
+            return Ok(page);
+        }
+
+        // That request may be another follower's, from before this one began. The next one cannot be.
+        self.page(wanted).await
     }
 
     fn ask(&self, pages: &mut Pages<V>, wanted: Wanted) -> Shared<Request<V>> {
@@ -208,13 +243,14 @@ impl<S: Source<V>, V: Send + Sync + 'static> LogFeed<S, V> {
             let mut pages = lock(&shared);
             pages.asked.remove(&own);
 
-            // Keep a page only if the same request would always get it again. That excludes two cases. A cursor before
-            // the first entry can stay the same when the object is deleted and created again. And the last page of an
-            // output can change, because a failed task may be retried.
+            // Keep a page only if the same request would always get it again. That excludes three cases. A cursor before
+            // the first entry can stay the same when the object is deleted and created again. The last page of an output
+            // can change, because a failed task may be retried. And an empty page is out of date with the next append.
             if let Ok(page) = &page
-                && let Wanted { start: Start::After(cursor), waits: true } = &own
+                && let Wanted { start: Start::After(cursor), phase: Phase::CatchingUp | Phase::Waiting } = &own
                 && !cursor.starts_with("0-")
                 && !page.is_last
+                && !page.is_empty()
             {
                 pages.keep(own, Arc::clone(page));
             }
@@ -237,9 +273,11 @@ async fn answer<V>(asker: &Asker, source: &impl Source<V>, wanted: &Wanted) -> R
         Start::Last(count) => (None, Some(*count)),
         Start::After(cursor) => (Some(&**cursor), None),
     };
-    let query = source.query(cursor.map(str::to_owned), last, wanted.waits);
-    if !wanted.waits {
-        return asker.ask(query).await;
+    let query = source.query(cursor.map(str::to_owned), last, wanted.phase == Phase::Waiting);
+    match wanted.phase {
+        Phase::First => return asker.ask(query).await,
+        Phase::CatchingUp => return asker.insist(&query).await,
+        Phase::Waiting => {}
     }
 
     loop {
@@ -261,7 +299,20 @@ pub(super) async fn follow<S: Source<V>, V: Send + Sync + 'static>(
         let indexes = 0..page.entries.len();
         stream::iter(indexes.map(move |at| Ok(page.entries[at].clone())))
     };
-    Ok(pages(feeds, asker, source, start).await?.map_ok(entries_of).try_flatten())
+
+    let feed = join(feeds, asker, source);
+    let first = feed.page(Wanted { start, phase: Phase::First }).await?;
+    let later = stream::try_unfold((feed, Arc::clone(&first)), |(feed, before)| async move {
+        if before.is_last {
+            return Ok(None);
+        }
+        let page = feed.page(Wanted { start: Start::After(before.next.clone()?), phase: Phase::Waiting }).await?;
+        feed.pace().await;
+        Ok(Some((Arc::clone(&page), (feed, page))))
+    });
+
+    let pages = stream::iter([Ok::<_, Error>(first)]).chain(later).boxed();
+    Ok(pages.map_ok(entries_of).try_flatten())
 }
 
 /// The pages of a log from `start` on. `newest` reads the number of the log's newest entry.
@@ -278,37 +329,69 @@ where
 {
     // The first page comes before `newest`, because its cursor notices if the object is deleted after that. In the
     // other order, the follower could wait for a number that the next object of this key never reaches.
-    let pages = pages(feeds, asker, log, start).await?;
+    let feed = join(feeds, asker, log);
+    let first = feed.page(Wanted { start, phase: Phase::First }).await?;
     let newest = newest.await?;
 
-    let mut is_first = true;
-    let shown = pages.try_filter(move |page| future::ready(std::mem::take(&mut is_first) || !page.entries.is_empty()));
-    Ok(shown.and_then(move |page| future::ready(page.followed(newest))).boxed())
+    let follower = PageFollower { feed, newest, latest: first, has_begun: false, is_caught_up: false };
+    let pages = stream::try_unfold(follower, |mut follower| async move {
+        let page = follower.next().await?;
+        Ok(Some((page, follower)))
+    });
+    Ok(pages.boxed())
 }
 
-/// The owner's answers from `start` on. The first does not wait for an entry, and has been read when this returns.
-async fn pages<S: Source<V>, V: Send + Sync + 'static>(
+/// One follower of a log's pages.
+struct PageFollower<V: 'static> {
+    feed: Arc<Feed<LogFeed<Named, V>>>,
+    /// The number of the entry at which it catches up.
+    newest: u64,
+    /// The latest answer. It has not been shown yet, unless the follower `has_begun`.
+    latest: Arc<Answered<V>>,
+    has_begun: bool,
+    is_caught_up: bool,
+}
+
+impl<V: DeserializeOwned + Send + Sync + 'static> PageFollower<V> {
+    async fn next(&mut self) -> Result<FollowedPage<V>, Error> {
+        if self.has_begun {
+            self.read_on().await?;
+            self.feed.pace().await;
+        }
+        self.has_begun = true;
+
+        self.is_caught_up |= self.latest.reaches(self.newest)?;
+        self.latest.followed(self.is_caught_up)
+    }
+
+    async fn read_on(&mut self) -> Result<(), Error> {
+        if !self.is_caught_up {
+            // The newest entry may have been deleted, so the follower catches up at the end of the log too.
+            self.latest = self.feed.stored_after(self.latest.next.clone()?).await?;
+            self.is_caught_up = self.latest.is_empty();
+            return Ok(());
+        }
+
+        loop {
+            let start = Start::After(self.latest.next.clone()?);
+            self.latest = self.feed.page(Wanted { start, phase: Phase::Waiting }).await?;
+            if !self.latest.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The feed that all followers of `source` in this process share.
+fn join<S: Source<V>, V: Send + Sync + 'static>(
     feeds: &Arc<Feeds>,
     asker: &Asker,
     source: S,
-    start: Start,
-) -> Result<BoxStream<'static, Result<Arc<Answered<V>>, Error>>, Error> {
+) -> Arc<Feed<LogFeed<S, V>>> {
     let name = source.name();
     let new = || {
         let pages = Pages { asked: HashMap::new(), kept: VecDeque::new() };
         LogFeed::<S, V> { asker: asker.clone(), source, pages: Arc::new(Mutex::new(pages)) }
     };
-    let feed = feeds.join(&asker.object, Some(&name), |_| true, new);
-    let first = feed.page(Wanted { start, waits: false }).await?;
-
-    let later = stream::try_unfold((feed, Arc::clone(&first)), |(feed, before)| async move {
-        if before.is_last {
-            return Ok(None);
-        }
-        let start = Start::After(before.next.clone()?);
-        let page = feed.page(Wanted { start, waits: true }).await?;
-        feed.pace().await;
-        Ok(Some((Arc::clone(&page), (feed, page))))
-    });
-    Ok(stream::iter([Ok(first)]).chain(later).boxed())
+    feeds.join(&asker.object, Some(&name), |_| true, new)
 }

@@ -234,7 +234,8 @@ impl<V: DeserializeOwned> RemoteLog<V> {
     }
 
     /// Like [`follow`](Self::follow), but streams pages, each of which says whether the follower has
-    /// [caught up](FollowedPage::caught_up). The first page comes at once, even if it is empty. No later one is empty.
+    /// [caught up](FollowedPage::caught_up). The first page comes at once, even if it is empty. A later one is empty
+    /// only if the follower catches up with it, because the entries that it lacked were deleted.
     ///
     /// # Errors
     /// As [`follow`](Self::follow).

@@ -133,7 +133,7 @@ export interface Call extends Target {
 }
 
 export type Read = Target & { type: "read"; seen?: string; cached?: true };
-type Following = Target & { type: "follow"; cursor?: string; last?: number; wait?: true };
+type Following = Target & { type: "follow"; cursor?: string; last?: number; wait?: boolean };
 export type FollowLog = Following & { log: string };
 export type FollowOutput = Following & { task: string; output: { id: string } | { name: string } };
 export type Follow = FollowLog | FollowOutput;

@@ -145,6 +145,21 @@ impl Player {
                     entries.take(number(&step["take"]) as usize).map_ok(|it| json!(it.value)).try_collect().await?,
                 )
             }
+            ("catch_up", ("log", log)) => {
+                let mut pages = object.log::<Value>(log).follow_pages(Start::Oldest).await?;
+                let mut script = Some(script);
+                let mut count = 0;
+                loop {
+                    let page = pages.try_next().await?.expect("the follower has ended");
+                    count += page.entries.len();
+                    if page.caught_up {
+                        break json!(count);
+                    }
+                    if let Some(script) = script.take() {
+                        let _: Value = object.call("run", std::slice::from_ref(script)).await?;
+                    }
+                }
+            }
             ("interrupt", _) => json!(self.test.interrupt_tasks(BOXES, key).await),
             _ => panic!("this step is unknown: {step}"),
         })

@@ -50,6 +50,18 @@ interface Page<Event = unknown> {
   readonly length: number;
 }
 
+/** A page as one follower gets it. */
+interface FollowedPage<Event> extends Page<Event> {
+  /** Whether the follower has every entry that was committed before it began. Ask for it with `needsNewest`. */
+  readonly caughtUp: boolean;
+}
+
+/**
+ * A follower has caught up after this many empty answers in a row, because its goal was deleted. One is not enough: it
+ * may answer another follower's request from before this one began.
+ */
+const EMPTY_ANSWERS_AT_END = 2;
+
 export class Feeds {
   readonly #caller: Caller;
   readonly #feeds = new Map<string, Feed>();
@@ -76,7 +88,7 @@ export class Feeds {
   async *pages<Event>(
     { signal, throwOnStop, needsNewest, ...source }: Subscription<Event>,
     first?: SharedRequest,
-  ): AsyncGenerator<Page<Event>, void, undefined> {
+  ): AsyncGenerator<FollowedPage<Event>, void, undefined> {
     if (signal?.aborted) return;
 
     const { id, start } = source;
@@ -90,6 +102,11 @@ export class Feeds {
       if (--feed.followers === 0) this.#feeds.delete(id);
     });
 
+    // The follower catches up at the entry that was newest after its first page.
+    let goal: number | undefined;
+    let emptyAnswers = 0;
+    let caughtUp = !needsNewest;
+
     try {
       for (;;) {
         if (!request.ending) await request.waitAs(follower);
@@ -98,9 +115,16 @@ export class Feeds {
         if (!page && throwOnStop) throw new NotRun("UNREACHABLE", "this process is stopping; go on at another one");
         if (!page) return;
 
-        yield page as Page<Event>;
+        if (!caughtUp) {
+          const isFirst = goal === undefined;
+          goal ??= page.newest ?? 0;
+          emptyAnswers = isFirst || page.entries.length > 0 ? 0 : emptyAnswers + 1;
+          caughtUp = numberIn(page.cursor) >= goal || emptyAnswers === EMPTY_ANSWERS_AT_END;
+        }
+
+        yield { ...(page as Page<Event>), caughtUp };
         if (follower.stopped || page.isLast) return;
-        request = feed.after(page.cursor);
+        request = feed.after(page.cursor, { wait: caughtUp });
       }
     } finally {
       follower.stop();
@@ -118,7 +142,7 @@ class Feed {
    * share only these. A request that was sent earlier might start at an older entry than the new follower asked for.
    */
   readonly #starting = new Map<string, SharedRequest>();
-  /** The requests that wait for entries, by their cursors. */
+  /** The later requests that are under way, by their cursors and by whether they wait for entries. */
   readonly #waiting = new Map<string, SharedRequest>();
   /** The latest answered requests, by their cursors, oldest first. */
   readonly #answered = new Map<string, SharedRequest>();
@@ -152,31 +176,31 @@ class Feed {
     return Number(entries[0]?.[0] ?? 0);
   }
 
-  /** The request for the entries after `cursor`. It waits until there are some. */
-  after(cursor: string): SharedRequest {
-    const known = this.#answered.get(cursor) ?? this.#waiting.get(cursor);
+  /** The request for the entries after `cursor`. With `wait`, it waits until there are some. */
+  after(cursor: string, { wait }: { wait: boolean }): SharedRequest {
+    const id = `${wait} ${cursor}`;
+    const known = this.#answered.get(cursor) ?? this.#waiting.get(id);
     if (known && !known.abandoned) return known;
 
     const request: SharedRequest = new SharedRequest(async (abandon) => {
       try {
-        const answer = await poll(
-          this.#caller,
-          { ...this.#source.start, last: undefined, cursor, wait: true },
-          abandon,
-        );
+        const answer = await poll(this.#caller, { ...this.#source.start, last: undefined, cursor, wait }, abandon);
         const page = answer && pageOf(answer, this.#source);
         if (page && !abandon.aborted && staysValid(cursor, page)) this.#keep(cursor, request, page);
         return page;
       } finally {
-        if (this.#waiting.get(cursor) === request) this.#waiting.delete(cursor);
+        if (this.#waiting.get(id) === request) this.#waiting.delete(id);
       }
     });
-    this.#waiting.set(cursor, request);
+    this.#waiting.set(id, request);
     return request;
   }
 
   /** Keeps an answered request for slower followers, and drops the oldest ones beyond the limits. */
   #keep(cursor: string, request: SharedRequest, { length }: Page): void {
+    // A request that waits and one that does not may both be answered for this cursor.
+    if (this.#answered.has(cursor)) return;
+
     request.length = length;
     this.#answered.set(cursor, request);
     this.#keptLength += length;
@@ -236,7 +260,7 @@ export function cursorAfter(number: number): string {
 }
 
 /** The number of the entry that a log's cursor comes after. */
-export function numberIn(cursor: string): number {
+function numberIn(cursor: string): number {
   return Number.parseInt(cursor, 10);
 }
 

@@ -2,7 +2,7 @@
 
 import type { Appended, AppendedPage } from "../definitions/api.js";
 import { asNotRun, noted } from "../errors.js";
-import { numberIn, type SharedRequest, type Subscription } from "./feed.js";
+import type { SharedRequest, Subscription } from "./feed.js";
 
 /** A follower lets other work run after this many entries of one page. */
 const ENTRIES_PER_SLICE = 64;
@@ -28,7 +28,7 @@ export async function* follow<Event>(
   }
 }
 
-/** Follows a log lazily by pages. The follower has caught up at the entry that was newest after its first page. */
+/** Follows a log lazily by pages. */
 export async function* followPages<V>(
   subscribe: () => Subscription<Appended<V>>,
 ): AsyncGenerator<AppendedPage<V>, void, undefined> {
@@ -36,15 +36,15 @@ export async function* followPages<V>(
     const subscription = { ...subscribe(), needsNewest: true };
     const { caller, signal } = subscription;
 
-    let goal = 0;
-    for await (const { entries, cursor, newest } of caller.feeds.pages(subscription)) {
-      // Only the first page has `newest`. A later one is empty if its long poll has ended without an entry.
-      if (newest !== undefined) goal = newest;
-      else if (entries.length === 0) continue;
+    let wasCaughtUp: boolean | undefined;
+    for await (const { entries, cursor, caughtUp } of caller.feeds.pages(subscription)) {
+      // An empty page is news only if it is the first, or if the follower has caught up with it.
+      if (entries.length === 0 && caughtUp === wasCaughtUp) continue;
+      wasCaughtUp = caughtUp;
 
       await caller.pacer.wait();
       if (signal?.aborted) return;
-      yield { entries, cursor, caughtUp: numberIn(cursor) >= goal };
+      yield { entries, cursor, caughtUp };
     }
   } catch (error) {
     throw noted(asNotRun(error));

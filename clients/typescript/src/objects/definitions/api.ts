@@ -222,7 +222,7 @@ export interface Appended<V> {
 
 /** The entries that a follower gets at one time. */
 export interface AppendedPage<V> {
-  /** What `follow` would yield. Only a follower's first page can be empty. */
+  /** What `follow` would yield. Only the first page can be empty, and the first that is `caughtUp`. */
   readonly entries: readonly Appended<V>[];
   /** Pass it as `after` to continue after this page, from any process. */
   readonly cursor: string;

@@ -15,7 +15,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Gene
 from contextlib import AbstractContextManager, aclosing, contextmanager
 from contextvars import Context
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Generic, NamedTuple, Protocol, Self, TypeVar
 
 from ..._core.caller import noted
 from ..._core.channel import Message
@@ -142,13 +142,19 @@ class Page:
         page.is_last = bool(page.entries) and source.ends_with(page.entries[-1])
         return page
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether the owner has answered that there is no entry."""
+        return self.answer["type"] == "appended" and not self.entries and self.failure is None
+
 
 @dataclass(frozen=True)
 class LogPage(Generic[V]):
     """What `RemoteLog.follow_pages` yields: the next entries of a log."""
 
     entries: list[tuple[Cursor, V]]
-    """The entries with their cursors, as `follow` yields them. Only the first page may have none."""
+    """The entries with their cursors, as `follow` yields them. The first page may have none, and so may the first that
+    is `caught_up`."""
     cursor: Cursor
     """Where to go on after this page."""
     caught_up: bool
@@ -178,6 +184,17 @@ class SharedRequest:
             self._prune_at = max(2 * len(self._waiting), MIN_PRUNED)
         return self._pacer.wait_in(self._waiting)
 
+    async def page(self) -> Page:
+        await self.wait()
+        return self.task.result()
+
+
+class Wanted(NamedTuple):
+    """The entries after `cursor`. If the request `waits`, it is answered only once there are some."""
+
+    cursor: str
+    waits: bool
+
 
 class LogFeed:
     """The requests for one log.
@@ -194,9 +211,9 @@ class LogFeed:
         # The tasks of all first reads that are under way.
         self._first_tasks: set[asyncio.Task[Page]] = set()
         # The requests for the entries after each cursor.
-        self._next: dict[str, SharedRequest] = {}
-        # The cursors in `_next` whose answer has come, each with the answer's size. The oldest is first.
-        self._kept: dict[str, int] = {}
+        self._next: dict[Wanted, SharedRequest] = {}
+        # The requests in `_next` whose answer has come, each with the answer's size. The oldest is first.
+        self._kept: dict[Wanted, int] = {}
 
     def first(self, after: str | None, last: int | None, *, with_newest: bool) -> SharedRequest:
         source = self._source
@@ -231,26 +248,36 @@ class LogFeed:
             page.newest, _ = answer["entries"][0]
         return page
 
-    def next(self, cursor: str) -> SharedRequest:
-        if cursor not in self._next:
-            self._next[cursor] = SharedRequest(self._wait_for_entries(cursor), self._requests.pacer)
-        return self._next[cursor]
+    def next(self, wanted: Wanted) -> SharedRequest:
+        if wanted not in self._next:
+            self._next[wanted] = SharedRequest(self._read_next(wanted), self._requests.pacer)
+        return self._next[wanted]
 
-    async def _wait_for_entries(self, cursor: str) -> Page:
-        line = self._source.line | {"cursor": cursor, "wait": True}
+    async def stored_after(self, cursor: str) -> Page:
+        """Reads on without waiting for an append. The page is empty only if the log had no more during this call."""
+        wanted = Wanted(cursor, waits=False)
+        page = await self.next(wanted).page()
+        if page.is_empty:
+            # That request may be another follower's, from before this one began. The next one cannot be.
+            page = await self.next(wanted).page()
+        return page
+
+    async def _read_next(self, wanted: Wanted) -> Page:
+        cursor = wanted.cursor
+        line = self._source.line | {"cursor": cursor, "wait": wanted.waits}
         while True:
             answer = await _ask_until_answered(self._requests, line)
-            if answer.get("cursor") != cursor or answer.get("entries"):
+            if not wanted.waits or answer.get("cursor") != cursor or answer.get("entries"):
                 break
         page = Page.of(answer, self._source)
 
         # Some pages must not be kept for later followers. An empty log has the same cursor again after its object is
         # deleted and made anew. And the end of an output is not final, since an operator may retry the task.
-        if answer["type"] != "appended" or Cursor(cursor).number == 0 or page.is_last:
-            del self._next[cursor]
+        if answer["type"] != "appended" or Cursor(cursor).number == 0 or page.is_last or page.is_empty:
+            del self._next[wanted]
             return page
 
-        self._kept[cursor] = page.bytes
+        self._kept[wanted] = page.bytes
         while len(self._kept) > KEPT_PAGES or (len(self._kept) > 1 and sum(self._kept.values()) > KEPT_BYTES):
             oldest = next(iter(self._kept))
             del self._kept[oldest], self._next[oldest]
@@ -286,6 +313,8 @@ class Following:
         # The first request, if `check` has had its answer and `read` has not begun.
         self._first: SharedRequest | None = None
         self._has_begun = False
+        # The number of the entry at which a reader of pages catches up. It is `None` once it has, and for other readers.
+        self._goal: int | None = None
 
     def _feed(self) -> AbstractContextManager[LogFeed]:
         return _shared(self._requests, self._source.feed_name(), lambda: LogFeed(self._requests, self._source))
@@ -316,21 +345,23 @@ class Following:
                     yield entry
 
     async def _log_pages(self) -> AsyncGenerator[LogPage[Any], None]:
-        newest: int | None = None
+        was_caught_up: bool | None = None
         async with aclosing(self._pages()) as pages:
             async for page in pages:
-                is_first = newest is None
-                if newest is None:
-                    newest = page.newest
-
                 # Go by the last entry. If a later one could not be decoded, the answer's cursor lies beyond that one.
                 if page.entries:
                     cursor, _ = page.entries[-1]
-                elif is_first and page.failure is None:
+                elif page.is_empty:
                     cursor = Cursor(page.answer["cursor"])
                 else:
                     continue
-                yield LogPage(list(page.entries), cursor, caught_up=cursor.number >= newest)
+
+                if self._goal is not None and cursor.number >= self._goal:
+                    self._goal = None
+                caught_up = self._goal is None
+                if page.entries or caught_up != was_caught_up:
+                    yield LogPage(list(page.entries), cursor, caught_up)
+                was_caught_up = caught_up
 
     async def _pages(self) -> AsyncGenerator[Page, None]:
         """Yields each answer. If a page has a `failure`, that is raised after it."""
@@ -339,19 +370,26 @@ class Following:
             self._first = None
             self._has_begun = True
 
-            while True:
-                await shared.wait()
-                page = shared.task.result()
-                if self._checked(page.answer) is ENDED:
-                    return
+            page = await shared.page()
+            if self._by_page:
+                self._goal = page.newest
 
+            while self._checked(page.answer) is not ENDED:
                 yield page
 
                 if page.failure is not None:
                     raise noted(ObjectError(page.failure.code, page.failure.message))
                 if page.is_last:
                     return
-                shared = feed.next(page.answer["cursor"])
+
+                cursor = page.answer["cursor"]
+                if self._goal is None:
+                    page = await feed.next(Wanted(cursor, waits=True)).page()
+                else:
+                    # The goal's entry may have been deleted, so the end of the log counts as the goal too.
+                    page = await feed.stored_after(cursor)
+                    if page.is_empty:
+                        self._goal = None
 
 
 class Reader(AsyncGenerator[E, None]):

@@ -357,7 +357,7 @@ class RemoteLog(RemoteEntries[int, V]):
     ) -> PageFollower[V]:
         """Like `follow`, but it yields the entries in pages, which tell when the follower has caught up.
 
-        The first page comes at once, even if it is empty. Later pages are never empty.
+        The first page comes at once, even if it is empty. A later one is empty only if it brings `caught_up`.
 
         Args:
             after: A cursor of an earlier follower, or an entry's number. It goes on with the next entry.
