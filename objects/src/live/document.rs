@@ -3,8 +3,9 @@
 use super::handler::call;
 use super::{Instance, Live};
 use crate::updates::{self, Writer};
-use crate::{Effects, MethodResult, lock};
+use crate::{Effects, Error, MethodResult, lock};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -52,6 +53,8 @@ pub(super) struct Document<L> {
     chore_wanted: Notify,
     /// Wakes whoever waits until the chores are done.
     chore_done: Notify,
+    /// Whether a route's function has made the update that cannot be stored, so that no connection is at fault.
+    is_use_blamed: AtomicBool,
 }
 
 impl<L: Live> Document<L> {
@@ -70,7 +73,31 @@ impl<L: Live> Document<L> {
             }
             (functions.apply)(model, &update)?;
         }
-        Ok(Some(Self { functions, writer, chore_wanted: Notify::new(), chore_done: Notify::new() }))
+        Ok(Some(Self {
+            functions,
+            writer,
+            chore_wanted: Notify::new(),
+            chore_done: Notify::new(),
+            is_use_blamed: AtomicBool::new(false),
+        }))
+    }
+
+    /// Runs a route's `function`, and fails if that gives the document its first update that cannot be stored.
+    pub fn run_use<R>(&self, function: impl FnOnce() -> R) -> Result<R, Error> {
+        let was_savable = lock(&self.writer).refusal().is_none();
+        let result = function();
+
+        match lock(&self.writer).refusal() {
+            Some(refusal) if was_savable => {
+                self.is_use_blamed.store(true, Ordering::Relaxed);
+                Err(refusal.clone())
+            }
+            Some(_) | None => Ok(result),
+        }
+    }
+
+    pub fn is_use_blamed(&self) -> bool {
+        self.is_use_blamed.load(Ordering::Relaxed)
     }
 
     /// Writes the document's share of a save.

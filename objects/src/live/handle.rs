@@ -83,8 +83,9 @@ impl<L: Live> LiveObject<L> {
     /// model's changes are stored.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if it has run, and the instance has ended before its save was known to be stored. After
-    /// any other error it has not run.
+    /// [`Error::OutcomeUnknown`] if it has run, and the instance has ended before its save was known to be stored.
+    /// [`Error::InvalidState`] if it has given [`Instance::store`] an update that is [too large](Error::is_too_large), so
+    /// that its changes are lost. After any other error it has not run.
     ///
     /// # Panics
     /// If `function` panics. The instance goes on.
@@ -99,7 +100,11 @@ impl<L: Live> LiveObject<L> {
         let (release, released) = oneshot::channel();
         self.admit(Arrival::Use(Box::new(move |instance| {
             let ran = instance.map(|instance| {
-                let result = catch_unwind(AssertUnwindSafe(|| function(instance)));
+                let run = || catch_unwind(AssertUnwindSafe(|| function(instance)));
+                let result = match &instance.document {
+                    Some(document) => document.run_use(run),
+                    None => Ok(run()),
+                };
                 instance.gate.hold(Output::Release(release));
                 result
             });
@@ -112,7 +117,7 @@ impl<L: Live> LiveObject<L> {
         // The request has had an effect, so no later refusal may promise that nothing ran.
         shards.note_call();
 
-        let value = result.unwrap_or_else(|panic| resume_unwind(panic));
+        let value = result?.unwrap_or_else(|panic| resume_unwind(panic));
         released.await.map_err(unknown)?;
         Ok(value)
     }

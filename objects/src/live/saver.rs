@@ -234,8 +234,12 @@ impl Saver {
         let saved = self.store(instance, turn, row, &reports).await;
         instance.registry.reporter.step_ended(instance.key(), Step::Save, saved.as_ref().err());
 
-        let Err(end) = saved else { return Ok(()) };
+        let Err(mut end) = saved else { return Ok(()) };
         self.kind.turns.failed.inc();
+        if end.cause == Cause::Unsavable && instance.document.as_ref().is_some_and(Document::is_use_blamed) {
+            end.close = Close::stale();
+            return Err(end);
+        }
         Err(blame(end, &reports))
     }
 

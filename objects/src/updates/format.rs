@@ -6,6 +6,7 @@
 use crate::Error;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use leasehold_objects_storage::error::too_large;
 use serde::{Deserialize, Serialize};
 use std::ops::Not;
 
@@ -60,7 +61,7 @@ pub(crate) fn check_size(what: &str, bytes: &[u8]) -> Result<(), Error> {
     if bytes.len() <= MAX_UPDATE_BYTES {
         return Ok(());
     }
-    Err(Error::InvalidState(format!("{what} has {} bytes, and may have {MAX_UPDATE_BYTES}", bytes.len())))
+    Err(Error::InvalidState(too_large(format!("{what} has {} bytes, and may have {MAX_UPDATE_BYTES}", bytes.len()))))
 }
 
 /// What precedes `update` in a batch. Its size must have been checked.

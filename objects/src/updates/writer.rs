@@ -70,6 +70,11 @@ impl Writer {
         }
     }
 
+    /// Why an update of the model cannot be stored.
+    pub const fn refusal(&self) -> Option<&Error> {
+        self.refusal.as_ref()
+    }
+
     pub fn add(&mut self, update: &[u8]) {
         if let Err(too_large) = check_size("an update", update) {
             self.refusal.get_or_insert(too_large);

@@ -2,7 +2,8 @@
 
 use futures::StreamExt;
 use leasehold_objects::{
-    Client, Connection, Effects, Instance, Live, LiveDocument, MethodResult, Object, Payload, Service, live, object,
+    Client, Connection, Effects, Instance, Live, LiveDocument, MethodError, MethodResult, Object, Payload, Service,
+    live, object,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -64,6 +65,10 @@ async fn export_note(client: &Client, key: &str) -> MethodResult<Vec<u8>> {
 }
 
 async fn import_note(client: &Client, key: &str, update: Vec<u8>) -> MethodResult {
+    if update.len() > 64 << 20 {
+        return Err(MethodError::rejected("TOO_LARGE", "an import may have 64 MiB"));
+    }
+
     let import = move |editor: &Instance<Editor>| -> MethodResult {
         editor.model().apply(&update)?;
         editor.store(&update);
@@ -91,6 +96,12 @@ async fn the_manuals_note_is_stored_exported_and_imported() -> Result<(), Box<dy
 
     let exported = export_note(&client, "plan").await.map_err(|error| error.to_string())?;
     import_note(&client, "copy", exported).await.map_err(|error| error.to_string())?;
-    assert_eq!(test.connect::<Editor>("copy", ()).next().await, binary(r#"["milk","tea"]"#));
+    let mut bob = test.connect::<Editor>("copy", ());
+    assert_eq!(bob.next().await, binary(r#"["milk","tea"]"#));
+
+    let refusal = import_note(&client, "copy", vec![0; (64 << 20) + 1]).await.unwrap_err();
+    assert!(refusal.to_string().contains("may have 64 MiB"), "{refusal}");
+    bob.send(br#"["jam"]"#.to_vec()).await;
+    assert_eq!(bob.next().await, binary(r#"["jam"]"#));
     Ok(())
 }

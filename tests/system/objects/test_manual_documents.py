@@ -51,6 +51,9 @@ async with TestShards(kinds=[notes]) as test:
         await import_note("copy", await export_note("plan"))
     assert texts_of(await bob.receive()) == texts_of(await export_note("copy")) == texts
     assert texts_of(await export_note("unknown")) == ["", ""]
+
+    [refusal] = await asyncio.gather(import_note("copy", bytes(64 * 2**20 + 1)), return_exceptions=True)
+    assert (refusal.code, bob.close_code) == ("TOO_LARGE", None)
 """,
     "node": """
 function textsOf(update: unknown): string[] {
@@ -78,6 +81,9 @@ for (const _ of [1, 2]) await importNote("copy", await exportNote("plan"));
 assert.deepEqual(textsOf(await bob.receive()), texts);
 assert.deepEqual(textsOf(await exportNote("copy")), texts);
 assert.deepEqual(textsOf(await exportNote("unknown")), ["", ""]);
+
+await assert.rejects(importNote("copy", new Uint8Array(64 * 2 ** 20 + 1)), { code: "TOO_LARGE" });
+assert.equal(bob.closeCode, undefined);
 """,
 }
 # It imports the updates of one file, appends the entries of another, and writes what `updates` then gives into a third.

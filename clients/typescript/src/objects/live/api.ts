@@ -115,6 +115,8 @@ export interface LiveObjects<Model = undefined, Value = unknown> {
    * Runs `work` on the key's instance, and returns its result once the model's changes are stored. The key's shard must
    * be served here, as for {@link Objects.open}.
    * @throws OutcomeUnknown if the instance ends after `work` has begun.
+   * @throws ObjectError with `INVALID_STATE` if `work` gives `store` an update that cannot be stored. Its unsaved changes
+   * are lost.
    */
   use<R>(key: string, work: (model: Model, live: Live<Value>) => Awaitable<R>): Promise<R>;
 }

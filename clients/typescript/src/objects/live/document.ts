@@ -1,7 +1,8 @@
 /** Connects a model of updates to its log: it loads the model, takes its updates, and asks it for snapshots (N7). */
 
 import { setImmediate as nextIteration } from "node:timers/promises";
-import { readable } from "../../core/errors.js";
+import { markTooLarge, readable } from "../../core/errors.js";
+import { ObjectError } from "../errors.js";
 import type { Draft } from "../owner/draft.js";
 import { UPDATES_LOG } from "../updates/format.js";
 import { readUpTo } from "../updates/reading.js";
@@ -17,6 +18,8 @@ const SLICE_MS = 20;
 export class Document {
   /** It is unset until the stored updates have been applied. */
   writer: Writer | undefined;
+  /** Whether a `use` has taken the blame for the update that cannot be stored, so that no connection is at fault. */
+  isUseBlamed = false;
   readonly #instance: Instance;
   readonly #updates: LiveUpdates<unknown>;
   readonly #reporter: Reporter;
@@ -59,6 +62,16 @@ export class Document {
       writer.refuse(error as Error);
     }
     return true;
+  }
+
+  /** Throws the writer's refusal for a `use` that has begun before it, unless another one has taken the blame. */
+  blameUse(): void {
+    const refusal = this.writer?.refusal;
+    if (!refusal || this.isUseBlamed) return;
+
+    this.isUseBlamed = true;
+    const message = refusal instanceof RangeError ? markTooLarge(refusal.message) : refusal.message;
+    throw new ObjectError("INVALID_STATE", message);
   }
 
   #snapshot(): Uint8Array | undefined {

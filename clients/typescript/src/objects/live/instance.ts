@@ -246,10 +246,15 @@ export class Instance implements Live, Observer, Resident {
       if (this.#failure) throw this.#failure.error;
       if (this.#isEnded || this.#stage === "obsolete") return undefined;
 
+      const { document } = this.#saver;
+      const wasSavable = !document?.writer?.refusal;
+
       // From here on the request has entered the shard, so no refusal may promise that nothing ran.
       const entry = this.held.enter(currentScope());
       [outcome] = await Promise.allSettled([holding(async () => this.runAs("use", () => work(this.model, this)))]);
       entry.release();
+
+      if (wasSavable) document?.blameUse();
       passage = this.gate.passage();
     } finally {
       this.#uses--;
@@ -319,6 +324,8 @@ export class Instance implements Live, Observer, Resident {
 
   /** The close that `connection` gets at the instance's end. Only the authors of an unsavable change stay away. */
   closeOf(connection: Connection): Close {
+    if (this.#close === UNSAVABLE && this.#saver.document?.isUseBlamed) return STALE;
+
     const authors = this.#failure?.authors;
     const isBystander = this.#close === UNSAVABLE && authors && authors.size > 0 && !authors.has(connection);
     return isBystander ? STALE : this.#close;

@@ -66,6 +66,10 @@ export class Writer {
     this.#refusal ??= error;
   }
 
+  get refusal(): Error | undefined {
+    return this.#refusal;
+  }
+
   add(update: Uint8Array): void {
     const framed = frame(update);
     this.#unsaved.push(framed);

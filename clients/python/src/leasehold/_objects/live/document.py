@@ -8,6 +8,7 @@ import time
 from typing import TYPE_CHECKING, Any, cast
 
 from ..._core.callbacks import is_failure
+from ..errors import ObjectError, mark_too_large
 from ..owner.turn import Turn
 from ..updates import reading
 from ..updates.format import UPDATES_LOG, checked_update
@@ -28,6 +29,8 @@ class Document:
         self._instance = instance
         # This is set once the stored updates have been applied.
         self.writer: Writer | None = None
+        # Whether a `use` has taken the blame for the update that cannot be stored, so that no connection is at fault.
+        self.is_use_blamed = False
 
     @property
     def _model(self) -> LiveDocument[Any]:
@@ -61,6 +64,21 @@ class Document:
         except (TypeError, ValueError) as error:
             self.writer.refuse(error)
         return True
+
+    @property
+    def refusal(self) -> Exception | None:
+        """Why an update of the model cannot be stored."""
+        return None if self.writer is None else self.writer.refusal
+
+    def blame_use(self) -> None:
+        """Raises the refusal for a `use` that has begun before it, unless another one has taken the blame."""
+        refusal = self.refusal
+        if refusal is None or self.is_use_blamed:
+            return
+
+        self.is_use_blamed = True
+        message = mark_too_large(str(refusal)) if isinstance(refusal, ValueError) else str(refusal)
+        raise ObjectError("INVALID_STATE", message)
 
     def _take_snapshot(self) -> bytes | None:
         instance = self._instance

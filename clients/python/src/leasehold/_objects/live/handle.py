@@ -16,6 +16,7 @@ from ..owner.access import ShardLeft
 from ..owner.block import refuse_inside_turn
 from ..scheduler import note_activity
 from .closing import MOVED, NOT_FOUND, NOT_ROUTED, Close, checked_close
+from .document import Document
 from .instance import Instance, Stage
 from .lanes import Lanes
 from .model import Live, LiveDefinition
@@ -86,6 +87,7 @@ class LiveObjects(Generic[L_co]):
 
         The function's result or error waits as a send does, until the model's changes are stored. If the instance ends
         before that, this raises `OutcomeUnknown`. If the function has not run, it raises `NotMine` or `ObjectError`.
+        If it gives `store` an update that cannot be stored, this raises `INVALID_STATE`, and its unsaved changes are lost.
 
         Args:
             key: The object's key. Behind a gateway, it must be the key that the request was routed by.
@@ -150,6 +152,11 @@ async def _run(instance: Instance, function: Callable[[Any], Any]) -> Any:
     if call is None:
         raise ShardLeft
 
+    # An update that was refused before the function began is not its fault.
+    document = instance.document
+    if document is not None and document.refusal is not None:
+        document = None
+
     work = instance.work("use")
     try:
         with work.marked():
@@ -159,15 +166,18 @@ async def _run(instance: Instance, function: Callable[[Any], Any]) -> Any:
     except BaseException as error:
         # An error can show unsaved changes just as a result can.
         if is_failure(error):
-            await _pass_gate(instance)
+            await _pass_gate(instance, document)
         raise
     else:
-        await _pass_gate(instance)
+        await _pass_gate(instance, document)
         return result
     finally:
         call.end()
 
 
-async def _pass_gate(instance: Instance) -> None:
+async def _pass_gate(instance: Instance, document: Document | None) -> None:
+    """Waits for the save. It raises at once if `document` has got an update that cannot be stored."""
+    if document is not None:
+        document.blame_use()
     if not await instance.gate.passed():
         raise OutcomeUnknown("OUTCOME_UNKNOWN", f"{instance}: the instance ended before it had saved")

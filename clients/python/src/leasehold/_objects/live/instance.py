@@ -32,6 +32,7 @@ from ..values.json import size_of
 from .budget import Budget
 from .closing import DELETED, FAILED, MOVED, STALE, Close
 from .connection import Connection
+from .document import Document
 from .gate import RECEIVER_BYTES, Gate
 from .handlers import HandlerRun, run_plain_handler, running
 from .model import Live, LiveDefinition
@@ -295,8 +296,12 @@ class Instance:
         if not self.has_ended:
             self._note_change()
 
+    @property
+    def document(self) -> Document | None:
+        return self._saver.document
+
     def store_update(self, update: object) -> None:
-        document = self._saver.document
+        document = self.document
         if not self.has_ended and document is not None and document.store(update):
             self._note_change()
 

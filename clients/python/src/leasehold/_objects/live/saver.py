@@ -150,7 +150,9 @@ class Saver:
             instance.count_failure()
 
         # Those who have only read can use the next instance.
-        if close is UNSAVABLE and self._saving_authors:
+        if close is UNSAVABLE and self.document is not None and self.document.is_use_blamed:
+            close = STALE
+        elif close is UNSAVABLE and self._saving_authors:
             for pump in self._saving_authors:
                 pump.close(UNSAVABLE)
             close = STALE

@@ -61,6 +61,10 @@ class Writer:
         """The model has an update that cannot be stored, so its next save fails. Nobody may be shown that update."""
         self._refusal = self._refusal or error
 
+    @property
+    def refusal(self) -> Exception | None:
+        return self._refusal
+
     def add(self, update: bytes) -> None:
         self._unsaved += frame(update)
         self._weight += weight_of(update)
