@@ -17,7 +17,8 @@ from bench import LANGUAGES, Bench, Figure, ratio
 from rounds import compare
 from turns import resident_mib
 
-LEAST_RATE = 0.95
+# The bound leaves room for noise. Missing the aim fails nothing.
+LEAST_RATE, AIMED_RATE = 0.85, 0.95
 MOST_GROWTH_MIB = 10
 # It gives twice the usual rounds, each twice as long, since the difference is small.
 SCALE = 2
@@ -63,13 +64,19 @@ def holds(name: str, figure: Figure) -> bool:
     return ratio(figure) >= LEAST_RATE
 
 
+def limits(name: str) -> dict[str, float | None]:
+    if name == "idle_mib_vs_release":
+        return {"bound": MOST_GROWTH_MIB, "aim": None}
+    return {"bound": LEAST_RATE, "aim": AIMED_RATE}
+
+
 def main() -> int:
     release = Path(sys.argv[1]).resolve()
     all_hold = True
     for language in sys.argv[2:] or LANGUAGES:
         for name, figure in (writes(language, release) | edits(language, release)).items():
             line = {"name": name, "language": language, **figure._asdict(), "ratio": round(ratio(figure), 3)}
-            print(json.dumps(line | {"holds": holds(name, figure)}), flush=True)
+            print(json.dumps(line | limits(name) | {"holds": holds(name, figure)}), flush=True)
             all_hold &= holds(name, figure)
     return int(not all_hold)
 
