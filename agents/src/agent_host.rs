@@ -43,6 +43,9 @@ pub use limits::{HostLimits, HostQueue};
 use restarts::FailedAgents;
 use sweeping::Sweeping;
 
+/// How soon after its start an executor first sweeps the archive, so that one which is restarted often sweeps too.
+const FIRST_SWEEP_AFTER: Duration = Duration::from_secs(300);
+
 /// Runs an invocation that the fence has admitted.
 ///
 /// The host checks the fence again, because the lease may have lapsed, or a
@@ -373,7 +376,7 @@ impl Actor for AgentHost {
             self.look_at_idle(after, ctx);
         }
         if self.parts.around.archiver.is_some() {
-            self.sweep_archive_later(ctx);
+            self.sweep_archive_later(self.parts.limits.sweep_archive_every.min(FIRST_SWEEP_AFTER), ctx);
         }
         if let Some(archive) = self.parts.limits.agent.archive {
             self.archive_aged(archive.after_age, ctx);

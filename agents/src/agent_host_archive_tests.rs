@@ -250,9 +250,10 @@ fn objects_that_nobody_needs_are_swept_from_the_shards_held_and_from_no_other() 
         rig.add("a", 1).await;
         rig.archived_before(4).await;
         assert_eq!(blobs.paths().len(), 2, "one of them is in no list");
-        tokio::time::sleep(Duration::from_secs(3600)).await;
+        tokio::time::sleep(Duration::from_secs(300)).await;
         settled().await;
-        assert_eq!((blobs.paths().contains(&lost), rig.metrics.swept_objects.get()), (false, 1));
+        let swept = (blobs.paths().contains(&lost), rig.metrics.swept_objects.get());
+        assert_eq!(swept, (false, 1), "the first sweep does not wait for an hour");
         assert_eq!(rig.add("a", 1).await, json!(13));
         blobs.script(BlobCall::List, Fault::Refuse);
         rig.keeper.close(SHARD);

@@ -13,15 +13,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// How many moves an executor runs at a time. Each takes part of a core and of the store's capacity.
 const MOVES: usize = 2;
 
 /// How long one move may take, including the upload to blob storage.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// How long the sweep of one shard may take.
-const SWEEP_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Agents per page of the store's list.
 const PAGE: u32 = 256;
@@ -63,11 +61,6 @@ impl Archiver {
     /// has no timeout of its own: the agent applies the deadline of a store call.
     pub(super) async fn append(&self, shard: ShardId, append: Append) -> Result<EntryIndex, Error> {
         self.archive.append_straight(shard, append).await
-    }
-
-    async fn sweep(&self, shard: ShardId) -> Result<Swept, Error> {
-        let swept = timeout(SWEEP_TIMEOUT, self.archive.sweep_shard(shard)).await;
-        swept.unwrap_or_else(|_| Err(late(SWEEP_TIMEOUT)))
     }
 
     /// Whether a failure is to be logged now.
@@ -171,14 +164,18 @@ impl Surroundings {
     }
 
     /// Removes the archived objects that no oplog refers to, in those of these shards that are still held.
-    pub(super) async fn sweep_archive(&self, held: Vec<Admitted>) {
+    pub(super) async fn sweep_archive(&self, mut held: Vec<Admitted>) {
         let Some(archiver) = &self.archiver else { return };
+
+        // Each new epoch gives another order. So if restarts keep cutting sweeps short, no shard is always left out.
+        held.sort_by_key(|admitted| xxh3_64_with_seed(&admitted.shard.0.to_le_bytes(), admitted.epoch.get()));
+
         for admitted in held {
             if self.fence.admit(self.clock.now(), admitted.shard) != Ok(admitted) {
                 continue;
             }
             let shard = admitted.shard;
-            match archiver.sweep(shard).await {
+            match archiver.archive.sweep_shard(shard).await {
                 Ok(swept) => {
                     self.metrics.swept_objects.inc_by(swept.deleted);
                     if swept.deleted > 0 {

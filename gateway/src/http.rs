@@ -12,7 +12,7 @@
 
 use super::problem::{EPOCH, EXECUTOR, Problem, REPLAYED, SHARD, Whereabouts};
 use crate::reservations::ReservationClient;
-use crate::router::{Router, RouterError, WITHIN_MOST, fresh_key};
+use crate::router::{KeyedOutcome, MayHaveRun, Router, RouterError, WITHIN_MOST};
 use axum::body::Bytes;
 use axum::extract::rejection::{BytesRejection, PathRejection};
 use axum::extract::{DefaultBodyLimit, FromRequest, Path, Request, State};
@@ -92,13 +92,12 @@ async fn invoke(
     // The headers are moved out of the request, because axum's `HeaderMap` extractor would copy them.
     let headers = std::mem::take(request.headers_mut());
     let body = Bytes::from_request(request, &()).await;
-    let mut invocation = invocation(path, &headers, body)?;
+    let invocation = invocation(path, &headers, body)?;
     let within = within(&headers)?.unwrap_or(gateway.call_deadline);
 
     let agent = invocation.agent.clone();
-    let key = invocation.idempotency_key.get_or_insert_with(fresh_key).clone();
-    let answer = gateway.router.call(invocation, within).await;
-    let answer = answer.map_err(|error| failed(&gateway, &agent, &error).with_next_step(&error, Some(&key)))?;
+    let KeyedOutcome { key, outcome } = gateway.router.call_with_key(invocation, within, &MayHaveRun::default()).await;
+    let answer = outcome.map_err(|error| failed(&gateway, &agent, &error).with_next_step(&error, Some(&key)))?;
     Ok(answered(answer))
 }
 

@@ -20,8 +20,6 @@ const MAX_FOLDERS: usize = 4;
 const TOUCH_EVERY: Duration = Duration::from_secs(600);
 /// A folder or an address lock that no holder has used for this long is removed.
 const STALE_AFTER: Duration = Duration::from_secs(3600);
-/// The most entries of the temporary folder that one start looks at.
-const MAX_SCANNED: usize = 50_000;
 /// The name of a symlink in the folder that points to the holder's socket. It lets a later holder find and remove the
 /// socket that a killed holder has left behind.
 const SOCKET_LINK: &str = "socket";
@@ -90,9 +88,10 @@ impl IdentityFolder {
     }
 }
 
-/// The first [`MAX_SCANNED`] entries of `parent`. A folder that cannot be read counts as empty.
+/// All entries of `parent`, since a limit would hide the same ones at each start. A folder that cannot be read counts
+/// as empty.
 pub(crate) fn entries(parent: &Path) -> impl Iterator<Item = DirEntry> + use<> {
-    fs::read_dir(parent).into_iter().flatten().take(MAX_SCANNED).flatten()
+    fs::read_dir(parent).into_iter().flatten().flatten()
 }
 
 /// Removes the folders and address locks of killed processes that never came back.

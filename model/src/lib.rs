@@ -47,6 +47,7 @@
 //! | [`security`] | where certificates and tokens are |
 //! | [`fence`] | admission on the executor |
 //! | [`oplog`] | who may write an oplog |
+//! | [`generated_key`] | when a store may forget an idempotency key that a gateway has generated |
 //! | [`oplog_store`] | which oplog store a cluster uses |
 //! | [`quota`] | limits that many executors share |
 //! | [`routing`] | key to shard, and differences between routing tables |
@@ -68,6 +69,7 @@ pub mod error;
 pub mod fence;
 pub mod follow;
 pub mod forwarding;
+pub mod generated_key;
 mod health;
 pub mod history;
 pub mod holder;

@@ -13,6 +13,8 @@ macro_rules! layers {
         mod chunks {
             use super::*;
             leasehold_persistence::chunk_store_conformance!($fixture);
+            // Other people's backends may keep spent keys, so the suite does not have this test.
+            leasehold_persistence::chunk_store_conformance!($fixture; a_move_forgets_spent_keys_and_keeps_all_others,);
         }
 
         mod archived_in_the_list {

@@ -142,12 +142,14 @@ impl AgentHost {
     }
 
     /// Schedules a sweep of the held shards' archive. The next one is scheduled when that has ended.
-    pub(super) fn sweep_archive_later(&mut self, ctx: &mut Context<Self>) {
-        ctx.run_later(self.parts.limits.sweep_archive_every, |host, ctx| {
+    pub(super) fn sweep_archive_later(&mut self, after: Duration, ctx: &mut Context<Self>) {
+        ctx.run_later(after, |host, ctx| {
             let held = host.held.iter().map(|(shard, epoch)| Admitted { shard: *shard, epoch: *epoch }).collect();
             let around = host.parts.around.clone();
             let swept = async move { around.sweep_archive(held).await };
-            ctx.spawn(swept.into_actor(host).map(|(), host, ctx| host.sweep_archive_later(ctx)));
+            ctx.spawn(swept.into_actor(host).map(|(), host, ctx| {
+                host.sweep_archive_later(host.parts.limits.sweep_archive_every, ctx);
+            }));
         });
     }
 

@@ -58,6 +58,8 @@ pub(super) struct AgentCall<'r> {
     /// Whether the last attempt ended while it waited for a quota. The call keeps its place in the quota's queue for a
     /// moment, so the next attempt follows at once.
     waits_for_quota: bool,
+    /// How many attempts were sent and have got no answer.
+    unanswered: u32,
 }
 
 impl<'r> AgentCall<'r> {
@@ -75,17 +77,23 @@ impl<'r> AgentCall<'r> {
             slow: None,
             tunnelled: false,
             waits_for_quota: false,
+            unanswered: 0,
         }
     }
 
-    pub(super) async fn run(mut self, mut within: Duration) -> Result<InvocationAnswer, RouterError> {
+    /// Whether an attempt may still reach an agent.
+    pub(super) const fn has_unanswered_attempt(&self) -> bool {
+        self.unanswered > 0
+    }
+
+    pub(super) async fn run(&mut self, mut within: Duration) -> Result<InvocationAnswer, RouterError> {
         if within.is_zero() {
             return Err(self.out_of_time(within, Attempts::default()));
         }
 
         let deadline = Deadline::after(within);
         let retrier = &self.router.retrier;
-        let answer = retrier.run(&mut self, &deadline).await;
+        let answer = retrier.run(self, &deadline).await;
         answer.map_err(|Unanswered { last, out_of_time, mut attempts }| {
             match (last, &mut attempts.last_heard) {
                 (Outcome::Refused(refusal), _) if !out_of_time => return RouterError::Refused { refusal, attempts },
@@ -176,6 +184,7 @@ impl Call for AgentCall<'_> {
         let began = Instant::now();
         self.router.metrics.attempted();
         set_may_have_run(self.doubt, true);
+        self.unanswered += 1;
         let connections = &self.router.connections;
         let request = self.request.clone();
         let call = if self.tunnelled {
@@ -194,6 +203,10 @@ impl Call for AgentCall<'_> {
             ended = timeout(bound, call) => ended,
             () = moved_away => return Err(Outcome::Moved),
         };
+
+        if matches!(ended, Ok(Ok(_) | Err(CallError::Refused(_) | CallError::Unreachable(_)))) {
+            self.unanswered -= 1;
+        }
 
         // Record whether the host was reached. A time-out does not count against it, because the method may be slow.
         // Nor does a missing tunnel, of which the leader knows already.

@@ -17,6 +17,7 @@ mod call;
 mod connections;
 mod error;
 mod hosts;
+mod keys;
 mod metrics;
 pub mod policy;
 mod request;
@@ -32,7 +33,6 @@ pub(crate) use error::{TUNNEL_FAILED, gateway_refused};
 pub(crate) use hosts::Host;
 pub use leasehold_model::routing::{Heard, judge};
 pub use metrics::RouterMetrics;
-pub(crate) use request::fresh_key;
 pub use request::{Request, deleted};
 pub use table::Located;
 
@@ -40,6 +40,7 @@ use crate::retry::Retrier;
 use async_trait::async_trait;
 use call::AgentCall;
 use connections::Connections;
+use keys::GeneratedKeys;
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::Routing;
@@ -124,6 +125,7 @@ struct Shared {
     connections: Connections,
     metrics: Arc<RouterMetrics>,
     retrier: Retrier,
+    keys: GeneratedKeys,
     _tasks: table::Tasks,
 }
 
@@ -151,7 +153,8 @@ impl Router {
         tables.refresh();
         let connections = Connections::new(dialer, settings.connections_most);
         let retrier = Retrier::new("calls under way in the router", &settings);
-        Self(Arc::new(Shared { settings, tables, connections, metrics, retrier, _tasks: tasks }))
+        let keys = GeneratedKeys::default();
+        Self(Arc::new(Shared { settings, tables, connections, metrics, retrier, keys, _tasks: tasks }))
     }
 
     /// Where the table in use sends the calls of `agent`. `None` until the first table arrives.
@@ -261,7 +264,33 @@ impl Router {
         within: Duration,
         doubt: &MayHaveRun,
     ) -> Result<InvocationAnswer, RouterError> {
-        send(self, Request::invoke(invocation), within, doubt).await
+        self.call_with_key(invocation, within, doubt).await.outcome
+    }
+
+    /// As [`Router::call_in_doubt`], and also returns the idempotency key that was used.
+    pub(crate) async fn call_with_key(
+        &self,
+        mut invocation: Invocation,
+        within: Duration,
+        doubt: &MayHaveRun,
+    ) -> KeyedOutcome {
+        let mut generated = None;
+        let key = invocation.idempotency_key.get_or_insert_with(|| {
+            let key = generated.insert(self.0.keys.take());
+            key.text(&invocation.agent)
+        });
+        let key = key.clone();
+
+        let mut call = AgentCall::new(&self.0, Request::Invoke(invocation), doubt);
+        let outcome = run_counted(&self.0.metrics, &mut call, within).await;
+
+        // An attempt without an answer may still arrive. The error of a call that ran out of time shows its key.
+        let may_be_repeated =
+            call.has_unanswered_attempt() || matches!(outcome, Err(RouterError::DeadlineExceeded { .. }));
+        if !may_be_repeated && let Some(generated) = generated {
+            self.0.keys.spend(generated);
+        }
+        KeyedOutcome { key, outcome }
     }
 
     /// Deletes `agent`, wherever it lives. Deleting an agent that does not exist succeeds, so the router and the caller
@@ -284,8 +313,24 @@ pub async fn send(
     within: Duration,
     doubt: &MayHaveRun,
 ) -> Result<InvocationAnswer, RouterError> {
-    let mut counted = Counted { metrics: &router.0.metrics, began: Instant::now(), outcome: "abandoned" };
-    let ended = AgentCall::new(&router.0, request, doubt).run(within.min(WITHIN_MOST)).await;
+    run_counted(&router.0.metrics, &mut AgentCall::new(&router.0, request, doubt), within).await
+}
+
+/// How an invocation has ended, and its idempotency key.
+pub(crate) struct KeyedOutcome {
+    /// A generated key may be shown to the caller only if the call may have run, or ran out of time. In any other case,
+    /// stores may forget it.
+    pub key: String,
+    pub outcome: Result<InvocationAnswer, RouterError>,
+}
+
+async fn run_counted(
+    metrics: &RouterMetrics,
+    call: &mut AgentCall<'_>,
+    within: Duration,
+) -> Result<InvocationAnswer, RouterError> {
+    let mut counted = Counted { metrics, began: Instant::now(), outcome: "abandoned" };
+    let ended = call.run(within.min(WITHIN_MOST)).await;
     counted.outcome = ended_as(&ended);
     ended
 }

@@ -46,7 +46,7 @@ impl Request {
 }
 
 /// A random idempotency key. This avoids `Uuid::new_v4`, which would make a system call for each key.
-pub(crate) fn fresh_key() -> String {
+fn fresh_key() -> String {
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 

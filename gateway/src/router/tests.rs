@@ -1,6 +1,7 @@
 //! The router in virtual time, between a scripted manager and scripted executors.
 
 mod calls;
+mod keys;
 mod limits;
 mod outcomes;
 mod tables;

@@ -1,6 +1,6 @@
 //! A write to an oplog as a value, so that the SQL stores can queue it and batch it with others.
 
-use super::layers::{Chunk, Content};
+use super::layers::{Chunk, Content, SpentKey};
 use super::{Append, EntryIndex, Writer};
 use leasehold_model::{AgentId, ShardId};
 
@@ -26,6 +26,7 @@ pub(super) enum Call {
         agent: AgentId,
         writer: Writer,
         chunk: Chunk,
+        spent: Vec<SpentKey>,
     },
     /// An append straight to the archive layer. `stubs` are the entries without their bodies, and `chunk` has the
     /// complete entries.

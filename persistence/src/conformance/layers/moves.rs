@@ -4,6 +4,7 @@ use super::{ChunkFixture, filled, inline, move_upto};
 use crate::conformance::oplog::{SHARD, agent, all, at, entry, fenced, indexes, keyed, one, snapshot, writer};
 use crate::oplog::layers::{Chunk, Content, Layered, Listing, MAX_CHUNKS_PER_READ};
 use crate::oplog::{Claimed, EntryIndex, Error, OplogStore};
+use leasehold_model::generated_key::GeneratedKey;
 use std::sync::Arc;
 
 /// Reading is seamless.
@@ -125,6 +126,31 @@ pub async fn keys_and_the_newest_snapshot_outlast_their_move(fixture: &dyn Chunk
     let replay = layered.read(&agent, theirs, EntryIndex(4), 9).await.expect("a read");
     assert_eq!(replay.iter().map(|e| e.entry.clone()).collect::<Vec<_>>(), [snapshot("s2"), entry(5)]);
     assert_eq!(layered.append(at(&agent, theirs, 6, vec![keyed("f")])).await, Ok(EntryIndex(7)));
+}
+
+/// A generated key is spent once a later one of its series has been appended, at any agent.
+pub async fn a_move_forgets_spent_keys_and_keeps_all_others(fixture: &dyn ChunkFixture) {
+    let store = fixture.open().await;
+    let layered = Layered::in_list(Arc::clone(&store));
+    let (ours, other, agent) = (writer(5, 1), agent("b"), agent("a"));
+    let series: Vec<_> = std::iter::successors(Some(GeneratedKey::first([1; 16])), |key| key.next()).take(3).collect();
+    let spent = [series[0].text(&agent), series[1].text(&agent)];
+    let kept = ["order-17".to_owned(), GeneratedKey::first([2; 16]).text(&agent), series[0].text(&other)];
+    let keys = [&spent[0], &kept[0], &kept[1], &kept[2], &spent[1]];
+    filled(&layered, &agent, ours, keys.iter().map(|key| keyed(key)).collect()).await;
+    filled(&layered, &other, ours, vec![keyed(&series[2].text(&other))]).await;
+
+    assert_eq!(move_upto(&layered, &agent, ours, 99).await, 5);
+
+    for key in &spent {
+        assert_eq!(store.look_up(&agent, ours, key).await, Ok(None), "{key}");
+    }
+    for key in &kept {
+        let found = layered.find(&agent, ours, key).await.expect("a read");
+        assert_eq!(found.map(|found| found.entry), Some(keyed(key)));
+    }
+    assert_eq!(layered.claim(&agent, SHARD, ours).await.map(|claimed| claimed.next), Ok(EntryIndex(6)));
+    assert_eq!(indexes(&layered, &agent, ours).await, [1, 2, 3, 4, 5]);
 }
 
 /// F5.

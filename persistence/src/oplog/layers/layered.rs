@@ -6,6 +6,7 @@
 use super::blobs::Blobs;
 use super::cache::Cache;
 use super::names::{ObjectName, ObjectPath};
+use super::spent_keys::SeenSeries;
 use super::sweep::Swept;
 use super::{Chunk, ChunkStore, Content, chunk};
 use crate::oplog::{Append, Claimed, Entry, EntryIndex, Error, NewEntry, OplogStore, Writer};
@@ -87,6 +88,7 @@ pub struct Layered {
     pub(super) blobs: Option<Arc<dyn Blobs>>,
     to: ArchiveTo,
     pub(super) cache: Cache,
+    series: SeenSeries,
 }
 
 impl std::fmt::Debug for Layered {
@@ -100,7 +102,7 @@ impl Layered {
     /// [`Self::reading`].
     #[must_use]
     pub fn in_list(store: Arc<dyn ChunkStore>) -> Self {
-        Self { store, blobs: None, to: ArchiveTo::List, cache: Cache::default() }
+        Self { store, blobs: None, to: ArchiveTo::List, cache: Cache::default(), series: SeenSeries::default() }
     }
 
     /// Lets this store read chunks that were archived into `blobs` earlier.
@@ -180,12 +182,13 @@ async fn encoded(agent: &AgentId, first: EntryIndex, entries: Vec<(Writer, NewEn
 #[async_trait]
 impl Archive for Layered {
     async fn archive(&self, agent: &AgentId, shard: ShardId, writer: Writer, upto: Upto) -> Result<Moved, Error> {
-        let (oldest, primary_from) = self.oldest(agent, writer, upto).await?;
+        let (mut oldest, primary_from) = self.oldest(agent, writer, upto).await?;
         let Some((first, last)) = oldest.first().zip(oldest.last()).map(|(first, last)| (first.index, last.index))
         else {
             return Ok(Moved { entries: 0, raw: 0, stored: 0, primary_from });
         };
 
+        let spent = self.series.take_spent_keys(agent, &mut oldest);
         let raw = oldest.iter().map(|entry| chunk::raw_length(&entry.entry) as u64).sum();
         let entries = oldest.len() as u64;
         let parts = oldest.into_iter().map(|entry| (entry.writer, entry.entry)).collect();
@@ -193,7 +196,7 @@ impl Archive for Layered {
 
         let stored = bytes.len() as u64;
         let content = self.put(agent, shard, writer, first, last, bytes).await?;
-        self.store.move_out(agent, writer, Chunk { first, last, content }).await?;
+        self.store.move_out_forgetting(agent, writer, Chunk { first, last, content }, spent).await?;
         Ok(Moved { entries, raw, stored, primary_from: EntryIndex(last.0.saturating_add(1)) })
     }
 
@@ -242,6 +245,7 @@ impl OplogStore for Layered {
     }
 
     async fn append(&self, append: Append) -> Result<EntryIndex, Error> {
+        self.series.note(&append.agent, &append.entries);
         self.store.append(append).await
     }
 

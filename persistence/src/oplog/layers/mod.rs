@@ -25,9 +25,11 @@ pub mod names;
 #[cfg(any(feature = "files", feature = "s3"))]
 pub mod objects;
 mod reading;
+mod spent_keys;
 mod sweep;
 
 pub use layered::{Archive, ArchiveTo, Layered, Moved, Upto};
+pub use spent_keys::SpentKey;
 pub use sweep::Swept;
 
 use super::{Append, Entry, EntryIndex, Error, OplogStore, Writer};
@@ -116,6 +118,21 @@ pub trait ChunkStore: OplogStore {
     /// first entry (`found` is where it begins), or it lacks the last one (`found` is the next index). Nothing was
     /// written.
     async fn move_out(&self, agent: &AgentId, writer: Writer, chunk: Chunk) -> Result<(), Error>;
+
+    /// As [`ChunkStore::move_out`], and the same write forgets the `spent` keys, which belong to the chunk's entries. By
+    /// default they are kept, which only costs space.
+    ///
+    /// # Errors
+    /// As [`ChunkStore::move_out`].
+    async fn move_out_forgetting(
+        &self,
+        agent: &AgentId,
+        writer: Writer,
+        chunk: Chunk,
+        _spent: Vec<SpentKey>,
+    ) -> Result<(), Error> {
+        self.move_out(agent, writer, chunk).await
+    }
 
     /// Appends entries straight to the archive layer. One fenced write lists their chunk and moves the next index past
     /// it.

@@ -1,6 +1,6 @@
 //! [`Layered`] itself, whatever the store beneath it. What each store must do is in the conformance suites.
 
-use super::blobs::{Blobs, MemoryBlobs};
+use super::blobs::{BlobCall, Blobs, MemoryBlobs};
 use super::names::{ObjectName, ObjectPath};
 use super::{Archive, Chunk, ChunkStore, Content, Layered, Swept, Upto, chunk};
 use crate::oplog::memory::{Call, Fault};
@@ -157,16 +157,41 @@ async fn a_key_whose_agent_begins_another_life_while_it_is_looked_up_is_absent()
     assert_eq!(found, Ok(None));
 }
 
-#[tokio::test]
-async fn a_sweep_goes_through_more_objects_than_it_judges_at_a_time() {
-    let blobs = Arc::new(MemoryBlobs::default());
+/// Puts `count` objects that a fenced writer has left of `agent`.
+async fn put_garbage(blobs: &MemoryBlobs, agent: &AgentId, count: u64) {
     let fenced = Writer { epoch: ShardEpoch::owned(4).unwrap(), executor: ExecutorId::from_u128(9) };
-    for first in 1..=1300 {
-        let (first, last) = (EntryIndex(first), EntryIndex(first));
-        let name = ObjectName { first, last, writer: fenced, hash: 0 };
-        blobs.put(&ObjectPath { shard: SHARD, agent: agent(), name }.to_string(), Vec::new()).await.unwrap();
+    for first in 1..=count {
+        let name = ObjectName { first: EntryIndex(first), last: EntryIndex(first), writer: fenced, hash: 0 };
+        blobs.put(&ObjectPath { shard: SHARD, agent: agent.clone(), name }.to_string(), Vec::new()).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_sweep_reaches_the_garbage_behind_a_hundred_thousand_objects_that_stay() {
+    let blobs = Arc::new(MemoryBlobs::default());
+    for number in 0..101_000 {
+        blobs.put(&format!("1/a/{number}"), Vec::new()).await.unwrap();
+    }
+    put_garbage(&blobs, &agent(), 1300).await;
     let layered = Layered::in_blobs(filled(1, 1).await, Arc::clone(&blobs) as _);
-    assert_eq!(layered.sweep_shard(SHARD).await, Ok(Swept { seen: 1300, deleted: 1300 }));
-    assert!(blobs.paths().is_empty());
+
+    assert_eq!(layered.sweep_shard(SHARD).await, Ok(Swept { seen: 102_300, deleted: 1300 }));
+    assert_eq!(blobs.paths().len(), 101_000);
+}
+
+#[tokio::test]
+async fn a_sweep_goes_on_behind_an_object_that_cannot_be_deleted_and_then_reports_it() {
+    let blobs = Arc::new(MemoryBlobs::default());
+    let store = filled(1, 1).await;
+    let later = AgentId::new("counter/b").unwrap();
+    store.claim(&later, SHARD, writer()).await.unwrap();
+    put_garbage(&blobs, &agent(), 1).await;
+    let undeletable = blobs.paths();
+    put_garbage(&blobs, &later, 3).await;
+    blobs.script(BlobCall::Delete, Fault::Refuse);
+
+    let swept = Layered::in_blobs(store, Arc::clone(&blobs) as _).sweep_shard(SHARD).await;
+
+    assert!(matches!(swept, Err(Error::Unavailable(_))), "{swept:?}");
+    assert_eq!(blobs.paths(), undeletable);
 }

@@ -2,13 +2,13 @@
 
 use super::{Call, MemoryOplogStore, Oplog, lock, open};
 use crate::oplog::layers::{
-    Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, check_append, check_move,
+    Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, SpentKey, check_append, check_move,
 };
 use crate::oplog::{Append, EntryIndex, Error, Writer};
 use async_trait::async_trait;
 use leasehold_model::AgentId;
 
-fn move_out(oplog: &mut Oplog, chunk: Chunk) -> Result<(), Error> {
+fn move_out(oplog: &mut Oplog, chunk: Chunk, spent: &[SpentKey]) -> Result<(), Error> {
     if oplog.chunks.contains(&chunk) {
         return Ok(());
     }
@@ -21,6 +21,9 @@ fn move_out(oplog: &mut Oplog, chunk: Chunk) -> Result<(), Error> {
         return Err(Error::IndexConflict { expected: EntryIndex(last.0 + 1), found: oplog.next() });
     }
     oplog.entries.retain(|entry| entry.index > last);
+    for spent in spent {
+        oplog.keys.remove(&spent.key);
+    }
     oplog.chunks.push(chunk);
     Ok(())
 }
@@ -50,8 +53,18 @@ impl Chunk {
 #[async_trait]
 impl ChunkStore for MemoryOplogStore {
     async fn move_out(&self, agent: &AgentId, writer: Writer, chunk: Chunk) -> Result<(), Error> {
+        self.move_out_forgetting(agent, writer, chunk, Vec::new()).await
+    }
+
+    async fn move_out_forgetting(
+        &self,
+        agent: &AgentId,
+        writer: Writer,
+        chunk: Chunk,
+        spent: Vec<SpentKey>,
+    ) -> Result<(), Error> {
         check_move(&chunk)?;
-        self.perform(Call::MoveOut, |oplogs| move_out(open(oplogs, agent, writer)?, chunk)).await
+        self.perform(Call::MoveOut, |oplogs| move_out(open(oplogs, agent, writer)?, chunk, &spent)).await
     }
 
     async fn append_chunk(&self, stubs: Append, chunk: Chunk) -> Result<EntryIndex, Error> {

@@ -4,8 +4,8 @@ use super::PostgresOplogStore;
 use super::rows::{self, get, index};
 use crate::oplog::call::Call;
 use crate::oplog::layers::{
-    Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, check_append, check_move, chunk,
-    moved_before,
+    Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, SpentKey, check_append, check_move,
+    chunk, moved_before,
 };
 use crate::oplog::{Append, EntryIndex, Error, Writer, signed};
 use async_trait::async_trait;
@@ -45,8 +45,19 @@ pub(super) fn chunk_if_any(row: &PgRow, place: &str) -> Result<Option<Chunk>, Er
 #[async_trait]
 impl ChunkStore for PostgresOplogStore {
     async fn move_out(&self, agent: &AgentId, writer: Writer, chunk: Chunk) -> Result<(), Error> {
+        self.move_out_forgetting(agent, writer, chunk, Vec::new()).await
+    }
+
+    async fn move_out_forgetting(
+        &self,
+        agent: &AgentId,
+        writer: Writer,
+        chunk: Chunk,
+        spent: Vec<SpentKey>,
+    ) -> Result<(), Error> {
         check_move(&chunk)?;
-        let moved = self.call(Call::MoveOut { agent: agent.clone(), writer, chunk: chunk.clone() }).await.map(drop);
+        let call = Call::MoveOut { agent: agent.clone(), writer, chunk: chunk.clone(), spent };
+        let moved = self.call(call).await.map(drop);
         moved_before(self, agent, writer, &chunk, moved).await
     }
 

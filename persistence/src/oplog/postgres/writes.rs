@@ -256,7 +256,15 @@ macro_rules! outdated {
     };
 }
 
+/// The key that the entry `e` keeps when the call `m` moves it: NULL if the key is spent.
+macro_rules! kept_key {
+    () => {
+        "CASE WHEN (m.number, e.idx) NOT IN (SELECT * FROM UNNEST($9::bigint[], $10::bigint[])) THEN e.key END"
+    };
+}
+
 /// Moves entries into the archive layer. `$5` to `$8` have each chunk's first index, last index, object and content.
+/// `$9` and `$10` have, for each spent key, its call's number and its entry's index.
 ///
 /// 1. `free` locks the records whose primary layer begins with the chunk and has its last entry. The caller has read
 ///    those entries, so the statement's snapshot has them too.
@@ -273,16 +281,22 @@ const MOVE: &str = concat!(
          AND (SELECT true FROM entries e WHERE e.oplog = r.id AND e.idx = w.last)"
     )),
     update!("primary_from = w.last + 1", "free", "true"),
-    ", moved AS MATERIALIZED (SELECT c.id, w.first, w.last, w.object, w.content, \
+    ", moved AS MATERIALIZED (SELECT c.id, c.number, w.first, w.last, w.object, w.content, \
      (SELECT max(e.idx) FROM entries e WHERE e.oplog = c.id) AS tip, \
      coalesce((SELECT max(e.idx) FROM entries e WHERE e.oplog = c.id AND e.kind = 2), 0) AS newest \
      FROM changed c JOIN wanted w USING (number)), \
      listed AS (INSERT INTO chunks (oplog, first, last, object, content) SELECT id, first, last, object, content FROM moved), \
      removed AS (DELETE FROM entries e USING moved m WHERE ",
     of_moved!("e.idx BETWEEN m.first - 1 AND m.last"),
-    " AND e.key IS NULL AND e.idx NOT IN (m.tip, m.newest)), emptied AS (UPDATE entries e SET body = '' FROM moved m WHERE ",
+    " AND ",
+    kept_key!(),
+    " IS NULL AND e.idx NOT IN (m.tip, m.newest)), emptied AS (UPDATE entries e SET body = '', key = ",
+    kept_key!(),
+    " FROM moved m WHERE ",
     of_moved!("e.idx BETWEEN m.first AND m.last"),
-    " AND (e.key IS NOT NULL OR e.idx IN (m.tip, m.newest))), ",
+    " AND (",
+    kept_key!(),
+    " IS NOT NULL OR e.idx IN (m.tip, m.newest))), ",
     outdated!(),
     " SELECT number, id FROM changed"
 );
@@ -378,7 +392,10 @@ pub(super) async fn write(
         Kind::Append => bind_appends(ask, &calls.iter().filter_map(|call| append(call)).collect::<Vec<_>>()),
         Kind::Delete => ask.bind(calls.iter().map(|call| expected(call)).collect::<Vec<i64>>()),
         Kind::Suspend => ask,
-        Kind::MoveOut => bind_moves(ask, &calls.iter().filter_map(|call| moved(call)).collect::<Vec<_>>()),
+        Kind::MoveOut => {
+            let chunks = calls.iter().filter_map(|call| moved(call)).collect::<Vec<_>>();
+            bind_spent_keys(bind_moves(ask, &chunks), calls)
+        }
         Kind::AppendChunk => {
             let chunks = calls.iter().filter_map(|call| moved(call)).collect::<Vec<_>>();
             bind_stubs(bind_moves(ask, &chunks), &calls.iter().filter_map(|call| append(call)).collect::<Vec<_>>())
@@ -495,6 +512,19 @@ fn bind_moves<'a>(ask: Asked<'a>, chunks: &[&'a Chunk]) -> Asked<'a> {
         .bind(chunks.iter().map(|chunk| signed(chunk.last.0)).collect::<Vec<_>>())
         .bind(chunks.iter().map(object).collect::<Vec<Option<&str>>>())
         .bind(chunks.iter().map(content).collect::<Vec<Option<&[u8]>>>())
+}
+
+fn bind_spent_keys<'a>(ask: Asked<'a>, calls: &[&Call]) -> Asked<'a> {
+    let mut numbers = Vec::new();
+    let mut indexes = Vec::new();
+    for (call, number) in calls.iter().zip(1_i64..) {
+        let Call::MoveOut { spent, .. } = call else { continue };
+        for key in spent {
+            numbers.push(number);
+            indexes.push(signed(key.index.0));
+        }
+    }
+    ask.bind(numbers).bind(indexes)
 }
 
 fn moved(call: &Call) -> Option<&Chunk> {

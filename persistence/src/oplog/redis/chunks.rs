@@ -4,8 +4,8 @@ use super::link::Effect;
 use super::values::{self, corrupt, decode, index};
 use super::{MAX_EXACT_IN_LUA, NO_INDEX, RedisOplogStore, key_field, key_fields, newest_snapshot, scripts};
 use crate::oplog::layers::{
-    Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, check_append, check_move, chunk,
-    moved_before,
+    Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, SpentKey, check_append, check_move,
+    chunk, moved_before,
 };
 use crate::oplog::{Append, EntryIndex, Error, Writer};
 use async_trait::async_trait;
@@ -80,6 +80,16 @@ impl RedisOplogStore {
 #[async_trait]
 impl ChunkStore for RedisOplogStore {
     async fn move_out(&self, agent: &AgentId, writer: Writer, chunk: Chunk) -> Result<(), Error> {
+        self.move_out_forgetting(agent, writer, chunk, Vec::new()).await
+    }
+
+    async fn move_out_forgetting(
+        &self,
+        agent: &AgentId,
+        writer: Writer,
+        chunk: Chunk,
+        spent: Vec<SpentKey>,
+    ) -> Result<(), Error> {
         check_move(&chunk)?;
         self.mark_objects(&chunk).await?;
 
@@ -87,7 +97,10 @@ impl ChunkStore for RedisOplogStore {
         let last = chunk.last.0.to_string();
         let past = (chunk.last.0 + 1).to_string();
         let args = [first.as_bytes(), last.as_bytes(), past.as_bytes(), &stored(&chunk.content)];
-        let call = self.prepare_with_chunks(&scripts::MOVING, agent, writer, args);
+        let mut call = self.prepare_with_chunks(&scripts::MOVING, agent, writer, args);
+        for spent in &spent {
+            call.arg(key_field(&spent.key));
+        }
         let reply = self.run(agent, writer, Effect::Writes, &call, chunk.first).await;
 
         let outcome = match reply.as_deref() {

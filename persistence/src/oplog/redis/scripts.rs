@@ -171,6 +171,7 @@ return found
 ";
 
 /// Moves entries into the archive layer. ARGV: the first index, the last index, the index after it, and the chunk.
+/// Then come the fields of the spent idempotency keys.
 ///
 /// `HLEN` and `ZCARD` only make the script fail before its first write if one of those keys has the wrong type.
 const MOVE: &str = "
@@ -185,6 +186,7 @@ while from < past do
     redis.call('HDEL', KEYS[1], unpack(fields))
     from = from + #fields
 end
+if #ARGV > 6 then redis.call('HDEL', KEYS[1], unpack(ARGV, 7)) end
 redis.call('HSET', KEYS[1], 'primary', ARGV[5])
 redis.call('HSET', KEYS[2], ARGV[3], ARGV[6])
 redis.call('ZADD', KEYS[3], ARGV[4], ARGV[3])

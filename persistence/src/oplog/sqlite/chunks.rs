@@ -1,7 +1,7 @@
 //! The archive layer of oplogs in SQLite.
 //!
 //! Moving entries to the archive adds their chunk to the table `chunks`, and deletes the entries. Some entries are kept
-//! as *stubs*, which are rows without a body. A stub is kept for each entry with an idempotency key, for the newest
+//! as *stubs*, which are rows without a body. A stub is kept for each entry with an idempotency key that is not spent, for the newest
 //! snapshot, and for the oplog's last entry, which determines the next index.
 
 use super::SqliteOplogStore;
@@ -10,8 +10,8 @@ use super::reader::{PageQuery, Request};
 use super::rows::{self, Addressed, Rows, WriterStatus, arguments, corrupt, index, integer};
 use crate::oplog::call::Call;
 use crate::oplog::layers::{
-    Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, check_append, check_move, chunk,
-    moved_before,
+    Chunk, ChunkStore, Content, Found, Listed, Listing, MAX_CHUNKS_PER_READ, Page, SpentKey, check_append, check_move,
+    chunk, moved_before,
 };
 use crate::oplog::{Append, EntryIndex, Error, Fencing, Writer, signed};
 use async_trait::async_trait;
@@ -25,6 +25,9 @@ const MOVE: &str = "UPDATE records SET primary_from = ?5 + 1 WHERE agent = ?1 AN
     AND max(base, primary_from) = ?4 AND (SELECT max(idx) FROM entries WHERE oplog = records.id) >= ?5 RETURNING id";
 
 const LIST: &str = "INSERT INTO chunks (oplog, first, last, object, content) VALUES (?1, ?2, ?3, ?4, ?5)";
+
+/// Removes the idempotency keys of those entries of the oplog `?1` whose indexes are in the JSON array `?2`.
+const FORGET_KEYS: &str = "UPDATE entries SET key = NULL WHERE oplog = ?1 AND idx IN (SELECT value FROM json_each(?2))";
 
 /// Deletes the entries `?2..=?3` of the oplog `?1` that need no stub. The entry just before them is considered too. An
 /// earlier move may have kept it as a stub only because it was the oplog's last entry at that time.
@@ -72,6 +75,7 @@ impl Rows<'_> {
         offered: Writer,
         writer: i64,
         Chunk { first, last, content }: &Chunk,
+        spent: &[SpentKey],
     ) -> Result<(), Error> {
         let from = signed(first.0);
         let to = signed(last.0);
@@ -86,6 +90,10 @@ impl Rows<'_> {
         let oplog = integer(&row, "id", &rows::at_oplog(self.place, agent))?;
         let (object, bytes) = stored(content);
         self.execute(LIST, arguments!(oplog, from, to, object, bytes)).await?;
+        if !spent.is_empty() {
+            let indexes: serde_json::Value = spent.iter().map(|spent| spent.index.0).collect();
+            self.execute(FORGET_KEYS, arguments!(oplog, indexes.to_string())).await?;
+        }
         self.execute(REMOVE, arguments!(oplog, from, to)).await?;
         self.execute(REMOVE_SNAPSHOTS, arguments!(oplog, from)).await?;
         self.execute(EMPTY, arguments!(oplog, from, to)).await
@@ -103,7 +111,7 @@ impl Rows<'_> {
         let appended = self.append(&addressed, Fencing::On).await?;
         let next = appended.into_iter().next().unwrap_or_else(|| Err(self.unexplained_refusal(&stubs.agent)))?;
 
-        let moved = self.move_out(&stubs.agent, stubs.writer, writer, chunk).await;
+        let moved = self.move_out(&stubs.agent, stubs.writer, writer, chunk, &[]).await;
         if moved.is_err() {
             for at in stubs.expected.0..stubs.end().0 {
                 self.undo_insert(oplog, at).await?;
@@ -178,8 +186,19 @@ pub(super) fn chunk_if_any(row: &SqliteRow, place: &str) -> Result<Option<Chunk>
 #[async_trait]
 impl ChunkStore for SqliteOplogStore {
     async fn move_out(&self, agent: &AgentId, writer: Writer, chunk: Chunk) -> Result<(), Error> {
+        self.move_out_forgetting(agent, writer, chunk, Vec::new()).await
+    }
+
+    async fn move_out_forgetting(
+        &self,
+        agent: &AgentId,
+        writer: Writer,
+        chunk: Chunk,
+        spent: Vec<SpentKey>,
+    ) -> Result<(), Error> {
         check_move(&chunk)?;
-        let moved = self.call(Call::MoveOut { agent: agent.clone(), writer, chunk: chunk.clone() }).await.map(drop);
+        let call = Call::MoveOut { agent: agent.clone(), writer, chunk: chunk.clone(), spent };
+        let moved = self.call(call).await.map(drop);
         moved_before(self, agent, writer, &chunk, moved).await
     }
 

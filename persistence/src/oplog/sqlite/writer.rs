@@ -11,7 +11,7 @@ use super::generation::{BUSY_TIMEOUT, Directory, Held, MAX_COUNTED_WAIT, classif
 use super::rows::{Addressed, Claim, Rows};
 use super::{Counters, Point};
 use crate::oplog::call::Call;
-use crate::oplog::layers::Chunk;
+use crate::oplog::layers::{Chunk, SpentKey};
 use crate::oplog::{Append, Claimed, EntryIndex, Error, Fencing, Writer};
 use crate::queue::{self, BatchLimits, Queue, Queued, Reply};
 use leasehold_model::{AgentId, ExecutorId};
@@ -379,7 +379,7 @@ impl WriterTask {
                     Err(error) => Err(error),
                 },
                 Call::Suspend { agent, writer } => link.suspend(agent, *writer).await,
-                Call::MoveOut { agent, writer, chunk } => link.move_out(agent, *writer, chunk).await,
+                Call::MoveOut { agent, writer, chunk, spent } => link.move_out(agent, *writer, chunk, spent).await,
                 Call::AppendChunk { stubs, chunk } => {
                     if pending.doubtful && link.rows().lists(&stubs.agent, chunk).await? {
                         Ok(Claimed { next: stubs.end(), snapshot: None })
@@ -613,9 +613,15 @@ impl Link {
         Ok(Claimed { next, snapshot: None })
     }
 
-    async fn move_out(&mut self, agent: &AgentId, writer: Writer, chunk: &Chunk) -> Result<Claimed, Error> {
+    async fn move_out(
+        &mut self,
+        agent: &AgentId,
+        writer: Writer,
+        chunk: &Chunk,
+        spent: &[SpentKey],
+    ) -> Result<Claimed, Error> {
         let id = self.writer(writer.executor).await?;
-        self.rows().move_out(agent, writer, id, chunk).await?;
+        self.rows().move_out(agent, writer, id, chunk, spent).await?;
         Ok(DONE)
     }
 }
