@@ -24,6 +24,7 @@ macro_rules! effects_conformance {
             j11_keys_are_listed_by_pages_in_byte_order,
             j13_an_output_needs_the_attempt_but_no_version_and_is_swept_once_it_has_expired,
             m2_an_outcome_is_stored_once_and_not_after_its_expiry,
+            m2_the_error_of_a_failed_alarm_is_no_outcome_of_a_call,
             m4_the_secret_is_made_once_and_can_be_replaced,
             m6_entries_are_paged_both_ways_within_their_bounds,
             m6_a_new_object_under_the_key_inherits_nothing,
@@ -343,6 +344,14 @@ pub async fn u9_an_erasure_needs_the_fence_and_keeps_receipts_and_other_objects(
 fn evidence(error: &str) -> Arc<Evidence> {
     let report = ErrorReport::new(error, &[], Some("a traceback"));
     Arc::new(Evidence { at_ms: 1, process: Some("unit-1".to_owned()), attempt: 2, report })
+}
+
+pub async fn m2_the_error_of_a_failed_alarm_is_no_outcome_of_a_call(store: &dyn ObjectStore) {
+    let set = Change::Save { state: Some(Encoded::Json("1".into())), alarm: Some(Some(7)) };
+    write(store, [commit("a", 0, set)]).await;
+    write(store, [commit("a", 0, Change::Postpone { until: 8, failures: 1, error: Some(evidence("why")) })]).await;
+
+    assert_eq!(read(store, "a", Wanted::Outcome("key:1".into())).await, Row::default());
 }
 
 pub async fn u9_alarms_and_epochs_are_read_by_name(store: &dyn ObjectStore) {

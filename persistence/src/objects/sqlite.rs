@@ -248,6 +248,8 @@ async fn read(
              WHERE ?4 IS NULL AND namespace = ?1 AND kind = ?2 AND key = ?3 \
              UNION ALL SELECT 1, octet_length(result), result, NULL, NULL FROM results \
              WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND idempotency_key = ?4)";
+    // The same columns, where nothing can be stored.
+    const NOTHING: &str = "SELECT ?6, NULL, NULL, NULL, NULL, NULL, ?7";
 
     let mut answers = Vec::new();
     for Read { fence, id, wanted, max_bytes } in reads {
@@ -255,9 +257,8 @@ async fn read(
         let (sql, key, logs) = match columns::wanted(wanted) {
             (None, None) if has_effects => (READ, None, entries::life(db, namespace, id).await?.map(|(_, logs)| logs)),
             (_, Some(call)) if has_effects => (effects::READ_OUTCOME, Some(call), None),
-            // Without the tables of effects there are no outcomes. Read the result under the empty idempotency key
-            // instead, which no caller may use.
-            (_, Some(_)) => (READ, Some(""), None),
+            // Without the tables of effects there are no outcomes.
+            (_, Some(_)) => (NOTHING, None, None),
             (key, None) => (READ, key, None),
         };
 
