@@ -24,6 +24,8 @@ mod election_postgres;
 mod etcd_support;
 mod etcd_versions;
 #[cfg(all(feature = "sqlite", feature = "postgres"))]
+mod object_plans;
+#[cfg(all(feature = "sqlite", feature = "postgres"))]
 mod objects;
 mod oplog_audit;
 mod oplog_audit_layers;
@@ -38,6 +40,8 @@ mod oplog_sqlite;
 mod oplog_sqlite_layers;
 mod oplogs;
 mod partitions;
+#[cfg(feature = "postgres")]
+mod postgres_charsets;
 #[cfg(all(feature = "etcd", feature = "postgres"))]
 mod postgres_failover;
 #[cfg(all(feature = "etcd", feature = "postgres"))]
@@ -46,4 +50,6 @@ mod postgres_outages;
 mod postgres_sessions;
 #[cfg(feature = "postgres")]
 mod postgres_urls;
+#[cfg(all(feature = "etcd", feature = "postgres"))]
+mod postgres_vacuum;
 mod writes;

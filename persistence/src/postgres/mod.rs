@@ -13,14 +13,17 @@
 //! | `session`, `backend` | A connection, and its process at the server |
 //! | `pool`, `growth`, `progress`, `unsettled` | Shared sessions and their number, slow statements, and sessions that were lost during a write |
 //! | `schema` | Groups of tables and their versions |
+//! | `charset` | Databases whose encoding lacks characters |
 //! | `pooler` | Whether a pooler shares our sessions, at the start or later |
 //! | `durability` | What commits wait for |
 //! | `error` | Whether a failed write was refused, or has an unknown outcome |
 //! | `causes` | The causes of failures that `status` reports |
+//! | `vacuum` | What blocks vacuum, for `status` |
 
 pub(crate) mod address;
 pub(crate) mod backend;
 pub(crate) mod causes;
+pub(crate) mod charset;
 pub(crate) mod durability;
 mod environment;
 pub(crate) mod error;
@@ -44,6 +47,7 @@ pub(crate) mod session;
 mod timeline;
 mod trust;
 pub(crate) mod unsettled;
+pub(crate) mod vacuum;
 
 pub(crate) use error::{Error, Failed};
 pub(crate) use growth::Limits;

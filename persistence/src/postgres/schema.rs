@@ -4,7 +4,7 @@
 //! feature that must not lock older builds out gets a new group of tables, which is made when it is first needed.
 
 use super::session::is_true;
-use super::{Error, Server};
+use super::{Error, Server, charset};
 use crate::migrations::migrator;
 use crc::{CRC_32_ISO_HDLC, Crc};
 use sqlx::postgres::PgConnection;
@@ -74,6 +74,10 @@ impl TableGroup {
         }
         if self.migrations.iter().all(|(version, ..)| stored >= *version) {
             return Ok(());
+        }
+
+        if self.versions == FIRST_VERSIONS {
+            charset::check_before_creating(server, connection, FIRST_VERSIONS).await?;
         }
 
         let created = server.bounded(add_schema(connection, server.setup.schema)).await;

@@ -4,7 +4,6 @@
 //! sender's `life` instead.
 
 use super::{Columns, PostgresObjectStore, Statement, each};
-use crate::objects::evidence::Evidence;
 use crate::objects::messages::{
     Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
 };
@@ -197,7 +196,7 @@ impl MessageStore for PostgresObjectStore {
             .bind(each(notes, |(_, note)| columns::note(note).action))
             .bind(each(notes, |(_, note)| columns::note(note).time))
             .bind(each(notes, |(_, note)| columns::note(note).count))
-            .bind(each(notes, |(_, note)| columns::note(note).error.map(Evidence::column)));
+            .bind(each(notes, |(_, note)| self.error_column(columns::note(note).error)));
 
         let changed =
             HashSet::<(MessageId,)>::from_iter(self.run_on(&self.effects, &self.writers, statement, 0).await?);

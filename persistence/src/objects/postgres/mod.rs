@@ -26,9 +26,11 @@ mod tasks;
 mod template;
 mod write;
 
+use super::evidence::Evidence;
 use super::inbox::InboxStore;
 use super::{Acquired, Alarm, Error, Fence, Found, ObjectStore, Read, SecretChange, Write, Written, columns};
 use crate::cause::Cause;
+use crate::postgres::charset::Charset;
 use crate::postgres::error::{code, is_rolled_back};
 use crate::postgres::pool::{Lent, Lost};
 use crate::postgres::server::Keepalives;
@@ -107,6 +109,7 @@ pub(super) struct PostgresObjectStore {
     has_task_column: AtomicBool,
     /// For each shard, the server on which it was last acquired. A server is identified by its start time.
     acquired_on: Mutex<HashMap<u32, i64>>,
+    charset: Charset,
     floors: Floors,
     lock_waits: LockWaits,
     /// Set in the store of a partition.
@@ -132,6 +135,7 @@ impl PostgresObjectStore {
         let mut first = server.connect_first().await?;
         let warnings = durability::check(&server, &mut first.connection).await?;
         let Layout { partitions: count, is_on_citus, .. } = Layout::usable(&server, &mut first.connection).await?;
+        let charset = Charset::of(&server, &mut first.connection).await?;
 
         // Each partition and the store itself get an equal share of the sessions. If there are too few for that, they
         // all use the same pools.
@@ -159,15 +163,15 @@ impl PostgresObjectStore {
                 let limits = Limits { reserve: count, ..limits };
                 Pool::elastic(&server, [WRITERS_OF_PARTITION, READERS], Purpose::Lookups, limits)
             };
-            Arc::new(Self { route: Some(Route::new(number, is_on_citus)), ..Self::new(pools, true) })
+            Arc::new(Self { route: Some(Route::new(number, is_on_citus)), ..Self::new(pools, charset, true) })
         };
         let workers = citus::Workers { coordinator: readers.clone(), partitions: (0..count).map(partition).collect() };
         let partitions = workers.partitions.iter().map(|it| Arc::clone(it) as _).collect();
         let _workers = if is_on_citus { Some(workers.start(url).await?) } else { None };
-        Ok(Self { partitions, _promotions, _workers, ..Self::new(pools, count > 0) })
+        Ok(Self { partitions, _promotions, _workers, ..Self::new(pools, charset, count > 0) })
     }
 
-    fn new([writers, readers]: [Pool; 2], has_all_tables: bool) -> Self {
+    fn new([writers, readers]: [Pool; 2], charset: Charset, has_all_tables: bool) -> Self {
         Self {
             writers,
             readers,
@@ -177,6 +181,7 @@ impl PostgresObjectStore {
             has_task_column: false.into(),
             unsettled: Unsettled::new(),
             acquired_on: Mutex::default(),
+            charset,
             floors: Floors::default(),
             lock_waits: LockWaits::default(),
             route: None,
@@ -185,6 +190,11 @@ impl PostgresObjectStore {
             _promotions: None,
             _workers: None,
         }
+    }
+
+    /// The text for the column `error`.
+    fn error_column(&self, evidence: Option<&Evidence>) -> Option<String> {
+        Some(self.charset.description(evidence?.column()))
     }
 
     /// Runs a statement that sends and receives little data.

@@ -8,9 +8,10 @@
 use super::Statement;
 use crate::objects::Error;
 use crate::postgres::Server;
+use crate::postgres::session::is_true;
 use leasehold_model::poison::abort_or_recover;
 use sqlx::postgres::{PgConnection, PgRow, PgTypeInfo};
-use sqlx::{Arguments, AssertSqlSafe, Execute, FromRow, Postgres, Type, query, query_as, query_as_with};
+use sqlx::{Arguments, AssertSqlSafe, Execute, FromRow, Postgres, Type, query_as, query_as_with};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh3::xxh3_64;
@@ -45,12 +46,13 @@ pub(super) struct Layout {
 impl Layout {
     /// Reads the layout, which is `None` unless a conversion has begun.
     pub async fn read(connection: &mut PgConnection) -> sqlx::Result<Option<Self>> {
-        const EXISTS: &str = "SELECT FROM pg_tables WHERE (schemaname, tablename) = ('leasehold_objects', 'layout')";
+        const EXISTS: &str =
+            "EXISTS (SELECT FROM pg_tables WHERE (schemaname, tablename) = ('leasehold_objects', 'layout'))";
         const READ: &str = "SELECT partitions, is_complete, EXISTS (SELECT FROM pg_class, pg_extension \
                  WHERE (relnamespace, relname, relkind, extname) = (to_regnamespace('leasehold_partitions'), 'objects', 'r', 'citus') \
              ) FROM leasehold_objects.layout";
 
-        if query(EXISTS).fetch_all(&mut *connection).await?.is_empty() {
+        if !is_true(connection, EXISTS).await? {
             return Ok(None);
         }
         let (partitions, is_complete, is_on_citus): (i32, _, _) = query_as(READ).fetch_one(connection).await?;

@@ -2,7 +2,6 @@
 
 use super::messages::{by_id, select_by_id};
 use super::{PostgresObjectStore, each};
-use crate::objects::evidence::Evidence;
 use crate::objects::tasks::{Swapped, Task, TaskChange, TaskRead, TaskStore, TaskSwap};
 use crate::objects::{Error, Write, Written, columns};
 use async_trait::async_trait;
@@ -112,10 +111,10 @@ impl TaskStore for PostgresObjectStore {
             .bind(each(swaps, |it| it.change.time()))
             .bind(each(swaps, |it| columns::recorded(&it.change).record))
             .bind(each(swaps, |it| columns::recorded(&it.change).failures))
-            .bind(each(swaps, |it| columns::recorded(&it.change).error.map(Evidence::column)))
+            .bind(each(swaps, |it| self.error_column(columns::recorded(&it.change).error)))
             .bind(each(swaps, |it| Some(result_timer(it)?.id)))
             .bind(each(swaps, |it| Some(result_timer(it)?.method)))
-            .bind(each(swaps, |it| Some(result_timer(it)?.args)))
+            .bind(each(swaps, |it| Some(self.charset.json(result_timer(it)?.args.to_owned()))))
             .bind(each(swaps, |it| Some(it.output.as_ref()?.text().to_string())))
             .bind(each(swaps, |it| Some(it.output.as_ref()?.first_check_ms())));
 

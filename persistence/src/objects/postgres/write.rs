@@ -14,6 +14,7 @@ use super::{PostgresObjectStore, TIMEOUTS, each, effects};
 use crate::objects::effects::Effects;
 use crate::objects::{Change, Commit, Error, RESULTS_KEPT_MS, Write, Written, columns};
 use crate::postgres::Failed;
+use crate::postgres::charset::Charset;
 use crate::postgres::error::{LOCK_NOT_AVAILABLE, UNIQUE_VIOLATION, code};
 use std::borrow::Cow;
 use std::sync::OnceLock;
@@ -78,12 +79,12 @@ const fn alarm_failures(change: &Change) -> i32 {
 }
 
 /// What `commit` stores in the table `results`: the result of a turn, or the evidence of a failed alarm.
-fn result(commit: &Commit) -> Option<Cow<'_, str>> {
+fn result(commit: &Commit, charset: Charset) -> Option<Cow<'_, str>> {
     if let Some((_, result)) = &commit.result {
         return Some(Cow::Borrowed(&**result));
     }
     let evidence = commit.change.evidence()?;
-    Some(Cow::Owned(evidence.json()))
+    Some(Cow::Owned(charset.description(evidence.json())))
 }
 
 /// Decodes the statement's answer for one commit.
@@ -143,7 +144,7 @@ impl PostgresObjectStore {
             .bind(each(&changes, alarm_time)) // $13
             .bind(each(&changes, alarm_failures)) // $14
             .bind(each(&commits, |it| it.result.as_ref().map(|(key, _)| &**key))) // $15
-            .bind(each(&commits, result)) // $16
+            .bind(each(&commits, |it| result(it, self.charset))) // $16
             .bind(RESULTS_KEPT_MS); // $17
         let binder = effects::bind(binder, &commits); // $18 to $44
         let binder = pairs.bind(binder); // $45 to $49
