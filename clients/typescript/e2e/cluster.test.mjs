@@ -35,9 +35,19 @@ const PRELUDE = `
   import { createServer } from "node:http";
   import { join, keyFromPath, ShardMiddleware } from "leasehold";
   const [host, port] = ["127.0.0.1", Number(process.argv[3])];
-  const onAssigned = () => (console.log("assigned"), { set: () => console.log("saved") });
+  const onAssigned = () => (console.log("assigned"), {});
   const handler = { onAssigned, onRevoked() {}, onLost: () => console.log("lost") };
   const joining = (options) => join(process.argv[2], { address: host + ":" + port, handler, ...options });
+`;
+
+// Joins with a database, and logs each block of `open` that has been stored.
+const JOIN_WITH_STORE = `
+  const shards = await joining({ store: "sqlite:test.db" });
+  const declare = shards.objects.bind(shards);
+  shards.objects = (...definition) => {
+    const objects = declare(...definition);
+    return { open: (key, block) => objects.open(key, block).then(() => console.log("saved")) };
+  };
 `;
 
 for (const [module, name, heading] of [
@@ -49,7 +59,7 @@ for (const [module, name, heading] of [
     const [, setup] = readFileSync("docs/typescript.md", "utf8")
       .split(`### ${heading}`)[1]
       .match(/```js\n(.*?)```/s);
-    const source = `import ${name} from "${module}"; ${PRELUDE} const shards = await joining(); ${setup}`;
+    const source = `import ${name} from "${module}"; ${PRELUDE} ${JOIN_WITH_STORE} ${setup}`;
     const { processes, gateway, start } = await project(t, source);
     const copies = [await start()];
     await processes.until("the first copy", () => count(copies[0], "assigned"));
