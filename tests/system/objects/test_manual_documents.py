@@ -181,7 +181,8 @@ def test_the_query_gives_the_updates_that_the_library_reads(fresh, language):
 
     found = [update for (update,) in fresh.sql(block(REFERENCE, "WITH RECURSIVE"))]
     assert [it.hex() for it in found] == json.loads((fresh.folder / "read.json").read_text())
-    assert len(found) == 5
+    # The snapshot, two later imports, and the page's batch. An import is stored as given, and as the library reports it.
+    assert len(found) == 1 + 2 * 2 + 2
     assert found[-2:] == [b"\1", b"\2\3"]
 
     doc = pycrdt.Doc()
