@@ -7,6 +7,7 @@ use crate::postgres::durability::Durability;
 use crate::postgres::error::{is_full, refused};
 use crate::postgres::host::Host;
 use crate::postgres::session::fetch_as_login;
+use crate::postgres::vacuum::{VacuumBlocker, find_blocker};
 use crate::postgres::{Failed, primary, within};
 use sqlx::postgres::PgConnection;
 use sqlx::{Connection, Row, raw_sql};
@@ -58,6 +59,7 @@ pub(super) struct Writable {
     pub lock: Option<String>,
     /// Why a failover to one of its replicas can lose commits.
     pub loss: Option<Loss>,
+    pub vacuum_blocker: Option<VacuumBlocker>,
 }
 
 #[derive(Clone)]
@@ -122,7 +124,7 @@ async fn ask(database: &Database, host: &Host) -> Result<State, Failed> {
     Ok(state)
 }
 
-/// Asks a writable server what blocks its writes, and whether a failover can lose them.
+/// Asks a writable server what blocks its writes or its vacuum, and whether a failover can lose commits.
 async fn examine(
     database: &Database,
     connection: &mut PgConnection,
@@ -140,6 +142,10 @@ async fn examine(
         Err(failed) if refused(&failed) => None,
         found => found?.as_ref().map(Failed::explained),
     };
+    let vacuum_blocker = match within(DEADLINE, find_blocker(connection)).await {
+        Err(failed) if refused(&failed) => None,
+        found => found?,
+    };
 
     let replicas = async { raw_sql(HAS_REPLICAS).fetch_one(&mut *connection).await?.try_get(0) };
     let has_replicas = match within(DEADLINE, replicas).await {
@@ -154,5 +160,5 @@ async fn examine(
     } else {
         Some(Loss::NoSynchronousReplica)
     };
-    Ok(Writable { started, timeline, is_blocked, lock, loss })
+    Ok(Writable { started, timeline, is_blocked, lock, loss, vacuum_blocker })
 }

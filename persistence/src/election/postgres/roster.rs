@@ -388,6 +388,10 @@ impl Roster for PostgresRoster {
         if let Some((loss, timeline)) = lossy {
             notes.extend(lost_commits(loss, timeline, self.database.has_demotion_time));
         }
+
+        // Everything is still served, so this is no problem that would change the exit code or block restarts.
+        let vacuum_blocker = probes.iter().find_map(|it| it.writable()?.vacuum_blocker.as_ref());
+        notes.extend(vacuum_blocker.map(ToString::to_string));
         Findings { problems, notes }
     }
 }
