@@ -1,6 +1,6 @@
 //! Reads all that is stored of one object: its row, logs and maps, timers, messages, tasks, outputs and results.
 
-use super::{Inspector, Output, Summary};
+use super::{Inspector, Output, Summary, list};
 use crate::objects::entries::Place;
 use crate::objects::evidence::{Evidence, LastFailure};
 use crate::objects::messages::MessageId;
@@ -8,6 +8,7 @@ use crate::objects::operations::{ARGUMENTS_PREFIX, KEYED_PREFIX};
 use crate::objects::tasks::METHOD_PREFIX;
 use crate::objects::{Error, ObjectId, RESULTS_KEPT_MS};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 /// The most logs and maps that are read of one object.
 pub const MAX_COLLECTIONS: usize = 32;
@@ -251,30 +252,38 @@ impl Inspector {
         }
     }
 
-    /// The fields of a [`Sent`].
-    pub(super) async fn sent_fields(&self) -> Result<String, Error> {
+    /// Reads the rows of `messages` with these `ids`, in an `order`. Each has the fields of a [`Sent`], and those of a
+    /// [`Work`](super::Work).
+    ///
+    /// The ids come from a statement of their own. A join with that statement could keep a plan that was made while the
+    /// table was small, and read all of it.
+    pub(super) async fn read_sent<T: DeserializeOwned>(&self, ids: &[MessageId], order: &str) -> Result<Vec<T>, Error> {
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+
         let millis = self.dialect.millis;
         let task = self.task_record().await?;
-        Ok(format!(
-            "'id', id, 'to_kind', to_kind, 'to_key', to_key, 'method', method, \
+        let fields = format!(
+            "'kind', kind, 'key', key, 'id', id, 'to_kind', to_kind, 'to_key', to_key, 'method', method, \
              'args', substr(CAST(args AS TEXT), 1, {MAX_VALUE_CHARS}), 'bytes', octet_length(CAST(args AS TEXT)), \
              'due', {}, 'name', name, 'failures', failures, 'retry_at', {}, 'error', error, \
              'task', CAST({task} AS TEXT)",
             millis("due_at"),
             millis("retry_at")
-        ))
+        );
+        let ids = list(ids, ToString::to_string);
+        self.rows(&fields, &format!("FROM messages WHERE id IN ({ids}) {order}"), &[]).await
     }
 
     /// Counts the messages that meet the condition `which`, and reads up to `limit` of them. Those that have failed
     /// most often come first.
     async fn sent(&self, which: &str, order: &str, object: &[&str], limit: u32) -> Result<(u64, Vec<Sent>), Error> {
-        let fields = self.sent_fields().await?;
         let from = format!("FROM messages WHERE {which}");
         let order = format!("ORDER BY failures DESC, {order}");
-        let first = format!("FROM messages WHERE id IN (SELECT id {from} {order} LIMIT {limit}) {order}");
 
         let count = self.count(&from, object).await?;
-        let rows = self.rows(&fields, &first, object).await?;
-        Ok((count, rows))
+        let ids = self.values("id", &format!("{from} {order} LIMIT {limit}"), object).await?;
+        Ok((count, self.read_sent(&ids, &order).await?))
     }
 }

@@ -10,7 +10,7 @@ mod work;
 
 pub use details::{Collection, Details, EntryStart, Extent, MAX_COLLECTIONS, MAX_STATE_CHARS, Sent, StoredRow};
 pub use outputs::Output;
-pub use tasks::{FoundTask, TaskSelection};
+pub use tasks::{FoundTask, TaskCursor, TaskPage, TaskSelection};
 pub use work::{Work, WorkCount, WorkCounts, WorkSelection, WorkState};
 
 use super::{Error, Location};
@@ -37,6 +37,8 @@ pub(super) struct Dialect {
     pub has_table: &'static str,
     /// A condition that holds if the table `$1` has the column `$2`.
     pub has_column: &'static str,
+    /// The type of a stored time.
+    pub time_type: &'static str,
     /// Converts an expression from a stored time to Unix milliseconds.
     pub millis: fn(&str) -> String,
     /// Converts an expression from Unix milliseconds to a stored time.
@@ -49,6 +51,11 @@ pub(super) struct Dialect {
 #[async_trait]
 pub(super) trait Source: Send + Sync {
     fn dialect(&self) -> Dialect;
+
+    /// How many partitions the database has, or 0. With partitions, each table has the column `partition`.
+    fn partitions(&self) -> u32 {
+        0
+    }
 
     /// The rows of a statement with one column of text.
     async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error>;
@@ -272,6 +279,11 @@ impl Selection<'_> {
         let sql = format!("{column} {comparison} ${first} {below} ORDER BY {column} LIMIT {}", self.limit);
         (sql, parameters)
     }
+}
+
+/// A list for SQL's `IN`, with one value for each item. The values hold no text of users, so they need no escaping.
+fn list<T>(items: impl IntoIterator<Item = T>, value: impl Fn(T) -> String) -> String {
+    Vec::from_iter(items.into_iter().map(value)).join(", ")
 }
 
 /// The smallest text that sorts after every text which begins with `prefix`, if there is one.

@@ -3,7 +3,7 @@
 //! An output outlives its task. So outputs are found by their statuses, and not by the rows of tasks.
 
 use super::details::{MAX_VALUE_CHARS, OF_LIFE, OF_OBJECT};
-use super::{EntryStart, Inspector};
+use super::{EntryStart, Inspector, list};
 use crate::objects::Error;
 use crate::objects::messages::MessageId;
 use crate::objects::outputs::{self, Offset, OutputStatus, STATUS_PREFIX};
@@ -37,11 +37,6 @@ struct Named {
     text: String,
 }
 
-/// A list for SQL's `IN`, with one value for each task. The values hold no text of users, so they need no escaping.
-fn list(tasks: &[MessageId], value: impl Fn(MessageId) -> String) -> String {
-    Vec::from_iter(tasks.iter().copied().map(value)).join(", ")
-}
-
 impl Inspector {
     /// Counts the outputs of an object, and reads up to `limit` of them. Those that have not ended come first, and
     /// then those that are kept longest.
@@ -58,12 +53,12 @@ impl Inspector {
 
         // One transaction removes a finished task and stores its end. So the tasks are read before their statuses. In
         // the other order, a task that finished between the two reads would look cancelled.
-        let from = format!("FROM messages WHERE {OF_LIFE} AND id IN ({})", list(&tasks, |task| task.to_string()));
+        let from = format!("FROM messages WHERE {OF_LIFE} AND id IN ({})", list(&tasks, ToString::to_string));
         let stored_tasks: Vec<MessageId> = self.values("id", &from, &object).await?;
-        let from = format!("{all} AND id IN ({})", list(&tasks, |task| format!("'{}'", outputs::status_id(task))));
+        let from = format!("{all} AND id IN ({})", list(&tasks, |task| format!("'{}'", outputs::status_id(*task))));
         let statuses = self.texts_by_name("id", "outcome", &from, &object).await?;
 
-        let names = list(&tasks, |task| format!("'{}'", outputs::items(task).name));
+        let names = list(&tasks, |task| format!("'{}'", outputs::items(*task).name));
         let place = outputs::definition_place().0;
         let from = format!("FROM stored_entries WHERE {OF_LIFE} AND name IN ({names}) AND place = '{place}'");
         let definitions = self.texts_by_name("name", "value", &from, &object).await?;

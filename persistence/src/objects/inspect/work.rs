@@ -4,7 +4,7 @@
 //! index. Failures, due work and later work each have their own range, so that millions of rows of one sort cannot hide
 //! the others.
 
-use super::{Inspector, Sent};
+use super::{Inspector, Sent, list};
 use crate::objects::Error;
 use crate::objects::tasks::{METHOD_PREFIX, NEVER};
 use serde::{Deserialize, Serialize};
@@ -116,8 +116,8 @@ impl Inspector {
         let fields =
             format!("'kind', to_kind, 'method', method, 'state', state, 'count', count(*), 'first_ms', {first}");
         for range in [Range::Failures, Range::Due, Range::Later] {
-            let from =
-                format!("FROM {} GROUP BY to_kind, method, state LIMIT {MAX_GROUPS}", self.scan(range, now).await?);
+            let scanned = self.scan(namespace, range, now).await?;
+            let from = format!("FROM {scanned} GROUP BY to_kind, method, state LIMIT {MAX_GROUPS}");
             let counts: Vec<WorkCount> = self.rows(&fields, &from, &[namespace]).await?;
 
             let rows_read: u64 = counts.iter().map(|it| it.count).sum();
@@ -152,18 +152,26 @@ impl Inspector {
         };
 
         let order = if range == Range::Failures { "ORDER BY due_at DESC, id" } else { "ORDER BY due_at, id" };
-        let ids = format!("SELECT id FROM {} WHERE {condition} {order} LIMIT {limit}", self.scan(range, now).await?);
-        let fields = format!("'kind', kind, 'key', key, {}", self.sent_fields().await?);
-        self.rows(&fields, &format!("FROM messages WHERE id IN ({ids}) {order}"), &parameters).await
+        let scanned = self.scan(namespace, range, now).await?;
+        let ids =
+            self.values("id", &format!("FROM {scanned} WHERE {condition} {order} LIMIT {limit}"), &parameters).await?;
+        self.read_sent(&ids, order).await
     }
 
-    /// A subquery for the first rows of `range` in the namespace `$1`, each with its state.
-    async fn scan(&self, range: Range, now: i64) -> Result<String, Error> {
+    /// A subquery for the first rows of `range` in `namespace`, each with its state. It takes the namespace as `$1`.
+    async fn scan(&self, namespace: &str, range: Range, now: i64) -> Result<String, Error> {
         let now = (self.dialect.time)(&now.to_string());
         let never = (self.dialect.time)(&NEVER.to_string());
 
+        // The index of times is ordered by shard first. Without a list of the shards, a scan for the due rows would step
+        // over all later ones, and the other way round.
+        let shard_count = self.shard_count(namespace).await?.unwrap_or(1);
+        let shards = list(0..shard_count, |shard| shard.to_string());
+
         // Each range has a condition for its rows, and the branches of a `CASE` that give each row its state.
-        let timed = |comparison| format!("(life IS NOT NULL OR retry_at IS NOT NULL) AND {TIME} {comparison} {now}");
+        let timed = |comparison| {
+            format!("shard IN ({shards}) AND (life IS NOT NULL OR retry_at IS NOT NULL) AND {TIME} {comparison} {now}")
+        };
         let others = format!("WHEN failures > 0 OR method NOT LIKE '{METHOD_PREFIX}%' THEN NULL");
         let (rows, states) = match range {
             Range::Failures => {

@@ -9,7 +9,10 @@ use sqlx::{AssertSqlSafe, Row, query};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(in crate::objects) struct Reader(Pool);
+pub(in crate::objects) struct Reader {
+    sessions: Pool,
+    partitions: u32,
+}
 
 impl Reader {
     /// Connects to `url`. Each statement may take up to `timeout`.
@@ -21,9 +24,10 @@ impl Reader {
         let mut first = server.connect_first().await?;
 
         // With partitions, each statement is planned with its values. Citus needs them to plan across nodes.
-        let has_partitions = Layout::usable(&server, &mut first.connection).await?.partitions > 0;
-        let purpose = if has_partitions { Purpose::Reads } else { Purpose::Lookups };
-        Ok(Self(Pool::open(&server, MAX_SESSIONS, purpose, first).await?))
+        let partitions = Layout::usable(&server, &mut first.connection).await?.partitions;
+        let purpose = if partitions > 0 { Purpose::Reads } else { Purpose::Lookups };
+        let sessions = Pool::open(&server, MAX_SESSIONS, purpose, first).await?;
+        Ok(Self { sessions, partitions })
     }
 }
 
@@ -35,15 +39,20 @@ impl Source for Reader {
             has_table: "EXISTS (SELECT FROM pg_class WHERE relnamespace = to_regnamespace('leasehold_objects') AND relname::text = $1)",
             has_column: "EXISTS (SELECT FROM pg_attribute \
                          WHERE attrelid = to_regclass('leasehold_objects.' || $1) AND attname::text = $2)",
+            time_type: "TIMESTAMPTZ",
             millis: |column| format!("(extract(epoch FROM {column}) * 1000)::bigint"),
             time: |millis| format!("to_timestamp({millis} / 1000.0)"),
             hex: |bytes| format!("encode({bytes}, 'hex')"),
         }
     }
 
+    fn partitions(&self) -> u32 {
+        self.partitions
+    }
+
     async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error> {
         let statement = parameters.iter().fold(query(AssertSqlSafe(sql)), |statement, it| statement.bind(*it));
-        let rows = self.0.read(statement).await?;
+        let rows = self.sessions.read(statement).await?;
         rows.iter().map(|row| row.try_get(0).map_err(|error| Error::Invalid(error.to_string()))).collect()
     }
 }

@@ -40,6 +40,7 @@ impl Source for Reader {
             row: "json_object",
             has_table: "EXISTS (SELECT 1 FROM sqlite_schema WHERE name = $1)",
             has_column: "EXISTS (SELECT 1 FROM pragma_table_info($1) WHERE name = $2)",
+            time_type: "INTEGER",
             millis: str::to_owned,
             time: str::to_owned,
             hex: |bytes| format!("iif({bytes} IS NULL, NULL, lower(hex({bytes})))"),
