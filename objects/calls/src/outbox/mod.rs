@@ -11,6 +11,7 @@
 //! | Work | Is found by |
 //! | --- | --- |
 //! | a timer, or a message whose pause ends | the index of times, read when the shard's time comes |
+//! | overdue work that those reads have jumped over | a *pass*, which reads that part of the index page by page |
 //! | a pair with a new message | the commit that sent it |
 //! | a pair's next message | the delivery of the previous message; the receiver may handle both in one commit |
 //! | the pairs of a new shard, or those that did not fit the list | a *scan*, which lists a shard's pairs page by page |
@@ -20,6 +21,7 @@ mod bypass;
 mod delivery;
 mod late;
 mod offers;
+mod passes;
 mod problems;
 mod shares;
 mod timed;
@@ -37,6 +39,7 @@ use late::Late;
 use leasehold_objects_storage::{Change, Commit, ObjectId, Storage, Timetable, lock};
 use leasehold_persistence::objects::messages::{MessageId, Pair};
 use offers::Offers;
+use passes::Passes;
 use problems::Problems;
 use shares::Shares;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -82,6 +85,7 @@ struct Work {
     times: Timetable,
     /// How many rows to read next from the index of a shard whose last page was full.
     pages: HashMap<u32, u32>,
+    passes: Passes,
     shares: Shares,
     late: Late,
     offers: Offers,
@@ -215,6 +219,7 @@ impl Outbox {
         let work = self.work();
         let is_idle = work.ready.is_empty()
             && work.scans.is_empty()
+            && work.passes.is_empty()
             && work.serving.is_empty()
             && work.shares.is_idle(&self.tasks);
         !is_idle || work.ended.is_some() || work.times.first() <= self.storage.now_ms()
