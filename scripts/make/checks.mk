@@ -7,7 +7,7 @@ ROOT_TESTS = binary(namespaces) | test(/::as_root_/)
 # What `make test-all` runs, in this order. tests/selftest/test_gate.py fails if a test or a demo is missing here.
 ALL_TESTS = test test-root test-clients test-objects test-up test-partitions test-apps test-page \
   test-beside-nginx test-node-cluster test-node-bursts test-node-dev test-rooms test-chat test-python-newest test-psql \
-  check-shipped check-library doc licenses test-api test-site test-workflows test-alerts test-chart \
+  check-shipped check-library check-macos doc licenses test-api test-site test-workflows test-alerts test-chart \
   test-upgrade test-upgrade-objects test-live test-frameworks \
   demo demo-ha demo-secure demo-quota demo-edge demo-library demo-day demo-bank demo-outage demo-up demo-links \
   demo-links-intact demo-tasks demo-live demo-supervision test-split faults zombie soak model model-bugs sim-many sim-bugs \
@@ -55,6 +55,9 @@ check-shipped: protoc ## see that the binaries compile without warnings with the
 check-library: ## see that the Rust library compiles alone, with the fewest features
 	$(COMPILE) check --locked --package leasehold-objects --no-default-features
 
+check-macos: ## see that the binaries without etcd pass `cargo check` for aarch64-apple-darwin; micromamba fetches a Rust
+	scripts/check-macos.sh
+
 doc: protoc ## build the API documentation; a broken link fails
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps
 
@@ -79,4 +82,4 @@ test-site: ## see the site's checks find planted faults, and search it in Chromi
 	scripts/site.sh --test
 
 .PHONY: verify test-packages test-rustdoc build-tests test-retries test-quota-examples lint lint-rust check-shipped
-.PHONY: test-mistakes check-library doc licenses notices api test-api protos test-site
+.PHONY: test-mistakes check-library check-macos doc licenses notices api test-api protos test-site
