@@ -131,6 +131,20 @@ def test_u17_a_locked_table_of_the_managers_is_named(units: LocalUnits, table: s
     await_cure(units)
 
 
+@pytest.mark.slow
+def test_a_transaction_that_blocks_vacuum_is_a_note_that_fails_no_status(units: LocalUnits) -> None:
+    own_server(units)
+    units.up("a", *APP).await_ready()
+    await_cure(units)
+
+    with transaction(units, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT pg_backend_pid()") as pid:
+        # A unit renews its row so often in a little over two hours.
+        units.sql("DO $$ BEGIN FOR i IN 1..3700 LOOP UPDATE leasehold.managers SET seen = now(); COMMIT; END LOOP; END $$")
+        note = f"note: vacuum is blocked, so PostgreSQL gets slower by the hour: session {pid} "
+        wait_for("the note", lambda: note in (status := units.run("status")).stdout and status.returncode == 0, POLL_S)
+    wait_for("the note to go", lambda: "vacuum" not in units.run("status").stdout, POLL_S)
+
+
 @pytest.mark.parametrize("limit", [slow("default_pool_size"), "max_client_conn"])
 def test_u17_a_full_pooler_is_named_by_status_and_by_a_unit_that_starts(
     units: LocalUnits, server: PostgresServer, limit: str
