@@ -124,6 +124,38 @@ async fn f12_the_service_never_gets_two_values_or_a_reserved_header_under_anothe
 }
 
 #[tokio::test(start_paused = true)]
+async fn f12_beside_a_header_that_clients_add_its_spelling_with_underscores_is_only_dropped() {
+    let world = World::new(|settings| settings.keys = vec!["header:Accept_Language".parse().unwrap()]).await;
+    for number in 0..3 {
+        world.host(number).script = vec![Act::Mirror];
+    }
+
+    for (own, standard, arrives) in [
+        ("user_agent", Some("user-agent"), false),
+        ("content_type", Some("content-type"), false),
+        ("accept_encoding", Some("accept-encoding"), false),
+        ("user_agent", None, true),
+        // This one holds the key.
+        ("accept_language", Some("accept-language"), true),
+    ] {
+        let mut request = Request::get("/").header("accept_language", "script");
+        if own != "accept_language" {
+            request = request.header(own, "script");
+        }
+        if let Some(standard) = standard {
+            request = request.header(standard, "library");
+        }
+        let answer = world.send(request, ().into()).await;
+
+        assert_eq!(answer.status(), 200, "{own} beside {standard:?}");
+        assert_eq!(answer.headers().contains_key(own), arrives, "{own} beside {standard:?}");
+        if let Some(standard) = standard {
+            assert_eq!(answer.headers()[standard], "library");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn f13_no_error_names_an_executor_or_its_address() {
     let refusals = ["HANDOFF_IN_PROGRESS", "SHARD_UNASSIGNED", "SHARDING_NOT_READY"].map(|it| Act::Refuse(it, 0));
     let failures = [Act::RefuseAnotherShard, Act::NoShard, Act::Withhold, Act::Crash, Act::Hang];
