@@ -54,7 +54,7 @@ test-beside-nginx: $(COMPILER) python-env node-env ## the same requests through 
 	$(PYTEST_SHARED) tests/system/nginx $(if $(SHORT),$(QUICK))
 
 PSQL ?= $(CURDIR)/target/psql/bin/psql
-test-psql: $(COMPILER) python-env ## psql and Leasehold trust the same servers; micromamba fetches psql unless PSQL names version 16 or later
+test-psql: $(COMPILER) python-env ## psql and Leasehold trust the same servers; micromamba fetches psql unless PSQL names version 17 or later
 	@scripts/install.sh $(POSTGRES)
 	@TOOLS=$(CURDIR)/target/psql scripts/conda-tool.sh postgresql=18:$(PSQL)
 	$(call build)

@@ -102,12 +102,6 @@ fn parameters(query: &str) -> Vec<String> {
         kept.retain(|pair| !pair.starts_with("sslmode="));
         kept.push(format!("sslmode={mode}"));
     }
-
-    // Leave out `sslnegotiation=direct` if the mode requires TLS. The usual negotiation is then just as safe, and only
-    // costs one more round trip.
-    if strictest.and_then(strength) >= strength("require") {
-        kept.retain(|pair| pair != "sslnegotiation=direct");
-    }
     kept
 }
 
@@ -130,7 +124,7 @@ mod tests {
             ("ssl=false&sslmode=verify-ca", "sslmode=verify-ca"),
             ("sslaccept=strict&sslmode=require", "sslmode=verify-full"),
             ("sslmode=require&sslaccept=accept_invalid_certs", "sslmode=require"),
-            ("sslmode=require&sslnegotiation=direct", "sslmode=require"),
+            ("ssl=require&sslnegotiation=direct", "sslnegotiation=direct&sslmode=require"),
             ("sslmode=verify_full&ssl=true", "sslmode=verify_full"),
         ] {
             assert_eq!(parameters(given).join("&"), expected, "{given}");

@@ -4,6 +4,7 @@ import collections
 import contextlib
 import selectors
 import socket
+import ssl
 import threading
 import time
 
@@ -20,11 +21,12 @@ def stream(address: Address) -> socket.socket:
 class Relay(threading.Thread):
     """While `cut`, it closes every connection. While `silent`, it drops all bytes and closes nothing.
 
-    All that it passes on, in either direction, arrives `delay_s` late.
+    All that it passes on, in either direction, arrives `delay_s` late. With `tls`, it is a proxy that ends TLS.
     """
 
-    def __init__(self, listen: Address, target: Address) -> None:
+    def __init__(self, listen: Address, target: Address, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(daemon=True)
+        self.tls = tls
         self.target, self.listener = target, stream(listen)
         self.listener.bind(listen)
         self.listener.listen()
@@ -54,7 +56,15 @@ class Relay(threading.Thread):
                 self.close(next(iter(self.peers)))
 
     def accept(self) -> None:
-        near, far = self.listener.accept()[0], stream(self.target)
+        near = self.listener.accept()[0]
+        if self.tls:
+            near.settimeout(SEND_TIMEOUT_S)
+            try:
+                near = self.tls.wrap_socket(near, server_side=True)
+            except OSError:  # The client has learnt of the failed handshake, and the socket is closed.
+                return
+
+        far = stream(self.target)
         if self.cut or far.connect_ex(self.target):
             near.close()
             far.close()
@@ -67,7 +77,7 @@ class Relay(threading.Thread):
 
     def receive(self, source: socket.socket) -> None:
         data = b""
-        with contextlib.suppress(ConnectionError):
+        with contextlib.suppress(ConnectionError, ssl.SSLError):
             data = source.recv(65536)
         if not data:
             self.selector.unregister(source)
@@ -76,7 +86,7 @@ class Relay(threading.Thread):
     def forward(self, source: socket.socket, data: bytes) -> None:
         if source not in self.peers:
             return
-        with contextlib.suppress(ConnectionError):
+        with contextlib.suppress(ConnectionError, ssl.SSLError):
             if data:
                 if not self.silent:
                     self.peers[source].sendall(data)

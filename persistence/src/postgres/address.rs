@@ -148,11 +148,6 @@ fn host(driver: PgConnectOptions, relay: Relay, parameters: &Parameters) -> Resu
         let name = peer.name;
         return Err(format!("{name}: a socket's owner is not checked; protect the socket's folder, and unset it"));
     }
-    if let Some(address) = parameters.inherited("hostaddr", "PGHOSTADDR")
-        && (!is_tcp || address.value != driver.get_host())
-    {
-        return Err(format!("{}: only the URL's host is connected to; unset it", address.name));
-    }
 
     // As in libpq, a Unix socket has no TLS in any mode.
     let driver = if is_tcp { relay.tls.apply(driver) } else { driver.ssl_mode(PgSslMode::Disable) };

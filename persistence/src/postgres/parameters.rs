@@ -4,8 +4,8 @@
 //! leave the server unverified.
 
 use super::environment::Environment;
-use super::passfile;
 use super::relay::{ChannelBinding, Keepalives};
+use super::{passfile, service_file};
 use leasehold_credentials::File;
 use percent_encoding::percent_decode_str;
 use sqlx::postgres::PgConnectOptions;
@@ -45,9 +45,10 @@ const DRIVERS: [&str; 3] = ["user", "dbname", "options"];
 /// Parameters that change nothing here. They are accepted only with values that all our connections satisfy anyway.
 ///
 /// Each entry has the name, the environment variable, and the accepted values. The variable is listed only if ignoring
-/// it would make a connection less safe.
+/// it would make a connection less safe. One that only chooses among servers is meant for the application's own
+/// connections.
 const FIXED: [(&str, Option<&str>, &[&str]); 5] = [
-    ("target_session_attrs", Some("PGTARGETSESSIONATTRS"), &["read-write", "primary", "any", "prefer-standby"]),
+    ("target_session_attrs", None, &["read-write", "primary", "any", "prefer-standby"]),
     ("gssencmode", Some("PGGSSENCMODE"), &["disable", "prefer"]),
     ("min_protocol_version", Some("PGMINPROTOCOLVERSION"), &["3.0"]),
     ("client_encoding", None, &["UTF8", "utf8", "UTF-8", "utf-8"]),
@@ -237,9 +238,24 @@ impl<'a> Parameters<'a> {
         })
     }
 
-    /// Finds the password for a URL that has none: in `PGPASSWORD`, a named passfile, or `~/.pgpass`. Returns it with
-    /// the advice to give if it is refused.
+    /// Finds the password for a URL that has none. Returns it with the advice to give if it is refused.
+    ///
+    /// As in libpq, the service's password comes first. But a service that names another server or user is the
+    /// application's own, so its password comes last.
     pub fn password(&self, connect: &PgConnectOptions) -> Result<Option<(String, String)>, String> {
+        const ORIGIN: &str = "the section that PGSERVICE names, but the server and the user are not";
+        let service = &self.environment.service;
+        let in_service = service.get("password").filter(|password| !password.is_empty());
+        let in_service = in_service.map(|password| with_advice(password.clone(), ORIGIN));
+
+        if in_service.is_some() && !service_file::names_another_login(service, connect) {
+            return Ok(in_service);
+        }
+        Ok(self.password_outside_service(connect)?.or(in_service))
+    }
+
+    /// The password in `PGPASSWORD`, a named passfile, or `~/.pgpass`, with its advice.
+    fn password_outside_service(&self, connect: &PgConnectOptions) -> Result<Option<(String, String)>, String> {
         // This variable is not trimmed, because spaces may belong to the password.
         if let Some(password) = self.environment.variables.get("PGPASSWORD").filter(|password| !password.is_empty()) {
             return Ok(Some(with_advice(password.clone(), "PGPASSWORD")));
@@ -273,4 +289,42 @@ fn with_advice(password: String, origin: &str) -> (String, String) {
 fn decoded(text: &str) -> Option<String> {
     let is_complete = text.split('%').skip(1).all(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 2);
     percent_decode_str(text).decode_utf8().ok().filter(|it| is_complete && !it.contains('\0')).map(String::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The password for `me` at `db:5432`. `service` has its parameters as `NAME=VALUE`.
+    fn password(service: &str, variable: Option<&str>) -> String {
+        let mut environment = Environment::default();
+        for (name, value) in service.split_whitespace().filter_map(|word| word.split_once('=')) {
+            environment.service.insert(name.to_owned(), value.to_owned());
+        }
+        environment.variables.extend(variable.map(|value| ("PGPASSWORD".to_owned(), value.to_owned())));
+
+        // An empty passfile stands in for that of the user who runs the test.
+        let passfile = tempfile::NamedTempFile::new().unwrap();
+        environment.variables.insert("PGPASSFILE".to_owned(), passfile.path().display().to_string());
+
+        let connect = PgConnectOptions::new_without_pgpass().host("db").port(5432).username("me");
+        Parameters::parse("", environment).unwrap().password(&connect).unwrap().unwrap().0
+    }
+
+    #[test]
+    fn t10_a_services_password_comes_first_unless_the_service_names_another_server_or_user() {
+        for (service, variable, expected) in [
+            ("password=service", None, "service"),
+            ("password=service", Some("variable"), "service"),
+            ("password=service host=standby,db port=5432 user=me", Some("variable"), "service"),
+            ("password=service host=shop", Some("variable"), "variable"),
+            ("password=service hostaddr=127.0.0.2", Some("variable"), "variable"),
+            ("password=service port=6432", Some("variable"), "variable"),
+            ("password=service user=shop", Some("variable"), "variable"),
+            ("password=service host=alias", None, "service"),
+            ("password=", Some("variable"), "variable"),
+        ] {
+            assert_eq!(password(service, variable), expected, "{service} with {variable:?}");
+        }
+    }
 }

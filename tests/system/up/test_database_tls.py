@@ -1,8 +1,10 @@
 """A database's URL trusts the servers that it trusts in psql. The tests marked `psql` ask both clients."""
 
+import contextlib
 import itertools
 import os
 import shutil
+import ssl
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -13,7 +15,9 @@ import pytest
 from system.up.certificates import AUTHORITY, NAMED, Certificates
 from testbed import commands
 from testbed.paths import BIN
+from testbed.ports import free_port
 from testbed.processes import Group
+from testbed.relay import Relay
 from testbed.stores.postgres import PostgresServer
 
 # What `tokens` says once it has logged in. That command connects to nothing but the database.
@@ -29,6 +33,16 @@ HBA = (
 ROLES = "".join(
     f"CREATE ROLE {it} LOGIN SUPERUSER PASSWORD 'a';" for it in ("secure", "machine", "guarded", "plain", "either")
 )
+# The sections of a service file, by their names.
+SECTIONS = {
+    "strict": "sslmode=verify-full",
+    "lax": "sslmode=require",
+    "right": "password=a",
+    "wrong": "password=b",
+    "capitals": "password=a\nSSLMODE=require",
+    "misspelt": "password=a\nssl_mode=require",
+}
+SERVICES = "".join(f"[{name}]\n{lines}\n" for name, lines in SECTIONS.items())
 
 
 @dataclass(frozen=True)
@@ -40,6 +54,9 @@ class Case:
     home: str = "empty"
     host: str = "localhost"
     user: str = "secure"
+    password: str = "a"
+    # That of a proxy before the server.
+    port: int | None = None
 
 
 class Database:
@@ -73,6 +90,20 @@ class Database:
         self.server.settings = ("fsync=off", "ssl=on", *settings)
         self.server.start()
 
+    @contextlib.contextmanager
+    def tls_proxy(self, name: str, *protocols: str) -> Iterator[int]:
+        """The port of a proxy that takes only a direct handshake. It has this certificate and these ALPN protocols."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(self.files.folder / f"{name}.crt", self.files.folder / f"{name}.key")
+        context.set_alpn_protocols(protocols)
+
+        port = free_port()
+        relay = Relay(("127.0.0.1", port), ("127.0.0.1", self.server.port), context)
+        try:
+            yield port
+        finally:
+            relay.stop()
+
     def run(self, case: Case, *command: object) -> tuple[int, str]:
         """Runs a client, whose last argument becomes the URL."""
         folder = self.files.folder
@@ -82,8 +113,8 @@ class Database:
             "SSL_CERT_DIR=empty",
             *case.variables.split(),
         )
-        server = f"{case.host}:{self.server.port}" if case.host else f":{self.server.port}"
-        url = f"postgres://{case.user}:a@{server}/postgres?{case.query}"
+        login = f"{case.user}:{case.password}" if case.password else case.user
+        url = f"postgres://{login}@{case.host}:{case.port or self.server.port}/postgres?{case.query}"
 
         ended = commands.attempt("env", "-i", *variables, *command, url, cwd=folder)
         return ended.returncode, ended.stdout + ended.stderr
@@ -132,6 +163,93 @@ def test_t10_a_certificate_as_postgresqls_manual_makes_it_is_accepted_until_it_i
     # This root has the name of the real one, and another key.
     database.files.make("namesake", "namesake", AUTHORITY, subject="private")
     assert "is not trusted" in database.our_refusal(Case("sslmode=verify-ca&sslrootcert=namesake.crt"))
+
+
+def test_t10_the_root_file_may_hold_only_an_intermediate_authority(database: Database) -> None:
+    files = database.files
+    files.make("division", "private", AUTHORITY, subject="division")
+    files.make("team", "division", AUTHORITY, subject="team")
+    files.make("of-team", "team", NAMED)
+    files.make("other-team", "private", AUTHORITY, subject="team")
+    files.make_list("by-team", "team")
+    database.serve("of-team")
+    full = "sslmode=verify-full&sslrootcert="
+
+    for query in (f"{full}team.crt", f"{full}division.crt", "sslrootcert=team.crt"):
+        assert not database.our_refusal(Case(query)), query
+    for case, why in (
+        (Case(f"{full}team.crt", host="127.0.0.1"), "does not name 127.0.0.1"),
+        (Case(f"{full}other-team.crt"), "is not trusted"),
+        (Case(f"{full}of-team.crt"), "is not trusted"),
+        (Case(f"{full}team.crt&sslcrl=by-team.crl"), "add the root authority's certificate"),
+        (Case("sslrootcert=system", "SSL_CERT_FILE=team.crt"), "add the root authority's certificate"),
+    ):
+        assert why in database.our_refusal(case), case
+
+
+@pytest.mark.parametrize(
+    ("extension", "days", "why"),
+    [(AUTHORITY, -1, "expired"), ("basicConstraints=CA:FALSE", 2, "may not sign"), ("keyUsage=keyCertSign", 2, "may not sign")],
+)
+def test_t10_an_intermediate_authority_in_the_root_file_must_be_valid(
+    database: Database, extension: str, days: int, why: str
+) -> None:
+    database.files.make("flawed", "private", extension, subject="flawed", days=days)
+    database.files.make("of-flawed", "flawed", NAMED)
+    database.serve("of-flawed")
+
+    assert why in database.our_refusal(Case("sslmode=verify-ca&sslrootcert=flawed.crt"))
+
+
+def test_t10_variables_for_the_applications_own_connections_do_not_keep_us_out(database: Database) -> None:
+    database.files.make("named", "private", NAMED)
+    database.serve("named")
+    (database.files.folder / "replica").write_text("[shop]\nhostaddr=127.0.0.2\ntarget_session_attrs=standby\n")
+
+    for variables in (
+        "PGHOSTADDR=127.0.0.2",
+        "PGTARGETSESSIONATTRS=standby",
+        "PGSERVICE=shop PGSERVICEFILE=replica",
+        "PGSSLMODE=no-verify",
+    ):
+        assert not database.our_refusal(Case("", variables)), variables
+    assert "(sslmode=require)" in database.our_refusal(Case("", "PGSSLMODE=no-verify", user="plain"))
+
+
+def test_t10_a_service_files_password_is_used_and_its_unknown_names_are_refused(database: Database) -> None:
+    database.files.make("named", "private", NAMED)
+    database.serve("named")
+    (database.files.folder / "logins").write_text(SERVICES)
+
+    def refusal(service: str) -> str:
+        return database.our_refusal(Case("", f"PGSERVICE={service} PGSERVICEFILE=logins", user="guarded", password=""))
+
+    assert not refusal("right")
+    assert "the password is from the section that PGSERVICE names" in refusal("wrong")
+    for service in ("capitals", "misspelt"):
+        assert "has an unknown name" in refusal(service), service
+
+
+def test_t10_a_direct_handshake_passes_a_tls_proxy_and_verifies_it(database: Database) -> None:
+    database.files.make("named", "private", NAMED)
+    database.serve("named")
+    direct = "sslmode=verify-full&sslnegotiation=direct&sslrootcert="
+
+    with database.tls_proxy("named", "postgresql") as port:
+        assert not database.our_refusal(Case(f"{direct}private.crt", user="plain", port=port))
+        assert not database.our_refusal(Case("sslmode=require", "PGSSLNEGOTIATION=direct", user="plain", port=port))
+        assert "does not name" in database.our_refusal(Case(f"{direct}private.crt", host="127.0.0.1", port=port))
+    with database.tls_proxy("named", "http/1.1") as port:
+        assert "ALPN" in database.our_refusal(Case(f"{direct}private.crt", user="plain", port=port))
+
+
+def test_t10_a_server_without_direct_handshakes_is_asked_for_tls_and_verified(database: Database) -> None:
+    database.files.make("named", "private", NAMED)
+    database.serve("named")
+    direct = "sslmode=verify-full&sslnegotiation=direct&sslrootcert=private.crt"
+
+    assert not database.our_refusal(Case(direct))
+    assert "does not name" in database.our_refusal(Case(direct, host="127.0.0.1", user="either"))
 
 
 @dataclass(frozen=True)
@@ -184,13 +302,15 @@ KINDS = {
         "constrained-root", ("basicConstraints=CA:FALSE",), subject="stranger.example"
     ),
 }
+# The intermediate authorities that are valid by themselves.
+INTERMEDIATES = ("intermediate", "surplus")
 MODES = ("", "disable", "prefer", "require", "verify-ca", "verify-full")
 
 
 @pytest.fixture(scope="module")
 def authorities(database: Database) -> None:
     version = commands.run(os.environ["PSQL"], "--version").split()[2]
-    assert int(version.split(".")[0]) >= 16
+    assert int(version.split(".")[0]) >= 17
 
     files = database.files
     files.make_root("unrelated", AUTHORITY)
@@ -246,9 +366,11 @@ def test_t10_modes_and_root_files_mean_what_they_mean_to_psql(database: Database
 
     differences = []
     for case in cases_of(database.files, name):
-        # The one exception: the system's authorities count in every mode, for a certificate that names the host.
-        is_excepted = name == "of-public" and case.host == "localhost"
-        differences.append(compare(database, case, kind.cure, is_excepted))
+        # The two exceptions: the system's authorities count in every mode, for a certificate that names the host. And
+        # the root file may hold an intermediate authority alone.
+        is_of_system = name == "of-public" and case.host == "localhost"
+        names_intermediate = kind.issuer in INTERMEDIATES and case.query.endswith(f"sslrootcert={kind.issuer}.crt")
+        differences.append(compare(database, case, kind.cure, is_of_system or names_intermediate))
     assert not any(differences), "\n".join(filter(None, differences))
 
 
@@ -295,10 +417,16 @@ SETTINGS = {
             Case("sslmode=require&sslcert=impostor.crt&sslkey=impostor.key", user="either"),
             Case("", "PGSSLCERTMODE=require"),
             Case("", "PGGSSENCMODE=require"),
-            Case("", "PGTARGETSESSIONATTRS=standby"),
+            Case(FULL, "PGHOSTADDR=127.0.0.1"),
             Case("", "PGSSLNEGOTIATION=direct"),
             Case(FULL, "PGSSLSNI=0"),
-            *(Case("", f"PGSERVICE={it} PGSERVICEFILE=services") for it in ("strict", "lax", "absent")),
+            *(Case("", f"PGSERVICE={it} PGSERVICEFILE=services") for it in (*SECTIONS, "absent")),
+            *(
+                Case("", f"PGSERVICE={service} PGSERVICEFILE=services {variable}", user="guarded", password=password)
+                for service in ("right", "wrong")
+                for variable in ("", "PGPASSWORD=a", "PGPASSWORD=b")
+                for password in ("", "a")
+            ),
             Case("sslmode=require", "PGSERVICE=strict PGSERVICEFILE=services"),
             Case("", "PGSERVICE=lax PGSERVICEFILE=services PGSSLMODE=verify-full"),
             Case(f"{FULL}&host=localhost,127.0.0.1", host=""),
@@ -312,7 +440,6 @@ SETTINGS = {
     Case("sslmode=require&sslrootcert=absent.crt"): "absent.crt cannot be read",
     Case(FULL, "PGSSLCRL=absent.pem"): "absent.pem cannot be read",
     Case("sslmode=require&sslcrl=revoked.crl"): "add sslrootcert",
-    Case(FULL, "PGHOSTADDR=127.0.0.1"): "PGHOSTADDR",
     Case("", "PGSSLCERTMODE=require", home="with-client"): "expected allow, disable",
 }
 
@@ -348,10 +475,26 @@ def test_t10_variables_default_files_and_parameters_mean_what_they_mean_to_psql(
     files.make("impostor", "unrelated", "basicConstraints=CA:FALSE", subject="machine")
     files.join("with-client/.postgresql/postgresql.crt", "machine.crt")
     files.join("with-client/.postgresql/postgresql.key", "machine.key")
-    (files.folder / "services").write_text("[strict]\nsslmode=verify-full\n[lax]\nsslmode=require\n")
+    (files.folder / "services").write_text(SERVICES)
     make_lists(files)
     database.serve("served", "ssl_ca_file=clients.crt", f"ssl_max_protocol_version={newest}")
     assert not database.psql_refusal(Case(f"{FULL}&sslcrl=clean.crl")), "the lists must work"
 
     differences = [compare(database, case, cure) for case, cure in SETTINGS.items()]
+    assert not any(differences), "\n".join(filter(None, differences))
+
+
+@pytest.mark.psql
+@pytest.mark.usefixtures("authorities")
+@pytest.mark.parametrize("protocol", ["postgresql", "http/1.1"])
+def test_t10_a_tls_proxy_is_trusted_as_by_psql(database: Database, protocol: str) -> None:
+    database.files.make("named", "private", NAMED)
+    database.serve("named")
+    queries = [f"sslmode={mode}&sslrootcert={root}.crt" for mode in MODES[2:] for root in ("private", "unrelated")]
+
+    with database.tls_proxy("named", protocol) as port:
+        cases = [Case(f"{query}&sslnegotiation=direct", user="plain", port=port) for query in queries]
+        is_accepted = not database.psql_refusal(Case("sslmode=require&sslnegotiation=direct", user="plain", port=port))
+        assert is_accepted == (protocol == "postgresql"), "the proxy must work"
+        differences = [compare(database, case) for case in cases]
     assert not any(differences), "\n".join(filter(None, differences))

@@ -1,5 +1,5 @@
-//! The relay adds what the driver lacks: TCP keepalives, verifying a server as libpq does, channel binding, and a guard
-//! against poolers in transaction mode.
+//! The relay adds what the driver lacks: TCP keepalives, verifying a server as libpq does, direct TLS, channel binding,
+//! and a guard against poolers in transaction mode.
 //!
 //! The driver takes no socket from its caller. So it connects to a Unix socket of this process, and the relay passes
 //! its bytes to the server. See docs/internals/decisions/0013.
@@ -18,6 +18,7 @@ pub(super) use socket::Keepalives;
 pub(super) use tls::Tls;
 
 use super::pooler::Claim;
+use rustls::pki_types::CertificateDer;
 use socket::Listener;
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
@@ -33,6 +34,9 @@ const BUFFER: usize = 64 << 10;
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// The stream to a server, and the server's certificate if the stream has TLS.
+type Negotiated = (Box<dyn Stream>, Option<CertificateDer<'static>>);
 
 /// What a URL asks of its connections. It has no `Debug`, so the password cannot be logged.
 #[derive(Clone)]
@@ -60,9 +64,9 @@ impl Relay {
     pub async fn connect(&self, driver: &PgConnectOptions, claim: Option<Arc<Claim>>) -> sqlx::Result<PgConnection> {
         let host = driver.get_host();
         let port = driver.get_port();
-        let (mut server, certificate): (Box<dyn Stream>, _) = match socket_folder(driver) {
+        let (mut server, certificate): Negotiated = match socket_folder(driver) {
             Some(folder) => (Box::new(UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await?), None),
-            None => self.tls.negotiate(socket::connect(host, port, self.keepalives).await?, host).await?,
+            None => self.connect_by_tcp(host, port).await?,
         };
 
         // The driver logs in through the local socket, while the relay serves that login.
@@ -85,6 +89,22 @@ impl Relay {
         };
         let ((), connection) = tokio::try_join!(serve, local.connect())?;
         Ok(connection)
+    }
+
+    /// Opens the stream to a server at a TCP port.
+    ///
+    /// PostgreSQL before 17 knows no direct handshake, so it is asked for TLS in the usual way on a second connection.
+    /// That is as safe, because a direct handshake goes only with a mode that requires TLS.
+    async fn connect_by_tcp(&self, host: &str, port: u16) -> sqlx::Result<Negotiated> {
+        if self.tls.policy.is_direct {
+            let tcp = socket::connect(host, port, self.keepalives).await?;
+            if let Some(negotiated) = self.tls.begin_directly(tcp, host).await? {
+                return Ok(negotiated);
+            }
+        }
+
+        let tcp = socket::connect(host, port, self.keepalives).await?;
+        self.tls.negotiate(tcp, host).await
     }
 }
 

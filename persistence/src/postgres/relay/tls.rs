@@ -1,9 +1,9 @@
 //! TLS to the server, as a [`Policy`] asks for it.
 
-use super::Stream;
+use super::Negotiated;
 use crate::postgres::trust::{ClientFiles, Encryption, Policy, Verifier, Version};
-use leasehold_credentials::Identity;
-use rustls::pki_types::{CertificateDer, ServerName};
+use leasehold_credentials::{Identity, tls_error};
+use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, Error};
@@ -12,9 +12,12 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// The message `SSLRequest`: its length and its code.
 const SSL_REQUEST: u64 = 8 << 32 | 80_877_103;
+/// The protocol's name in a direct handshake (ALPN).
+const PROTOCOL: &[u8] = b"postgresql";
 
 /// A TLS policy, together with the certificates and keys that were read from its files.
 #[derive(Clone)]
@@ -44,7 +47,8 @@ impl Tls {
     /// Whether the driver alone does all that the policy asks. Verifying a server is never left to the driver.
     pub(super) fn suits_driver(&self) -> bool {
         let policy = &self.policy;
-        let has_usual_handshake = policy.versions == [Version::Tls12, Version::Tls13] && policy.sends_name;
+        let has_usual_handshake =
+            policy.versions == [Version::Tls12, Version::Tls13] && policy.sends_name && !policy.is_direct;
         // The driver reads these variables itself. It would present their certificate even if the URL turns client
         // certificates off.
         let has_unwanted_files =
@@ -67,13 +71,28 @@ impl Tls {
         }
     }
 
-    /// Asks the server for TLS as the policy says. Returns the stream to use, and the server's certificate if it has
-    /// TLS.
-    pub(super) async fn negotiate(
-        &self,
-        mut tcp: TcpStream,
-        host: &str,
-    ) -> sqlx::Result<(Box<dyn Stream>, Option<CertificateDer<'static>>)> {
+    /// Begins the handshake without asking for TLS first. Returns `None` if the server does not answer in TLS.
+    pub(super) async fn begin_directly(&self, tcp: TcpStream, host: &str) -> sqlx::Result<Option<Negotiated>> {
+        let stream = match self.handshake(tcp, host, vec![PROTOCOL.to_vec()]).await {
+            Ok(stream) => stream,
+            // PostgreSQL closes the connection, and a pooler may send an error in the clear first.
+            Err(sqlx::Error::Io(error)) if matches!(tls_error(&error), None | Some(Error::InvalidMessage(_))) => {
+                tracing::debug!(%error, "the database takes no direct TLS handshake");
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+
+        // Any other service with the same certificate would get this far too, and must not get our login.
+        if stream.get_ref().1.alpn_protocol() != Some(PROTOCOL) {
+            let why = "with sslnegotiation=direct, the server or its proxy must choose the ALPN protocol postgresql";
+            return Err(sqlx::Error::Tls(why.into()));
+        }
+        Ok(Some(with_certificate(stream)))
+    }
+
+    /// Asks the server for TLS as the policy says.
+    pub(super) async fn negotiate(&self, mut tcp: TcpStream, host: &str) -> sqlx::Result<Negotiated> {
         if self.policy.encryption == Encryption::Never {
             return Ok((Box::new(tcp), None));
         }
@@ -87,11 +106,20 @@ impl Tls {
             other => return Err(sqlx::Error::Protocol(format!("the answer to the request for TLS is {other:#04x}"))),
         }
 
+        Ok(with_certificate(self.handshake(tcp, host, Vec::new()).await?))
+    }
+
+    /// Makes the TLS handshake, in which it offers `protocols` (ALPN).
+    async fn handshake(
+        &self,
+        tcp: TcpStream,
+        host: &str,
+        protocols: Vec<Vec<u8>>,
+    ) -> sqlx::Result<TlsStream<TcpStream>> {
         let name = ServerName::try_from(host.to_owned()).map_err(|error| sqlx::Error::Tls(error.into()))?;
-        let config = self.config().map_err(|error| sqlx::Error::Tls(error.into()))?;
-        let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp).await?;
-        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
-        Ok((Box::new(stream), certificate))
+        let mut config = self.config().map_err(|error| sqlx::Error::Tls(error.into()))?;
+        config.alpn_protocols = protocols;
+        Ok(TlsConnector::from(Arc::new(config)).connect(name, tcp).await?)
     }
 
     fn config(&self) -> Result<ClientConfig, Error> {
@@ -109,4 +137,9 @@ impl Tls {
         config.enable_sni = self.policy.sends_name;
         Ok(config)
     }
+}
+
+fn with_certificate(stream: TlsStream<TcpStream>) -> Negotiated {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+    (Box::new(stream), certificate)
 }

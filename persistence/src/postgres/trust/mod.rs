@@ -3,10 +3,12 @@
 //! Operators try a URL with `psql`, so a server that `psql` refuses must be refused here too. [`Policy`] reads the URL,
 //! the variables and the default files as libpq does, and [`Verifier`] judges a server's certificate by it.
 //!
-//! One rule differs from libpq's. The system's authorities are trusted in addition to those in the root file
-//! (`sslrootcert`), but only if the server's certificate names the host.
+//! Two rules differ from libpq's. The system's authorities are trusted in addition to those in the root file
+//! (`sslrootcert`), but only if the server's certificate names the host. And an intermediate authority in the root file
+//! is trusted without its root.
 //!
-//! A *root* is a trusted certificate that is its own issuer. A *path* leads from the server's certificate to a root.
+//! A *root* is a trusted certificate that is its own issuer. A *path* leads from the server's certificate to an
+//! *anchor*, which is a root or such an intermediate authority.
 
 mod der;
 mod names;

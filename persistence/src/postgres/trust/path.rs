@@ -1,7 +1,7 @@
-//! Finds a path from a server's certificate to a root.
+//! Finds a path from a server's certificate to an anchor.
 //!
 //! webpki builds the path, and checks its signatures and name constraints. This module adds what libpq checks beyond
-//! that, above all on the root. It also accepts two kinds of certificates that webpki refuses: version 1, and CA:TRUE.
+//! that, above all on the anchor. It also accepts two kinds of certificates that webpki refuses: version 1, and CA:TRUE.
 
 use super::refusal::Refusal;
 use super::revocation::RevocationLists;
@@ -29,22 +29,14 @@ impl Search<'_> {
             return Err(Fault::Usage(Usage::Server).into());
         }
 
-        let trusted = trusted.iter().filter_map(|der| Certificate::parse(der));
-        let (roots, listed): (Vec<_>, Vec<_>) = trusted.partition(Certificate::is_own_issuer);
+        let (roots, listed): (Vec<_>, Vec<_>) = parse_all(trusted).into_iter().partition(Certificate::is_own_issuer);
         if roots.iter().any(|root| root.der == server.der) && !names_another_key(server) {
             return self.check_revocation(&[server]);
         }
 
-        let sent: Vec<_> = self.sent.iter().filter_map(|der| Certificate::parse(der)).collect();
+        let sent = parse_all(self.sent);
         let steps: Vec<_> = sent.iter().chain(&listed).collect();
-        let mut refusal = Refusal::UNTRUSTED;
-        for root in &roots {
-            match self.check_under(root, &steps) {
-                Ok(()) => return Ok(()),
-                Err(found) if refusal == Refusal::UNTRUSTED => refusal = found,
-                Err(_) => {}
-            }
-        }
+        let Err(refusal) = self.check_under_any(&roots, &steps) else { return Ok(()) };
 
         // If the path ends at a trusted intermediate, say that its root is missing.
         let is_issuer = |it: &&Certificate<'_>| sent.iter().chain([server]).any(|signed| signed.issuer == it.subject);
@@ -54,30 +46,60 @@ impl Search<'_> {
         }
     }
 
-    /// Builds a path to `root` out of `steps`, and checks it.
-    fn check_under(&self, root: &Certificate<'_>, steps: &[&Certificate<'_>]) -> Result<(), Refusal> {
+    /// As [`Self::run`], but a path may also end at an intermediate authority in `trusted` whose root is missing.
+    ///
+    /// With revocation lists, the root is still needed. Only its key can verify the list that would revoke the
+    /// intermediate authority.
+    pub fn run_with_intermediates(&self, trusted: &[CertificateDer<'_>]) -> Result<(), Refusal> {
+        let by_roots = self.run(trusted);
+        if !matches!(by_roots, Err(Refusal::NoRoot(_))) || self.lists.is_some() {
+            return by_roots;
+        }
+
+        let mut intermediates = parse_all(trusted);
+        intermediates.retain(|it| !it.is_own_issuer());
+        let sent = parse_all(self.sent);
+        self.check_under_any(&intermediates, &Vec::from_iter(&sent))
+    }
+
+    /// Succeeds if there is a valid path to one of `anchors`. Otherwise it returns the first refusal that says more
+    /// than that the certificate is not trusted.
+    fn check_under_any(&self, anchors: &[Certificate<'_>], steps: &[&Certificate<'_>]) -> Result<(), Refusal> {
+        let mut refusal = Refusal::UNTRUSTED;
+        for anchor in anchors {
+            match self.check_under(anchor, steps) {
+                Ok(()) => return Ok(()),
+                Err(found) if refusal == Refusal::UNTRUSTED => refusal = found,
+                Err(_) => {}
+            }
+        }
+        Err(refusal)
+    }
+
+    /// Builds a path to `anchor` out of `steps`, and checks it.
+    fn check_under(&self, anchor: &Certificate<'_>, steps: &[&Certificate<'_>]) -> Result<(), Refusal> {
         let server = self.server;
-        if !steps.iter().chain([&server]).any(|it| it.issuer == root.subject) {
+        if !steps.iter().chain([&server]).any(|it| it.issuer == anchor.subject) {
             return Err(Refusal::UNTRUSTED);
         }
 
-        // webpki refuses these two kinds of certificates, so they are accepted only if the root has signed them
+        // webpki refuses these two kinds of certificates, so they are accepted only if the anchor has signed them
         // directly.
         if !server.is_version_3 || server.extensions.is_authority == Some(true) {
-            if server.issuer != root.subject || root.extensions.constrains_names {
+            if server.issuer != anchor.subject || anchor.extensions.constrains_names {
                 return Err(if server.is_own_issuer() { Refusal::UNTRUSTED } else { Refusal::NeedsDirectRoot });
             }
             if !server.signed.has_known_algorithm() {
                 return Err(Refusal::Algorithm);
             }
-            if !server.signed.is_signed_by(&root.key) {
+            if !server.signed.is_signed_by(&anchor.key) {
                 return Err(Refusal::UNTRUSTED);
             }
-            return self.check_path(&[server, root]);
+            return self.check_path(&[server, anchor]);
         }
 
-        let root_der = CertificateDer::from(root.der);
-        let anchors = [anchor_from_trusted_cert(&root_der)?];
+        let anchor_der = CertificateDer::from(anchor.der);
+        let anchors = [anchor_from_trusted_cert(&anchor_der)?];
         let server_der = CertificateDer::from(server.der);
         let end = EndEntityCert::try_from(&server_der)?;
         let between: Vec<_> = steps.iter().map(|it| CertificateDer::from(it.der)).collect();
@@ -89,7 +111,7 @@ impl Search<'_> {
         for used in found.intermediate_certificates() {
             path.extend(steps.iter().find(|step| *step.der == *used.der()));
         }
-        path.push(root);
+        path.push(anchor);
         self.check_path(&path)
     }
 
@@ -129,6 +151,11 @@ impl Search<'_> {
     }
 }
 
+/// Leaves out those that are malformed.
+fn parse_all<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<Certificate<'a>> {
+    certificates.iter().filter_map(|der| Certificate::parse(der)).collect()
+}
+
 /// Whether a certificate that looks self-signed was really signed by another key. libpq detects this by the authority
 /// key identifier, so only a certificate with that extension counts.
 fn names_another_key(certificate: &Certificate<'_>) -> bool {
@@ -157,8 +184,8 @@ fn check_alone(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), Fault
 /// certificate.
 fn may_sign(authority: &Certificate<'_>, intermediates: usize) -> bool {
     let extensions = &authority.extensions;
-    // Only a root can lack basic constraints, because webpki demands them of the others.
-    let is_old_root = !authority.is_version_3 || extensions.key_usage.is_some();
+    // Only a root may lack basic constraints.
+    let is_old_root = authority.is_own_issuer() && (!authority.is_version_3 || extensions.key_usage.is_some());
 
     extensions.is_authority.unwrap_or(is_old_root)
         && authority.allows(SIGNS_CERTIFICATES)

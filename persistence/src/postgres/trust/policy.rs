@@ -56,6 +56,8 @@ pub(crate) struct Policy {
     pub versions: Vec<Version>,
     /// Whether the handshake tells the host's name (SNI).
     pub sends_name: bool,
+    /// Whether the handshake begins at once, without PostgreSQL's request for TLS before it.
+    pub is_direct: bool,
     /// The mode and the root file as a URL would say them, for errors.
     pub summary: String,
 }
@@ -74,8 +76,6 @@ impl Policy {
 
         let is_direct =
             parameters.choice("sslnegotiation", "PGSSLNEGOTIATION", &["postgres", "direct"])? == Some("direct");
-        // `sslnegotiation=direct` is accepted, but the usual negotiation is used. The direct one would only save a
-        // round trip, and both are equally safe as long as the mode requires TLS.
         if is_direct && encryption != Encryption::Required {
             return Err("sslnegotiation=direct (or PGSSLNEGOTIATION) needs sslmode=require or stricter".to_owned());
         }
@@ -86,6 +86,7 @@ impl Policy {
             client: None,
             versions: versions(parameters)?,
             sends_name: parameters.choice("sslsni", "PGSSLSNI", &["0", "1"])? != Some("0"),
+            is_direct,
             summary: format!("sslmode={mode}"),
         };
         if encryption == Encryption::Never {
@@ -105,7 +106,7 @@ impl Policy {
 /// The `sslmode` that is in force.
 fn mode(parameters: &Parameters<'_>, is_system: bool) -> Result<&'static str, String> {
     // "allow" is missing because it would hardly ever use TLS.
-    const MODES: [&str; 5] = ["disable", "prefer", "require", "verify-ca", "verify-full"];
+    const MODES: [&str; 6] = ["disable", "prefer", "require", "verify-ca", "verify-full", "no-verify"];
     let requires_ssl = parameters.variable("PGREQUIRESSL").is_some_and(|it| it.value.starts_with('1'));
 
     match parameters.choice("sslmode", "PGSSLMODE", &MODES)? {
@@ -114,6 +115,8 @@ fn mode(parameters: &Parameters<'_>, is_system: bool) -> Result<&'static str, St
                 .to_owned())
         }
         _ if is_system => Ok("verify-full"),
+        // This is node-postgres's name for `require`. Heroku advises it for `PGSSLMODE`.
+        Some("no-verify") => Ok("require"),
         Some(mode) => Ok(mode),
         None if requires_ssl => Ok("require"),
         None => Ok("prefer"),
@@ -213,6 +216,8 @@ mod tests {
         for (query, around, expected) in [
             ("", "", "Preferred"),
             ("", "PGREQUIRESSL=1", "Required"),
+            ("", "PGSSLMODE=no-verify", "Required"),
+            ("sslmode=require", "PGTARGETSESSIONATTRS=standby", "Required"),
             ("sslmode=", "PGSSLMODE=verify-full", "Required name"),
             ("sslmode=disable", "PGSSLMODE=require root.crt", "Never"),
             ("sslrootcert=system", "root.crt root.crl", "Required name"),
@@ -237,7 +242,6 @@ mod tests {
             ("sslmode=require&sslcrl=list", "", "add sslrootcert"),
             ("", "PGSSLCERTMODE=require", "PGSSLCERTMODE"),
             ("", "PGGSSENCMODE=require", "PGGSSENCMODE"),
-            ("", "PGTARGETSESSIONATTRS=standby", "PGTARGETSESSIONATTRS"),
             ("", "PGSSLNEGOTIATION=direct", "PGSSLNEGOTIATION"),
             ("", "PGSSLMAXPROTOCOLVERSION=TLSv1.1", "must allow TLSv1.2"),
         ] {

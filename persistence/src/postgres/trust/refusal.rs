@@ -18,7 +18,10 @@ pub(super) enum Refusal {
         "is signed by {0}, which may not sign it; issue that one with CA:TRUE, keyCertSign and a sufficient pathlen"
     )]
     NoAuthority(String),
-    #[error("leads to {0}, which is an intermediate authority; add the root authority's certificate to sslrootcert")]
+    #[error(
+        "leads to {0}, which is an intermediate authority; that is enough only in sslrootcert and without revocation \
+         lists, so add the root authority's certificate to sslrootcert"
+    )]
     NoRoot(String),
     #[error("has the same subject as its authority, so it counts as self-signed; issue it with another common name")]
     NamedAsIssuer,

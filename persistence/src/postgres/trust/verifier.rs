@@ -52,7 +52,7 @@ impl Trust {
     /// Anybody can get a certificate from the system's authorities, so such a certificate must name `host` in every
     /// mode.
     fn check(&self, search: &Search<'_>, system: &[CertificateDer<'_>], host: &str) -> Result<(), Refusal> {
-        let refusal = match search.run(&self.listed) {
+        let refusal = match search.run_with_intermediates(&self.listed) {
             Ok(()) if self.needs_name => return names::check(search.server, host),
             Ok(()) => return Ok(()),
             Err(refusal) => refusal,
