@@ -45,7 +45,7 @@ pub(crate) struct Public {
     /// The credentials that callers need at the public port, in place of the gateway's own.
     pub security: Security,
     pub health_path: String,
-    /// Why the application is not ready, if it is not.
+    /// Why the application is not ready, if it is not. Anybody can read the text, so it must have no private address.
     pub not_ready: Arc<dyn Fn() -> Option<String> + Send + Sync>,
     /// The unit's own executor, while that is ready. See [`forward::Unit::executor`].
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,

@@ -58,7 +58,7 @@ impl Statuses {
         Self { all, turns: AtomicUsize::new(0), chosen: AtomicUsize::new(0) }
     }
 
-    /// Why the application is not ready, if it is not.
+    /// Why the application is not ready, if it is not. Anybody may read the text.
     ///
     /// Every copy must have been ready once. After that, one ready copy is enough (U13).
     pub(crate) fn not_ready(&self) -> Option<String> {
@@ -68,7 +68,7 @@ impl Statuses {
             if is_one_ready && status.was_ready {
                 continue;
             }
-            if let Some(why) = status.not_ready() {
+            if let Some(why) = status.not_ready_in_public() {
                 return Some(if self.all.len() > 1 { format!("copy {number}: {why}") } else { why });
             }
         }

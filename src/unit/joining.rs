@@ -9,6 +9,7 @@ use super::Status;
 use super::child::POLL;
 use super::folder::Socket;
 use super::link::RETRY_PAUSE;
+use super::obstacle::Obstacle;
 use super::processes::{Processes, pid_of};
 use futures::StreamExt;
 use leasehold_model::unit::Announcement;
@@ -33,8 +34,6 @@ const REAPED_WITHIN: Duration = Duration::from_secs(40);
 /// Some servers exit when they lose a worker. Such a server is expected to begin exiting within this time after it has
 /// reaped the worker.
 const CRASHES_WITHIN: Duration = Duration::from_secs(5);
-const FORKS: &str = "the application forks its own workers, and only one of them can join; let it run one worker, and \
-    set --copies to use more cores";
 
 /// The socket at which processes announce that they join.
 pub(super) struct Announcements {
@@ -127,8 +126,8 @@ pub(super) async fn outlast_other_workers(status: &watch::Sender<Status>, waits_
     if workers.len() <= 1 {
         return;
     }
-    tracing::error!("{FORKS}");
-    status.send_modify(|status| status.obstacle = Some(FORKS.to_owned()));
+    tracing::error!("{}", Obstacle::Forks);
+    status.send_modify(|status| status.obstacle = Some(Obstacle::Forks));
 
     // A server has noticed a worker's end only when it reaps it. uvicorn may first wait seconds for a health check.
     let one_is_reaped = async {

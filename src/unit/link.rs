@@ -6,6 +6,7 @@
 
 use super::folder::Socket;
 use super::joining::outlast_other_workers;
+use super::obstacle::Obstacle;
 use super::service::Verdict;
 use super::{Clearance, ServiceCheck, Status};
 use crate::cli::{Exit, Failure};
@@ -63,7 +64,7 @@ impl Link {
     async fn serve_next(&self, refuse: impl Fn(Failure)) -> io::Result<()> {
         let mut stream = self.socket.accept().await?;
         self.status.send_modify(|status| status.is_connected = true);
-        self.note_obstacle("the application's port has not been reached yet".to_owned());
+        self.note_obstacle(Obstacle::NotProbed);
 
         let (reader, writer) = stream.split();
         let end = tokio::select! {
@@ -103,7 +104,7 @@ impl Link {
         status.report.clone().expect("it was waited for")
     }
 
-    fn note_obstacle(&self, obstacle: String) {
+    fn note_obstacle(&self, obstacle: Obstacle) {
         self.status.send_modify(|status| status.obstacle = Some(obstacle));
     }
 
@@ -122,7 +123,7 @@ impl Link {
         if let Some(service) = &self.service {
             self.wait_for_clearance(&service.clearance).await;
             if let Err(why) = self.recognise(service).await {
-                self.note_obstacle(why.clone());
+                self.note_obstacle(Obstacle::OtherService { why: why.clone() });
                 refuse(Failure::new(Exit::BadConfiguration, why));
                 return std::future::pending().await;
             }
@@ -141,7 +142,7 @@ impl Link {
     /// Waits until no broken network link keeps this copy from holding shards.
     async fn wait_for_clearance(&self, clearance: &Clearance) {
         while let Some(why) = clearance.obstacle() {
-            self.note_obstacle(why.clone());
+            self.note_obstacle(Obstacle::NoClearance { why: why.clone() });
             clearance.changed(Some(&why)).await;
         }
     }
@@ -161,7 +162,7 @@ impl Link {
             writer.write_all((serde_json::to_string(&order)? + "\n").as_bytes()).await?;
             self.status.send_modify(|status| {
                 status.is_aside = order.step_aside.is_some();
-                status.obstacle = order.step_aside.clone();
+                status.obstacle = order.step_aside.clone().map(|why| Obstacle::NoClearance { why });
             });
         }
     }
@@ -193,11 +194,11 @@ impl Link {
                 continue;
             }
 
-            let address = &member.address;
+            let address = member.address.clone();
             let obstacle = if listens_on_loopback(&member).await {
-                format!("the application listens on loopback only, and not at {address}; let it listen on HOST")
+                Obstacle::OnLoopback { address }
             } else {
-                format!("the application does not answer at {address} ({error}); let it listen on HOST and PORT")
+                Obstacle::NoAnswer { address, error: error.to_string() }
             };
             self.note_obstacle(obstacle);
             sleep(4 * PROBE_PAUSE).await;
@@ -215,7 +216,7 @@ impl Link {
                 Ok(Verdict::Same | Verdict::SameProgram) => return Ok(()),
                 Ok(Verdict::Other(why)) => return Err(why),
                 Err(error) => {
-                    self.note_obstacle(format!("the application's service cannot be checked: {error}"));
+                    self.note_obstacle(Obstacle::ServiceUnchecked { error: error.to_string() });
                     sleep(RETRY_PAUSE).await;
                 }
             }

@@ -1,5 +1,6 @@
 //! What a unit knows of one application, and whether that makes it ready.
 
+use super::obstacle::Obstacle;
 use leasehold_model::contact::{CopyState, Lease};
 use leasehold_model::message::Owner;
 use leasehold_model::unit::{End, Heartbeat, Report};
@@ -23,7 +24,7 @@ pub(crate) struct Status {
     /// The last report of the connected executor.
     pub report: Option<Report>,
     /// Why the application is not started, or why its executor is not admitted or has to step aside.
-    pub obstacle: Option<String>,
+    pub obstacle: Option<Obstacle>,
     /// Why the database gives no new session. It is looked for only while the application has not joined.
     pub login_obstacle: Option<Cause>,
     /// Whether the executor was admitted, and then told to step aside.
@@ -44,16 +45,26 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    /// Why the application is not ready, if it is not.
+    /// Why the application is not ready, if it is not. The text is for the operator, and may have private addresses.
     ///
     /// Once the executor has loaded its share of the shards, the answer depends neither on the database nor on the
     /// leader.
     pub(crate) fn not_ready(&self) -> Option<String> {
+        self.explain(Obstacle::to_string)
+    }
+
+    /// As [`Self::not_ready`], but anybody may read the text.
+    pub(super) fn not_ready_in_public(&self) -> Option<String> {
+        self.explain(|obstacle| obstacle.public_text().to_owned())
+    }
+
+    /// Why the application is not ready, with the words of `describe` for an obstacle.
+    fn explain(&self, describe: impl Fn(&Obstacle) -> String) -> Option<String> {
         let last_exit = self.last_exit.map(|exit| format!(" (it last ended with {exit})")).unwrap_or_default();
         if !self.is_running {
             // While an executor is connected, the obstacle is about its admission.
             let cause = match &self.obstacle {
-                Some(why) if !self.is_connected => format!(", because {why}"),
+                Some(obstacle) if !self.is_connected => format!(", because {}", describe(obstacle)),
                 Some(_) | None => String::new(),
             };
             return Some(format!("the application is not running{last_exit}{cause}"));
@@ -80,7 +91,7 @@ impl Status {
                  as uvicorn does and Daphne does not"
                     .to_owned()
             }
-            (Some(_), Some(obstacle)) => obstacle.clone(),
+            (Some(_), Some(obstacle)) => describe(obstacle),
             (Some(report), None) if report.settled => return None,
             (Some(_), None) => {
                 "the application is taking its shards; if this lasts, see `shard-manager status`, and check that other \

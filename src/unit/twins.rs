@@ -8,6 +8,7 @@
 //! [`LIVE_FOR`](leasehold_model::contact::LIVE_FOR) if its machine vanishes.
 
 use super::Status;
+use super::obstacle::Obstacle;
 use leasehold_model::Address;
 use leasehold_model::contact::{Note, Verdict};
 use leasehold_persistence::cluster::Error;
@@ -35,9 +36,8 @@ impl TwinCheck {
             return;
         }
 
-        let name = &self.name;
-        let why = format!("another unit has the address {name}; stop it, or give each unit an --address of its own");
-        status.send_modify(|status| status.obstacle = Some(why));
+        let obstacle = Obstacle::AddressTaken { address: self.name.clone() };
+        status.send_modify(|status| status.obstacle = Some(obstacle));
 
         // The twin has no row for a moment whenever it restarts. So this unit also waits for as long as it is kept out.
         loop {

@@ -21,7 +21,9 @@ use crate::http::{UnitMetrics, reserve};
 use crate::serve::gateway::{GatewayProcess, Public, service_dialer};
 use crate::serve::replica::{InUnit, ReplicaProcess};
 use crate::serve::{bind, load_security};
-use crate::unit::{Children, Clearance, Copies, Launch, ServiceCheck, Statuses, StopTimes, TwinCheck, join_options};
+use crate::unit::{
+    CUT_OFF, Children, Clearance, Copies, Launch, ServiceCheck, Statuses, StopTimes, TwinCheck, join_options,
+};
 use contact::{Contact, Dialers};
 use futures::future::OptionFuture;
 use leasehold_model::security::SecuritySettings;
@@ -176,8 +178,10 @@ impl Unit {
                 if is_stopping.load(Ordering::Acquire) {
                     return Some("stopping".to_owned());
                 }
-                let broken_link = verdict.borrow().not_ready.clone();
-                broken_link.or_else(|| statuses.not_ready())
+                if verdict.borrow().not_ready.is_some() {
+                    return Some(CUT_OFF.to_owned());
+                }
+                statuses.not_ready()
             }
         };
 

@@ -9,7 +9,7 @@ from functools import partial
 
 from chaos.ledger.links import CANNOT_REACH, LOST_ADDRESS, NO_LEASE, Link, Topology, broken
 from chaos.ledger.trial import POLL_S, RETURN_S, LedgerTrial
-from testbed.clusters.units import Unit
+from testbed.clusters.units import CUT_OFF, Unit
 from testbed.unsteady import in_background
 
 STEPS_ASIDE, RETURNS = "this unit steps aside", "this unit may lead and take shards from now on"
@@ -103,8 +103,10 @@ def nobody_steps_aside(trial: LedgerTrial, all_stay_ready: bool = True) -> Itera
     if all_stay_ready:
         trial.expect_none("unready answers", [it for it in answers if it[1] != "ready"])
     else:
-        blaming = [it for it in answers if any(words in it[1] for words in (CANNOT_REACH, NO_LEASE, LOST_ADDRESS))]
-        trial.expect_none("unready answers that name a link", blaming)
+        trial.expect_none("unready answers that blame a link", [it for it in answers if it[1] == CUT_OFF])
+        lines = [line for unit in units_of(trial) for line in unit.output().splitlines() if "not ready:" in line]
+        blaming = [it for it in lines if any(words in it for words in (CANNOT_REACH, NO_LEASE, LOST_ADDRESS))]
+        trial.expect_none("logged reasons for unreadiness that name a link", blaming)
 
 
 class Breakage:
@@ -137,7 +139,7 @@ class Breakage:
     def flaws_of_naming(self, logged: str) -> Iterator[str]:
         """Each unit outside the group must log one of its links in a line with these words."""
         for unit in self.others():
-            if not self.names_link(health := unit.health(), unit):
+            if (health := unit.health()) != CUT_OFF:
                 yield f"{unit.name} says {health!r}"
             if not any(logged in it and self.names_link(it, unit) for it in unit.output().splitlines()):
                 yield f"{unit.log.name} has no line with {logged!r} and the link"
@@ -149,7 +151,7 @@ class Breakage:
 
     def expect_named(self, logged: str) -> None:
         flaws = partial(self.flaws_of_naming, logged)
-        await_outcome(self.trial, "logs, health paths and `status` name the links", self.since, flaws)
+        await_outcome(self.trial, "logs and `status` name the links, and health paths name no address", self.since, flaws)
 
     def expect_service_from_bound_on(self) -> None:
         """Judges a set with a marginal link. Its unit may stay ready, so all can look right before the harm shows."""

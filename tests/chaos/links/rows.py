@@ -35,6 +35,7 @@ from chaos.links.judge import (
     problems,
 )
 from chaos.up.cluster import MACHINES
+from testbed.clusters.units import CUT_OFF
 from testbed.stranger import stranger_on
 from testbed.unsteady import in_background
 
@@ -142,12 +143,14 @@ def lost_address(trial: LedgerTrial) -> None:
 
     def flaws() -> Iterator[str]:
         health = unit.health()
-        if f"{LOST_ADDRESS} {old_address}" not in health:
+        if health != CUT_OFF:
             yield f"{machine} says {health!r}"
+        if f"{LOST_ADDRESS} {old_address}" not in unit.output():
+            yield f"{unit.log.name} does not name the address"
 
     with trial.site.network.readdressed(machine) as new_address:
         unit.host = new_address
-        await_outcome(trial, "the unit is unready and names the address", time.monotonic(), flaws)
+        await_outcome(trial, "the unit is unready and logs the address", time.monotonic(), flaws)
     unit.host = old_address
     trial.expect_service(RETURN_S)
 
@@ -173,8 +176,9 @@ def copy_behind_closed_port(trial: LedgerTrial) -> None:
             trial.expect("the copy takes no shard", not trial.wait(SETTLE_S, has_shard))
         trial.expect("its unit never turns ready", (unit.name, "ready") not in answers)
         trial.expect_none("unready members", [it for it in answers if it[0] in members and it[1] != "ready"])
-        is_named = all(links[0].is_named_in(it, site) for it in (unit.output(), unit.health()))
-        trial.expect("its log and health path name the link", is_named)
+        trial.expect("its log names the link", links[0].is_named_in(unit.output(), site))
+        health = unit.health()
+        trial.expect("its health path names no address", "waits for contact" in health and unit.host not in health)
         trial.expect("`status` fails for it", links[0].is_named_in(problems(trial), site))
     with nothing_restarts(trial):
         expect_return(trial)

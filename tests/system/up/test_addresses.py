@@ -122,7 +122,8 @@ def test_u3_a_listed_unit_finds_its_entry_by_an_address_of_its_machine(machines)
 def test_u3_an_application_on_loopback_is_told_to_listen_on_host(machines):
     unit = machines.start("a", APP_HOST="127.0.0.1")
     unit.await_health("^not ready(?=.*loopback)(?=.*HOST)")
-    unit.await_output("loopback")
+    assert unit.host not in unit.health()
+    unit.await_output(f"loopback only, and not at {unit.host}")
 
 
 @pytest.fixture

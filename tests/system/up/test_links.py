@@ -3,6 +3,7 @@
 import pytest
 
 from system.up.programs import HANGING, KEY, key_of, visit
+from testbed.clusters.units import CUT_OFF
 from testbed.marks import slow
 from testbed.ports import free_port
 from testbed.relay import Relay
@@ -20,8 +21,8 @@ def test_u15_a_unit_that_loses_the_database_steps_aside_and_returns(units, serve
     assert visit(other.public, key) == 1
 
     relay.cut = True
-    wait_for("it to step aside", lambda: f"this unit steps aside, because {link}" in unit.health(), 0.5, 3 * PATIENCE)
-    unit.await_output(link)
+    wait_for("it to step aside", lambda: unit.health() == CUT_OFF, 0.5, 3 * PATIENCE)
+    unit.await_output(f"this unit steps aside, because {link}")
     wait_for("`status` to name the link", lambda: link in " ".join(units.run("status").stdout.split()), 0.5)
     wait_for("its shards to move", lambda: {it["address"] for it in units.assignments()} == {other.address("application")}, 0.5)
     assert visit(other.public, key) == 2

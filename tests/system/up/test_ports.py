@@ -6,7 +6,9 @@ import pytest
 
 from system.up.programs import APP, KEY, about, key_of
 from testbed.calls import call
+from testbed.clusters.units import LocalUnits
 from testbed.commands import run
+from testbed.ports import free_port
 
 # What a gateway or a manager serves.
 OUR_PATHS = ("/", "/metrics", "/livez", "/leaderz", "/v1/status", "/v1/where/ann", "/v1/presence/a", "/v1/tunnel")
@@ -136,6 +138,14 @@ def test_f13_the_log_has_what_the_caller_is_not_told(units):
     unit.await_output('path="/last"')
     assert sum("WARN" in it and "INVALID_FIELD" in it for it in unit.output().splitlines()) == 10
     assert "route.trusted_proxies" not in unit.output()
+
+
+def test_f13_only_the_log_has_the_address_at_which_the_application_does_not_answer(units: LocalUnits) -> None:
+    unit = units.up("a", *APP, APP_PORT=free_port())
+
+    unit.await_health("does not answer")
+    assert unit.health() == "not ready: the application does not answer; let it listen on HOST and PORT"
+    unit.await_output(f"does not answer at {unit.address('application')}")
 
 
 def test_f13_dropped_forwarding_headers_get_one_warning_that_names_the_setting(pair):

@@ -14,7 +14,7 @@ import xxhash
 
 from system.up.released import Released
 from testbed import commands
-from testbed.clusters.units import CLUSTER_PORT, PARTS, Unit
+from testbed.clusters.units import CLUSTER_PORT, CUT_OFF, PARTS, Unit
 from testbed.paths import PYTHON, ROOT
 from testbed.ports import free_port, unused_address
 from testbed.stores.postgres import PostgresServer, postgres_url
@@ -119,7 +119,9 @@ def test_released_identity_files_free_the_shards_and_only_a_live_row_is_quoted(o
 def test_a_unit_that_cannot_reach_a_released_unit_stays_out_until_that_is_gone(old: ReleasedLinks) -> None:
     with old.revived("serving") as renew:
         unit = old.start_unit()
-        wait_for("it to name that unit", lambda: renew() or old.moved(old.linked["serving"]) in unit.health(), 0.2)
+        link = f"cannot reach {old.moved(old.linked['serving'])}"
+        wait_for("it to name that unit", lambda: renew() or link in unit.output(), 0.2)
+        wait_for("it to stay out", lambda: renew() or unit.health() == CUT_OFF, 0.2)
 
     unit.await_ready()
     old.await_balance(1)

@@ -7,12 +7,13 @@ import pytest
 
 from system.up.programs import APP, KEY, key_of, listed, visit
 from testbed.calls import connect
-from testbed.clusters.units import NetworkUnits, Unit, Units
+from testbed.clusters.units import CUT_OFF, NetworkUnits, Unit, Units
 from testbed.ports import free_port
 from testbed.stores.postgres import PostgresServer
 from testbed.waiting import wait_for
 
 BARRED = "neither leads nor takes shards"
+RETURNS = "this unit may lead and take shards from now on"
 STARTED = "the application is started"
 
 
@@ -42,11 +43,19 @@ def await_sole_owner(units: Units, unit: Unit) -> None:
     wait_for(f"{unit.name} to own every shard", owns_all, 0.5)
 
 
+def await_barred(unit: Unit) -> None:
+    """Waits until the unit is kept out as a stranger. Only its log says why, because the reason has addresses."""
+    unit.await_health(f"^{CUT_OFF}$")
+    wait_for(f"{unit.name} to log why", lambda: BARRED in unit.output().rpartition(RETURNS)[2])
+
+
 def test_u11_a_unit_that_nobody_reaches_says_why_and_a_stop_removes_its_row(units):
     first = units.up("a", "--stop-within=5s").await_ready()
     nowhere = f"127.0.0.1:{free_port()}"
     units.sql("INSERT INTO leasehold.units VALUES ('dead', 'shop', '{}', now(), now() - interval '2 hours')")
-    units.up("b", "--stop-within=5s", f"--set=leadership.address={nowhere}").await_health(f"{nowhere}, so this unit {BARRED}")
+    stranger = units.up("b", "--stop-within=5s", f"--set=leadership.address={nowhere}")
+    await_barred(stranger)
+    stranger.await_output(f"{nowhere}, so this unit {BARRED}")
     assert first.is_ready()
     units.stop("b")
     wait_for("one row", lambda: units.sql("SELECT count(*) FROM leasehold.units") == "1")
@@ -55,7 +64,7 @@ def test_u11_a_unit_that_nobody_reaches_says_why_and_a_stop_removes_its_row(unit
 @pytest.mark.slow
 def test_u15_a_unit_that_is_kept_out_does_not_fail_status_if_links_are_ignored(units):
     units.up("a", "--ignore-broken-links", *KEY, *APP).await_ready()
-    units.up("b", f"--set=leadership.address=127.0.0.1:{free_port()}").await_health(BARRED)
+    await_barred(units.up("b", f"--set=leadership.address=127.0.0.1:{free_port()}"))
     wait_for("`status` to name it", lambda: BARRED in " ".join(units.run("status").stdout.split()), 0.5)
     assert units.run("status").returncode == 0
 
@@ -70,13 +79,13 @@ def test_u11_a_laptop_gives_everything_back_when_the_only_unit_has_restarted(mac
         machines.network.drop("laptop", "INPUT", "-s", machines.host("a"), "-p", "tcp", "--syn")
     unit = machines.start("a", *APP).await_ready()
     laptop = machines.start("laptop", *APP)
-    laptop.await_health(BARRED)
+    await_barred(laptop)
     await_sole_owner(machines, unit)
     assert visit(unit.public, "ann") == 1
     machines.stop("a")
     assert visit(laptop.await_ready().public, "ann") == 2
     unit = machines.start("a", *APP).await_ready()
-    laptop.await_health(BARRED)
+    await_barred(laptop)
     await_sole_owner(machines, unit)
     assert unit.leads() and visit(unit.public, "ann") == 3
     machines.network.heal("laptop", any)
@@ -90,7 +99,7 @@ def test_u11_a_laptop_wins_no_election_while_units_run(machines):
     for name in "ab":
         machines.start(name).await_ready()
     laptop = machines.start("laptop")
-    laptop.await_health(BARRED)
+    await_barred(laptop)
     for _ in range(4):
         machines.kill(name := machines.leader().name)
         assert machines.leader() is not laptop
@@ -140,6 +149,7 @@ def test_u15_case_121_a_unit_with_a_copied_address_disturbs_nobody(machines, man
 
     twin = machines.start("laptop", "--address", member.host, *words)
     twin.await_output(f"another unit has the address {member.address('manager_grpc')}")
+    assert member.host not in twin.health()
     assert not twin.is_ready() and STARTED not in twin.output()
     assert member.is_ready() and member.output().count(STARTED) == 1
     assert machines.assignments() == owners
@@ -151,7 +161,7 @@ def test_u15_case_121_a_unit_with_a_copied_address_disturbs_nobody(machines, man
     assert STARTED not in twin.output()
 
     if manager == "its own":
-        twin.await_health(BARRED)
+        await_barred(twin)
         machines.stop("a")
         machines.start("a", *words).await_ready()
         assert STARTED not in twin.output()

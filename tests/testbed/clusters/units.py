@@ -27,6 +27,8 @@ PUBLIC_PORT, CLUSTER_PORT, SHARDS = 8080, 7470, 1024
 PARTS = ("manager_grpc", "manager_http", "application", "gateway_http")
 POLL_S = 0.1
 
+# All that the health path says of a broken link. The log names the link.
+CUT_OFF = "not ready: this unit steps aside, because it is cut off from other units or from the database; see its log"
 # A value of `None` leaves a default of the harness out.
 Variables = dict[str, object]
 
