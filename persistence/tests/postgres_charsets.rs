@@ -1,14 +1,17 @@
 //! Databases whose encoding is not UTF-8.
 
 use leasehold_harness::Postgres;
-use leasehold_persistence::conformance::effects::{message, with};
+use leasehold_persistence::conformance::effects::{log, message, with};
 use leasehold_persistence::conformance::objects::{NAMESPACE, acquire, commit, fence, save, write};
 use leasehold_persistence::objects::effects::Effects;
 use leasehold_persistence::objects::evidence::{ErrorReport, Evidence};
+use leasehold_persistence::objects::inspect::{Extent, Inspector};
 use leasehold_persistence::objects::messages::{MessageRead, Note};
+use leasehold_persistence::objects::outputs::OutputStatus;
 use leasehold_persistence::objects::tasks::{Swapped, TaskChange, TaskSwap};
 use leasehold_persistence::objects::{Change, Encoded, Error, ObjectId, ObjectStore, Written, open};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A server whose empty database has this encoding. The harness keeps no `template0` from which to create one.
 fn server_with(encoding: &str) -> Postgres {
@@ -75,5 +78,51 @@ async fn a_utf8_or_sql_ascii_database_stores_failures_as_they_are() {
         let store = open(&server.url()).await.unwrap();
 
         assert_eq!(stored_errors(&*store).await, ["at most 5 €"; 2], "{encoding}");
+    }
+}
+
+#[tokio::test]
+async fn the_end_of_an_output_keeps_its_characters_in_a_latin1_database_also_through_the_sweep() {
+    let server = server_with("LATIN1");
+    server.sql("CREATE SCHEMA leasehold; CREATE TABLE leasehold._sqlx_migrations ()");
+    let store = open(&server.url()).await.unwrap();
+    acquire(&*store, fence(0, 5)).await;
+    let starts = Effects { sends: vec![message(1, "b")], ..Effects::default() };
+    assert_eq!(write(&*store, [with("a", 0, save("1"), starts)]).await, [Written::Applied]);
+
+    // With this time to keep, the sweep looks at the status at once.
+    let status = OutputStatus { name: None, keep_ms: -3_600_000, end: Some(r#"["5 €"]"#.into()), until: Some(1) };
+    let end = TaskSwap { id: 1, old: None, change: TaskChange::Remove, output: Some(status) };
+    assert_eq!(store.swap_tasks(NAMESPACE, &[&end]).await, Ok(vec![Swapped::Applied]));
+
+    let stored = server.sql("SELECT outcome ->> 'end' FROM leasehold_objects.outcomes WHERE id = 'output:1'");
+    assert_eq!(serde_json::from_str::<[String; 1]>(&stored).unwrap(), ["5 €"]);
+    assert_eq!(store.sweep_outputs(1000, 2).await, Ok(true));
+}
+
+#[tokio::test]
+async fn long_values_are_shown_up_to_a_whole_character_in_a_sql_ascii_database() {
+    let server = server_with("SQL_ASCII");
+    let store = open(&server.url()).await.unwrap();
+    let inspector = Inspector::open(&server.url(), Duration::from_secs(60)).await.unwrap();
+    acquire(&*store, fence(0, 5)).await;
+
+    // The limit falls on each byte of a character once.
+    for key in ["a", "aa", "aaa", "aaaa"] {
+        let value = format!(r#""{key}{}""#, "🧾".repeat(1000));
+        let mut effects = log(1, &[(1, Some(&value))]);
+        let mut sent = message(key.len().try_into().unwrap(), "b");
+        sent.args = value.as_str().into();
+        effects.sends.push(sent);
+        assert_eq!(write(&*store, [with(key, 0, save(&value), effects)]).await, [Written::Applied]);
+
+        let id = ObjectId { kind: "cart".into(), key: key.into() };
+        let extent = Extent { state_chars: Some(1000), ..Extent::all(5) };
+        let details = inspector.details(NAMESPACE, &id, 0, extent).await.unwrap();
+
+        let state = details.row.unwrap().json.unwrap();
+        assert!(value.starts_with(&state) && (997..=1000).contains(&state.len()), "{state}");
+        assert_eq!(details.collections[0].entries[0].value, state);
+        assert_eq!(details.messages.1[0].args, state);
     }
 }

@@ -32,7 +32,9 @@ pub(super) async fn tasks(
 
     let report = json!({ "kind": kind, "key": key, "task": task, "found": dropped > 0, "dropped": dropped });
     let text = match dropped {
-        0 if only_failed => format!("no task {kind}.{task} has failed; --all drops those that wait or run"),
+        0 if only_failed => {
+            format!("no failed task {kind}.{task} was found; check the name, or add --all for those that wait or run")
+        }
         _ => format!("tasks {kind}.{task} dropped: {dropped}"),
     };
     Ok(Changed { is_done: dropped > 0, report, text })

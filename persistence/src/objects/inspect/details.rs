@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 /// The most logs and maps that are read of one object.
 pub const MAX_COLLECTIONS: usize = 32;
 /// The characters that are read of an entry, or of a message's arguments.
-pub(super) const MAX_VALUE_CHARS: u32 = 1000;
+const MAX_VALUE_CHARS: u32 = 1000;
 /// The most characters that are read of a state. A service can store no more.
 pub const MAX_STATE_CHARS: u32 = 4 << 20;
 /// The search for logs and maps begins at this name. That skips the outputs of tasks, whose names begin with `#`.
@@ -192,9 +192,9 @@ impl Inspector {
 
     async fn row(&self, object: &[&str], chars: u32) -> Result<Option<StoredRow>, Error> {
         let fields = format!(
-            "{}, 'json', substr(CAST(state AS TEXT), 1, {chars}), 'hex', {}, \
-             'alarm_failures', alarm_failures, 'alarm_retry_at', {}",
+            "{}, 'json', {}, 'hex', {}, 'alarm_failures', alarm_failures, 'alarm_retry_at', {}",
             self.summary_fields(),
+            (self.dialect.start)("state", chars),
             (self.dialect.hex)(&format!("substr(bytes, 1, {chars})")),
             (self.dialect.millis)("alarm_retry_at")
         );
@@ -216,6 +216,11 @@ impl Inspector {
         let from = format!("FROM results WHERE {OF_OBJECT} AND idempotency_key = '' AND {expiry} = {expected}");
         let json = self.values::<String>("CAST(result AS TEXT)", &from, object).await?.pop();
         Ok(json.as_deref().and_then(Evidence::from_json))
+    }
+
+    /// The fields of an [`EntryStart`], for a row of `stored_entries`.
+    pub(super) fn entry_fields(&self) -> String {
+        format!("'place', place, 'bytes', bytes, 'value', {}", (self.dialect.start)("value", MAX_VALUE_CHARS))
     }
 
     /// The object's logs and maps, and whether it has more than [`MAX_COLLECTIONS`].
@@ -241,8 +246,7 @@ impl Inspector {
             let parameters = [namespace, kind, key, &name];
             let (places, order) = if is_log { ("place < 'm'", "DESC") } else { ("place >= 'm'", "ASC") };
             let from = format!("FROM stored_entries WHERE {OF_LIFE} AND name = $4 AND {places}");
-            let fields =
-                format!("'place', place, 'bytes', bytes, 'value', substr(CAST(value AS TEXT), 1, {MAX_VALUE_CHARS})");
+            let fields = self.entry_fields();
             let mut entries: Vec<EntryStart> =
                 self.rows(&fields, &format!("{from} ORDER BY place {order} LIMIT {limit}"), &parameters).await?;
             entries.sort_by(|one, other| one.place.cmp(&other.place));
@@ -263,10 +267,11 @@ impl Inspector {
         }
 
         let millis = self.dialect.millis;
+        let args = (self.dialect.start)("args", MAX_VALUE_CHARS);
         let task = self.task_record().await?;
         let fields = format!(
             "'kind', kind, 'key', key, 'id', id, 'to_kind', to_kind, 'to_key', to_key, 'method', method, \
-             'args', substr(CAST(args AS TEXT), 1, {MAX_VALUE_CHARS}), 'bytes', octet_length(CAST(args AS TEXT)), \
+             'args', {args}, 'bytes', octet_length(CAST(args AS TEXT)), \
              'due', {}, 'name', name, 'failures', failures, 'retry_at', {}, 'error', error, \
              'task', CAST({task} AS TEXT)",
             millis("due_at"),

@@ -45,6 +45,8 @@ pub(super) struct Dialect {
     pub time: fn(&str) -> String,
     /// Converts an expression from bytes to hexadecimal text.
     pub hex: fn(&str) -> String,
+    /// The start of an expression's text, with at most so many characters.
+    pub start: fn(&str, u32) -> String,
 }
 
 /// A connection that only reads.

@@ -2,7 +2,7 @@
 //!
 //! An output outlives its task. So outputs are found by their statuses, and not by the rows of tasks.
 
-use super::details::{MAX_VALUE_CHARS, OF_LIFE, OF_OBJECT};
+use super::details::{OF_LIFE, OF_OBJECT};
 use super::{EntryStart, Inspector, list};
 use crate::objects::Error;
 use crate::objects::messages::MessageId;
@@ -104,8 +104,7 @@ impl Inspector {
         let name = outputs::items(task).name;
         let definition_place = outputs::definition_place().0;
 
-        let fields =
-            format!("'place', place, 'bytes', bytes, 'value', substr(CAST(value AS TEXT), 1, {MAX_VALUE_CHARS})");
+        let fields = self.entry_fields();
         let from = format!(
             "FROM stored_entries WHERE {OF_LIFE} AND name = $4 AND place > $5 ORDER BY place DESC LIMIT {MAX_ITEMS}"
         );

@@ -31,6 +31,17 @@ impl Reader {
     }
 }
 
+/// In `SQL_ASCII`, `substr` counts bytes, and half a character would fail the statement. So one more byte is taken
+/// there, and the last character is removed.
+fn start_of_text(value: &str, chars: u32) -> String {
+    const LAST_CHARACTER: &str = r"E'[^\\x80-\\xbf][\\x80-\\xbf]*$'";
+    format!(
+        "CASE WHEN getdatabaseencoding() = 'SQL_ASCII' AND length({value}::text) > {chars} \
+         THEN regexp_replace(substr({value}::text, 1, {chars} + 1), {LAST_CHARACTER}, '') \
+         ELSE substr({value}::text, 1, {chars}) END"
+    )
+}
+
 #[async_trait]
 impl Source for Reader {
     fn dialect(&self) -> Dialect {
@@ -43,6 +54,7 @@ impl Source for Reader {
             millis: |column| format!("(extract(epoch FROM {column}) * 1000)::bigint"),
             time: |millis| format!("to_timestamp({millis} / 1000.0)"),
             hex: |bytes| format!("encode({bytes}, 'hex')"),
+            start: start_of_text,
         }
     }
 

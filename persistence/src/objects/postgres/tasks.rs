@@ -2,8 +2,10 @@
 
 use super::messages::{by_id, select_by_id};
 use super::{PostgresObjectStore, each};
+use crate::objects::outputs::OutputStatus;
 use crate::objects::tasks::{Swapped, Task, TaskChange, TaskRead, TaskStore, TaskSwap};
 use crate::objects::{Error, Write, Written, columns};
+use crate::postgres::charset::Charset;
 use async_trait::async_trait;
 use sqlx::query_as;
 use std::collections::HashMap;
@@ -91,6 +93,13 @@ fn result_timer(swap: &TaskSwap) -> Option<ResultTimer<'_>> {
     Some(ResultTimer { id: *id, method, args })
 }
 
+/// The stored text of an output's status. Its last event is escaped by itself, since the sweep reads the status as
+/// `jsonb`, which would decode escapes in the outer text.
+fn status_column(status: &OutputStatus, charset: Charset) -> String {
+    let end = status.end.as_deref().map(|event| charset.json(event.to_owned()).into());
+    OutputStatus { end, ..status.clone() }.text().to_string()
+}
+
 #[async_trait]
 impl TaskStore for PostgresObjectStore {
     async fn tasks(&self, namespace: &str, reads: &[&TaskRead]) -> Result<Vec<Option<Task>>, Error> {
@@ -115,7 +124,7 @@ impl TaskStore for PostgresObjectStore {
             .bind(each(swaps, |it| Some(result_timer(it)?.id)))
             .bind(each(swaps, |it| Some(result_timer(it)?.method)))
             .bind(each(swaps, |it| Some(self.charset.json(result_timer(it)?.args.to_owned()))))
-            .bind(each(swaps, |it| Some(it.output.as_ref()?.text().to_string())))
+            .bind(each(swaps, |it| Some(status_column(it.output.as_ref()?, self.charset))))
             .bind(each(swaps, |it| Some(it.output.as_ref()?.first_check_ms())));
 
         let bytes = swaps.iter().map(|it| it.change.bytes()).sum();

@@ -44,6 +44,7 @@ impl Source for Reader {
             millis: str::to_owned,
             time: str::to_owned,
             hex: |bytes| format!("iif({bytes} IS NULL, NULL, lower(hex({bytes})))"),
+            start: |value, chars| format!("substr(CAST({value} AS TEXT), 1, {chars})"),
         }
     }
 

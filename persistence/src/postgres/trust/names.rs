@@ -16,6 +16,7 @@ pub(super) fn check(certificate: &Certificate<'_>, host: &str) -> Result<(), Ref
     let has_hosts_kind = if address.is_some() { !addresses.is_empty() } else { !names.is_empty() };
     if !has_hosts_kind {
         names.extend(certificate.common_name());
+        names.dedup();
     }
 
     if address.is_some_and(|it| addresses.contains(&it)) || names.iter().any(|name| matches(name, host)) {
