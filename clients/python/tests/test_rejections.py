@@ -226,6 +226,33 @@ async def m16_a_subclass_keeps_its_own_field_data_from_callers(make, own, caplog
     assert "data" not in json.loads(error.body) and "lacks its data" not in caplog.text
 
 
+@dataclass
+class SkipsConstructor(Rejected):
+    data: dict
+
+
+@dataclass
+class HasOwnTexts(Rejected):
+    code: int
+    message: str
+
+
+@pytest.mark.parametrize(
+    ("error", "code", "message"),
+    [(SkipsConstructor({"score": 97}), "REJECTED", "SkipsConstructor"), (HasOwnTexts(7, "no"), "7", "no")],
+)
+async def m16_a_subclass_that_skips_the_constructor_is_a_refusal_too(error, code, message):
+    def refuse(room):
+        raise error
+
+    async with opened():
+        with raises(Rejected, code, message) as raised:
+            await run(refuse)
+
+    assert (error.status, raised.value.data) == (422, None)
+    assert b"97" not in error.body
+
+
 def m16_only_the_argument_of_the_constructor_is_sent():
     class Typed(Rejected):
         @property

@@ -190,6 +190,16 @@ async function working(work: (turn: Turn<string>, send: (text?: string) => void)
   return { kind, note, run, ...(await running([kind])) };
 }
 
+test("M16: a subclass whose own code is a number is a refusal too", async () => {
+  class Numbered extends Rejected {
+    override code = 7;
+  }
+  const { run } = await working(() => {
+    throw new Numbered("no");
+  });
+  await assert.rejects(run.call("a"), { name: "Rejected", code: "7", message: "no" });
+});
+
 function times(count: number, action: (at: number) => unknown): void {
   for (let at = 0; at < count; at++) action(at);
 }

@@ -139,7 +139,7 @@ class Rejected(ObjectError):
     """Raise it in a method to refuse on purpose. Nothing is stored, and the caller gets the same error.
 
     If a message ran the method, the rejection is logged, and that message is not delivered again. The HTTP response is
-    a 422 with the error's `code`, text and `data`.
+    a 422 with the error's `code`, text and `data`. If a subclass does not call this constructor, the text is its name.
     """
 
     data: Any
@@ -151,6 +151,10 @@ class Rejected(ObjectError):
     """
     if not TYPE_CHECKING:
         data = Shadowable(lambda error: error._leasehold_data)
+        # For a subclass that never calls this constructor, such as a plain dataclass.
+        code = Shadowable(lambda _: "REJECTED")
+        message = Shadowable(lambda error: type(error).__name__)
+    _status = RESPONSES["REJECTED"][0]
 
     # The constructor's argument. The prefix keeps these names apart from the private fields of a subclass.
     _leasehold_data: object = None

@@ -14,7 +14,9 @@ export function returned(result: string): Verdict {
 
 /** The verdict for a function that has refused on purpose. `data` is JSON text, given only if it has a reader. */
 export function rejected(error: Rejected, data?: string): Verdict {
-  const fields = [`"code":${JSON.stringify(shortened(error.code))}`, `"message":${JSON.stringify(messageOf(error))}`];
+  // A subclass may have its own field `code`, of any type.
+  const code = shortened(String(error.code));
+  const fields = [`"code":${JSON.stringify(code)}`, `"message":${JSON.stringify(messageOf(error))}`];
   if (data !== undefined) fields.push(`"data":${data}`);
   return { outcome: `{"rejected":{${fields.join(",")}}}` };
 }

@@ -50,7 +50,7 @@ def has_shard_left(error: BaseException) -> bool:
 def close_for(error: BaseException, step: str) -> Close:
     """How to close the connections that an error of `step` hits."""
     if step != "save" and isinstance(error, Rejected):
-        return checked_close(REJECTED_CODE, error.message)
+        return checked_close(REJECTED_CODE, str(error.message))
     # In any other step, the object that was not found is another one.
     if step == "load" and isinstance(error, NotFound):
         return NOT_FOUND

@@ -16,8 +16,8 @@ def result_outcome(text: str) -> str:
 
 def rejected_outcome(rejected: Rejected, data: str | None = None) -> str:
     """`data` is the JSON text of the rejection's data, if the outcome has a reader for it."""
-    code = json.dumps(_shortened(rejected.code))
-    message = json.dumps(_shortened(rejected.message))
+    code = json.dumps(_shortened(str(rejected.code)))
+    message = json.dumps(_shortened(str(rejected.message)))
     more = "" if data is None else f', "data": {data}'
     return f'{{"rejected": {{"code": {code}, "message": {message}{more}}}}}'
 
