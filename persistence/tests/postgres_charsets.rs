@@ -1,9 +1,8 @@
 //! Databases whose encoding is not UTF-8.
 
 use leasehold_harness::Postgres;
-use leasehold_persistence::conformance::effects::{log, message, with};
+use leasehold_persistence::conformance::effects::{log, message, sends, timer, with};
 use leasehold_persistence::conformance::objects::{NAMESPACE, acquire, commit, fence, save, write};
-use leasehold_persistence::objects::effects::Effects;
 use leasehold_persistence::objects::evidence::{ErrorReport, Evidence};
 use leasehold_persistence::objects::inspect::{Extent, Inspector};
 use leasehold_persistence::objects::messages::{MessageRead, Note};
@@ -26,9 +25,9 @@ async fn stored_errors(store: &dyn ObjectStore) -> [String; 2] {
     let report = ErrorReport::new("at most 5 €", &[], Some("in 🧾.py"));
     let error = Some(Arc::new(Evidence { at_ms: 1, process: None, attempt: 1, report }));
     let set_alarm = Change::Save { state: Some(Encoded::Json("1".into())), alarm: Some(Some(7)) };
-    let sends = Effects { sends: vec![message(1, "b"), message(2, "c")], ..Effects::default() };
+    let sent = sends([message(1, "b"), timer(2, 7, None)]);
     acquire(store, fence(0, 5)).await;
-    assert_eq!(write(store, [with("a", 0, set_alarm, sends)]).await, [Written::Applied]);
+    assert_eq!(write(store, [with("a", 0, set_alarm, sent)]).await, [Written::Applied]);
 
     let postponed = Change::Postpone { until: 30, failures: 1, error: error.clone() };
     assert_eq!(write(store, [commit("a", 0, postponed)]).await, [Written::Applied]);
@@ -87,7 +86,7 @@ async fn the_end_of_an_output_keeps_its_characters_in_a_latin1_database_also_thr
     server.sql("CREATE SCHEMA leasehold; CREATE TABLE leasehold._sqlx_migrations ()");
     let store = open(&server.url()).await.unwrap();
     acquire(&*store, fence(0, 5)).await;
-    let starts = Effects { sends: vec![message(1, "b")], ..Effects::default() };
+    let starts = sends([timer(1, 7, None)]);
     assert_eq!(write(&*store, [with("a", 0, save("1"), starts)]).await, [Written::Applied]);
 
     // With this time to keep, the sweep looks at the status at once.
