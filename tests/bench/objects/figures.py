@@ -28,6 +28,8 @@ import tasks
 import turns
 from bench import LANGUAGES, Bench, Figure, ratio, set_up
 
+from testbed.script import exit_on_signals
+
 LOWEST_RATIO, HIGHEST_RATIO = partial(min, key=ratio), partial(max, key=ratio)
 # Returns one figure, or several by their names.
 Measure = Callable[[Bench], Figure | dict[str, Figure]]
@@ -106,6 +108,7 @@ def main() -> None:
     parser.add_argument("--language", choices=(*LANGUAGES, "rust"), help="measure only this one")
     parser.add_argument("--scale", type=float, default=1, help="0.01 tries the script in seconds")
     options = parser.parse_args()
+    exit_on_signals()
     plan, figures = FIGURES[options.name], defaultdict(list)
     if not options.scale > 0:
         parser.error("--scale must be above 0")

@@ -17,6 +17,8 @@ from bench import LANGUAGES, Bench, Figure, ratio
 from rounds import compare
 from turns import resident_mib
 
+from testbed.script import exit_on_signals
+
 # The bound leaves room for noise. Missing the aim fails nothing.
 LEAST_RATE, AIMED_RATE = 0.85, 0.95
 MOST_GROWTH_MIB = 10
@@ -71,6 +73,7 @@ def limits(name: str) -> dict[str, float | None]:
 
 
 def main() -> int:
+    exit_on_signals()
     release = Path(sys.argv[1]).resolve()
     all_hold = True
     for language in sys.argv[2:] or LANGUAGES:
