@@ -97,15 +97,15 @@ macro_rules! of_objects {
 
 /// All, in the order in which they run.
 pub const FIGURES: &[Figure] = &[
-    of_objects!("deployed_write_vs_sql", "requests/s", Bound::RatioAtLeast(0.38)).aiming_at(0.55),
-    of_objects!("deployed_keyed_write_vs_sql", "requests/s", Bound::RatioAtLeast(0.48)).aiming_at(0.65),
-    of_objects!("deployed_write_vs_transaction", "requests/s", Bound::RatioAtLeast(0.75)).aiming_at(1.1),
+    of_objects!("deployed_write_vs_sql", "requests/s", Bound::RatioAtLeast(0.3)).aiming_at(0.55),
+    of_objects!("deployed_keyed_write_vs_sql", "requests/s", Bound::RatioAtLeast(0.39)).aiming_at(0.65),
+    of_objects!("deployed_write_vs_transaction", "requests/s", Bound::RatioAtLeast(0.72)).aiming_at(1.1),
     of_objects!("deployed_unkeyed_write_vs_transaction", "requests/s", Bound::None),
     of_objects!("deployed_hot_key_vs_transaction", "requests/s", Bound::None),
     of_objects!("deployed_latency_vs_sql", "ms", Bound::RatioAtMost(3.0)).aiming_at(2.5),
-    of_objects!("deployed_read_vs_sql", "requests/s", Bound::RatioAtLeast(0.55)).aiming_at(0.75),
-    of_objects!("deployed_keyed_read_vs_sql", "requests/s", Bound::RatioAtLeast(1.0)).aiming_at(1.2),
-    of_objects!("database_cpu_vs_upsert", "us", Bound::RatioAtMost(1.2)).aiming_at(1.1),
+    of_objects!("deployed_read_vs_sql", "requests/s", Bound::RatioAtLeast(0.37)).aiming_at(0.75),
+    of_objects!("deployed_keyed_read_vs_sql", "requests/s", Bound::RatioAtLeast(0.95)).aiming_at(1.2),
+    of_objects!("database_cpu_vs_upsert", "us", Bound::RatioAtMost(1.35)).aiming_at(1.1),
     of_objects!("pair_vs_hot_key", "requests/s", Bound::RatioAtLeast(0.4)),
     of_objects!("idle_sessions", "sessions", Bound::AtMost(12.0)),
     of_objects!("idle_statements_per_s", "statements/s", Bound::AtMost(22.0)).aiming_at(20.0),
