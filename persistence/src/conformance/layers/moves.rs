@@ -132,7 +132,10 @@ pub async fn keys_and_the_newest_snapshot_outlast_their_move(fixture: &dyn Chunk
 pub async fn a_move_forgets_spent_keys_and_keeps_all_others(fixture: &dyn ChunkFixture) {
     let store = fixture.open().await;
     let layered = Layered::in_list(Arc::clone(&store));
-    let (ours, other, agent) = (writer(5, 1), agent("b"), agent("a"));
+    let ours = writer(5, 1);
+    let other = agent("b");
+    let agent = agent("a");
+
     let series: Vec<_> = std::iter::successors(Some(GeneratedKey::first([1; 16])), |key| key.next()).take(3).collect();
     let spent = [series[0].text(&agent), series[1].text(&agent)];
     let kept = ["order-17".to_owned(), GeneratedKey::first([2; 16]).text(&agent), series[0].text(&other)];
