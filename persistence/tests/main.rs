@@ -46,6 +46,8 @@ mod postgres_charsets;
 mod postgres_failover;
 #[cfg(all(feature = "etcd", feature = "postgres"))]
 mod postgres_outages;
+#[cfg(feature = "postgres")]
+mod postgres_poolers;
 #[cfg(all(feature = "etcd", feature = "postgres"))]
 mod postgres_sessions;
 #[cfg(feature = "postgres")]

@@ -20,9 +20,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many times one check compares sessions. A pooler in transaction mode may give us the same session again by
-/// chance, but is unlikely to do so in every round.
-const ROUNDS: usize = 4;
+/// How many times one check compares sessions. A pooler in transaction mode that has other clients may give us the same
+/// sessions again by chance, but is unlikely to do so in every round.
+const ROUNDS: usize = 2;
 /// The pause after a check that has failed.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The prefix of the setting that marks a claimed session. The full name ends with the session's process id.
@@ -246,7 +246,11 @@ async fn is_pooled(connection: &mut PgConnection, limit: Duration) -> Result<boo
 /// Looks for evidence of transaction mode by comparing the sessions of two connections.
 ///
 /// Between two statements of `first`, `second` holds a session in an open transaction. A pooler in transaction mode
-/// then either gives `second` the session of `first`, or gives `first` another session than before.
+/// then usually gives `second` the session of `first`, or gives `first` another session than before.
+///
+/// It does neither if another session has just become free, and `second` takes that one. So `first` asks twice more
+/// after the transaction. A pooler that reuses the latest free session changes its answer at once, and one that uses
+/// its sessions in turn does so within two statements.
 async fn compare_sessions(first: &mut PgConnection, second: &mut PgConnection) -> Result<Option<String>, sqlx::Error> {
     let before = backend(first).await?;
     for _ in 0..ROUNDS {
@@ -256,9 +260,11 @@ async fn compare_sessions(first: &mut PgConnection, second: &mut PgConnection) -
             Err(error) if state(&error) == Some("08P01") => return backend(first).await.map(|_| Some(told(&error))),
             rows => rows?.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?,
         };
-        let after = backend(first).await?;
+        let during = backend(first).await?;
         raw_sql("COMMIT").execute(&mut *second).await?;
+        let later = [during, backend(first).await?, backend(first).await?];
 
+        let after = later.into_iter().find(|&session| session != before).unwrap_or(before);
         if other == before || after != before {
             return Ok(Some(format!("one connection met the sessions {before} and {after}, another one {other}")));
         }

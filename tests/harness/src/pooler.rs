@@ -25,11 +25,21 @@ impl Pooler {
     /// When it cannot be started.
     #[must_use]
     pub fn start(server: &Postgres, mode: &str) -> Self {
+        Self::start_with(server, mode, "")
+    }
+
+    /// Starts it in `mode`, with further lines for the section `[pgbouncer]` of its configuration.
+    ///
+    /// # Panics
+    /// When it cannot be started.
+    #[must_use]
+    pub fn start_with(server: &Postgres, mode: &str, settings: &str) -> Self {
         let port = free_port();
         let config = server.folder().join(format!("pooler-{port}.ini"));
         let text = format!(
             "[databases]\nleasehold = host=127.0.0.1 port={} user=leasehold\n[pgbouncer]\nlisten_addr = 127.0.0.1\n\
-             listen_port = {port}\nauth_type = any\npool_mode = {mode}\ndefault_pool_size = 5\nunix_socket_dir =\n",
+             listen_port = {port}\nauth_type = any\npool_mode = {mode}\ndefault_pool_size = 5\nunix_socket_dir =\n\
+             {settings}\n",
             server.port()
         );
         fs::write(&config, text).expect("a file");
