@@ -7,7 +7,7 @@ use crate::{
 use futures::future::LocalBoxFuture;
 use leasehold::cli::table;
 
-/// Whatever keeps a figure from being measured ends the run.
+/// Whatever keeps a figure from being measured. It fails the run.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// The present state of a measurement, or why there is none.

@@ -2,7 +2,7 @@
 //!
 //! One JSON line per figure on standard output, progress and a summary on standard error. Every baseline is measured in
 //! the same run, in rounds that alternate with those of the subject, so that a noisy machine hits both. The exit code is 1
-//! when a figure misses its bound.
+//! when a figure misses its bound, or cannot be measured. The other figures are still measured then.
 
 mod admission;
 mod changes;
@@ -37,7 +37,7 @@ mod tunnels;
 mod viewers;
 mod witnesses;
 
-use figure::{FIGURES, Figure, Measured, Outcome};
+use figure::{FIGURES, Figure, Outcome};
 use leasehold::cli::{Exit, Failure, abort_on_panic, finish};
 use leasehold::runtime;
 use std::process::ExitCode;
@@ -83,16 +83,26 @@ fn select(names: &[String]) -> Result<Vec<&'static Figure>, Failure> {
 
 async fn run(figures: Vec<&'static Figure>) -> Result<Exit, Failure> {
     let mut outcomes = Vec::new();
+    let mut unmeasured = Vec::new();
     for figure in figures {
         eprintln!("{} …", figure.name);
-        let measured = (figure.measure)().await;
-        let measured: Measured =
-            measured.map_err(|error| Failure::new(Exit::Failed, format!("{}: {error}", figure.name)))?;
-        let outcome = Outcome { figure, measured };
-        println!("{}", outcome.line());
-        outcomes.push(outcome);
+        match (figure.measure)().await {
+            Ok(measured) => {
+                let outcome = Outcome { figure, measured };
+                println!("{}", outcome.line());
+                outcomes.push(outcome);
+            }
+            Err(error) => {
+                eprintln!("{}: {error}", figure.name);
+                unmeasured.push(figure.name);
+            }
+        }
     }
+
     eprintln!("\n{}", figure::summary(&outcomes));
+    if !unmeasured.is_empty() {
+        return Err(Failure::new(Exit::Failed, format!("not measured, as said above: {}", unmeasured.join(", "))));
+    }
     let all_hold = outcomes.iter().all(|outcome| figure::holds(outcome.figure.bound, outcome.measured));
     Ok(if all_hold { Exit::Fine } else { Exit::Failed })
 }
