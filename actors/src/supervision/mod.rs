@@ -86,23 +86,30 @@ pub fn context_with_capacity<A: Actor<Context = Context<A>>>(capacity: usize) ->
 
 /// Builds an actor and runs it in `context` until it stops. Dropping the future stops the actor.
 ///
-/// The actor and the messages in its mailbox have been dropped when this returns.
+/// The actor and the messages in its mailbox have been dropped when the future ends.
+///
+/// The future is small. An `async` block keeps room for all that it captures until it ends, so a block that runs one of
+/// many actors should capture this future, and not its arguments.
 ///
 /// # Errors
 /// The actor panicked: while it was built, in `started`, in a handler, or in a future of its context.
-pub async fn run<A: Actor<Context = Context<A>>>(
+pub fn run<A: Actor<Context = Context<A>>>(
     kind: Kind,
     context: Context<A>,
     build: impl FnOnce() -> A,
-) -> Result<(), Failure> {
-    // Boxed, so that the task does not keep room for a second copy of the actor.
-    let mut running = catch(kind, || Box::new(context.into_future(build())))?;
-    let outcome = poll_until_stopped(kind, &mut running).await;
+) -> impl Future<Output = Result<(), Failure>> {
+    // Both are boxed, so that the task does not keep room for second copies of the context and the actor.
+    let start = Box::new(|| Box::new(context.into_future(build())));
 
-    // Without this, actix would poll a failed actor once more as it is dropped.
-    running.ctx().terminate();
-    let dropped = catch(kind, || drop(running));
-    outcome.and(dropped)
+    async move {
+        let mut running = catch(kind, start)?;
+        let outcome = poll_until_stopped(kind, &mut running).await;
+
+        // Without this, actix would poll a failed actor once more as it is dropped.
+        running.ctx().terminate();
+        let dropped = catch(kind, || drop(running));
+        outcome.and(dropped)
+    }
 }
 
 async fn poll_until_stopped<A: Actor<Context = Context<A>>>(
@@ -140,4 +147,25 @@ pub fn spawn_vital<A: Actor<Context = Context<A>>>(kind: Kind, context: Context<
         }
     });
     address
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Large {
+        _state: [u8; 4096],
+    }
+
+    impl Actor for Large {
+        type Context = Context<Self>;
+    }
+
+    #[test]
+    fn the_future_of_an_actor_keeps_no_room_for_its_context_or_its_builder() {
+        let actor = Large { _state: [0; 4096] };
+        let running = run(Kind::Agent, Context::new(), || actor);
+        let size = size_of_val(&running);
+        assert!(size < size_of::<Context<Large>>(), "{size} bytes");
+    }
 }

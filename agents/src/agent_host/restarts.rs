@@ -74,10 +74,11 @@ impl AgentHost {
 
         let context = Context::new();
         let addr = context.address();
+        let running = supervision::run(Kind::Agent, context, build);
         let host = ctx.address();
         let agent = agent.clone();
         actix::spawn(async move {
-            let failure = supervision::run(Kind::Agent, context, build).await.err();
+            let failure = running.await.err();
             // This ignores the mailbox's capacity on purpose: a lost message would leave a sweep waiting.
             host.do_send(AgentStopped { agent, instance, failure, has_succeeded: has_succeeded.get() });
         });

@@ -125,10 +125,11 @@ impl Leader {
 
         let context = supervision::context_with_capacity(SESSION_MAILBOX);
         let address = context.address();
+        let session = supervision::run(Kind::ExecutorSession, context, build);
         let leader = ctx.address();
         let task = actix::spawn(async move {
             // A session has no reason to stop by itself.
-            let failure = match supervision::run(Kind::ExecutorSession, context, build).await {
+            let failure = match session.await {
                 Ok(()) => Failure::stopped_without_reason(Kind::ExecutorSession),
                 Err(failure) => failure,
             };
