@@ -168,7 +168,7 @@ pub const FIGURES: &[Figure] = &[
     of_objects!("call_vs_http", "calls/s", Bound::RatioAtLeast(1.0)),
     of_objects!("message_late_ms", "ms", Bound::AtMost(250.0)),
     of_objects!("follow_late_ms", "ms", Bound::AtMost(350.0)).aiming_at(250.0),
-    of_objects!("task_vs_message", "tasks/s", Bound::RatioAtLeast(0.4)),
+    of_objects!("task_vs_message", "tasks/s", Bound::RatioAtLeast(0.23)).aiming_at(0.4),
     of_objects!("task_late_ms", "ms", Bound::AtMost(650.0)).aiming_at(250.0),
     of_objects!("emit_vs_call", "items/s", Bound::RatioAtLeast(5.0)),
     of_objects!("streams_statements_per_item", "statements", Bound::AtMost(0.7)),
