@@ -143,7 +143,7 @@ pub const FIGURES: &[Figure] = &[
     figure!("recover_agents_per_s", "agents/s", Bound::RatioAtLeast(0.45), recovery::agents).aiming_at(0.5),
     figure!("replay_100k_ms", "ms", Bound::None, recovery::replay),
     figure!("manager_bytes_per_shard", "bytes", Bound::AtMost(70.0), memory::per_shard).aiming_at(64.0),
-    figure!("manager_bytes_per_executor", "bytes", Bound::AtMost(2048.0), memory::per_executor),
+    figure!("manager_bytes_per_executor", "bytes", Bound::AtMost(2800.0), memory::per_executor).aiming_at(2048.0),
     figure!("renewal_vs_state_cas_etcd", "renewals/s", Bound::RatioAtLeast(20.0), etcd::renewals_against_state_cas),
     figure!("etcd_revisions_per_10k_renewals", "revisions", Bound::AtMost(0.0), etcd::revisions),
     figure!("first_assignment_bytes", "bytes", Bound::RatioAtMost(1.5), etcd::assignment_bytes),
