@@ -68,7 +68,12 @@ function enterLobby(t, gateway) {
 test("U1: the chat runs under up with no arguments", { timeout: 120_000 }, async (t) => {
   const { gateway } = await up(t, "build/examples/chat.js", "--key", "path:/rooms/{key}");
   const [first] = await once(enterLobby(t, gateway).socket, "message");
-  assert.deepEqual(JSON.parse(first), { history: [] });
+  const { history, here } = JSON.parse(first);
+  assert.deepEqual(history, []);
+  assert.deepEqual(
+    here.map(({ user }) => user),
+    ["ann"],
+  );
 });
 
 test("N5: without --key, the chat's socket is closed with 4421, which names the flag", {

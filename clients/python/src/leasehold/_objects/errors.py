@@ -153,7 +153,9 @@ class Rejected(ObjectError):
         data = Shadowable(lambda error: error._leasehold_data)
         # For a subclass that never calls this constructor, such as a plain dataclass.
         code = Shadowable(lambda _: "REJECTED")
+        """Your own name for the reason, or `REJECTED`."""
         message = Shadowable(lambda error: type(error).__name__)
+        """The text of the refusal, for people."""
     _status = RESPONSES["REJECTED"][0]
 
     # The constructor's argument. The prefix keeps these names apart from the private fields of a subclass.
