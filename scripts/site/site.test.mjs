@@ -104,7 +104,7 @@ test("a missing anchor, or a script from another host, fails the build", (t) => 
 
 test("a Python option without an explanation fails the build", (t) => {
   const edits = [
-    [fileWith("clients/python/src", "class Options("), '`dev` gives.\n    """\n', "    colour: str\n"],
+    [fileWith("clients/python/src", "class Options("), 'defaults below.\n    """\n', "    colour: str\n"],
     ["clients/python/src/leasehold/asgi.py", "def key_from_query(name: str", ", strict: bool = True"],
   ];
   assertRefused(t, edits, ["Options.colour is not explained", "key_from_query(strict) is not explained"]);
