@@ -1,6 +1,6 @@
 //! Makes a running actor panic, for tests and demos. Only builds with the feature `planted-panics` contain this module.
 //!
-//! Each supervised actor registers as a [`Target`] while it runs. A planted panic wakes the actor and makes it panic in
+//! Each supervised actor registers as a `Target` while it runs. A planted panic wakes the actor and makes it panic in
 //! its next poll.
 
 use super::Kind;
