@@ -3,8 +3,8 @@
 //! One process serves many keys. If one key's code never returns, its shard moves, its caller tries again, and the next
 //! process stops too. Crash marks find bad alarms by elimination, which takes five crashes. Here the process is asked.
 //!
-//! A *strike* is a stall or a crash that [`evidence`] blames on one *work*: a key's method, its blocks, or its live
-//! instance. [`rules`] decides when strikes make a *hold*, and [`stored`] shares them among the executors.
+//! A *strike* is a stall or a crash that `evidence` blames on one *work*: a key's method, its blocks, or its live
+//! instance. `rules` decides when strikes make a *hold*, and `stored` shares them among the executors.
 //!
 //! Each strike makes shards move. So an executor reads the strikes when it gains a shard, and not periodically. The
 //! strike may still be on its way then, so it reads them a few more times soon afterwards.
