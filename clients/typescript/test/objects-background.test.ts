@@ -119,3 +119,31 @@ test("M15: what falls due now takes turns with a backlog", async () => {
   assert.deepEqual(await orderAfter(999), [1, 2, 100, 9, 3]);
   assert.deepEqual(await orderAfter(1000), [100, 1, 9, 2, 3]);
 });
+
+test("one slower async job does not hold back the cheap ones that follow it", async (t) => {
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
+  const scheduler = new Scheduler({ wallClock: () => 0, steadyClock: () => 0 });
+  const costs = [0.9, ...new Array<number>(1000).fill(0)];
+
+  let finished = 0;
+  const runAll = async (): Promise<void> => {
+    for (const cost of costs) {
+      const job = scheduler.job("method");
+      await job.admission();
+      await job.run(true, async () => {
+        now += cost;
+      });
+      finished++;
+    }
+  };
+  const all = runAll();
+
+  try {
+    await until(() => finished === costs.length);
+  } finally {
+    // If jobs are held back, the clock must move for them to end.
+    t.mock.restoreAll();
+    await all;
+  }
+});

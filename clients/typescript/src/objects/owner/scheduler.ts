@@ -61,6 +61,8 @@ class Lane {
   running = 0;
   /** How long a job of this lane blocks the event loop. The estimate rises at once, and falls slowly. */
   costMs = 0;
+  /** How long its measured jobs have blocked the event loop after their first `await`, on average. */
+  laterStepsMs = 0;
   #finished = 0;
   #finishedAt = 0;
   #sampledAt = Number.NEGATIVE_INFINITY;
@@ -123,6 +125,8 @@ export class Job {
   #booking: { readonly ms: number; readonly factor: number } | undefined;
   #meter: Meter | undefined;
   #spentMs = 0;
+  /** The part of `#spentMs` until the job's first `await`. It is known for every job. */
+  #firstStepMs = 0;
 
   constructor(scheduler: Scheduler, lane: Lane, due: number) {
     this.due = due;
@@ -162,7 +166,8 @@ export class Job {
       result = this.#meter ? this.#meter.follow(work) : work();
       return result;
     } finally {
-      this.#spend(performance.now() - began);
+      this.#firstStepMs = performance.now() - began;
+      this.#spend(this.#firstStepMs);
       const finish = (): void => this.#finish(result instanceof Promise);
       if (result instanceof Promise) result.then(finish, finish);
       else finish();
@@ -189,9 +194,14 @@ export class Job {
   }
 
   #finish(hasAwaited: boolean): void {
-    // An async job that was not measured is charged its lane's usual cost.
-    if (hasAwaited && !this.#meter) this.#spend(Math.max(0, Math.min(this.#lane.costMs, CHEAP_MS) - this.#spentMs));
-    this.#lane.onFinished(this.#spentMs, performance.now());
+    const lane = this.#lane;
+
+    // An async job that was not measured is charged the average of those that were. It is not charged `costMs`: that
+    // estimate would then confirm itself, and one slow job would slow down all that follow.
+    if (this.#meter) lane.laterStepsMs = (3 * lane.laterStepsMs + this.#spentMs - this.#firstStepMs) / 4;
+    else if (hasAwaited) this.#spend(Math.min(lane.laterStepsMs, CHEAP_MS));
+
+    lane.onFinished(this.#spentMs, performance.now());
     this.end(hasAwaited ? this.#spentMs : 0);
   }
 }
