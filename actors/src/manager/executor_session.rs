@@ -7,6 +7,7 @@
 //! A session changes no state of the cluster, so nothing is lost when it fails: the executor's next renewal carries the
 //! same set, and the `Leader` starts another session with the newest set.
 
+use super::leader::Leader;
 use super::metrics::ManagerMetrics;
 use actix::prelude::*;
 use leasehold_model::backoff::{doubled, jittered};
@@ -48,7 +49,7 @@ pub struct PushAnswered {
 pub(super) struct SessionContext {
     /// How long one attempt may take. It is also the longest pause between two attempts.
     pub deadline: Duration,
-    pub leader: Recipient<PushAnswered>,
+    pub leader: Addr<Leader>,
     pub metrics: ManagerMetrics,
 }
 

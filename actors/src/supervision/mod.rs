@@ -15,9 +15,11 @@ pub use restarts::{FailedLeaderships, RestartCounter, Streak};
 
 use actix::dev::ContextFut;
 use actix::{Actor, ActorContext, Addr, AsyncContext, Context};
+use futures::FutureExt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
+use tokio::task::JoinHandle;
 
 /// A kind of actor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,9 +90,6 @@ pub fn context_with_capacity<A: Actor<Context = Context<A>>>(capacity: usize) ->
 ///
 /// The actor and the messages in its mailbox have been dropped when the future ends.
 ///
-/// The future is small. An `async` block keeps room for all that it captures until it ends, so a block that runs one of
-/// many actors should capture this future, and not its arguments.
-///
 /// # Errors
 /// The actor panicked: while it was built, in `started`, in a handler, or in a future of its context.
 pub fn run<A: Actor<Context = Context<A>>>(
@@ -98,8 +97,9 @@ pub fn run<A: Actor<Context = Context<A>>>(
     context: Context<A>,
     build: impl FnOnce() -> A,
 ) -> impl Future<Output = Result<(), Failure>> {
-    // Both are boxed, so that the task does not keep room for second copies of the context and the actor.
-    let start = Box::new(|| Box::new(context.into_future(build())));
+    // An `async` block keeps room for all that it captures until it ends. The box spares it a second copy of the
+    // context and of the builder.
+    let start = Box::new(|| context.into_future(build()));
 
     async move {
         let mut running = catch(kind, start)?;
@@ -134,6 +134,19 @@ async fn poll_until_stopped<A: Actor<Context = Context<A>>>(
     .await
 }
 
+/// [Runs](run) an actor in a task of its own, on the current `LocalSet`, and then gives its outcome to `on_end`.
+/// Aborting the task stops the actor, and `on_end` is not called then.
+pub fn spawn<A: Actor<Context = Context<A>>>(
+    kind: Kind,
+    context: Context<A>,
+    build: impl FnOnce() -> A + 'static,
+    on_end: impl FnOnce(Result<(), Failure>) + 'static,
+) -> JoinHandle<()> {
+    // A process has many of these tasks. An `async` block would hold the future twice, and without the box, tokio
+    // would round its size up to a multiple of 128 bytes.
+    actix::spawn(Box::pin(run(kind, context, build).map(on_end)))
+}
+
 /// Starts an actor whose parent is the process, on the current `LocalSet`. It is never restarted.
 ///
 /// A binary aborts when the actor panics. In a library, dropping the actor closes what it guards.
@@ -141,11 +154,12 @@ pub fn spawn_vital<A: Actor<Context = Context<A>>>(kind: Kind, context: Context<
     debug_assert_eq!(kind.policy(), Policy::EndProcess);
 
     let address = context.address();
-    actix::spawn(async move {
-        if let Err(failure) = run(kind, context, || actor).await {
+    let on_end = |outcome: Result<(), Failure>| {
+        if let Err(failure) = outcome {
             failure.log_without_restart();
         }
-    });
+    };
+    spawn(kind, context, || actor, on_end);
     address
 }
 
@@ -162,10 +176,10 @@ mod tests {
     }
 
     #[test]
-    fn the_future_of_an_actor_keeps_no_room_for_its_context_or_its_builder() {
+    fn the_future_of_an_actor_holds_its_state_only_once() {
         let actor = Large { _state: [0; 4096] };
         let running = run(Kind::Agent, Context::new(), || actor);
         let size = size_of_val(&running);
-        assert!(size < size_of::<Context<Large>>(), "{size} bytes");
+        assert!(size < 2 * size_of::<Large>(), "{size} bytes");
     }
 }

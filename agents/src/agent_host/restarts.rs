@@ -74,11 +74,10 @@ impl AgentHost {
 
         let context = Context::new();
         let addr = context.address();
-        let running = supervision::run(Kind::Agent, context, build);
         let host = ctx.address();
         let agent = agent.clone();
-        actix::spawn(async move {
-            let failure = running.await.err();
+        supervision::spawn(Kind::Agent, context, build, move |outcome| {
+            let failure = outcome.err();
             // This ignores the mailbox's capacity on purpose: a lost message would leave a sweep waiting.
             host.do_send(AgentStopped { agent, instance, failure, has_succeeded: has_succeeded.get() });
         });

@@ -116,24 +116,20 @@ impl Leader {
     fn start_session(&mut self, executor: ExecutorId, ctx: &mut Context<Self>) {
         let Some((address, push)) = self.sessions.waiting.remove(&executor) else { return };
         let shared = self.sessions.context.get_or_insert_with(|| {
-            let leader = ctx.address().recipient();
+            let leader = ctx.address();
             Arc::new(SessionContext { deadline: self.push_deadline, leader, metrics: self.metrics.clone() })
         });
         let shared = Arc::clone(shared);
+        let for_session = Arc::clone(&shared);
         let links = Arc::clone(&self.links);
-        let build = move || ExecutorSession::new(links.link(&address), shared);
+        let build = move || ExecutorSession::new(links.link(&address), for_session);
 
         let context = supervision::context_with_capacity(SESSION_MAILBOX);
         let address = context.address();
-        let session = supervision::run(Kind::ExecutorSession, context, build);
-        let leader = ctx.address();
-        let task = actix::spawn(async move {
+        let task = supervision::spawn(Kind::ExecutorSession, context, build, move |outcome| {
             // A session has no reason to stop by itself.
-            let failure = match session.await {
-                Ok(()) => Failure::stopped_without_reason(Kind::ExecutorSession),
-                Err(failure) => failure,
-            };
-            leader.do_send(SessionFailed { executor, failure });
+            let failure = outcome.err().unwrap_or_else(|| Failure::stopped_without_reason(Kind::ExecutorSession));
+            shared.leader.do_send(SessionFailed { executor, failure });
         });
 
         if let Some(push) = push {

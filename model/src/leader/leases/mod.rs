@@ -87,7 +87,11 @@ impl Leases {
             unstored: Deadlines::default(),
         };
 
-        for (id, row) in state.executors() {
+        // Inserting in ascending order would leave each node of the table's B-trees half empty, and double its memory.
+        // So every second executor goes first, and the others fill the gaps.
+        let first = state.executors().step_by(2);
+        let others = state.executors().skip(1).step_by(2);
+        for (id, row) in first.chain(others) {
             let longest_grant = state.longest_grant(id).unwrap_or(row.lease_length);
             let mut lease = leases.new_lease(state, id, |_| from.plus(longest_grant.as_duration()));
             if stored.contains_key(&id) {
