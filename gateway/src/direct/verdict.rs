@@ -34,15 +34,16 @@ pub(crate) enum Verdict {
     /// The handler entered a shard other than the request's, and was refused. It may already have changed the data of
     /// the request's own key.
     RefusedAnotherShard,
-    /// The lease ended while the request ran, so the middleware held the service's answer back.
-    Withheld,
+    /// The middleware does not know whether the request took effect. Either the lease ended while it ran, or the
+    /// handler has not learnt the outcome of a call or a commit.
+    Unknown,
 }
 
 /// The meaning of `response`, or `None` if it is the service's own answer. `shard` is the shard of the request's key.
 pub(crate) fn of(response: &Response<Body>, to: &Destination, shard: Option<ShardId>) -> Option<Verdict> {
     let headers = response.headers();
     match response.status() {
-        StatusCode::GATEWAY_TIMEOUT => (headers.get(OUTCOME)? == UNKNOWN).then_some(Verdict::Withheld),
+        StatusCode::GATEWAY_TIMEOUT => (headers.get(OUTCOME)? == UNKNOWN).then_some(Verdict::Unknown),
         StatusCode::MISDIRECTED_REQUEST if !headers.contains_key(SHARD) => {
             (headers.get(MEMBER)? != to.host.member).then_some(Verdict::Stranger)
         }
@@ -63,7 +64,11 @@ impl Verdict {
             Self::Stranger => Outcome::Unreachable("another process answers at the executor's address".to_owned()),
             Self::Refused(shard) => Outcome::Refused(refusal(response.into_body(), shard).await),
             Self::NoShard => Outcome::Unreachable("the executor serves no shard for a new key".to_owned()),
-            Self::Withheld => Outcome::Unknown("the executor lost the shard while the request ran".to_owned()),
+            Self::Unknown => Outcome::Unknown(
+                "the executor lost the shard while the request ran, or a call or commit of its handler has an unknown \
+                 outcome; see the executor's log"
+                    .to_owned(),
+            ),
             Self::RefusedAnotherShard => {
                 let refused = String::from_utf8_lossy(response.headers()[SHARD].as_bytes());
                 Outcome::Unknown(match shard {

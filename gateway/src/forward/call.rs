@@ -284,7 +284,7 @@ impl Call for Forwarded<'_> {
             // Sending the request again cannot mend this, whatever its method.
             Verdict::RefusedAnotherShard => self.request.forbid_repeats(),
             Verdict::NoShard => self.note_refusal_for_no_shard(),
-            Verdict::Stranger | Verdict::Refused(_) | Verdict::Withheld => {}
+            Verdict::Stranger | Verdict::Refused(_) | Verdict::Unknown => {}
         }
         Err(Box::pin(verdict.explain(response, self.shard)).await)
     }

@@ -33,6 +33,14 @@ async fn f2_an_unknown_outcome_gets_one_more_try_and_refusals_do_not_use_it_up()
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_unknown_outcome_from_the_middleware_is_not_blamed_on_a_lost_shard_alone() {
+    let world = World::scripted(&[Act::Withhold]).await;
+    let (_, problem) = world.ask(request("POST", 0)).await;
+    let why = problem["why"].as_str().unwrap();
+    assert!(why.contains("lost the shard") && why.contains("a call or commit of its handler"), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn f2_closed_pooled_connections_do_not_use_up_the_one_more_try() {
     let world = World::scripted(&[Act::Answer(1)]).await;
     join_all((0..5).map(|_| world.ask(request("GET", 0)))).await;
