@@ -33,6 +33,12 @@ def stop(shop):
     wait_for("its sessions to end", lambda: not shop.sql(f"SELECT pid {SESSIONS}"))
 
 
+def known_status(unit):
+    """The status of an increment. A run that begins just before the call's deadline gives 504, and is then repeated."""
+    statuses = (call(unit.public, "POST /counters/a").status for _ in range(4))
+    return next((status for status in statuses if status != 504), 504)
+
+
 def new_role(shop, name):
     """Returns its URL."""
     shop.sql(f"CREATE ROLE {name} LOGIN")
@@ -88,10 +94,10 @@ def test_d5_a_forgotten_executor_cannot_write_during_or_after_it_and_is_told_why
     shop.sql(f"SELECT pg_terminate_backend(pid, 10000) {SESSIONS}")
     kill_conversion(shop, shop.store)
     signal_each(processes, signal.SIGCONT)
-    assert call(unit.public, "POST /counters/a").status == 503
+    assert known_status(unit) == 503
     assert "is being divided into partitions" in shop.run("objects", "list").stderr
     distribute(shop.store)
-    assert call(unit.public, "POST /counters/a").status == 503
+    assert known_status(unit) == 503
     unit.await_output("has moved the objects into partitions")
     stop(shop)
     shop.start("b")
