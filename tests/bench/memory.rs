@@ -25,6 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Serves the store named by the arguments, and prints how much memory that takes, in KiB.
 pub async fn child(arguments: &[&str]) -> Result<()> {
     let [path, shards] = arguments else { return Err("a store and a shard count".into()) };
+    leasehold_actors::supervision::planted::switch_off();
     let manager = Manager::start(Path::new(path), shards.parse()?, Duration::ZERO).await?;
     // Not by asking for a status: what it allocates for a moment would be measured as well.
     let executors = manager.handle.published().state.executors().len() as u64;

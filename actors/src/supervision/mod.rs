@@ -112,17 +112,19 @@ pub fn run<A: Actor<Context = Context<A>>>(
     }
 }
 
-async fn poll_until_stopped<A: Actor<Context = Context<A>>>(
+fn poll_until_stopped<A: Actor<Context = Context<A>>>(
     kind: Kind,
     running: &mut ContextFut<A, Context<A>>,
-) -> Result<(), Failure> {
+) -> impl Future<Output = Result<(), Failure>> {
     #[cfg(feature = "planted-panics")]
     let target = planted::Target::register(kind);
 
-    poll_fn(|task| {
+    poll_fn(move |task| {
         let polled = catch(kind, || {
             #[cfg(feature = "planted-panics")]
-            target.panic_if_planted(task.waker());
+            if let Some(target) = &target {
+                target.panic_if_planted(task.waker());
+            }
 
             Pin::new(&mut *running).poll(task)
         });
@@ -131,7 +133,6 @@ async fn poll_until_stopped<A: Actor<Context = Context<A>>>(
             Err(failure) => Poll::Ready(Err(failure)),
         }
     })
-    .await
 }
 
 /// [Runs](run) an actor in a task of its own, on the current `LocalSet`, and then gives its outcome to `on_end`.

@@ -35,8 +35,10 @@ const KINDS: [Kind; 7] = [
 /// The running actors of this process, the oldest first.
 static TARGETS: Mutex<BTreeMap<u64, Arc<Trigger>>> = Mutex::new(BTreeMap::new());
 static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+static IS_SWITCHED_OFF: AtomicBool = AtomicBool::new(false);
 
 struct Trigger {
+    number: u64,
     kind: Kind,
     runtime: runtime::Id,
     is_planted: AtomicBool,
@@ -45,14 +47,19 @@ struct Trigger {
 
 /// One running actor. Dropping this removes it from the targets.
 pub(super) struct Target {
-    number: u64,
     trigger: Arc<Trigger>,
 }
 
 impl Target {
-    pub(super) fn register(kind: Kind) -> Self {
+    /// `None` after [`switch_off`].
+    pub(super) fn register(kind: Kind) -> Option<Self> {
+        if IS_SWITCHED_OFF.load(Ordering::Relaxed) {
+            return None;
+        }
+
         let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
         let trigger = Arc::new(Trigger {
+            number,
             kind,
             runtime: Handle::current().id(),
             is_planted: AtomicBool::new(false),
@@ -60,7 +67,7 @@ impl Target {
         });
 
         targets().insert(number, Arc::clone(&trigger));
-        Self { number, trigger }
+        Some(Self { trigger })
     }
 
     pub(super) fn panic_if_planted(&self, waker: &Waker) {
@@ -71,12 +78,18 @@ impl Target {
 
 impl Drop for Target {
     fn drop(&mut self) {
-        targets().remove(&self.number);
+        targets().remove(&self.trigger.number);
     }
 }
 
 fn targets() -> MutexGuard<'static, BTreeMap<u64, Arc<Trigger>>> {
     TARGETS.lock().unwrap_or_else(abort_or_recover)
+}
+
+/// Actors that start from now on are not registered, as in a release. A benchmark of memory calls this, because Cargo
+/// builds it with the features of the tests.
+pub fn switch_off() {
+    IS_SWITCHED_OFF.store(true, Ordering::Relaxed);
 }
 
 /// Makes the oldest actor of `kind` on the current runtime panic. Returns whether there is one.
