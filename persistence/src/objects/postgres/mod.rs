@@ -302,6 +302,11 @@ impl PostgresObjectStore {
         // The classes of SQLSTATE that one row can cause: a bad value, a constraint, a limit of the server, an
         // exception in a user's trigger, and damage.
         const OF_ONE_ROW: [&str; 5] = ["22", "23", "54", "P0", "XX"];
+        // A conversion to partitions leaves views in the place of our tables. These are the SQLSTATEs of a statement
+        // that needs a table's column `ctid`, and of one that adds a trigger.
+        const NEEDS_A_TABLE: [&str; 2] = ["42703", "42809"];
+
+        let is_partitioned = self.route.is_some() || !self.partitions.is_empty();
         let server = &self.writers.server;
         match code(failed) {
             _ if !is_rolled_back(failed) => server.failed_write(failed).into(),
@@ -309,6 +314,11 @@ impl PostgresObjectStore {
                 Error::Unknown(server.outage(&server.place, failed).to_string())
             }
             Some(code) if OF_ONE_ROW.iter().any(|class| code.starts_with(class)) => Error::Invalid(failed.to_string()),
+            Some(code) if !is_partitioned && NEEDS_A_TABLE.contains(&code) => Error::Unavailable(format!(
+                "{}; if `objects distribute` has moved the objects into partitions, restart this process when it has \
+                 finished",
+                server.outage(&server.place, failed)
+            )),
             _ => server.outage(&server.place, failed).into(),
         }
     }
