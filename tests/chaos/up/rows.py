@@ -117,9 +117,10 @@ def second_service(trial: Trial) -> None:
     # HAProxy is the shop's, so this chat has another public port.
     before, chat = shop.assignments(), shop.start(MACHINES[3], command, "--port", "8081", name="chat")
     chat.port = 8081
-    visitors = call(chat.await_ready().public, "POST /rooms/lobby/visits?user=ann").value
-    stored = shop.database.sql("SELECT key FROM leasehold_objects.objects WHERE namespace = 'chat' AND kind = 'room'")
-    trial.expect("under its own name it serves and stores", (visitors, stored) == (["ann"], "lobby"))
+    posted = call(chat.await_ready().public, "POST /rooms/lobby/lines?user=ann", "hello")
+    rooms = "SELECT key FROM leasehold_objects.objects WHERE namespace = 'chat' AND kind = 'room'"
+    is_stored = trial.wait(PATIENCE, lambda: shop.database.sql(rooms) == "lobby")
+    trial.expect("under its own name it serves and stores", posted.status == 200 and is_stored)
 
     began, stranger = time.monotonic(), shop.start(MACHINES[4], command)
     trial.wait(PATIENCE, lambda: stranger.has_ended() or stranger.is_ready())
