@@ -69,6 +69,7 @@ jobs:
         with:
           pattern: binaries-*
           path: target
+      - run: make licenses
       - run: make release
         env:
           BIN_AMD64: target/binaries-amd64
