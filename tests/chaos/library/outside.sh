@@ -9,8 +9,11 @@ trap 'rm -rf "$project"' EXIT
 (
   cd "$project"
   cargo init --name carts --vcs none
-  cargo add leasehold-shards --git "file://$checkout"
-  grep '^cargo add ' "$checkout/docs/library.md" | grep -v leasehold-shards | bash -e
+  # The page has several projects. This one's commands begin with leasehold-shards, and end before `cargo run`.
+  sed -n '/^cargo add leasehold-shards/,/^cargo run/p' "$checkout/docs/library.md" |
+    grep '^cargo add ' |
+    sed 's,file:///CHECKOUT,"file://$checkout",' |
+    checkout=$checkout bash -e
   cp "$checkout/examples/carts.rs" src/main.rs
   cargo build --target-dir target
 )
