@@ -99,7 +99,8 @@ def test_d5_a_forgotten_executor_cannot_write_during_or_after_it_and_is_told_why
     distribute(shop.store)
     assert known_status(unit) == 503
     unit.await_output("has moved the objects into partitions")
-    refusals = [line for line in unit.output().splitlines() if "SQLSTATE 42" in line]
+    # Timing decides which statement fails: one that needs a real table (class 42), or one that a view refuses.
+    refusals = [line for line in unit.output().splitlines() if "SQLSTATE 42" in line or "SQLSTATE 55000" in line]
     assert refusals and all("has moved the objects into partitions" in line for line in refusals)
     stop(shop)
     shop.start("b")
