@@ -1,6 +1,7 @@
 """The program that test_watch.py runs: `blocker.py SOCKET PLACE ACT THREAD`. Its key "a" does `ACT` in `PLACE`."""
 
 import asyncio
+import gc
 import os
 import re
 import signal
@@ -10,6 +11,7 @@ import time
 from contextlib import suppress
 
 import leasehold
+from leasehold._core.watch import sampler
 from leasehold._core.watch.work import EXIT_S
 from leasehold.asgi import ShardMiddleware, key_from_header
 from leasehold.testkit import LiveClient
@@ -28,6 +30,27 @@ def sleep():
 
 def match():
     re.match(r"(a+)+$", "a" * 100 + "b")
+
+
+def litter():
+    """The garbage has finalizers that need the lock of `sys._current_frames`, which has many frames to make."""
+
+    def poll():
+        while True:
+            (lambda: time.sleep(0.05))()
+
+    for _ in range(40):
+        threading.Thread(target=poll, daemon=True).start()
+    gc.set_threshold(30)
+    while True:
+        cycle = [threading.local()]
+        cycle.append(cycle)
+
+
+def sleep_without_gil():
+    sampler._has_gil = lambda: False
+    sys._current_frames = crash
+    sleep()
 
 
 def crash():

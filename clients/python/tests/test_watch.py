@@ -1,6 +1,7 @@
 """C9, C10: the marks and samples of a real process, read as its holder reads them."""
 
 import asyncio
+import gc
 import json
 import os
 import signal
@@ -9,6 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from leasehold._core.watch.sampler import _no_collection
 from support import PATIENCE_S, ScriptedHolder, join, scripted, until
 
 BLOCKER = Path(__file__).with_name("blocker.py")
@@ -38,10 +40,15 @@ class Child:
         await self.process.wait()
         return self._line_at(2) if os.pread(self._file.fileno(), 1, 1) == b"+" else None
 
-    async def sample(self, function, after=0):
+    async def sample(self, function=None, after=0):
+        """A sample whose innermost frame is in `function`, or one without a stack."""
+
         def look():
             sample = self._line_at(8192)
-            return sample and sample["number"] > after and sample["stack"].startswith(f"{function} (") and sample
+            if not sample or sample["number"] <= after:
+                return None
+            innermost = sample["stack"].split(" (")[0] if "stack" in sample else None
+            return innermost == function and sample
 
         return await until(look)
 
@@ -159,6 +166,34 @@ async def c9_samples_go_on_in_a_regular_expression_after_an_await():
 async def c9_a_loop_on_another_thread_is_sampled():
     async with blocker(EDIT_SLOWLY, "method after await", "sleep", thread="other") as child:
         assert named((await child.sample("sleep"))["running"]) == ("room", "a", "edit_slowly", "method")
+
+
+@pytest.mark.parametrize("thread", ["main", "other"])
+async def c10_a_mark_says_if_its_loop_is_off_the_main_thread(thread):
+    async with blocker(EDIT, "method", "crash", thread) as child:
+        assert (await child.last_mark()).get("off_main_thread", False) == (thread == "other")
+
+
+async def c9_sampling_does_not_freeze_a_process_whose_garbage_has_thread_locals():
+    async with blocker(EDIT, "method", "litter") as child:
+        assert named((await child.sample("litter", after=8))["running"]) == ("room", "a", "edit", "method")
+
+
+@pytest.mark.parametrize("meanwhile", [None, 123])
+def c9_sampling_leaves_the_applications_threshold_of_collections(meanwhile):
+    before = gc.get_threshold()
+    try:
+        with _no_collection():
+            if meanwhile:
+                gc.set_threshold(meanwhile)
+        assert gc.get_threshold() == (meanwhile or before[0], *before[1:])
+    finally:
+        gc.set_threshold(*before)
+
+
+async def c9_without_a_gil_a_sample_has_only_the_mark():
+    async with blocker(EDIT, "method", "sleep_without_gil") as child:
+        assert named((await child.sample())["running"]) == ("room", "a", "edit", "method")
 
 
 @pytest.mark.parametrize("start", ["request", "entered request"])

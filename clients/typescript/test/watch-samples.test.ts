@@ -65,6 +65,17 @@ test("C9: a bundle needs no further file", async (t) => {
   assert.equal(named((await sample("spin")).running), "room a edit method");
 });
 
+test("C9: under the permission model, a long step is marked, and the process lives on", async (t) => {
+  const isKnown = (flag: string): boolean => process.allowedNodeEnvironmentFlags.has(flag);
+  const model = isKnown("--permission") ? "--permission" : "--experimental-permission";
+  const flags = [model, "--allow-fs-read=*", "--allow-fs-write=*", "--allow-worker", ...["--allow-net"].filter(isKnown)];
+
+  const { ask, mark, exited } = await watched(t, "slow", { flags });
+  const outcome = Promise.race([ask("open"), exited]);
+  assert.equal(named(await until(mark)), "room a open open");
+  assert.equal(await outcome, "timed-out");
+});
+
 test("C10: code that loops is blamed while a debugger could connect", async (t) => {
   const { begin, sample } = await watched(t, "loop", { flags: ["--inspect=127.0.0.1:0"] });
   begin("method");

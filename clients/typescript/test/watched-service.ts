@@ -27,6 +27,7 @@ const leak = (): unknown => kept.push(new Array(50_000).fill(0.5));
 const FAULTS: Record<string, () => unknown> = {
   none() {},
   loop: spin,
+  slow: () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1500),
   afterAwait: () => sleep(1).then(spin),
   inTimer: () => void setTimeout(spin, 1),
   inSocket: () => void connect(port(), "127.0.0.1").on("data", spin).write("no HTTP\r\n\r\n"),

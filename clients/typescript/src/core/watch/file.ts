@@ -1,12 +1,15 @@
 /** The file in which the holder reads what this process runs. See "Say what runs" in docs/reference/holder.md. */
 
 import { closeSync, openSync, unlinkSync, writeSync } from "node:fs";
+import { isMainThread } from "node:worker_threads";
 import { encode } from "../wire.js";
 import type { Code, Work } from "./code.js";
 
 const MEMORY_AT = 0;
 const MARK_AT = 1;
 const SAMPLE_AT = 8192;
+/** Samples need no such field, because only the main thread takes them. */
+const THREAD_OF_MARK = isMainThread ? "" : ',"off_main_thread":true';
 
 /** The code of one key, as the holder reads it. */
 export interface Running extends Pick<Code, "kind" | "key" | "name"> {
@@ -41,8 +44,8 @@ export class RunningFile {
 
   /** Each call of a key pays for this, so it spares `encode`. Only a key can have characters to escape. */
   setMark(run: number, { kind, key, name, role }: Code): void {
-    const mark = `+{"run":${run},"kind":"${kind}","key":${JSON.stringify(key)},"name":"${name}","work":"${role}"}\n`;
-    this.#write(mark, MARK_AT);
+    const names = `"kind":"${kind}","key":${JSON.stringify(key)},"name":"${name}"`;
+    this.#write(`+{"run":${run},${names},"work":"${role}"${THREAD_OF_MARK}}\n`, MARK_AT);
   }
 
   clearMark(): void {

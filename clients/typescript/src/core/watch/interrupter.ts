@@ -7,7 +7,7 @@
  */
 
 import { randomUUID } from "node:crypto";
-import { Worker, type WorkerOptions } from "node:worker_threads";
+import { isMainThread, Worker, type WorkerOptions } from "node:worker_threads";
 
 const LOOK_EVERY_MS = 250;
 /** The looks without a beat after which the loop counts as blocked. A pause of the process is only one look. */
@@ -47,6 +47,14 @@ const WORKER_OPTIONS: WorkerOptions = {
   resourceLimits: { maxYoungGenerationSizeMb: 1, maxOldGenerationSizeMb: 16 },
 };
 
+/**
+ * The inspector can interrupt only the main thread. Under the permission model the main thread has no inspector, and
+ * Node.js aborts if a worker connects to it.
+ */
+export function canInterrupt(): boolean {
+  return isMainThread && !("permission" in process);
+}
+
 export class Interrupter {
   readonly #shared = new Int32Array(new SharedArrayBuffer(2 * Int32Array.BYTES_PER_ELEMENT));
   /** The inspector reaches only what is global. */
@@ -54,7 +62,7 @@ export class Interrupter {
   readonly #worker: Worker;
 
   /**
-   * It must be made on the main thread. `onBlocked` gets the stack of the blocking code, and is called four times a
+   * Make it only if `canInterrupt`. `onBlocked` gets the stack of the blocking code, and is called four times a
    * second at most.
    */
   constructor(onBlocked: (stack: string | undefined) => void, onError: (error: unknown) => void) {

@@ -9,14 +9,13 @@
  */
 
 import { executionAsyncId, executionAsyncResource } from "node:async_hooks";
-import { isMainThread } from "node:worker_threads";
 import { describe } from "../errors.js";
 import { asCode, currentCode, currentScope, inHeldShardAs, unscoped } from "../scope.js";
 import type { Logger } from "../service.js";
 import { type BegunCode, type Code, workOf } from "./code.js";
 import { DebuggerCheck } from "./debugger.js";
 import { type Running, RunningFile } from "./file.js";
-import { Interrupter } from "./interrupter.js";
+import { canInterrupt, Interrupter } from "./interrupter.js";
 import { isShortOfMemory } from "./memory.js";
 
 const BEAT_EVERY_MS = 200;
@@ -53,8 +52,8 @@ export class Watch {
       this.#beat();
       process.on("uncaughtExceptionMonitor", this.#onUncaught);
 
-      // The inspector can interrupt no other thread. There, the holder has only the marks.
-      if (!isMainThread) return;
+      // The holder then has only the marks.
+      if (!canInterrupt()) return;
       this.#interrupter = new Interrupter((stack) => this.#sample(stack), this.#warn);
       this.#debugger.load().catch(this.#warn);
     } catch (error) {

@@ -2,6 +2,7 @@
 
 import mmap
 import os
+import threading
 
 FILE_BYTES = 32 * 1024
 IS_MARKED_AT = 1
@@ -13,19 +14,23 @@ SET, CLEARED = b"+-"
 class RunningFile:
     """It is mapped into memory, so a mark costs no system call. While it is closed, writes do nothing."""
 
-    __slots__ = ("_memory", "is_open", "mark", "shows_exit")
+    __slots__ = ("_memory", "is_off_main_thread", "is_open", "mark", "shows_exit")
 
     _memory: mmap.mmap
 
     def __init__(self) -> None:
         self.is_open = False
+        self.is_off_main_thread = False
         # The JSON text of the mark, while that is set.
         self.mark: str | None = None
         # Whether the marked code does not run any more, but has raised `SystemExit`.
         self.shows_exit = False
 
     def open(self, path: str) -> None:
-        """Maps the holder's file, and removes its name. Raises `OSError`, or `ValueError` if it is too short."""
+        """Maps the holder's file, and removes its name. Call it on the event loop.
+
+        Raises `OSError`, or `ValueError` if the file is too short.
+        """
         descriptor = os.open(path, os.O_RDWR | os.O_NOFOLLOW)
         try:
             self._memory = mmap.mmap(descriptor, FILE_BYTES)
@@ -33,6 +38,7 @@ class RunningFile:
             os.close(descriptor)
         os.unlink(path)
         self.is_open = True
+        self.is_off_main_thread = threading.current_thread() is not threading.main_thread()
 
     def close(self) -> None:
         """Leaves the content as it is. The memory stays mapped, because the sampler's thread may be writing."""

@@ -9,6 +9,8 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import Context
 from traceback import walk_stack
 from types import FrameType
@@ -52,7 +54,7 @@ class Sampler:
         """Raises `RuntimeError` if no thread can be started."""
         self._thread.start()
         self._beat()
-        if can_nudge() and self._thread.native_id is not None:
+        if _has_gil() and can_nudge() and self._thread.native_id is not None:
             try:
                 self._nudge = Nudge(self._thread.native_id, NUDGE_S, lambda: self._blocked_for() < MAX_NUDGED_S)
             except OSError as error:
@@ -88,17 +90,27 @@ class Sampler:
                 self._file.set_sample(self._sample())
 
     def _sample(self) -> str:
+        fields: dict[str, object] = {"number": next(self._numbers)}
+        # Without a GIL, the event loop's thread would change its frames and its context while they are read.
+        if _has_gil():
+            with _no_collection():
+                fields |= self._look_at_loop()
+
+        if not self._file.shows_exit and (mark := self._file.mark):
+            fields["running"] = json.loads(mark)
+        return json.dumps(fields, ensure_ascii=False)
+
+    def _look_at_loop(self) -> dict[str, object]:
         frames = _frames_of(self._loop_thread)
-        fields: dict[str, object] = {"number": next(self._numbers), "stack": "\n".join(_stack_lines(frames))}
+        fields: dict[str, object] = {"stack": "\n".join(_stack_lines(frames))}
 
         task = asyncio.current_task(self._loop)
         step, context = _running_callback(frames) if task is None else (task, _context_of(task))
         if (caller := context.get(current)) and (key := caller.key_for_log()):
             fields["request"] = key[:MAX_TEXT_CHARS]
-        mark = None if self._file.shows_exit else self._file.mark
-        if running := mark or self._running(step, context):
+        if running := self._running(step, context):
             fields["running"] = json.loads(running)
-        return json.dumps(fields, ensure_ascii=False)
+        return fields
 
     def _running(self, step: object, context: Context) -> str | None:
         """The JSON text of the work that `context` belongs to. `step` is the task or the callback that runs in it."""
@@ -113,6 +125,31 @@ class Sampler:
             self._step = seen
             self._run_number = next(run_numbers)
         return work.as_json(self._run_number, may_be_blamed=not work.is_over)
+
+
+def _has_gil() -> bool:
+    return sys.version_info < (3, 13) or sys._is_gil_enabled()
+
+
+@contextmanager
+def _no_collection() -> Iterator[None]:
+    """Keeps Python 3.11 from collecting garbage at an allocation. Later versions do so only between two instructions.
+
+    A collection runs finalizers. Before 3.11.12, those can deadlock on the lock that `sys._current_frames` holds. They
+    can also let the event loop's thread go on while one of its frames is half read.
+    """
+    if sys.version_info >= (3, 12):
+        yield
+        return
+
+    # Libraries switch `gc.disable` on and off, and would put back our setting in place of the application's.
+    threshold = gc.get_threshold()[0]
+    gc.set_threshold(0)
+    try:
+        yield
+    finally:
+        if gc.get_threshold()[0] == 0:
+            gc.set_threshold(threshold)
 
 
 def _frames_of(thread: int) -> list[FrameType]:

@@ -52,7 +52,9 @@ class Work:
 
     def as_json(self, run: int, *, may_be_blamed: bool = True) -> str:
         sort = f',"work":"{self.sort}"' if self.sort and may_be_blamed else ""
-        return f'{{"run":{run},"kind":{quoted(self.kind)},"key":{quoted(self.key)},"name":{quoted(self.name)}{sort}}}'
+        thread = ',"off_main_thread":true' if self.file.is_off_main_thread else ""
+        names = f'"kind":{quoted(self.kind)},"key":{quoted(self.key)},"name":{quoted(self.name)}'
+        return f'{{"run":{run},{names}{sort}{thread}}}'
 
     def marked(self) -> Self:
         """Sets the mark. The code that follows may wait only through `watch_steps`, which must be given this work."""
