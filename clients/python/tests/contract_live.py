@@ -167,6 +167,9 @@ class Document(LiveDocument):
         self.play(None, self.options.get("snapshot", []))
         return " ".join(self.words).encode() + b" " * self.options.get("snapshot_pad", 0)
 
+    def is_complete(self):
+        return "?" not in self.words if self.options.get("says_complete", True) else super().is_complete()
+
     def act(self, connection, action):
         match action:
             case ["store", value]:

@@ -51,6 +51,9 @@ class Editor(LiveDocument):
     def snapshot(self):
         return self.pieces.make(self.chance.choice(SNAPSHOT_SIZES), self.ids)
 
+    def is_complete(self):
+        return True
+
     def connect(self, connection):
         connection.send(self.ids)
 
@@ -218,3 +221,18 @@ async def n7_the_updates_that_a_library_reports_during_the_load_are_not_stored_a
             await world.test.revoke(0)
             await world.test.assign(0)
         assert await asyncio.to_thread(world.kind.at("a").updates_blocking) == [b"a", b"b"]
+
+
+async def n7_an_apply_that_returns_a_new_model_fails_the_load_and_the_updates_stay(caplog):
+    class Reducing(Text):
+        def apply(self, update):
+            return [update]
+
+    async with boards(Reducing) as world:
+        await world.live.use("a", lambda text: text.store(b"word"))
+        await world.test.revoke(0)
+        await world.test.assign(0)
+
+        assert await rest_of(world.connect("ann")) == ([], 1011)
+        assert "apply has returned a value" in caplog.text
+        assert [it async for it in world.kind.at("a").updates()] == [b"word"]

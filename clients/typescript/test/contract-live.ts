@@ -241,6 +241,7 @@ function defineLive(boxes: Boxes, options: Json): LiveObjects<Model, Client> {
       create,
       apply: (model, update) => model.apply(update),
       snapshot: (model) => model.snapshot(snapshot, snapshotPad),
+      isComplete: options.says_complete === false ? undefined : (model) => !model.words.includes("?"),
     },
     load: loadInto,
   });

@@ -89,6 +89,7 @@ async function editAndRead(t: TestContext, seed: number): Promise<void> {
       create: (): number[] => [],
       apply: (ids, update) => ids.push(...pieces.idsIn(update)),
       snapshot: (ids) => pieces.make(SNAPSHOT_SIZES[draw(SNAPSHOT_SIZES.length)], [...ids]),
+      isComplete: () => true,
     },
     connect: (ids, connection) => connection.send(JSON.stringify(ids)),
     message(ids, { live }, data) {
@@ -244,6 +245,52 @@ test("N7: the updates that a library reports during the load are not stored agai
   assert.deepEqual(await collect(kind.at("a").updates()), [Uint8Array.of(1), Uint8Array.of(2)]);
 });
 
+/** Stores two words, and loads them into a new instance. */
+async function reloadWords<Model>(updates: LiveUpdates<Model>) {
+  const kind = newKind();
+  const editors = kind.live({ updates });
+  const { move, logs } = await running([kind]);
+  await editors.use("a", (_, live) => {
+    for (const word of ["a", "b"]) live.store(Buffer.from(word));
+  });
+  await move();
+
+  const [load] = await Promise.allSettled([editors.use("a", (model) => model)]);
+  assert.equal((await collect(kind.at("a").updates())).length, 2);
+  return { load, logs: logs.join() };
+}
+
+const wordOf = (update: Uint8Array) => Buffer.from(update).toString();
+const wordList = {
+  create: () => ({ words: [] as string[] }),
+  snapshot: ({ words }: { words: string[] }) => Buffer.from(words.join("")),
+};
+
+test("N7: an apply that returns a new model fails the load, and the updates stay", async () => {
+  const reloads = [
+    await reloadWords({ ...wordList, apply: ({ words }, update) => ({ words: [...words, wordOf(update)] }) }),
+    await reloadWords({ ...wordList, apply: (model) => Promise.resolve(model) }),
+    await reloadWords({ create: () => "", apply: (text, update) => text + wordOf(update), snapshot: Buffer.from }),
+  ];
+  for (const { load, logs } of reloads) {
+    assert.equal(load.status, "rejected");
+    assert.match(logs, /updates\.apply: it returned a/);
+  }
+});
+
+test("N7: an apply that works in place may return its model, a part of it, or its library's status", async () => {
+  for (const resultOf of [(model: object) => model, () => ["a"], () => ({ pending: null }), () => 1]) {
+    const { load } = await reloadWords({
+      ...wordList,
+      apply(model, update) {
+        model.words.push(wordOf(update));
+        return resultOf(model);
+      },
+    });
+    assert.deepEqual(load, { status: "fulfilled", value: { words: ["a", "b"] } });
+  }
+});
+
 type Same<A, B> = (<X>() => X extends A ? 1 : 2) extends <X>() => X extends B ? 1 : 2 ? true : false;
 
 /** A call compiles only if the value has exactly this type. */
@@ -257,6 +304,7 @@ test("N7: the type of the model follows from updates, or else from load", () => 
       create: (_: Live<string>) => new Set<number>(),
       apply: (model, update) => model.add(update.length),
       snapshot: (model) => Uint8Array.from(model),
+      isComplete: () => true,
     },
     load: (_turn, _live, model) => hasType<Set<number>>()(model),
     save: (turn) => hasType<{ title: string }>()(turn.state),

@@ -15,6 +15,7 @@ async function bring(t: TestContext, options: { maxMessageBytes?: number }) {
       create: () => [],
       apply: (updates, update) => updates.push(update),
       snapshot: (updates) => Buffer.concat(updates),
+      isComplete: () => true,
     },
     message(updates, connection, data) {
       assert(typeof data !== "string");

@@ -29,6 +29,14 @@ pub trait LiveDocument: Live {
     /// # Errors
     /// The error is logged, and the updates stay.
     fn snapshot(&mut self) -> MethodResult<Vec<u8>>;
+
+    /// Whether a snapshot would have all stored updates. Only then does one replace them.
+    ///
+    /// A library sets an update aside until those that it builds on have come, and may leave it out of a snapshot. Only
+    /// you can ask the library, so the default is `false`.
+    fn is_complete(&mut self) -> bool {
+        false
+    }
 }
 
 /// The functions of a [`LiveDocument`], for code that knows its model only as [`Live`].
@@ -37,11 +45,12 @@ pub trait LiveDocument: Live {
 pub struct DocumentFunctions<L> {
     apply: fn(&mut L, &[u8]) -> MethodResult,
     snapshot: fn(&mut L) -> MethodResult<Vec<u8>>,
+    is_complete: fn(&mut L) -> bool,
 }
 
 impl<L: LiveDocument> Default for DocumentFunctions<L> {
     fn default() -> Self {
-        Self { apply: L::apply, snapshot: L::snapshot }
+        Self { apply: L::apply, snapshot: L::snapshot, is_complete: L::is_complete }
     }
 }
 
@@ -122,16 +131,23 @@ impl<L: Live> Document<L> {
     }
 
     fn try_snapshot(&self, instance: &Instance<L>, turn: &mut Effects<L::Object>) -> MethodResult {
+        let reporter = &instance.registry.reporter;
         let take = || {
+            let is_complete = (self.functions.is_complete)(&mut instance.model());
+            if !is_complete {
+                reporter.snapshot_incomplete(instance.key());
+                return Ok(None);
+            }
+
             let snapshot = (self.functions.snapshot)(&mut instance.model())?;
             updates::check_size("a snapshot", &snapshot)?;
-            Ok(snapshot)
+            Ok(Some(snapshot))
         };
-        let snapshot = instance.watched_call("snapshot", || call(take));
-        if let Err(error) = &snapshot {
-            instance.registry.reporter.snapshot_skipped(instance.key(), &error.to_error());
-        }
-        Ok(lock(&self.writer).offer_snapshot(&mut turn.log(updates::LOG), snapshot.ok().as_deref())?)
+        let snapshot = instance.watched_call("snapshot", || call(take)).unwrap_or_else(|error| {
+            reporter.snapshot_skipped(instance.key(), &error.to_error());
+            None
+        });
+        Ok(lock(&self.writer).offer_snapshot(&mut turn.log(updates::LOG), snapshot.as_deref())?)
     }
 
     /// An instance that ends leaves its chores to the next one.

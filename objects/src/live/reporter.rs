@@ -112,6 +112,14 @@ impl Reporter {
         tracing::warn!(kind, key, %error, left_out, "a snapshot is skipped, so the document's log goes on growing");
     }
 
+    pub fn snapshot_incomplete(&self, key: &str) {
+        let Some(Line { left_out }) = self.line(Topic::Snapshot) else { return };
+
+        let kind = self.kind;
+        let why = "it could lack an update, unless the model has an is_complete that returns true";
+        tracing::warn!(kind, key, why, left_out, "a snapshot is skipped, so the document's log goes on growing");
+    }
+
     pub fn not_routed(&self) {
         let kind = self.kind;
         self.not_routed.call_once(|| {

@@ -37,6 +37,7 @@ pub struct Options {
     document: bool,
     snapshot: Vec<Value>,
     snapshot_pad: usize,
+    says_complete: bool,
 }
 
 impl Default for Options {
@@ -56,6 +57,7 @@ impl Default for Options {
             document: false,
             snapshot: Vec::new(),
             snapshot_pad: 0,
+            says_complete: true,
         }
     }
 }
@@ -235,6 +237,10 @@ impl LiveDocument for Model {
             }
         }
         Ok(padded(&self.words.join(" "), options().snapshot_pad))
+    }
+
+    fn is_complete(&mut self) -> bool {
+        options().says_complete && !self.words.iter().any(|word| word == "?")
     }
 }
 

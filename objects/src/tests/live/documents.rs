@@ -96,6 +96,10 @@ impl LiveDocument for Editor {
     fn snapshot(&mut self) -> MethodResult<Vec<u8>> {
         Ok(lock(&self.pieces).make(&SNAPSHOT_SIZES, Some(self.ids.clone())))
     }
+
+    fn is_complete(&mut self) -> bool {
+        true
+    }
 }
 
 /// A client and a reader. Each commit and each page of the reader waits for a step of its own.

@@ -68,17 +68,23 @@ export interface LiveOptions<T, E = AnyEntries, Model = undefined, Value = unkno
   closeCode?: (code: number) => number;
 }
 
-/** How a model such as a Yjs or Automerge document is made from updates. None of these may return a promise. */
+/** How a model such as a Loro or Automerge document is made from updates. None of these may return a promise. */
 export interface LiveUpdates<Model, Value = unknown> {
   /** Makes an empty model. */
   create(live: Live<Value>): Model;
-  /** Applies a stored update or snapshot during the load. If it throws, the load fails. */
+  /** Applies a stored update or snapshot to `model`, in place. If it throws or returns a new model, the load fails. */
   apply(model: Model, update: Uint8Array): unknown;
   /**
    * Gives the whole model as one update, of up to 64 MiB. It replaces the stored updates when that pays. If it throws
    * or is too large, that is logged, and the updates stay.
    */
   snapshot(model: Model): Uint8Array;
+  /**
+   * Whether a snapshot would have all stored updates. Only then does one replace them. A library sets an update aside
+   * until those that it builds on have come, and may leave it out of a snapshot. Only you can ask the library, so the
+   * default is `false`.
+   */
+  isComplete?(model: Model): boolean;
 }
 
 /** The options of {@link Kind.live} for a model whose updates Leasehold stores. Hand each to {@link Live.store}. */

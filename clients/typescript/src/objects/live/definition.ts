@@ -15,7 +15,7 @@ import { Registry } from "./registry.js";
 
 const HANDLERS = ["load", "save", "reload", "connect", "message", "disconnect", "event", "closeCode"] as const;
 const OPTIONS: string[] = [...HANDLERS, "updates", "mustExist", "saveDelayMs", "idleMs", "maxMessageBytes", "retryMs"];
-const UPDATE_HANDLERS = ["create", "apply", "snapshot"] as const;
+const UPDATE_HANDLERS = ["create", "apply", "snapshot", "isComplete"] as const;
 const MAX_MESSAGE_BYTES = 1024 * 1024 * 1024;
 
 export type AnyLiveOptions = Partial<LiveDocumentOptions<unknown, AnyEntries>>;
@@ -61,6 +61,8 @@ function checkUpdates(updates: NonNullable<AnyLiveOptions["updates"]>): void {
   if (typeof updates !== "object" || !updates) refuse("updates", updates, `{ ${UPDATE_HANDLERS.join(", ")} }`);
   for (const name of UPDATE_HANDLERS) {
     const handler = updates[name];
+    if (name === "isComplete" && handler === undefined) continue;
+
     const isPlain = typeof handler === "function" && !types.isAsyncFunction(handler);
     if (!isPlain) refuse(`updates.${name}`, handler, "a function that is not async");
   }

@@ -2,6 +2,7 @@
 
 import { setImmediate as nextIteration } from "node:timers/promises";
 import { markTooLarge, readable } from "../../core/errors.js";
+import { isThenable } from "../../core/waiting.js";
 import { ObjectError } from "../errors.js";
 import type { Draft } from "../owner/draft.js";
 import { UPDATES_LOG } from "../updates/format.js";
@@ -44,11 +45,33 @@ export class Document {
         this.#instance.signal.throwIfAborted();
         sliceEnd = performance.now() + SLICE_MS;
       }
-      this.#updates.apply(model, update);
+      this.#checkApplied(model, this.#updates.apply(model, update));
     }
 
     this.writer = new Writer(replay, log.last, () => this.#snapshot());
     return model;
+  }
+
+  /** A model that was returned instead of changed would stay empty, and its snapshot would erase the document. */
+  #checkApplied(model: unknown, result: unknown): void {
+    if (isThenable(result)) throw new TypeError("updates.apply: it returned a promise, but must be synchronous");
+    if (this.#isNewModel(result, model)) {
+      throw new TypeError(
+        "updates.apply: it returned a new model; change the given one, such as a field of it, in place",
+      );
+    }
+  }
+
+  /** An arrow function may return anything, such as its library's status. Only a model can give a snapshot. */
+  #isNewModel(result: unknown, model: unknown): boolean {
+    if (result === model || result == null || model == null) return false;
+    if (Object.getPrototypeOf(result) !== Object.getPrototypeOf(model)) return false;
+
+    try {
+      return this.#updates.snapshot(result) instanceof Uint8Array;
+    } catch {
+      return false;
+    }
   }
 
   /** Returns whether the model has changed. A library may report the updates of the load too, which are stored. */
@@ -77,6 +100,11 @@ export class Document {
   #snapshot(): Uint8Array | undefined {
     const instance = this.#instance;
     try {
+      if (instance.runAs("snapshot", () => this.#updates.isComplete?.(instance.model)) !== true) {
+        this.#reporter.snapshotIncomplete(instance.key);
+        return undefined;
+      }
+
       const snapshot = instance.runAs("snapshot", () => this.#updates.snapshot(instance.model));
       return checkUpdate("snapshot", snapshot);
     } catch (error) {

@@ -13,6 +13,7 @@ import { type Close, FAILED, isFailure, SILENT, TOO_FAST, TOO_LARGE, TOO_SLOW, U
 import type { HandlerName } from "./handler-run.js";
 import type { LiveRecord } from "./record.js";
 
+const SNAPSHOT_SKIPPED = "a snapshot is skipped, so the document's log goes on growing";
 const MAX_LINES = 10;
 const WINDOW_MS = 10_000;
 
@@ -98,8 +99,12 @@ export class Reporter {
   }
 
   snapshotSkipped(key: string, error: unknown): void {
-    const text = () => `a snapshot is skipped, so the document's log goes on growing: ${inspect(error)}`;
-    this.#logBounded("snapshot", "warn", key, text);
+    this.#logBounded("snapshot", "warn", key, () => `${SNAPSHOT_SKIPPED}: ${inspect(error)}`);
+  }
+
+  snapshotIncomplete(key: string): void {
+    const why = "it could lack an update, unless updates has an isComplete that returns true";
+    this.#logBounded("snapshot", "warn", key, () => `${SNAPSHOT_SKIPPED}: ${why}`);
   }
 
   stopTimedOut(key: string, seconds: number): void {

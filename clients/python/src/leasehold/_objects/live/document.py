@@ -47,7 +47,7 @@ class Document:
             if time.perf_counter() > slice_end:
                 await asyncio.sleep(0)
                 slice_end = time.perf_counter() + SLICE_S
-            self._model.apply(update)
+            await self._model._apply_stored(update)
 
         self.writer = Writer(replay, log.last, self._take_snapshot)
         loading = self._model.load(turn)
@@ -84,6 +84,9 @@ class Document:
         instance = self._instance
         try:
             with instance.work("snapshot").marked():
+                if not call_handler(self._model.is_complete):
+                    instance.reporter.snapshot_incomplete(instance.key)
+                    return None
                 return checked_update("a snapshot", call_handler(self._model.snapshot))
         except BaseException as error:
             if not is_failure(error):

@@ -135,17 +135,22 @@ class Live(Generic[V]):
 
 
 class LiveDocument(Live[V]):
-    """A model that is made from updates, such as a document of pycrdt. Leasehold stores them, so it needs no `save`.
+    """A model that is made from updates, as with Automerge or Loro. Leasehold stores them, so it needs no `save`.
 
-        class Editor(leasehold.LiveDocument[None]):
+    For Yjs, use `leasehold.yjs`.
+
+        class Words(leasehold.LiveDocument[None]):
             def __init__(self) -> None:
-                self.doc = pycrdt.Doc()
+                self.words: set[str] = set()
 
             def apply(self, update: bytes) -> None:
-                self.doc.apply_update(update)
+                self.words.update(json.loads(update))
 
             def snapshot(self) -> bytes:
-                return self.doc.get_update()
+                return json.dumps(sorted(self.words)).encode()
+
+            def is_complete(self) -> bool:
+                return True
 
             def message(self, connection: Connection[None], data: str | bytes) -> None:
                 if isinstance(data, bytes):
@@ -157,8 +162,14 @@ class LiveDocument(Live[V]):
     """
 
     def apply(self, update: bytes, /) -> None:
-        """Applies a stored update or snapshot during the load. If it raises, the load fails."""
+        """Applies a stored update or snapshot to this model. If it raises or returns a value, the load fails."""
         raise NotImplementedError
+
+    async def _apply_stored(self, update: bytes) -> None:
+        # A model that was returned instead of changed would stay empty, and its snapshot would erase the document.
+        apply: Callable[[bytes], object] = self.apply
+        if apply(update) is not None:
+            raise TypeError("apply has returned a value; it must change the model in place, and return None")
 
     def snapshot(self) -> bytes:
         """Gives the whole model as one update, of up to 64 MiB. It replaces the stored updates when that pays.
@@ -166,6 +177,14 @@ class LiveDocument(Live[V]):
         If it raises or is too large, that is logged, and the updates stay.
         """
         raise NotImplementedError
+
+    def is_complete(self) -> bool:
+        """Whether a snapshot would have all stored updates. Only then does one replace them.
+
+        A library sets an update aside until those that it builds on have come, and may leave it out of a snapshot.
+        Only you can ask the library, so the default is `False`.
+        """
+        return False
 
     def store(self, update: bytes, /) -> None:
         """Stores an update that the model has applied. Output waits for it as after `changed`, and any `save` runs.
@@ -211,7 +230,7 @@ class LiveDefinition:
 
         if not isinstance(self.model, type) or not issubclass(self.model, Live):
             raise InvalidOption(f"live takes a subclass of leasehold.Live, not {self.model!r:.128}")
-        for handler in ("save", "event"):
+        for handler in ("save", "event", "is_complete") if self.is_document else ("save", "event"):
             if inspect.iscoroutinefunction(getattr(self.model, handler)):
                 raise InvalidOption(f"{self.model.__name__}.{handler} must be a plain `def`, not `async`")
 

@@ -19,6 +19,7 @@ log = logging.getLogger("leasehold")
 # Each cause has at most so many lines in so many seconds.
 MAX_LINES = 10
 WINDOW_S = 10.0
+SNAPSHOT_SKIPPED = "a snapshot is skipped, so the document's log goes on growing"
 SAVE_ADVICE = "refuse such a change in message, or lower max_message_bytes"
 
 
@@ -53,8 +54,11 @@ class Reporter:
         self._log(logging.WARNING, "obsolete", key, f"the instance ends, because {cause}; {cure}")
 
     def snapshot_skipped(self, key: str, error: BaseException) -> None:
-        text = "a snapshot is skipped, so the document's log goes on growing"
-        self._log(logging.WARNING, "snapshot", key, text, error)
+        self._log(logging.WARNING, "snapshot", key, SNAPSHOT_SKIPPED, error)
+
+    def snapshot_incomplete(self, key: str) -> None:
+        why = "it could lack an update, unless the model has an is_complete that returns True"
+        self._log(logging.WARNING, "snapshot", key, f"{SNAPSHOT_SKIPPED}: {why}")
 
     def save_unknown(self, key: str) -> None:
         self._log(logging.WARNING, "unknown", key, "a save may not have been stored, so the instance ends")
