@@ -32,7 +32,7 @@ def write_reference(root: Path, tools: Path, folder: Path) -> None:
     run(
         tools / "node_modules/.bin/typedoc",
         *("--options", HERE / "typedoc.json", "--plugin", "typedoc-plugin-markdown", "--plugin", HERE / "typedoc.mjs"),
-        *("--out", folder / "typescript", "src/index.ts", "src/testkit.ts"),
+        *("--out", folder / "typescript", "src/index.ts", "src/testkit.ts", "src/yjs.ts"),
         cwd=root / "clients/typescript",
     )
 

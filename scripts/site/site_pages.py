@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-PYTHON_MODULES = {"leasehold": "__init__.py", "leasehold.asgi": "asgi.py", "leasehold.testkit": "testkit.py"}
+PYTHON_MODULES = {"leasehold": "__init__.py"} | {f"leasehold.{name}": f"{name}.py" for name in ("asgi", "testkit", "yjs")}
 # A link to a public module leads to its generated page. Each is (title, page).
 REFERENCE = {
     **{
@@ -16,6 +16,7 @@ REFERENCE = {
     },
     "clients/typescript/src/index.ts": ("TypeScript: leasehold", "api/typescript/leasehold/README.md"),
     "clients/typescript/src/testkit.ts": ("TypeScript: leasehold/testkit", "api/typescript/leasehold/testkit/README.md"),
+    "clients/typescript/src/yjs.ts": ("TypeScript: leasehold/yjs", "api/typescript/leasehold/yjs/README.md"),
 }
 # Browsers show these as they are. Other files get a page with their text.
 COPIED = (".png", ".jpg", ".svg", ".json")

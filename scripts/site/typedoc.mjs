@@ -1,6 +1,6 @@
 // A TypeDoc plugin. It names modules as users import them, and demands a comment on each optional parameter.
 
-const MODULES = { index: "leasehold", testkit: "leasehold/testkit" };
+const MODULES = { index: "leasehold", testkit: "leasehold/testkit", yjs: "leasehold/yjs" };
 
 /** The options of a function: its optional parameters, or the fields of one that is named `options`. */
 function optionsOf(signature) {

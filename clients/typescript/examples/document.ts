@@ -1,6 +1,6 @@
 /**
  * Shared documents on live objects: a Yjs server for the stock client `y-websocket`. It needs fastify,
- * @fastify/websocket, yjs, y-protocols and lib0, and for its page y-websocket and esbuild.
+ * @fastify/websocket, yjs and lib0, and for its page y-websocket and esbuild.
  *
  * Usage: `shard-manager dev --key 'path:/documents/{key}' -- node document.js`. Then open `http://127.0.0.1:7491`.
  * `POST /documents` creates a document and redirects to its URL, which takes the page, sockets and `DELETE`.

@@ -25,7 +25,7 @@ MARKUP = "<img src=x onerror=a()>"
 OFFLINE = "Offline. Connecting again…"
 # Messages with an update that Yjs cannot apply.
 CUT_SHORT = [0, 2, 3, 1, 1, 7]
-# Client 7 inserts "a" behind its own 100th character. pycrdt sets that aside, and does not fail.
+# Client 7 inserts "a" behind its own 100th character.
 BUILT_ON_ITSELF = [0, 2, 10, 1, 1, 7, 0, 132, 7, 99, 1, 97, 0]
 
 
@@ -235,8 +235,7 @@ def refusals(judge: Judge, site: Documents, clients: Clients) -> None:
 
     sender = clients.editor("built on itself", key)
     sender.do("sendBytes", BUILT_ON_ITSELF)
-    if site.language == "node":
-        judge.expect("an update that is built on itself gets 4403", sender.await_close() == 4403)
+    judge.expect("an update that is built on itself gets 4403", sender.await_close() == 4403)
 
     ann.do("skipAnEdit")
     bob.await_text_of(ann)

@@ -16,7 +16,6 @@ struct Note {
 #[object(live = Editor)]
 impl Note {}
 
-/// A set of words stands in for a document of Yrs, Automerge or Loro. An update is a list of words in JSON.
 #[derive(Default)]
 struct Editor {
     words: BTreeSet<String>,
@@ -30,6 +29,10 @@ impl LiveDocument for Editor {
 
     fn snapshot(&mut self) -> MethodResult<Vec<u8>> {
         Ok(serde_json::to_vec(&self.words)?)
+    }
+
+    fn is_complete(&mut self) -> bool {
+        true
     }
 }
 

@@ -3,7 +3,6 @@
 import base64
 import json
 import subprocess
-import textwrap
 
 import pycrdt
 import pytest
@@ -25,6 +24,7 @@ IMPORTS = {
 import assert from "node:assert/strict";
 import { join } from "leasehold";
 import { TestShards } from "leasehold/testkit";
+import * as Y from "yjs";
 """,
 }
 # The body needs several commits.
@@ -37,53 +37,54 @@ def texts_of(update):
 
 texts = ["Plan", "x" * 5_000_000]
 typed = pycrdt.Doc({"title": pycrdt.Text(texts[0]), "body": pycrdt.Text(texts[1])})
-async with TestShards(kinds=[notes]) as test:
+async with TestShards(kinds=[notes, lists]) as test:
     await test.assign_all()
-    ann = test.connect(editors, "plan", None)
-    assert texts_of(await ann.receive()) == ["", ""]
-    ann.send(typed.get_update())
-    assert texts_of(await ann.receive()) == texts
+    await import_note("plan", typed.get_update())
     assert await notes.at("plan").read() == {"title": "Plan"}
-
-    bob = test.connect(editors, "copy", None)
-    await bob.receive()
-    for _ in range(2):
-        await import_note("copy", await export_note("plan"))
-    assert texts_of(await bob.receive()) == texts_of(await export_note("copy")) == texts
+    assert texts_of(await export_note("plan")) == texts
     assert texts_of(await export_note("unknown")) == ["", ""]
 
-    [refusal] = await asyncio.gather(import_note("copy", bytes(64 * 2**20 + 1)), return_exceptions=True)
-    assert (refusal.code, bob.close_code) == ("TOO_LARGE", None)
+    guest = test.connect(editors, "empty", "guest")
+    guest.send(pycrdt.create_update_message(typed.get_update()))
+    for _ in ("state vector", "presence"):
+        await guest.receive()
+    assert await guest.closed() == 4403
+
+    ann = test.connect(writers, "shopping", None)
+    ann.send('["tea"]')
+    assert [await ann.receive(), await ann.receive()] == [b"[]", b'["tea"]']
+    assert [it async for it in lists.at("shopping").updates()] == [b'["tea"]']
 """,
     "node": """
-function textsOf(update: unknown): string[] {
+function textsOf(update: Uint8Array): string[] {
   const doc = new Y.Doc();
-  Y.applyUpdate(doc, update as Uint8Array);
+  Y.applyUpdate(doc, update);
   return ["title", "body"].map((name) => doc.getText(name).toString());
 }
 
 const texts = ["Plan", "x".repeat(5_000_000)];
 const typed = new Y.Doc();
 typed.getText("title").insert(0, texts[0]!);
+const title = Y.encodeStateAsUpdate(typed);
 typed.getText("body").insert(0, texts[1]!);
 
-const test = new TestShards(undefined, 16, { kinds: [notes] });
+const test = new TestShards(undefined, 16, { kinds: [notes, lists] });
 await test.assignAll();
-const ann = test.connect(editors, "plan");
-assert.deepEqual(textsOf(await ann.receive()), ["", ""]);
-ann.send(Y.encodeStateAsUpdate(typed));
-assert.deepEqual(textsOf(await ann.receive()), texts);
+await importNote("plan", Y.encodeStateAsUpdate(typed));
 assert.deepEqual(await notes.at("plan").read(), { title: "Plan" });
-
-const bob = test.connect(editors, "copy");
-await bob.receive();
-for (const _ of [1, 2]) await importNote("copy", await exportNote("plan"));
-assert.deepEqual(textsOf(await bob.receive()), texts);
-assert.deepEqual(textsOf(await exportNote("copy")), texts);
+assert.deepEqual(textsOf(await exportNote("plan")), texts);
 assert.deepEqual(textsOf(await exportNote("unknown")), ["", ""]);
 
-await assert.rejects(importNote("copy", new Uint8Array(64 * 2 ** 20 + 1)), { code: "TOO_LARGE" });
-assert.equal(bob.closeCode, undefined);
+const guest = test.connect(editors, "empty", "guest");
+guest.send(Uint8Array.of(0, 2, title.length, ...title));
+for (const _ of ["state vector", "presence"]) await guest.receive();
+assert.equal(await guest.closed(), 4403);
+
+const textOf = (data: string | Uint8Array) => Buffer.from(data).toString();
+const ann = test.connect(writers, "shopping");
+ann.send('["tea"]');
+assert.deepEqual([await ann.receive(), await ann.receive()].map(textOf), ["[]", '["tea"]']);
+for await (const update of lists.at("shopping").updates()) assert.equal(textOf(update), '["tea"]');
 """,
 }
 # It imports the updates of one file, appends the entries of another, and writes what `updates` then gives into a third.
@@ -133,12 +134,9 @@ writeFileSync(`${folder}/read.json`, JSON.stringify(read));
 
 
 def program(folder, language, steps):
-    """The command that runs the page's samples, with its `save` in the note, and then `steps`."""
-    note, save, export, import_ = (text for fence, text in blocks(PAGE) if fence == FENCES[language])
-    connect, indent = {"python": ("    def connect(", "    "), "node": ("  connect:", "  ")}[language]
-    assert connect in note
-    note = note.replace(connect, textwrap.indent(save, indent) + connect)
-    (command,) = build(folder, language, {"sample": "\n".join([note, export, import_, script(language, [steps])])}, IMPORTS)
+    """The command that runs the page's samples, and then `steps`."""
+    samples = [text for fence, text in blocks(PAGE) if fence == FENCES[language]]
+    (command,) = build(folder, language, {"sample": "\n".join([*samples, script(language, [steps])])}, IMPORTS)
     return command
 
 
@@ -181,8 +179,8 @@ def test_the_query_gives_the_updates_that_the_library_reads(fresh, language):
 
     found = [update for (update,) in fresh.sql(block(REFERENCE, "WITH RECURSIVE"))]
     assert [it.hex() for it in found] == json.loads((fresh.folder / "read.json").read_text())
-    # The snapshot, two later imports, and the page's batch. An import is stored as given, and as the library reports it.
-    assert len(found) == 1 + 2 * 2 + 2
+    # The snapshot, two later imports, and the page's batch.
+    assert len(found) == 1 + 2 + 2
     assert found[-2:] == [b"\1", b"\2\3"]
 
     doc = pycrdt.Doc()

@@ -11,7 +11,7 @@ const LARGE_BODY = { bodyLimit: 64 * 1024 * 1024 };
 app.post("/edit/:key", LARGE_BODY, async ({ params, body }) => {
   await create.call(params.key);
   for (const updates of body) {
-    await editors.use(params.key, ({ doc }) => {
+    await editors.use(params.key, (doc) => {
       for (const update of updates) Y.applyUpdate(doc, Buffer.from(update, "base64"));
     });
   }
@@ -28,7 +28,7 @@ app.post("/copy/:key", LARGE_BODY, async ({ params, body }) => {
 
 app.get("/load/:key", async ({ params }) => {
   const began = performance.now();
-  const text = await editors.use(params.key, ({ doc }) => doc.getText("text"));
+  const text = await editors.use(params.key, (doc) => doc.getText("text"));
   return [performance.now() - began, text.length];
 });
 

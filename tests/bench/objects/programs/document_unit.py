@@ -17,6 +17,7 @@ import leasehold
 import pycrdt
 import uvicorn
 from fastapi import Request
+from leasehold._yjs.update import read_checked
 from leasehold.asgi import ShardMiddleware
 from serving import app
 
@@ -28,7 +29,7 @@ create = example["create"]
 
 def apply_all(updates: list[str], editor: Any) -> None:
     for update in updates:
-        editor.edit(None, base64.b64decode(update))
+        editor._yjs_room.add_whole(read_checked(base64.b64decode(update)))
 
 
 @app.post("/edit/{key}")
@@ -50,8 +51,10 @@ async def copy(key: str, request: Request) -> None:
 @app.get("/load/{key}")
 async def load(key: str) -> tuple[float, int]:
     began = time.perf_counter()
-    doc = await editors.use(key, lambda editor: editor.doc)
-    return (time.perf_counter() - began) * 1000, len(doc.get("text", type=pycrdt.Text))
+    editor = await editors.use(key, lambda editor: editor)
+    load_ms = (time.perf_counter() - began) * 1000
+    with editor.open() as doc:
+        return load_ms, len(doc.get("text", type=pycrdt.Text))
 
 
 app.add_middleware(ShardMiddleware, shards=leasehold.join(kinds=[documents]))

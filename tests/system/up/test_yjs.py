@@ -1,0 +1,48 @@
+"""The modules for Yjs under `up`, judged by stock clients. The folder `yjs` has the programs. YJS_SEEDS="7 8" tries others."""
+
+import os
+import subprocess
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from system.up.conftest import on_new_database
+from testbed.marks import slow
+from testbed.paths import NODE, PYTHON
+
+FOLDER = Path(__file__).resolve().with_name("yjs")
+PROGRAMS = {"python": (PYTHON, FOLDER / "notes.py"), "node": (NODE, FOLDER / "notes.mjs")}
+SEEDS = [int(it) for it in os.environ.get("YJS_SEEDS", "1 2 3").split()]
+# The clients give up each of their waits by themselves.
+RUN_WITHIN_S = 600
+
+
+@pytest.fixture(scope="module", params=PROGRAMS)
+def units(server, request):
+    with tempfile.TemporaryDirectory(prefix="leasehold-") as folder, on_new_database(server, folder) as units:
+        units.await_start(units.up("a", "--key", "path:/notes/{key}", "--", *PROGRAMS[request.param]))
+        yield units
+
+
+def variables(units):
+    return os.environ | {"SERVICE": units.units["a"].public}
+
+
+def test_stock_clients_see_what_each_case_promises(units):
+    command = [NODE, "--test", "--test-reporter=spec", FOLDER / "cases.mjs"]
+    subprocess.run(command, env=variables(units), check=True, timeout=RUN_WITHIN_S)
+
+
+@pytest.mark.parametrize(("seed", "kills"), [(0, 0), *(slow(seed, 2) for seed in SEEDS)])
+def test_a_newcomer_gets_all_that_was_heard_or_imported_and_all_end_equal(units, seed, kills):
+    unit = units.units["a"]
+    command = [NODE, FOLDER / "property.mjs", str(seed), str(kills)]
+    with subprocess.Popen(command, env=variables(units), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as clients:
+        for _ in clients.stdout:
+            unit.application().kill()
+            os.write(clients.stdin.fileno(), b"\n")
+    assert clients.returncode == 0
+
+    query = f"SELECT count(*) FROM leasehold_objects.entries WHERE key = 'seed-{seed}' AND value->>'snapshot' = 'true'"
+    assert int(units.sql(query)) > 0, "no snapshot was stored"
