@@ -145,6 +145,9 @@ pub trait Membership<L, R>: Send + Sync {
     /// a few seconds.
     fn note_culprit(&self, has_culprit: bool);
 
+    /// Tells the unit that a key's work has got a strike for stopping the application.
+    fn note_strike(&self);
+
     /// Tells the unit which code has stopped the heartbeats, for its log.
     fn note_blocker(&self, code: Option<String>);
 

@@ -20,7 +20,6 @@ use futures::FutureExt;
 use futures::future::OptionFuture;
 use leasehold_actors::extension::{BuilderExt, Failure, ShardsExt};
 use leasehold_model::ShardId;
-use leasehold_model::unit::End;
 use leasehold_objects_storage::strikes::Culprit;
 use leasehold_rpc::platform::Platform;
 use leasehold_shards::{NotMine, Shards};
@@ -54,7 +53,7 @@ pub(crate) async fn run(first: Greeted, listener: &mut Listener, stop: impl Futu
     let (relay, mut callbacks) = mpsc::unbounded_channel();
     let mut session = Session::new(&membership, hello.application.clone(), &options);
     if hello.running_file {
-        match Watch::create(listener.running_file(), process) {
+        match Watch::create(listener.running_file(), process, options.stall_timeout) {
             Ok(watch) => session.watch = Some(watch),
             Err(error) => {
                 tracing::warn!(%error, "no file beside the socket, so nothing names what blocks the application")
@@ -155,6 +154,8 @@ struct Session<'a> {
     /// `None` if the application does not say what it runs.
     watch: Option<Watch>,
     health: Health,
+    /// Whether the present silence has cost shards, and no work has been struck for it yet.
+    seeks_culprit: bool,
     /// What is known of the application's last failure.
     failure: Option<Failure>,
     /// Why the application must not hold shards. This is set if its last claim gave a reason, or if it has ended.
@@ -189,6 +190,7 @@ impl<'a> Session<'a> {
             reservations: Reservations::default(),
             watch: None,
             health: Health::Speaking,
+            seeks_culprit: false,
             failure: None,
             unfit: None,
             has_left: false,
@@ -267,18 +269,18 @@ impl<'a> Session<'a> {
     }
 
     /// The work that has ended the application, if there is evidence.
-    async fn culprit_of_end(&self) -> Option<Culprit> {
-        let watch = self.watch.as_ref()?;
-        if let Some(culprit) = watch.blocking_work() {
-            return Some(culprit);
-        }
+    async fn culprit_of_end(&mut self) -> Option<Culprit> {
+        let shards = self.shards()?;
+        let watch = self.watch.as_mut()?;
+        watch.look_at_end();
 
         // Only the unit can tell a crash from a kill. It is awaited only if that makes a difference.
-        if !self.is_under_up || watch.marked_work(Some(End::Crashed)).is_none() {
-            return None;
-        }
-        let end = timeout(END_PATIENCE, self.shards()?.membership().end_by_unit()).await;
-        watch.marked_work(end.ok())
+        let end = if self.is_under_up && watch.has_suspect() {
+            timeout(END_PATIENCE, shards.membership().end_by_unit()).await.ok()
+        } else {
+            None
+        };
+        watch.culprit_of_end(end)
     }
 
     /// Hands all shards over at once and leaves, because the application is gone.
@@ -300,22 +302,26 @@ impl<'a> Session<'a> {
     /// application was loading, since one of those shards may be the cause.
     fn give_up(&mut self, health: Health, culprit: Option<Culprit>) {
         let before = std::mem::replace(&mut self.health, health);
-        let Some(shards) = self.shards() else { return };
-        if !matches!(before, Health::Speaking | Health::Stalled) {
+        if self.shards().is_none() || !matches!(before, Health::Speaking | Health::Stalled) {
             return;
         }
 
         let mut loading = BTreeSet::from_iter(self.assignments.loading().map(ShardId));
-        if let Some(culprit) = culprit
-            && let Some(objects) = self.membership.objects.get()
-            && objects.holds_keys()
-        {
-            objects.strike(culprit, &shards.membership());
+        if culprit.is_some_and(|culprit| self.strike(culprit)) {
             loading.clear();
         }
 
         let since = if health == Health::Silent { self.answered_at } else { Instant::now() };
         self.failure = Some(Failure { loading, since: since.into_std() });
+    }
+
+    /// Returns whether the strike counts, which it does only if keys can be held.
+    fn strike(&self, culprit: Culprit) -> bool {
+        let (Some(shards), Some(objects)) = (self.shards(), self.membership.objects.get()) else { return false };
+        if objects.holds_keys() {
+            objects.strike(culprit, &shards.membership());
+        }
+        objects.holds_keys()
     }
 
     fn note(&mut self, callback: Callback) {
@@ -329,7 +335,12 @@ impl<'a> Session<'a> {
         match line {
             Some(Ok(request)) => self.serve(request),
             Some(Err(why)) => self.refuse_line(why),
-            None => drop(self.disconnect()),
+            None => {
+                if let Some(watch) = &mut self.watch {
+                    watch.look_at_end();
+                }
+                self.disconnect();
+            }
         }
     }
 
@@ -441,6 +452,7 @@ impl<'a> Session<'a> {
         }
         self.assignments.expire(now);
         self.watch_silence(now);
+        self.strike_late();
         if self.is_silent()
             && let Some(shards) = self.shards()
         {
@@ -492,10 +504,22 @@ impl<'a> Session<'a> {
             }
             // A stall that costs no shard is no strike.
             let culprit = if shards > 0 { self.watch.as_ref().and_then(Watch::blocking_work) } else { None };
+            self.seeks_culprit = shards > 0 && culprit.is_none();
             self.give_up(Health::Silent, culprit);
         } else if falls_silent {
             tracing::warn!(shards, "the application is silent; it keeps its shards while no leader grants");
             self.health = Health::Stalled;
+        }
+    }
+
+    /// Strikes a step that has waited for a core during the stall, once it has run for long enough.
+    fn strike_late(&mut self) {
+        if self.health == Health::Silent
+            && self.seeks_culprit
+            && let Some(culprit) = self.watch.as_ref().and_then(Watch::blocking_work)
+        {
+            self.seeks_culprit = false;
+            self.strike(culprit);
         }
     }
 

@@ -11,8 +11,10 @@
 //! | 8192 | The latest sample: one line of JSON, with a `number` that changes with each sample |
 
 use leasehold_model::unit::End;
-use leasehold_objects_storage::strikes::{Blockage, BlockageLog, Culprit, Running, Sample, culprit_of_crash};
-use leasehold_rpc::platform::{Activity, ProcessId};
+use leasehold_objects_storage::strikes::{
+    Blockage, BlockageLog, Culprit, Ending, FIRST_SAMPLE_AFTER, Running, Sample, Silence,
+};
+use leasehold_rpc::platform::{Activity, CoreMeter, MainThread, ProcessId};
 use rustix::process::Pid;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -62,12 +64,29 @@ fn line_at<T: DeserializeOwned>(bytes: &[u8], offset: usize) -> Option<T> {
     serde_json::from_slice(line).ok()
 }
 
+/// What the kernel shows of the application.
+struct Process {
+    id: ProcessId,
+    cores: CoreMeter,
+    main_thread: MainThread,
+}
+
+impl Process {
+    fn of(pid: Pid) -> Self {
+        let id = ProcessId::of(pid.as_raw_nonzero().get().cast_unsigned());
+        Self { cores: CoreMeter::new(id.clone()), id, main_thread: MainThread::of(pid) }
+    }
+}
+
 pub(crate) struct Watch {
     file: File,
     path: PathBuf,
     /// `None` if the holder cannot see the application's process.
-    process: Option<ProcessId>,
+    process: Option<Process>,
+    is_ended_by_main_thread: bool,
     blockage: Blockage,
+    /// As of the last look.
+    silence: Silence,
     log: BlockageLog,
     looked_at: Instant,
     /// The number of the last sample, and when it was read.
@@ -78,7 +97,7 @@ pub(crate) struct Watch {
 
 impl Watch {
     /// Makes the file. The application removes its name once it has opened it.
-    pub(crate) fn create(path: PathBuf, process: Option<Pid>) -> io::Result<Self> {
+    pub(crate) fn create(path: PathBuf, process: Option<Pid>, stall_timeout: Duration) -> io::Result<Self> {
         // An earlier application may still have the file of an earlier session open.
         drop(fs::remove_file(&path));
         let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
@@ -88,8 +107,10 @@ impl Watch {
         Ok(Self {
             file,
             path,
-            process: process.map(|pid| ProcessId::of(pid.as_raw_nonzero().get().cast_unsigned())),
+            process: process.map(Process::of),
+            is_ended_by_main_thread: false,
             blockage: Blockage::default(),
+            silence: Silence { lasted: Duration::ZERO, stall_timeout },
             log: BlockageLog::default(),
             looked_at: Instant::now(),
             last_sample: None,
@@ -119,7 +140,14 @@ impl Watch {
         if overdue < LOOK_EVERY || now < self.looked_at + LOOK_EVERY {
             return;
         }
-        self.blockage.pass(now - std::mem::replace(&mut self.looked_at, now));
+        self.silence.lasted = overdue;
+
+        // An application that is only busy is often a little late, and a look at its threads has a cost.
+        let cores = match &mut self.process {
+            Some(process) if overdue >= FIRST_SAMPLE_AFTER => process.cores.look(),
+            Some(_) | None => None,
+        };
+        self.blockage.pass(now - std::mem::replace(&mut self.looked_at, now), cores);
 
         let Content { mark, sample, .. } = self.read();
         let last_number = self.last_sample.map(|(number, _)| number);
@@ -140,7 +168,7 @@ impl Watch {
     }
 
     fn look_without_sample(&mut self, mark: Option<Running>) {
-        let Some(activity) = self.process.as_ref().and_then(ProcessId::activity) else { return };
+        let Some(activity) = self.process.as_ref().and_then(|process| process.id.activity()) else { return };
         let from = *self.unsampled_from.get_or_insert(activity);
 
         if activity.is_led_by_other_threads_since(from) {
@@ -151,15 +179,26 @@ impl Watch {
         }
     }
 
-    /// The work whose step has blocked the application for 2 s, up to now.
+    /// The work to blame if the application stalls now.
     pub(crate) fn blocking_work(&self) -> Option<Culprit> {
-        self.blockage.culprit()
+        self.blockage.culprit(self.silence)
     }
 
-    /// The work to blame if the application, which has ended, has ended in the way of `end`.
-    pub(crate) fn marked_work(&self, end: Option<End>) -> Option<Culprit> {
+    /// Call it at the first sign that the application may have ended, because its parent is about to reap it.
+    pub(crate) fn look_at_end(&mut self) {
+        self.is_ended_by_main_thread |= self.process.as_ref().is_some_and(|it| it.main_thread.has_ended_process());
+    }
+
+    /// Whether some way of ending would have a culprit.
+    pub(crate) fn has_suspect(&self) -> bool {
+        self.blocking_work().is_some() || self.read().mark.is_some()
+    }
+
+    /// The work to blame for the end of the application. `end` is what its unit has said.
+    pub(crate) fn culprit_of_end(&self, end: Option<End>) -> Option<Culprit> {
         let Content { is_short_of_memory, mark, .. } = self.read();
-        culprit_of_crash(&mark?, is_short_of_memory, end)
+        let ending = Ending { end, is_by_main_thread: self.is_ended_by_main_thread, is_short_of_memory, mark };
+        self.blockage.culprit_of_end(self.silence, &ending)
     }
 }
 

@@ -16,6 +16,7 @@ use crate::security::SecuritySettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The environment variable that has [`JoinOptions`] as JSON.
 pub const VARIABLE: &str = "LEASEHOLD_JOIN";
@@ -26,6 +27,8 @@ pub const NOT_ADMITTED: &str = "it is starting, and its unit has not reached its
 /// The advice for an application that awaits a call before it listens on its port.
 pub const LISTEN_FIRST: &str = "listen on PORT before you await a call, or make the call in the background. A process \
     gets shards only once it listens, so in a cold start nobody can answer";
+/// The silence after which a Rust service counts as stalled. Only Python and Node.js have an option for it.
+pub const RUST_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most kinds of object in a report.
 pub const MAX_KINDS: usize = 1024;
 /// The problem that an executor reports when it can neither load nor store objects.
@@ -140,6 +143,10 @@ pub struct Report {
     /// an [`Order`], and waits a moment before the kill.
     #[serde(default)]
     pub has_culprit: bool,
+    /// Whether a key's work has got a strike for stopping this application. The unit then ends it at once, and starts
+    /// it again without a pause.
+    #[serde(default)]
+    pub is_struck: bool,
     /// The code of a key that has stopped the heartbeats. The unit logs that, since a Rust service may have no logger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_by: Option<String>,
@@ -166,8 +173,10 @@ pub struct Order {
 pub enum End {
     /// The unit is about to kill it.
     Hung,
-    /// Its own code has ended it, by a fault or an exit.
+    /// Its own code has ended it, by a fault or an exit. That may have been on any thread.
     Crashed,
+    /// The same, and that is known to have been on its main thread.
+    CrashedOnMainThread,
     /// Something outside has ended it, or may have.
     #[serde(other)]
     Killed,

@@ -4,7 +4,7 @@
 
 mod process;
 
-pub use process::{Activity, ProcessId};
+pub use process::{Activity, CoreMeter, CoreUse, MainThread, ProcessId};
 
 use leasehold_model::poison::abort_or_recover;
 use rustix::io::Errno;

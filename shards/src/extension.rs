@@ -171,7 +171,11 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
     }
 
     fn note_culprit(&self, has_culprit: bool) {
-        self.0.host.member.has_culprit.store(has_culprit, Ordering::Relaxed);
+        self.0.host.member.has_culprit.store(has_culprit, Ordering::Release);
+    }
+
+    fn note_strike(&self) {
+        self.0.host.member.struck.set(()).ok();
     }
 
     fn note_blocker(&self, code: Option<String>) {

@@ -9,12 +9,10 @@
 
 use crate::lock;
 use leasehold_actors::extension::HeartbeatGate;
+use leasehold_model::unit::RUST_STALL_TIMEOUT;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-/// The silence after which a Rust service counts as stalled. Only Python and Node.js have an option for it.
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Heartbeats {
@@ -50,6 +48,6 @@ impl Heartbeats {
 
     /// The number of the last heartbeat, and the silence after which the service counts as stalled.
     pub(crate) fn last(&self) -> (u64, Duration) {
-        lock(&self.delegated).unwrap_or((self.number.load(Ordering::Relaxed), STALL_TIMEOUT))
+        lock(&self.delegated).unwrap_or((self.number.load(Ordering::Relaxed), RUST_STALL_TIMEOUT))
     }
 }

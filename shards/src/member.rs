@@ -77,6 +77,8 @@ pub(crate) struct Member {
     pub(crate) end_by_unit: SetOnce<End>,
     /// Whether the work that blocks the service is known, and its strike is yet to be stored.
     pub(crate) has_culprit: AtomicBool,
+    /// Set when a key's work has got a strike for stopping the application.
+    pub(crate) struck: SetOnce<()>,
     /// The code that has stopped the heartbeats, if that is known.
     pub(crate) blocked_by: Mutex<Option<String>>,
     /// How many partitions the service's database of objects has, once that is known.
@@ -174,6 +176,7 @@ impl Member {
             failed_calls: FailedCalls::default(),
             end_by_unit: SetOnce::new(),
             has_culprit: false.into(),
+            struck: SetOnce::new(),
             blocked_by: Mutex::default(),
             heartbeats: Heartbeats::default(),
             partitions: watch::Sender::new(None),

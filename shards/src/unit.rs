@@ -160,6 +160,9 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
         let store_fails = lock(&member.problems).has(STORE_FAILING);
         let password_refused = lock(&member.problems).has(PASSWORD_REFUSED);
         let blocked_by = lock(&member.blocked_by).clone();
+        // The unit kills a Rust service once it has no culprit, so that report must have the strike too.
+        let has_culprit = member.has_culprit.load(Ordering::Acquire);
+        let is_struck = member.struck.initialized();
         let report = Report {
             member: member.as_owner(),
             service: Service { kinds: lock(&member.kinds).clone(), ..service.clone() },
@@ -172,7 +175,8 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             has_lease: !member.lease_left().is_zero(),
             misses_leader: !member.has_leader.load(Ordering::Relaxed),
             calls_early: member.calls_early.initialized(),
-            has_culprit: member.has_culprit.load(Ordering::Relaxed),
+            has_culprit,
+            is_struck,
             blocked_by,
             failed_calls: member.failed_calls.recent(),
         };
@@ -181,6 +185,11 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             writer.write_all((serde_json::to_string(&report)? + "\n").as_bytes()).await?;
             last_sent = Some(report);
         }
-        sleep(LOOK_EVERY).await;
+
+        // The holder of a crashed application leaves before the next look.
+        tokio::select! {
+            () = sleep(LOOK_EVERY) => {}
+            _ = member.struck.wait(), if !is_struck => {}
+        }
     }
 }

@@ -1,10 +1,11 @@
 //! Keeps one copy of the application running (U4).
 //!
 //! [`Application`] is the handle, which sends an [`Order`] to a [`Supervisor`] task. That task starts the child, kills it
-//! when it hangs, and starts it again after a pause that grows with each failure.
+//! when it hangs, and starts it again after a pause that grows with each failure. A failure that is blamed on a key's
+//! work needs no pause, because that work will be held.
 
 use super::child::Children;
-use super::exits::end_of;
+use super::exits::{Source, end_of};
 use super::folder::{Socket, restore_folder};
 use super::joining::Announcements;
 use super::link::Link;
@@ -354,12 +355,19 @@ impl Supervisor {
             if began.elapsed() >= STABLE_AFTER {
                 failures = 0;
             }
-            let pause = doubled(FIRST_PAUSE, failures, LONGEST_PAUSE);
-            failures = failures.saturating_add(1);
+            let pause = if self.status.borrow().is_struck {
+                Duration::ZERO
+            } else {
+                doubled(FIRST_PAUSE, failures, LONGEST_PAUSE)
+            };
 
             tracing::info!(?pause, "the application is started again");
+            let mut status = self.status.subscribe();
             tokio::select! {
-                () = self.wait_for_restart(pause, failures) => {}
+                biased;
+                // The strike for a crash may be reported only during the pause.
+                _ = status.wait_for(|status| status.is_struck) => {}
+                () = self.wait_for_restart(pause, failures.saturating_add(1)) => failures = failures.saturating_add(1),
                 _ = self.wait_for_order(|order| order != Order::Run) => {}
             }
         }
@@ -404,6 +412,7 @@ impl Supervisor {
         self.status.send_modify(|status| {
             status.is_running = true;
             status.is_silent = false;
+            status.is_struck = false;
             status.end = None;
             status.application = None;
             status.heartbeat = None;
@@ -428,11 +437,17 @@ impl Supervisor {
             never = self.kill_when_hung(processes) => match never {},
             never = self.keep_files() => match never {},
         };
-        let is_wrapper = self.status.borrow().application != Some(processes.child.pid);
+        let source = if self.status.borrow().application != Some(processes.child.pid) {
+            Source::Wrapper
+        } else if processes.child.is_ended_by_main_thread() {
+            Source::MainThread
+        } else {
+            Source::Application
+        };
         self.status.send_modify(|status| {
             status.is_running = false;
             status.last_exit = exit;
-            status.end = status.end.or(exit.map(|exit| end_of(exit, is_wrapper)));
+            status.end = status.end.or(exit.map(|exit| end_of(exit, source)));
         });
 
         if let Some(exit) = exit {
@@ -493,6 +508,7 @@ impl Supervisor {
             if self.status.borrow().has_listened {
                 watchdog.note_listening();
             }
+            watchdog.blame = self.status.borrow().blame();
             verdict = watchdog.step(began.elapsed(), self.status.borrow().heartbeat);
 
             let is_silent = verdict != Verdict::Fine;

@@ -6,11 +6,11 @@
 
 use super::processes::Processes;
 use crate::cli::{Exit, Failure};
-use leasehold_rpc::platform::Platform;
+use leasehold_rpc::platform::{MainThread, Platform};
 use rustix::fs::{Access, Mode, RawMode};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Resource, Rlimit, Signal, WaitOptions, WaitStatus};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
@@ -100,6 +100,7 @@ pub(crate) fn find_program(program: &OsStr) -> Result<(), Failure> {
 pub(super) struct Child {
     pub pid: Pid,
     exit: Rc<SetOnce<ExitStatus>>,
+    is_ended_by_main_thread: Rc<Cell<bool>>,
 }
 
 impl Child {
@@ -109,6 +110,11 @@ impl Child {
 
     pub fn exit_status(&self) -> Option<ExitStatus> {
         self.exit.get().copied()
+    }
+
+    /// Whether the child is known to have ended by a fault or an exit of its main thread.
+    pub fn is_ended_by_main_thread(&self) -> bool {
+        self.is_ended_by_main_thread.get()
     }
 
     pub fn is_running(&self) -> bool {
@@ -230,6 +236,11 @@ impl Children {
     }
 
     fn reap(&self) {
+        // The kernel forgets which thread has ended a process when that is reaped.
+        for child in self.running.borrow().values() {
+            child.is_ended_by_main_thread.set(MainThread::of(child.pid).has_ended_process());
+        }
+
         // The only error is that no child is left.
         while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
             if let Some(child) = self.running.borrow_mut().remove(&pid) {
@@ -244,7 +255,7 @@ impl Children {
         launcher.arg0("shard-manager").arg("exec-child").args(Inherited::by(command.to_vec()).arguments());
         let pid = Pid::from_child(&launcher.envs(variables.iter().cloned()).spawn()?);
 
-        let child = Child { pid, exit: Rc::default() };
+        let child = Child { pid, exit: Rc::default(), is_ended_by_main_thread: Rc::default() };
         self.running.borrow_mut().insert(pid, child.clone());
         Ok(child)
     }

@@ -13,16 +13,31 @@ const FAULTS: [Signal; 6] = [Signal::ABORT, Signal::SEGV, Signal::BUS, Signal::I
 /// A shell exits with this plus the number of the signal that has ended its command.
 const SIGNAL_BASE: i32 = 128;
 
-/// `is_wrapper` says that `exit` is not that of the process which has joined, but of a script that started it.
-pub(super) fn end_of(exit: ExitStatus, is_wrapper: bool) -> End {
+/// Whose exit status the unit has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// That of a script, which has started the process that has joined.
+    Wrapper,
+    /// That of the process that has joined.
+    Application,
+    /// The same, and its main thread has caused it.
+    MainThread,
+}
+
+pub(super) fn end_of(exit: ExitStatus, source: Source) -> End {
     let is_fault = |signal| FAULTS.iter().any(|fault| fault.as_raw() == signal);
     let has_crashed = match (exit.signal(), exit.code()) {
         (Some(signal), _) => is_fault(signal),
         (None, Some(code)) if code > SIGNAL_BASE => is_fault(code - SIGNAL_BASE),
         // Some wrappers exit with 1 also when their command was killed.
-        (None, _) => !is_wrapper,
+        (None, _) => source != Source::Wrapper,
     };
-    if has_crashed { End::Crashed } else { End::Killed }
+
+    match source {
+        _ if !has_crashed => End::Killed,
+        Source::MainThread => End::CrashedOnMainThread,
+        Source::Wrapper | Source::Application => End::Crashed,
+    }
 }
 
 #[cfg(test)]
@@ -41,7 +56,11 @@ mod tests {
             (signalled(Signal::TERM), End::Killed, End::Killed),
             (exited(137), End::Killed, End::Killed),
         ] {
-            assert_eq!((end_of(exit, false), end_of(exit, true)), (of_application, of_wrapper), "{exit}");
+            assert_eq!(end_of(exit, Source::Application), of_application, "{exit}");
+            assert_eq!(end_of(exit, Source::Wrapper), of_wrapper, "{exit}");
+
+            let is_of_main_thread = end_of(exit, Source::MainThread) == End::CrashedOnMainThread;
+            assert_eq!(is_of_main_thread, of_application == End::Crashed, "{exit}");
         }
     }
 }

@@ -90,6 +90,8 @@ impl Link {
                 tracing::warn!("the application makes a call and does not listen yet: {LISTEN_FIRST}");
             }
             self.status.send_modify(|status| {
+                // Until this life has listened, a strike can only be reported by the holder of the last life.
+                status.is_struck |= report.is_struck && status.has_listened;
                 status.heartbeat = report.heartbeat;
                 status.report = Some(report);
             });

@@ -1,6 +1,7 @@
 //! What a unit knows of one application, and whether that makes it ready.
 
 use super::obstacle::Obstacle;
+use super::watchdog::Blame;
 use leasehold_model::contact::{CopyState, Lease};
 use leasehold_model::message::Owner;
 use leasehold_model::unit::{End, Heartbeat, Report};
@@ -34,6 +35,8 @@ pub(crate) struct Status {
     pub heartbeat: Option<Heartbeat>,
     /// Whether the last heartbeat is too long ago.
     pub is_silent: bool,
+    /// Whether a key's work has got a strike for stopping this life.
+    pub is_struck: bool,
     /// Whether a probe has reached the application's port in this life.
     pub has_listened: bool,
     /// Whether the application has been ready, in any life.
@@ -45,6 +48,16 @@ pub(crate) struct Status {
 }
 
 impl Status {
+    pub(super) fn blame(&self) -> Blame {
+        if self.is_struck {
+            Blame::Struck
+        } else if self.report.as_ref().is_some_and(|report| report.has_culprit) {
+            Blame::Culprit
+        } else {
+            Blame::Nobody
+        }
+    }
+
     /// Why the application is not ready, if it is not. The text is for the operator, and may have private addresses.
     ///
     /// Once the executor has loaded its share of the shards, the answer depends neither on the database nor on the

@@ -1,7 +1,8 @@
 //! Decides when an application counts as hung. Nothing here does I/O, reads a clock, logs or awaits.
 //!
 //! The executor's reports carry a heartbeat, whose number changes while the application works. *Silence* is the time since
-//! that number last changed. A short silence makes the application unready, and a long one gets it killed.
+//! that number last changed. A short silence makes the application unready, and a long one gets it killed. If a key's
+//! work is to blame, the short one is enough: the application would only keep the other keys waiting.
 
 use leasehold_config::typed;
 use leasehold_model::unit::Heartbeat;
@@ -24,6 +25,7 @@ const SHORTEST_DEFAULT_AT_START: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum HungAfter {
     /// The longer of 30 s and twice the application's `stall_timeout`. At least ten minutes until it has listened.
+    /// An application that a key's work has stalled is killed at once.
     #[default]
     Derived,
     Time(Duration),
@@ -52,11 +54,23 @@ pub(super) enum Verdict {
     Kill,
 }
 
+/// What the executor knows of why its application is silent.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Blame {
+    #[default]
+    Nobody,
+    /// A key's work blocks a Rust service, and gets a strike if that is killed.
+    Culprit,
+    /// A key's work has got a strike.
+    Struck,
+}
+
 /// Watches one life of an application.
 #[derive(Default)]
 pub(super) struct Watchdog {
     hung_after: HungAfter,
     has_listened: bool,
+    pub blame: Blame,
     last: Option<Heartbeat>,
     /// The time since the last heartbeat.
     pub silence: Duration,
@@ -97,7 +111,10 @@ impl Watchdog {
         }
 
         let stall_timeout = Duration::from_millis(heard.stall_timeout_ms);
+        let stalled_after = stall_timeout.max(SHORTEST_SILENCE);
         let hung_after = match self.hung_after {
+            HungAfter::Derived if self.blame == Blame::Struck => Duration::ZERO,
+            HungAfter::Derived if self.blame == Blame::Culprit => stalled_after,
             HungAfter::Derived if self.has_listened => SHORTEST_DEFAULT.max(2 * stall_timeout),
             HungAfter::Derived => SHORTEST_DEFAULT_AT_START.max(2 * stall_timeout),
             HungAfter::Time(time) => time,
@@ -105,7 +122,7 @@ impl Watchdog {
         };
         if self.silence >= hung_after {
             Verdict::Kill
-        } else if self.silence >= stall_timeout.max(SHORTEST_SILENCE) {
+        } else if self.silence >= stalled_after {
             Verdict::Unready
         } else {
             Verdict::Fine
@@ -141,6 +158,20 @@ mod tests {
             let heard = Some(Heartbeat { stall_timeout_ms, ..BEAT });
             let found = [Verdict::Unready, Verdict::Kill].map(|it| until(&mut listening(hung_after), heard, it));
             assert_eq!(found, expected, "{flag:?}, {stall_timeout_ms}");
+        }
+    }
+
+    #[test]
+    fn u12_c10_a_struck_process_is_killed_at_once_unless_hung_after_is_set() {
+        for (hung_after, blame, expected) in [
+            (HungAfter::Derived, Blame::Struck, Some(0)),
+            (HungAfter::Derived, Blame::Culprit, Some(10)),
+            ("20s".parse().unwrap(), Blame::Struck, Some(20)),
+            ("20s".parse().unwrap(), Blame::Culprit, Some(20)),
+            (HungAfter::Never, Blame::Struck, None),
+        ] {
+            let mut watchdog = Watchdog { blame, ..listening(hung_after) };
+            assert_eq!(until(&mut watchdog, Some(BEAT), Verdict::Kill), expected, "{hung_after:?}, {blame:?}");
         }
     }
 

@@ -119,6 +119,7 @@ impl Objects {
     pub(crate) fn strike(&self, culprit: Culprit, shards: &AnyShards) {
         let storage = Arc::clone(&self.storage);
         let leave = shards.delay_leave();
+        shards.note_strike();
         self.thread.spawn(async move {
             let (store, namespace) = storage.store();
             store_strike(&**store, namespace, &culprit).await;

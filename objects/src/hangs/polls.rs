@@ -122,6 +122,11 @@ impl Polls {
         true
     }
 
+    /// The time since the last heartbeat. It is zero without a unit.
+    pub fn silence(&self) -> Duration {
+        lock(&self.last_heartbeat).map_or(Duration::ZERO, |last| last.elapsed())
+    }
+
     /// The step of the thread that has blocked the longest, among the polls that stop the heartbeats and have lasted for
     /// `at_least`. Other threads may only be waiting for that one.
     pub fn longest_step(&self, at_least: Duration) -> Option<Step> {
@@ -144,7 +149,7 @@ impl Polls {
         let run = began.duration_since(self.created).as_nanos().try_into().unwrap_or(u64::MAX);
         let is_early = lock(&self.last_heartbeat).is_some_and(|last| *began <= last + HEARTBEAT_SLACK);
         Some(Step {
-            running: Running { run, kind, key, name: code.name.clone(), work },
+            running: Running { run, kind, key, name: code.name.clone(), work, off_main_thread: true },
             has_stopped_heartbeats: oldest.stops_heartbeats() && is_early,
         })
     }

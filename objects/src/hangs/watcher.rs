@@ -2,11 +2,12 @@
 
 use super::polls::{Polls, Step};
 use crate::Error;
-use leasehold_model::unit::End;
+use leasehold_model::unit::{End, RUST_STALL_TIMEOUT};
 use leasehold_objects_storage::strikes::{
-    Blockage, BlockageLog, Culprit, FIRST_SAMPLE_AFTER, Running, SAMPLE_EVERY, Sample, store_strike,
+    Blockage, BlockageLog, Culprit, FIRST_SAMPLE_AFTER, Running, SAMPLE_EVERY, Sample, Silence, store_strike,
 };
 use leasehold_objects_storage::{AnyShards, Settings};
+use leasehold_rpc::platform::{CoreMeter, CoreUse, ProcessId};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +15,6 @@ use std::{io, thread};
 use tokio::runtime::{Builder, Handle};
 use tokio::time::{Instant, sleep};
 
-/// A longer time between two looks means that the whole process was paused.
-const LONGEST_GAP: Duration = Duration::from_millis(1500);
 /// The unit waits 4 s for a strike.
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 
@@ -49,27 +48,32 @@ impl Watcher {
             never = self.keep_looking(&mut findings) => match never {},
         };
 
-        findings.pass_until(Instant::now());
+        findings.pass_until(Instant::now(), None);
         if let Some(culprit) = self.culprit(&findings)
             && end == End::Hung
-            && let Err(error) = self.strike(&culprit).await
         {
-            tracing::warn!(kind = &*culprit.work.kind, key = &*culprit.work.key, %error, "a strike is not stored");
+            if let Err(error) = self.strike(&culprit).await {
+                tracing::warn!(kind = &*culprit.work.kind, key = &*culprit.work.key, %error, "a strike is not stored");
+            }
+            self.shards.note_strike();
         }
         self.shards.note_culprit(false);
     }
 
     async fn keep_looking(&self, findings: &mut Findings) -> Infallible {
         let mut probe = self.service.spawn(async {});
+        let mut meter = CoreMeter::new(ProcessId::of(std::process::id()));
         loop {
             sleep(SAMPLE_EVERY).await;
-            findings.pass_until(Instant::now());
+            let step = self.polls.longest_step(FIRST_SAMPLE_AFTER);
+            let cores = if step.is_some() { meter.look() } else { None };
+            findings.pass_until(Instant::now(), cores);
 
             let is_runtime_blocked = !probe.is_finished();
             if !is_runtime_blocked {
                 probe = self.service.spawn(async {});
             }
-            match self.polls.longest_step(FIRST_SAMPLE_AFTER) {
+            match step {
                 Some(step) => findings.see(Some(step)),
                 None if is_runtime_blocked => findings.see(self.polls.any_step()),
                 None => findings.clear(),
@@ -81,7 +85,7 @@ impl Watcher {
     }
 
     fn culprit(&self, findings: &Findings) -> Option<Culprit> {
-        if self.settings.holds_keys { findings.culprit() } else { None }
+        if self.settings.holds_keys { findings.culprit(self.polls.silence()) } else { None }
     }
 
     /// The connections of the store belong to the blocked runtime, so this opens its own.
@@ -112,13 +116,9 @@ struct Findings {
 }
 
 impl Findings {
-    fn pass_until(&mut self, now: Instant) {
+    fn pass_until(&mut self, now: Instant, cores: Option<CoreUse>) {
         let passed = self.looked_at.replace(now).map_or(Duration::ZERO, |last| now - last);
-        if passed > LONGEST_GAP {
-            // The unit may find the process hung because of the pause, and not because of the step.
-            self.clear();
-        }
-        self.blockage.pass(passed);
+        self.blockage.pass(passed, cores);
     }
 
     /// The service is blocked: by `step`, or else by code of no key.
@@ -135,9 +135,10 @@ impl Findings {
         self.blocker = None;
     }
 
-    fn culprit(&self) -> Option<Culprit> {
+    fn culprit(&self, silence: Duration) -> Option<Culprit> {
+        let silence = Silence { lasted: silence, stall_timeout: RUST_STALL_TIMEOUT };
         let has_stopped_heartbeats = self.blocker.is_some();
-        if has_stopped_heartbeats { self.blockage.culprit() } else { None }
+        if has_stopped_heartbeats { self.blockage.culprit(silence) } else { None }
     }
 }
 
@@ -146,11 +147,19 @@ mod tests {
     use super::*;
     use leasehold_objects_storage::strikes::Sort;
 
+    const LONG_STEP: Duration = Duration::from_secs(3);
+
     /// Lets `gap` pass, and then sees the same step as before.
     fn look(findings: &mut Findings, gap: Duration, has_stopped_heartbeats: bool) {
-        let running =
-            Running { run: 1, kind: "room".into(), key: "a".into(), name: "open".into(), work: Some(Sort::Open) };
-        findings.pass_until(findings.looked_at.unwrap_or_else(Instant::now) + gap);
+        let running = Running {
+            run: 1,
+            kind: "room".into(),
+            key: "a".into(),
+            name: "open".into(),
+            work: Some(Sort::Open),
+            off_main_thread: true,
+        };
+        findings.pass_until(findings.looked_at.unwrap_or_else(Instant::now) + gap, None);
         findings.see(Some(Step { running, has_stopped_heartbeats }));
     }
 
@@ -164,14 +173,15 @@ mod tests {
 
     #[test]
     fn c10_a_long_step_is_the_culprit_only_if_it_has_stopped_the_heartbeats() {
-        assert_eq!(after_a_long_step(true).culprit().unwrap().place, "open");
-        assert_eq!(after_a_long_step(false).culprit(), None);
+        assert_eq!(after_a_long_step(true).culprit(LONG_STEP).unwrap().place, "open");
+        assert_eq!(after_a_long_step(false).culprit(LONG_STEP), None);
     }
 
     #[test]
     fn c10_a_step_that_outlasts_a_pause_of_the_process_is_not_blamed_for_it() {
         let mut findings = after_a_long_step(true);
-        look(&mut findings, Duration::from_secs(31), true);
-        assert_eq!(findings.culprit(), None);
+        let pause = Duration::from_secs(31);
+        look(&mut findings, pause, true);
+        assert_eq!(findings.culprit(LONG_STEP + pause), None);
     }
 }

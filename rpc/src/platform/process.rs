@@ -1,4 +1,4 @@
-//! Tells whether a process that was noted earlier may still run.
+//! Tells whether a process that was noted earlier may still run, how it uses the cores, and which thread has ended it.
 //!
 //! A PID alone cannot tell, because the kernel gives PIDs out again. It reuses the ids of PID namespaces
 //! too, so a restarted container often has the same namespace and the same PIDs as before. The start time
@@ -8,6 +8,11 @@ use super::Platform;
 use rustix::io::Errno;
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::time::Duration;
+
+/// The unit of processor time in `/proc`, whatever the kernel's own clock.
+const TICK_MS: u64 = 10;
 
 /// Identifies one process uniquely among all processes since the machine booted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +45,8 @@ impl From<ProcessId> for Stored {
 pub struct Activity {
     main_thread: u64,
     other_threads: u64,
+    /// How many threads are on a core, or wait for one.
+    runnable_threads: u32,
 }
 
 impl Activity {
@@ -51,6 +58,71 @@ impl Activity {
         let main_thread = self.main_thread.saturating_sub(earlier.main_thread);
         let other_threads = self.other_threads.saturating_sub(earlier.other_threads);
         other_threads > main_thread + ROUNDING
+    }
+}
+
+/// What a process has had of the cores since the last look at it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CoreUse {
+    /// The processor time of all its threads.
+    pub computed: Duration,
+    /// How many of its threads are on a core now, or wait for one. That includes those which a cgroup throttles.
+    pub runnable_threads: u32,
+}
+
+/// Looks again and again at how one process uses the cores.
+#[derive(Debug)]
+pub struct CoreMeter {
+    process: ProcessId,
+    /// The processor time of the process at the last look.
+    ticks: u64,
+}
+
+impl CoreMeter {
+    /// The first look covers the whole life of `process`.
+    #[must_use]
+    pub const fn new(process: ProcessId) -> Self {
+        Self { process, ticks: 0 }
+    }
+
+    /// `None` if the process has no [`activity`](ProcessId::activity). The calling thread does not count as runnable.
+    pub fn look(&mut self) -> Option<CoreUse> {
+        let activity = self.process.activity()?;
+        let ticks = activity.main_thread + activity.other_threads;
+        let earlier = std::mem::replace(&mut self.ticks, ticks);
+
+        let calling_thread = u32::from(self.process.pid == std::process::id());
+        Some(CoreUse {
+            computed: Duration::from_millis(ticks.saturating_sub(earlier) * TICK_MS),
+            runnable_threads: activity.runnable_threads.saturating_sub(calling_thread),
+        })
+    }
+}
+
+/// The main thread of a process. Its file in `/proc` is kept open, because there may be only a moment to read it.
+#[derive(Debug)]
+pub struct MainThread(Option<File>);
+
+impl MainThread {
+    /// That of the process that has `pid` now.
+    #[must_use]
+    pub fn of(pid: Pid) -> Self {
+        match (Platform::current(), pid) {
+            #[cfg(target_os = "linux")]
+            (Platform::Linux, pid) => Self(linux::open_stat(pid)),
+            (Platform::Portable, _) => Self(None),
+        }
+    }
+
+    /// Whether this thread is known to have ended its process, by a fault or an exit. That is known only on Linux, and
+    /// only until the process is reaped.
+    #[must_use]
+    pub fn has_ended_process(&self) -> bool {
+        match &self.0 {
+            #[cfg(target_os = "linux")]
+            Some(stat) => linux::has_ended_by_itself(stat),
+            _ => false,
+        }
     }
 }
 
@@ -125,28 +197,56 @@ mod linux {
     use super::{Activity, State};
     use rustix::io::Errno;
     use rustix::process::{Pid, PidfdFlags, pidfd_open};
-    use std::fs;
+    use std::fs::{self, File};
     use std::os::fd::AsRawFd;
+    use std::os::unix::fs::FileExt;
     use std::path::Path;
 
     /// `PF_EXITING`. The kernel sets this flag of a thread before it closes the files of its process.
     const EXITING: u64 = 4;
+    /// `PF_DUMPCORE`. Only the thread that takes a fault's signal gets this flag, also if no core file is written.
+    const HAS_FAULTED: u64 = 0x200;
+    /// `PF_SIGNALED`. A thread gets it if a signal ends it, as the exit or the fault of any other thread does.
+    const SIGNALLED: u64 = 0x400;
+    /// More than a file `stat` has.
+    const STAT_BYTES: usize = 2048;
 
     /// `None` if `/proc` does not show the process.
     pub(super) fn state(pid: Pid) -> Option<State> {
-        if fs::read_link("/proc/self").ok()? == Path::new(&std::process::id().to_string()) {
-            return read_state(&pid.as_raw_nonzero().to_string());
+        match number_in_proc(pid) {
+            Ok(number) => read_state(&number?),
+            // The PID now belongs to a thread of another process.
+            Err(Errno::INVAL | Errno::NOENT) => Some(State::Ended),
+            Err(_) => None,
+        }
+    }
+
+    /// The name of the process's folder in `/proc`.
+    fn number_in_proc(pid: Pid) -> Result<Option<String>, Errno> {
+        let Ok(own_number) = fs::read_link("/proc/self") else { return Ok(None) };
+        if own_number == Path::new(&std::process::id().to_string()) {
+            return Ok(Some(pid.as_raw_nonzero().to_string()));
         }
 
         // This /proc belongs to an outer PID namespace, in which the process has another number.
-        let handle = match pidfd_open(pid, PidfdFlags::empty()) {
-            // The PID now belongs to a thread of another process.
-            Err(Errno::INVAL | Errno::NOENT) => return Some(State::Ended),
-            opened => opened.ok()?,
-        };
-        let details = fs::read_to_string(format!("/proc/self/fdinfo/{}", handle.as_raw_fd())).ok()?;
-        let number = details.lines().find_map(|line| line.strip_prefix("Pid:"))?;
-        read_state(number.trim())
+        let handle = pidfd_open(pid, PidfdFlags::empty())?;
+        let details = fs::read_to_string(format!("/proc/self/fdinfo/{}", handle.as_raw_fd())).unwrap_or_default();
+        let number = details.lines().find_map(|line| line.strip_prefix("Pid:"));
+        Ok(number.map(|number| number.trim().to_owned()))
+    }
+
+    pub(super) fn open_stat(pid: Pid) -> Option<File> {
+        let number = number_in_proc(pid).ok()??;
+        File::open(format!("/proc/{number}/task/{number}/stat")).ok()
+    }
+
+    pub(super) fn has_ended_by_itself(stat: &File) -> bool {
+        let mut bytes = [0; STAT_BYTES];
+        let Ok(length) = stat.read_at(&mut bytes, 0) else { return false };
+        let Some(Thread { flags, .. }) = Thread::parse(&bytes[..length]) else { return false };
+
+        let has_exited = flags & EXITING != 0 && flags & SIGNALLED == 0;
+        has_exited || flags & HAS_FAULTED != 0
     }
 
     fn read_state(number: &str) -> Option<State> {
@@ -174,12 +274,20 @@ mod linux {
     fn activity(folder: &Path, number: &str, process: &Thread) -> Option<Activity> {
         let main = Thread::parse(&fs::read(folder.join("task").join(number).join("stat")).ok()?)?;
         let other_threads = process.ticks.saturating_sub(main.ticks);
-        main.is_active.then_some(Activity { main_thread: main.ticks, other_threads })
+
+        // A thread may end while the others are read.
+        let stats = fs::read_dir(folder.join("task")).ok()?.flatten().flat_map(|it| fs::read(it.path().join("stat")));
+        let threads = stats.filter_map(|stat| Thread::parse(&stat));
+        let runnable_threads = threads.map(|thread| u32::from(thread.is_runnable)).sum();
+
+        main.is_active.then_some(Activity { main_thread: main.ticks, other_threads, runnable_threads })
     }
 
     struct Thread {
         has_ended: bool,
         is_active: bool,
+        is_runnable: bool,
+        flags: u64,
         ticks: u64,
         start_time: u64,
     }
@@ -194,9 +302,12 @@ mod linux {
 
             let is_zombie = matches!(field(3)?, "Z" | "X");
             let count = |number: usize| field(number)?.parse::<u64>().ok();
+            let flags = count(9)?;
             Some(Self {
-                has_ended: is_zombie || count(9)? & EXITING != 0,
+                has_ended: is_zombie || flags & EXITING != 0,
                 is_active: matches!(field(3)?, "R" | "S"),
+                is_runnable: field(3)? == "R",
+                flags,
                 ticks: count(14)? + count(15)?,
                 start_time: count(22)?,
             })
@@ -285,6 +396,55 @@ threading.Thread(target=compute).start(); input()",
         assert!(!is_next_step_led_by_others());
         assert!(is_next_step_led_by_others());
         end(child);
+    }
+
+    #[test]
+    fn c10_a_thread_that_computes_is_runnable_and_one_that_sleeps_is_not() {
+        let mut child = python("print('ready'); input()\nwhile True: pass");
+        let mut meter = CoreMeter::new(ProcessId::of(child.id()));
+        let mut await_look = |is_wanted: fn(CoreUse) -> bool| {
+            let began = std::time::Instant::now();
+            while !meter.look().is_some_and(is_wanted) {
+                assert!(began.elapsed() < Duration::from_secs(60));
+            }
+        };
+
+        await_look(|it| it.runnable_threads == 0 && it.computed.is_zero());
+        writeln!(child.stdin.as_mut().unwrap()).unwrap();
+        await_look(|it| it.runnable_threads == 1 && !it.computed.is_zero());
+        end(child);
+    }
+
+    #[test]
+    fn c10_the_main_thread_has_ended_a_process_only_by_its_own_fault_or_exit() {
+        for (act, expected) in [
+            ("fault()", true),
+            ("os.abort()", true),
+            ("os._exit(3)", true),
+            ("beside(fault)", false),
+            ("beside(os.abort)", false),
+            ("beside(os._exit, 3)", false),
+            ("os.kill(os.getpid(), 9)", false),
+        ] {
+            let mut child = python(&format!(
+                "import ctypes, os, resource, threading, time
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+def fault(): ctypes.CDLL(None).strlen(None)
+def beside(act, *args): threading.Thread(target=act, args=args, daemon=True).start()
+beside(time.sleep, 600)
+print('ready'); input(); {act}; time.sleep(600)"
+            ));
+            let pid = Pid::from_child(&child);
+            let main_thread = MainThread::of(pid);
+            assert!(!main_thread.has_ended_process());
+
+            writeln!(child.stdin.as_mut().unwrap()).unwrap();
+            waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
+            assert_eq!(main_thread.has_ended_process(), expected, "{act}");
+
+            child.wait().unwrap();
+            assert!(!main_thread.has_ended_process());
+        }
     }
 
     #[test]

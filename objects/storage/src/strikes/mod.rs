@@ -20,7 +20,7 @@ mod rules;
 mod stored;
 
 pub use evidence::{
-    Blockage, Culprit, FIRST_SAMPLE_AFTER, KeyWork, Running, SAMPLE_EVERY, Sample, Sort, culprit_of_crash,
+    Blockage, Culprit, Ending, FIRST_SAMPLE_AFTER, KeyWork, Running, SAMPLE_EVERY, Sample, Silence, Sort,
 };
 pub use log::BlockageLog;
 
@@ -221,15 +221,15 @@ impl Storage {
 
     async fn show_holds(self: &Arc<Self>, shards: &AnyShards) -> Infallible {
         let mut held = self.held_work();
-        // By work, and by the epoch of its shard.
-        let mut shown = HashMap::<(KeyWork, u64), Shown>::new();
+        // By work, by the epoch of its shard, and by the end of its hold.
+        let mut shown = HashMap::<(KeyWork, u64, i64), Shown>::new();
         loop {
             let mut earlier = std::mem::take(&mut shown);
             for record in self.review_holds() {
                 let lease = shards.lease(shards.shard_of(&record.work.key));
                 let Some(lease) = lease.filter(|lease| !lease.valid_for().is_zero()) else { continue };
 
-                let place = (record.work.clone(), lease.epoch());
+                let place = (record.work.clone(), lease.epoch(), record.held_until());
                 let problem = earlier.remove(&place).unwrap_or_else(|| self.show_held_key(&lease, record));
                 shown.insert(place, problem);
             }
