@@ -35,9 +35,12 @@ def match():
 def litter():
     """The garbage has finalizers that need the lock of `sys._current_frames`, which has many frames to make."""
 
+    def wait_in_a_new_frame():
+        time.sleep(0.05)
+
     def poll():
         while True:
-            (lambda: time.sleep(0.05))()
+            wait_in_a_new_frame()
 
     for _ in range(40):
         threading.Thread(target=poll, daemon=True).start()
