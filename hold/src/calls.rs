@@ -118,6 +118,7 @@ fn reply(to: u64, answer: Answer) -> Reply {
         | Answer::Ends(..)
         | Answer::LastErrors(..)
         | Answer::LiveSummary(..)
+        | Answer::Rooms(..)
         | Answer::LiveStatus(_)
         | Answer::Delivered
         | Answer::DeliveredWith(_)

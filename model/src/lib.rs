@@ -43,6 +43,7 @@
 //! | [`ledger`] | what the helper process `shard-executor hold` has promised its application |
 //! | [`election`] | one manager process standing for leadership |
 //! | [`archive`] | where archived entries are, as an operator writes it |
+//! | [`text`] | which characters of users' text may be shown |
 //! | [`secret`] | what of a URL may be shown |
 //! | [`security`] | where certificates and tokens are |
 //! | [`fence`] | admission on the executor |
@@ -101,6 +102,7 @@ pub mod set;
 pub mod state;
 pub mod status;
 pub mod steering;
+pub mod text;
 pub mod time;
 pub mod timeline;
 pub mod unit;

@@ -5,6 +5,7 @@
 
 use crate::host_report::valid_reason;
 use crate::ids::ExecutorName;
+use crate::text::{characters, in_quotes};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
@@ -32,7 +33,7 @@ impl ObjectName {
 
 impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {:?}", self.kind, self.key)
+        write!(f, "{} {}", self.kind, in_quotes(&self.key))
     }
 }
 
@@ -43,7 +44,7 @@ fn shell_word(text: &str) -> String {
     if text.bytes().all(is_plain) {
         return text.to_owned();
     }
-    if !text.contains(|letter: char| letter.is_control() || "'`\\".contains(letter)) {
+    if characters(text).all(|(letter, is_shown)| is_shown && !"'`\\".contains(letter)) {
         return format!("'{text}'");
     }
 
@@ -172,6 +173,7 @@ mod tests {
         for (key, words) in [
             ("alice@a.example", "cart alice@a.example"),
             ("-1", "-- cart -1"),
+            ("a\u{202e}", r"cart $'a\xe2\x80\xae'"),
             ("a b;$c", "cart 'a b;$c'"),
             ("it's\n`", r"cart $'it\x27s\x0a\x60'"),
         ] {

@@ -72,6 +72,8 @@ impl Tally {
 
 #[derive(Default)]
 struct LiveObjects {
+    /// The kinds that have a live model.
+    kinds: Vec<Arc<str>>,
     counts: HashMap<ObjectId, LiveCounts>,
     /// The objects that have changed since the last report, each with its latest end in that time.
     changed: HashMap<ObjectId, Option<InstanceEnd>>,
@@ -91,6 +93,10 @@ impl Figures {
         Arc::clone(lock(&self.tallies).entry((kind.clone(), step)).or_default())
     }
 
+    pub fn add_live_kind(&self, kind: &Arc<str>) {
+        lock(&self.live).kinds.push(kind.clone());
+    }
+
     /// Lets `change` raise or lower the numbers of an object's instances and connections.
     pub fn count_live(&self, id: &ObjectId, change: impl FnOnce(&mut LiveCounts)) {
         let live = &mut *lock(&self.live);
@@ -106,7 +112,7 @@ impl Figures {
     pub fn take(&self) -> calls::Figures {
         let ends = lock(&self.tallies).iter().filter_map(|((kind, step), tally)| tally.take(kind, step)).collect();
 
-        let LiveObjects { counts: all, changed } = &mut *lock(&self.live);
+        let LiveObjects { kinds, counts: all, changed } = &mut *lock(&self.live);
         let mut live = Vec::new();
         for (id, ended) in std::mem::take(changed) {
             let counts = all.get(&id).copied().unwrap_or_default();
@@ -115,6 +121,6 @@ impl Figures {
             }
             live.push(InstanceChange { kind: id.kind, key: id.key, counts, ended });
         }
-        calls::Figures { ends, live }
+        calls::Figures { ends, live, live_kinds: kinds.clone() }
     }
 }

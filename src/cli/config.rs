@@ -1,11 +1,13 @@
 //! Where a command's configuration comes from, and `config check | show | default`.
 
 use super::{Exit, Failure, say, show, table};
+use crate::operator::text::path_flag;
 use crate::serve::load_security;
 use leasehold_config::{
     Configuration, Loaded, ShownValue, Sources, find_managers, find_security, load_with_security, render_default, typed,
 };
 use leasehold_model::Address;
+use leasehold_model::secret::without_password;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::{Security, SecuritySettings};
 use serde::Serialize;
@@ -31,6 +33,12 @@ impl ConfigOptions {
     /// Whether the command line has `--config` or `--set`.
     pub(super) const fn is_given(&self) -> bool {
         !self.set.is_empty() || self.config.is_some()
+    }
+
+    /// The flags that give another command the same configuration. Passwords are hidden.
+    pub(super) fn flags(&self) -> Vec<String> {
+        let file = self.config.iter().map(|file| path_flag("--config", file));
+        file.chain(self.set.iter().map(|setting| format!("--set={}", without_password(setting)))).collect()
     }
 
     /// The managers that the configuration names. It may be the configuration of any process of the cluster. `binary`

@@ -33,6 +33,7 @@ use leasehold_model::message::{Route, RoutingTable, ShardExplanation};
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::{Address, AgentId, ExecutorName, InvalidValue, ShardCount, ShardId, StoreMark};
+use leasehold_objects_storage::limits;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::Security;
@@ -375,6 +376,8 @@ async fn executors(ask: &Asked) -> Result<Exit, Failure> {
 struct Explained {
     agent: Option<AgentId>,
     key: Option<String>,
+    /// If the key has the form `kind/key`: the shard of that object, which is placed by its key alone.
+    object_shard: Option<ShardId>,
     #[serde(flatten)]
     explanation: ShardExplanation,
     /// Oldest first. `None` if the manager gave no history.
@@ -383,6 +386,7 @@ struct Explained {
 
 async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
     let manager = ask.manager();
+    let mut object_shard = None;
     let (key, shard) = if what.bytes().all(|byte| byte.is_ascii_digit()) {
         let number = what.parse().map_err(|_| InvalidValue::new("shard", what, "a shard's number, or a key"))?;
         if number >= ShardCount::MAX {
@@ -393,6 +397,12 @@ async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
         (None, ShardId(number))
     } else {
         let count = ask.answer(manager.status(Detail::Brief)).await?.shard_count;
+        if let Some((kind, key)) = what.split_once('/')
+            && limits::check_name("kind", kind).is_ok()
+            && !key.is_empty()
+        {
+            object_shard = Some(shard_of_key(key, count));
+        }
         (Some(what.to_owned()), shard_of_key(what, count))
     };
 
@@ -403,13 +413,16 @@ async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
     let moves = moves.map(|mut moves| moves.split_off(moves.len().saturating_sub(MOVES_OF_A_SHARD)));
     let listed = moves.as_deref().map_or_else(|error| format!("its moves are unknown: {error}"), history::render);
 
-    let explained = Explained { agent: what.parse().ok(), key, explanation, moves: moves.ok() };
+    let explained = Explained { agent: what.parse().ok(), key, object_shard, explanation, moves: moves.ok() };
     show(&explained, ask.json, || {
         let ShardExplanation { shard, epoch, state, owner, because, .. } = &explained.explanation;
         let key = explained.key.as_ref().map(|key| format!("{key} is on ")).unwrap_or_default();
         let owner = owner.as_ref().map(|owner| format!(" by {} ({})", owner.name, owner.address)).unwrap_or_default();
         let because: String = because.iter().map(|line| format!("\n  {line}")).collect();
-        format!("{key}shard {shard}: {state}{owner}, epoch {epoch}{because}\n\n{listed}")
+        let hint = object_shard
+            .map(|it| format!("\n\nan object is placed by its key alone, so the object {what} is on shard {it}"));
+        let hint = hint.unwrap_or_default();
+        format!("{key}shard {shard}: {state}{owner}, epoch {epoch}{because}{hint}\n\n{listed}")
     })?;
     Ok(Exit::Fine)
 }

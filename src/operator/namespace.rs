@@ -1,9 +1,10 @@
 //! Finds the database and the namespace that a command means, and the way to the owners of its objects.
 
-use super::text::quoted;
+use super::text::{path_flag, quoted};
 use crate::cli::manager::Asked;
 use crate::cli::{Exit, Failure};
 use leasehold_actors::extension::Reach;
+use leasehold_model::message::RoutingTable;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::unit::ServiceTls;
 use leasehold_model::{ShardCount, ShardId, routing};
@@ -14,6 +15,7 @@ use leasehold_persistence::objects::inspect::Inspector;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 const NO_SECRET: &str =
     "the owner cannot be asked until the namespace has a secret; `shard-manager objects secret` makes one";
@@ -30,6 +32,20 @@ pub struct HttpsArgs {
     /// With that: the name in their certificates
     #[arg(long, value_name = "NAME", env = "LEASEHOLD__ROUTE__SERVER_NAME")]
     calls_server_name: Option<String>,
+}
+
+impl HttpsArgs {
+    /// The flags that give another command the same settings.
+    pub fn flags(&self) -> Vec<String> {
+        if !self.calls_over_https {
+            return Vec::new();
+        }
+
+        let mut flags = vec!["--calls-over-https".to_owned()];
+        flags.extend(self.calls_ca_file.as_deref().map(|file| path_flag("--calls-ca-file", file)));
+        flags.extend(self.calls_server_name.as_ref().map(|name| format!("--calls-server-name={name}")));
+        flags
+    }
 }
 
 /// A namespace that a service has used. Clones share their database sessions.
@@ -122,6 +138,13 @@ impl Namespace {
         let secret = self.inspector.secret(&self.name).await.map_err(unread)?;
         let secret = secret.ok_or_else(|| Failure::new(Exit::Failed, NO_SECRET))?;
         owners(&self.ask, status, SecretSource::Given(secret), https).await
+    }
+
+    /// A client for read-only requests to all owners, and the table that lists them.
+    pub async fn ask_all_owners(&self, https: HttpsArgs) -> Result<(Client, Arc<RoutingTable>), Failure> {
+        let (ask, status) = self.cluster().await?;
+        let table = ask.answer(ask.manager().routing()).await?.table;
+        Ok((self.ask_owners(&status, https).await?, table))
     }
 }
 

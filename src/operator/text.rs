@@ -1,22 +1,24 @@
 //! Formats stored user data for printing. A key or a state must not be able to send control sequences to a terminal, or
 //! to fake another line of output.
 
-use leasehold_persistence::objects::inspect::MAX_COUNTED;
+use leasehold_model::text::{characters, in_quotes};
+use leasehold_persistence::objects::inspect::{MAX_COUNTED, Size};
 use std::fmt::Write;
+use std::path::Path;
 
 /// Formats a kind, key or name. One plain word stays as it is, and anything else gets quotes and escapes.
 pub fn quoted(text: &str) -> String {
-    let is_plain = |letter: char| !letter.is_whitespace() && letter != '"' && letter != '\\' && is_printable(letter);
-    if !text.is_empty() && text.chars().all(is_plain) { text.to_owned() } else { format!("{text:?}") }
+    let is_plain = |(letter, is_shown)| is_shown && !matches!(letter, ' ' | '"' | '\\');
+    if !text.is_empty() && characters(text).all(is_plain) { text.to_owned() } else { in_quotes(text) }
 }
 
 /// JSON or prose on one line, cut after `most` characters.
 pub fn line(text: &str, most: usize) -> String {
     let mut shown = String::new();
-    for letter in text.chars().take(most) {
+    for (letter, is_shown) in characters(text).take(most) {
         match letter {
             '\n' | '\r' | '\t' => shown.push(' '),
-            _ if is_printable(letter) => shown.push(letter),
+            _ if is_shown => shown.push(letter),
             _ => {
                 for unit in letter.encode_utf16(&mut [0; 2]).iter() {
                     _ = write!(shown, "\\u{unit:04x}");
@@ -30,16 +32,20 @@ pub fn line(text: &str, most: usize) -> String {
     shown
 }
 
-/// Whether `letter` is safe to print. Control characters are not, nor those that reorder text or are invisible.
-fn is_printable(letter: char) -> bool {
-    // `escape_debug` leaves only printable characters as they are. It would escape a combining mark at the start of a
-    // string, so an `a` is put in front.
-    letter.is_ascii_graphic() || String::from_iter(['a', letter]).escape_debug().count() == 2
-}
-
 /// Formats a count. Counting stops at [`MAX_COUNTED`], so the true number may then be higher.
 pub fn count(counted: u64) -> String {
     if counted < MAX_COUNTED { counted.to_string() } else { format!("{MAX_COUNTED} or more") }
+}
+
+/// Formats the size of entries, or of a whole object.
+pub fn size(Size { bytes, is_partial }: Size) -> String {
+    if is_partial { format!("over {bytes} bytes") } else { format!("{bytes} bytes") }
+}
+
+/// A flag whose value is a file. The path is absolute if possible, so that the flag works in any folder.
+pub fn path_flag(flag: &str, file: &Path) -> String {
+    let absolute = std::path::absolute(file);
+    format!("{flag}={}", absolute.as_deref().unwrap_or(file).display())
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from types import SimpleNamespace
 
 import leasehold
 import pytest
@@ -75,7 +76,7 @@ async def v8_a_holder_without_the_feature_gets_no_figures():
 async def v8_a_new_connection_is_told_of_all_instances_and_of_none_that_have_gone(monkeypatch):
     monkeypatch.setattr(figures, "MAX_OBJECTS_IN_LINE", 2)
     channel = Channel()
-    reports = figures.Figures(channel)
+    reports = figures.Figures(channel, {})
     for key in "abcd":
         reports.count_live("room", key, instances=1)
     reports.note_end("room", "b", "idle")
@@ -86,3 +87,17 @@ async def v8_a_new_connection_is_told_of_all_instances_and_of_none_that_have_gon
         reports.stop()
     keys = [[it["key"] for it in line.get("live", ())] for line in channel]
     assert keys == [[], ["a", "c"], ["d"]] * 2
+
+
+async def v8_each_connection_is_told_once_which_kinds_have_live_objects():
+    channel = Channel()
+    kinds = {"cart": SimpleNamespace(name="cart", live=None), "room": SimpleNamespace(name="room", live=object())}
+    reports = figures.Figures(channel, kinds)
+
+    for _ in range(2):
+        reports.start()
+        reports.count_live("room", "a", instances=1)
+        lines = len(channel)
+        await until(lambda lines=lines: len(channel) > lines)
+        reports.stop()
+    assert [line["live_kinds"] for line in channel if "live_kinds" in line] == [["room"]] * 2

@@ -221,6 +221,8 @@ struct Fields {
     ends: Vec<StepEnds>,
     #[serde(default)]
     live: Vec<InstanceChange>,
+    #[serde(default)]
+    live_kinds: Vec<Arc<str>>,
     task: Option<Arc<str>>,
     tries: Option<u32>,
     then: Option<Arc<str>>,
@@ -320,7 +322,9 @@ impl Fields {
             }
             Type::Peeked => return Ok(Request::Peeked(required("run", self.run)?, self.state()?)),
             Type::LongTurns => return Ok(Request::LongTurns(required("turns", self.turns)?)),
-            Type::Figures => return Ok(Request::Figures(Figures { ends: self.ends, live: self.live })),
+            Type::Figures => {
+                return Ok(Request::Figures(Figures { ends: self.ends, live: self.live, live_kinds: self.live_kinds }));
+            }
             Type::Operate => Call::Operate(required("run", self.run)?),
             Type::Load => Call::Load,
             Type::Result => Call::Result(required("idempotency_key", self.idempotency_key)?),

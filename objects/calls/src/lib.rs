@@ -34,7 +34,7 @@ mod wire;
 pub use client::{Call, Client, Posted, TestNetwork};
 pub use metrics::{
     BLOCK_STEP, EndCounts, Figures, InstanceChange, InstanceEnd, LastError, LiveCounts, LiveStatus, LiveSummary,
-    MethodStatistics, Room, Sort, StepEnds, StepError, Subject,
+    MethodStatistics, Room, RoomSelection, Sort, StepEnds, StepError, Subject,
 };
 pub use outcome::{NOT_FOUND_CODE, Outcome};
 pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
@@ -219,7 +219,7 @@ impl Calls {
 
     /// Forgets the live instances of an application that has disconnected.
     pub fn forget_instances(&self) {
-        self.owner.metrics.reported.instances.forget();
+        self.owner.metrics.reported.instances.forget(self.storage.now_ms());
     }
 
     /// Answers a POST of the reserved path, whose header `Leasehold-Proof` is `proof`.

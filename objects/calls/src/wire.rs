@@ -5,7 +5,7 @@
 //! is a request to run a stored message. Its *successors* are the next messages from the same sender to the same
 //! receiver.
 
-use crate::{EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Sort, Subject};
+use crate::{EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Room, RoomSelection, Sort, Subject};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_model::ExecutorId;
 use leasehold_objects_storage::entries::{Listing, Range};
@@ -118,6 +118,8 @@ pub(crate) enum Wants {
     LiveSummary,
     /// Asks for the object's connections, and why its last instance has ended. Owners before 0.1.7 do not know it.
     LiveStatus,
+    /// Lists live objects of the executor that the request's object selects. Owners before 0.1.8 do not know it.
+    Rooms(RoomSelection),
     /// An operator's retry of a method of the kind, or of its alarms if `method` is `None`. The request's key only
     /// selects an executor.
     Retry {
@@ -334,6 +336,8 @@ pub enum Answer {
     LiveSummary(ExecutorId, LiveSummary),
     /// What the owner knows of one live object.
     LiveStatus(LiveStatus),
+    /// The executor that answers, and the selected ones of its live objects.
+    Rooms(ExecutorId, Vec<Room>),
 }
 
 /// A committed state, as JSON or as bytes. Both are absent if the object has no row.

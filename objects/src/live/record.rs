@@ -16,6 +16,7 @@ pub(super) struct Record {
 impl Record {
     pub fn new(figures: &Arc<Figures>, kind: &str) -> Self {
         let kind = Arc::from(kind);
+        figures.add_live_kind(&kind);
         let tallies = Step::ALL.map(|step| (step, figures.tally(&kind, step.name())));
         Self { figures: Arc::clone(figures), kind, tallies }
     }

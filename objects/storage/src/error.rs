@@ -181,7 +181,7 @@ impl Error {
 
 /// The text of an error that concerns one object.
 pub fn about(id: &ObjectId, lease: &Lease, what: impl Display) -> String {
-    format!("{} {:?} in {lease}: {what}", id.kind, id.key)
+    format!("{} in {lease}: {what}", crate::problems::name(id))
 }
 
 /// The text of an error that [is too large](Error::is_too_large). Other text may be put before it, but not after it.

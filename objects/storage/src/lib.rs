@@ -322,6 +322,11 @@ impl Storage {
         Ok(stamp)
     }
 
+    /// When this process began to hold the shard under `lease`, in Unix milliseconds.
+    pub fn held_since_ms(&self, lease: &Lease) -> i64 {
+        lock(&self.shards).get(&(lease.shard(), lease.epoch())).map_or_else(|| self.now_ms(), |shard| shard.since_ms)
+    }
+
     /// The shard of `lease`. The first call begins to acquire it.
     fn shard(self: &Arc<Self>, lease: &Lease) -> Arc<Shard> {
         let place = (lease.shard(), lease.epoch());

@@ -17,7 +17,8 @@ use std::sync::Arc;
 
 /// A task's method is this prefix followed by the name of its definition.
 pub const METHOD_PREFIX: &str = "task:";
-/// The due time that is stored for a task with no try left, so that it never runs: the first day of the year 9999.
+/// The time that is stored for a task with no try left, or for a stopped message, so that it never runs: the first day
+/// of the year 9999.
 pub const NEVER: i64 = 253_370_764_800_000;
 
 /// The name of the definition, if `method` is that of a task.

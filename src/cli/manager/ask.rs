@@ -75,6 +75,8 @@ pub(crate) struct Asked {
     pub managers: Vec<Address>,
     pub timeout: Duration,
     pub json: bool,
+    /// The flags with which another command asks the same cluster. They have no password.
+    pub flags: Vec<String>,
     /// How long finding the cluster in the database took. A manager may need the database for its answer, so it gets
     /// this time in addition to `timeout`.
     lookup_time: Duration,
@@ -87,15 +89,26 @@ pub(crate) struct Asked {
 /// The placeholder address for a cluster in which no unit (`shard-manager up`) runs. It is never dialled.
 const NO_UNIT: &str = "no-unit.invalid:1";
 
+fn manager_flag(manager: &Address) -> String {
+    format!("--manager={manager}")
+}
+
 impl Ask {
     pub async fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
         let cluster = self.cluster.clone().find().await?;
         let found = if self.managers.told()?.is_empty() { cluster.managers().await? } else { None };
+        let is_found = found.is_some();
         let managers = match found {
             Some(managers) if managers.is_empty() => vec![Address::new(NO_UNIT)?],
             Some(managers) => managers,
             None => self.managers.find(ManagerConfig::BINARY, options)?,
         };
+
+        let mut flags = cluster.flags();
+        if !is_found {
+            flags.extend(managers.iter().map(manager_flag));
+        }
+        flags.extend(options.flags());
 
         let cluster::Cluster { store, name, secret, lookup_time, .. } = cluster;
         let mut security = options.security(ManagerConfig::BINARY)?;
@@ -115,6 +128,7 @@ impl Ask {
             managers,
             timeout: self.timeout,
             json: self.json,
+            flags,
             lookup_time,
             store,
             cluster: name,
@@ -128,6 +142,7 @@ impl Asked {
     pub fn of_dev(manager: Address, store: String) -> Self {
         Self {
             dialer: Dialer::tcp(),
+            flags: vec![manager_flag(&manager)],
             managers: vec![manager],
             timeout: Duration::from_secs(5),
             json: false,

@@ -8,6 +8,7 @@ use crate::cli::{Exit, Failure, show};
 use crate::up::secret::{self, Local, Secret};
 use crate::up::{Options, address, database_url};
 use leasehold_config::typed::variable;
+use leasehold_model::secret::without_password;
 use leasehold_model::{Address, ClusterName};
 use leasehold_persistence::election::FoundCluster;
 use std::collections::BTreeMap;
@@ -48,6 +49,21 @@ enum Managers {
 }
 
 impl Cluster {
+    /// The flags with which another command finds this cluster. They have no password: a URL that has one is left to
+    /// the environment if it came from there, and otherwise has `***` in its place.
+    pub(super) fn flags(&self) -> Vec<String> {
+        let mut flags = Vec::from_iter(self.name.iter().map(|name| format!("--name={name}")));
+        let Some(store) = &self.store else { return flags };
+
+        let shown = without_password(store);
+        let of_environment = database_url::of_command(variable("LEASEHOLD_STORE"), self.name.is_some());
+        let is_in_environment = of_environment.is_ok_and(|url| url == self.store);
+        if shown == *store || !is_in_environment {
+            flags.push(format!("--store={shown}"));
+        }
+        flags
+    }
+
     /// The managers that may be asked, or `None` if the configuration has to name them.
     ///
     /// For a cluster of units it is never `None`, because the configuration's default address may be another cluster's.

@@ -2,7 +2,7 @@
 
 use super::task::Task;
 use super::{Live, Shown, explain};
-use leasehold_objects_calls::LiveStatus;
+use leasehold_objects_calls::{LiveCounts, LiveStatus};
 use leasehold_persistence::objects::inspect::{Collection, EntryStart, Output, Sent, Work};
 use leasehold_persistence::objects::outputs::Offset;
 use leasehold_persistence::objects::tasks::task_of;
@@ -80,18 +80,23 @@ fn entry(entry: &EntryStart) -> WithValue<'_> {
     with_value(fields, Some(&entry.value), entry.bytes)
 }
 
-fn collection(Collection { name, is_log, count, entries }: &Collection) -> Listed<'_> {
-    let fields = json!({ "name": name, "form": if *is_log { "log" } else { "map" }, "count": count });
+fn collection(Collection { name, is_log, count, size, entries }: &Collection) -> Listed<'_> {
+    let fields = json!({
+        "name": name, "form": if *is_log { "log" } else { "map" }, "count": count,
+        "bytes": size.bytes, "more_bytes": size.is_partial,
+    });
     Listed { fields, items: entries.iter().map(entry).collect() }
 }
 
 /// Describes a message or a timer. Its id is text, because many programs would round a number of so many digits.
 fn message(row: &Sent) -> WithValue<'_> {
     let Sent { id, to_kind, to_key, method, args, bytes, due, name, failures, retry_at, error, .. } = row;
+    let is_stopped = row.awaits_operator();
+    let retry_at = if is_stopped { None } else { *retry_at };
     let fields = json!({
         "id": id.to_string(), "kind": to_kind, "key": to_key, "method": method, "due_ms": due, "name": name,
         "failures": failures, "retry_ms": retry_at, "error": error.as_ref().map(|it| &it.summary),
-        "evidence": error.as_ref().map(|it| &it.evidence),
+        "evidence": error.as_ref().map(|it| &it.evidence), "failing": row.is_failing(), "stopped": is_stopped,
     });
     with_value(fields, Some(args), *bytes)
 }
@@ -104,6 +109,7 @@ fn task(row: &Sent) -> WithValue<'_> {
         "attempt": record.attempts, "used_tries": record.used_tries, "crashes": record.crashes, "failures": row.failures,
         "process": running.map(|it| &it.process), "since_ms": running.map(|it| it.since),
         "error": row.error.as_ref().map(|it| &it.summary), "evidence": row.error.as_ref().map(|it| &it.evidence),
+        "failing": row.is_failing(),
     });
     with_value(fields, Some(&row.args), row.bytes)
 }
@@ -142,11 +148,16 @@ fn sent(rows: &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> Listed<'_>
     Listed { fields: json!({ "count": count }), items: first.iter().map(item).collect() }
 }
 
-fn instance(LiveStatus { counts, last_end }: &LiveStatus) -> Value {
+/// Describes the object's instance and its last end. `None` if the owner knows of neither.
+fn instance(LiveStatus { counts, last_end, .. }: &LiveStatus) -> Option<Value> {
+    if *counts == LiveCounts::default() && last_end.is_none() {
+        return None;
+    }
+
     let last_end = last_end.as_ref().map(|end| {
         json!({ "at_ms": end.at_ms, "cause": end.cause, "why": explain(end), "step": end.step, "error": end.error })
     });
-    json!({ "in_memory": counts.instances > 0, "connections": counts.connections, "last_end": last_end })
+    Some(json!({ "in_memory": counts.instances > 0, "connections": counts.connections, "last_end": last_end }))
 }
 
 pub fn of<'a>(shown: &'a Shown<'_>) -> Document<'a> {
@@ -166,12 +177,14 @@ pub fn of<'a>(shown: &'a Shown<'_>) -> Document<'a> {
     });
     let turn = live.as_ref().and_then(|it| it.turn.as_ref());
     let status = live.as_ref().and_then(|it| it.instance.as_ref());
+    let of_instances = status.ok().and_then(Option::as_ref);
     let fields = json!({
         "namespace": namespace, "kind": &*id.kind, "key": &*id.key, "shard": shard,
         "version": row.map_or(0, |row| row.summary.version), "alarm": alarm,
         "more_entries": stored.has_more_collections, "results": stored.results,
         "owner": owner, "owner_unknown": live.as_ref().err(), "turn": turn.ok(), "turn_unknown": turn.err(),
-        "live": status.ok().and_then(Option::as_ref).map(instance), "live_unknown": status.err(),
+        "live": of_instances.and_then(instance), "live_unknown": status.err(),
+        "ends_known_since_ms": of_instances.and_then(|it| it.known_since_ms),
         "problems": known.map(|it| &it.problems),
     });
 

@@ -34,7 +34,7 @@ pub struct Live {
     /// The object's running *turn* (one method call or other exclusive access), if it has one. The error says why the
     /// owner has not answered.
     pub turn: Result<Option<RunningTurn>, String>,
-    /// The object's live instance. `None` if it has none, and its owner remembers none. The error is as for `turn`.
+    /// The object's live instance. `None` if its kind is not known to have any. The error is as for `turn`.
     pub instance: Result<Option<LiveStatus>, String>,
 }
 

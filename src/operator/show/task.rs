@@ -1,7 +1,7 @@
 //! Works out the state of a task from its row in the database.
 
 use leasehold_persistence::objects::inspect::Sent;
-use leasehold_persistence::objects::tasks::{NEVER, TaskRecord, task_of};
+use leasehold_persistence::objects::tasks::{TaskRecord, task_of};
 
 pub struct Task<'a> {
     /// The name of its definition.
@@ -19,7 +19,7 @@ impl<'a> Task<'a> {
         let time = row.retry_at.unwrap_or(row.due);
         let state = if record.running.is_some() {
             "running"
-        } else if time >= NEVER && row.failures > 0 {
+        } else if row.awaits_operator() {
             "failed"
         } else {
             "waiting"

@@ -1,19 +1,21 @@
 // Buttons that change objects. Each asks for a confirmation, and shows the command that does the same.
 import { createContext, html, useContext, useState } from './preact-htm.js';
-import { capital, visible } from './format.js';
+import { Command } from './command.js';
+import { capital } from './format.js';
 import { mayChange, post } from './manager.js';
 import { reloadParts } from './parts.js';
-import { Command, Failure, submitted, useDialog } from './widgets.js';
+import { visible } from './text.js';
+import { Failure, submitted, useDialog } from './widgets.js';
 
 const Ask = createContext();
 
 // A button for one change. `change` has the `Arguments` of src/page/local/changes.rs. `what` names the thing to change
-// in the confirmation, and `effect` says what will happen.
-export function Action({ change, label = capital(change.verb), what, effect }) {
+// in the confirmation, `details` tells it from similar things, and `effect` says what will happen.
+export function Action({ change, label = capital(change.verb), what, details, effect }) {
   const ask = useContext(Ask);
-  const title = visible(`${label} ${what}`);
+  const title = `${label} ${what}`;
   const style = change.verb === 'retry' ? '' : 'danger';
-  return mayChange() && html`<button class=${style} aria-label=${title} onClick=${() => ask({ change, label, title, effect, style })}>
+  return mayChange() && html`<button class=${style} aria-label=${title} onClick=${() => ask({ change, label, title, details, effect, style })}>
     ${label}
   </button>`;
 }
@@ -27,7 +29,10 @@ function words({ verb, kind, key, flag, value }) {
   return ['objects', verb, ...(hasDash ? [...flags, '--', ...names] : [...names, ...flags])];
 }
 
-function Question({ change, label, title, effect, style, close, tell }) {
+// Retrying a whole object goes through the leader.
+const usesDatabase = ({ verb, flag }) => verb !== 'retry' || Boolean(flag);
+
+function Question({ change, label, title, details, effect, style, close, tell }) {
   const [{ busy, error }, setProgress] = useState({});
   const [dialog, done] = useDialog(close);
 
@@ -45,8 +50,9 @@ function Question({ change, label, title, effect, style, close, tell }) {
 
   return html`<dialog ref=${dialog} aria-labelledby="change"><form onSubmit=${submitted(apply)}>
     <h2 id="change">${title}?</h2>
+    ${details}
     <p>${effect}</p>
-    <${Command} words=${words(change)} />
+    <${Command} words=${words(change)} usesDatabase=${usesDatabase(change)} />
     <${Failure} error=${error} />
     <p class="line">
       <button type="button" class="end" autofocus onClick=${done}>${busy ? 'Close' : 'Cancel'}</button>
@@ -63,7 +69,7 @@ export function Changes({ children }) {
     ${children}
     ${asked && html`<${Question} ...${asked} close=${() => ask(undefined)} tell=${tell} />`}
     <div id="outcome" role="status">
-      ${outcome && html`<p class="line">${outcome}<button onClick=${() => tell(undefined)}>Dismiss</button></p>`}
+      ${outcome && html`<p class="line">${visible(outcome)}<button onClick=${() => tell(undefined)}>Dismiss</button></p>`}
     </div>
   <//>`;
 }

@@ -7,6 +7,7 @@ import { Shards } from './map.js';
 import { Moves, Reason } from './moves.js';
 import { Placement, Quotas } from './placement.js';
 import { Change, Processes } from './processes.js';
+import { typedKey, visible } from './text.js';
 import { Header, TokenInput, openReason, submitted } from './widgets.js';
 
 // The summary's level, which is a CSS class, and its sentence.
@@ -37,7 +38,7 @@ function Summary({ cluster, token, setToken }) {
     <p id="sentence">${sentence}</p>
     <span class="spoken" role="status">${useMemo(() => sentence, [level])}</span>
     ${absent?.leader_http && html`<p><a href="//${absent.leader_http}/${location.hash}">Open the leader's page</a></p>`}
-    ${troubles.length > 0 && html`<ul>${troubles.map((trouble) => html`<li>${trouble} ${link(objects.get(trouble))}</li>`)}</ul>`}
+    ${troubles.length > 0 && html`<ul>${troubles.map((trouble) => html`<li>${visible(trouble)} ${link(objects.get(trouble))}</li>`)}</ul>`}
     ${notes.length > 0 && html`<ul id="notes">${notes.map((note) => html`<li>Note: ${note}</li>`)}</ul>`}
     ${summary && format !== FORMAT && html`<p>The leader runs another release than this page. Reload, or open the leader's own page.</p>`}
     ${cluster.error?.needsToken && !IS_LOCAL && html`<p>
@@ -55,7 +56,7 @@ function find(text, { head, processes }, setFilter) {
   const isExecutor = head.missing.includes(text) || processes.some((it) => it.name === text);
   setFilter(isExecutor ? text : '');
   if (/^\d+$/.test(text)) openReason({ shard: text });
-  else openReason(text && !isExecutor ? { key: text.replace(/^"(.+)"$/, '$1') } : {});
+  else openReason(text && !isExecutor ? { key: typedKey(text.replace(/^"(.+)"$/, '$1')) } : {});
 }
 
 export function Cluster({ hash }) {

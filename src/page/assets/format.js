@@ -23,7 +23,6 @@ export function time(ms) {
 }
 
 export const listed = (items, most) => items.slice(0, most).join(', ') + (items.length > most ? ' and more' : '');
-export const quoted = (word) => (/^[\w./:=-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
 
 export function ranges(shards) {
   const firsts = shards.filter((shard, at) => shards[at - 1] !== shard - 1);
@@ -56,9 +55,8 @@ export function size(bytes) {
   return bytes < 2 ** 20 ? `${rounded(bytes / 1024)} KiB` : `${rounded(bytes / 2 ** 20)} MiB`;
 }
 
-// Escapes the characters in users' text that are invisible, or that reorder the text.
-export const visible = (text) => text.replace(/(?![\n\t\u200d])[\p{Cc}\p{Cf}]/gu,
-  (found) => found.split('').map((it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, '0')}`).join(''));
+// Formats a size that is only a lower bound if `isPartial` is set.
+export const sizeOver = (bytes, isPartial) => (isPartial ? `over ${size(bytes)}` : size(bytes));
 
 // Formats a load per minute as a rate per second.
 export function rate(perMinute) {

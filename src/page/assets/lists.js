@@ -1,10 +1,31 @@
 // Two views that are lists: the objects of a kind, and the tasks of a definition.
 import { html } from './preact-htm.js';
 import { objectsAt } from './address.js';
+import { LeftOut } from './ends.js';
 import { amount, capital, size, time } from './format.js';
-import { Empty, Pages, Part, Text, Trail, usePart } from './parts.js';
+import { Empty, Key, Pages, Part, Trail, usePart } from './parts.js';
+import { typedKey } from './text.js';
 import { Columns } from './widgets.js';
 import { STATES, TaskActions, WorkTable, countOf, groupsOf } from './work.js';
+
+const KeyCell = ({ kind, of }) => html`<td class="name text"><a href=${objectsAt({ kind, key: of })}><${Key} of=${of} /></a></td>`;
+
+// The live objects that are in memory. They need not have stored anything.
+function Rooms({ address }) {
+  const { kind, prefix = '', live_after: after = '' } = address;
+  const part = usePart('rooms', { kind, prefix: typedKey(prefix), after });
+  if (!part.error && !after && !part.data?.objects.length && !part.data?.unknown.length) return null;
+
+  const row = ({ key, connections }) => html`<tr key=${key}>
+    <${KeyCell} kind=${kind} of=${key} />
+    <td data-label="connections">${amount(connections)}</td>
+  </tr>`;
+  const show = ({ objects, next, unknown }) => html`
+    <${LeftOut} reasons=${unknown} />
+    ${objects.length > 0 && html`<div class="rows"><table><${Columns} titles=${['Key', 'Connections']} /><tbody>${objects.map(row)}</tbody></table></div>`}
+    <${Pages} address=${address} next=${next} field="live_after" />`;
+  return html`<${Part} id="rooms" title="Live objects in memory" part=${part} show=${show} />`;
+}
 
 export function Keys({ address }) {
   const { kind, prefix = '', after = '' } = address;
@@ -14,7 +35,7 @@ export function Keys({ address }) {
   };
 
   const row = ({ key, version, bytes, shard, alarm_ms: alarm }) => html`<tr key=${key}>
-    <td class="name text"><a href=${objectsAt({ kind, key })}><${Text} of=${key} /></a></td>
+    <${KeyCell} kind=${kind} of=${key} />
     <td data-label="version">${amount(version)}</td>
     <td>${size(bytes)}</td>
     <td data-label="shard">${shard}</td>
@@ -22,14 +43,16 @@ export function Keys({ address }) {
   </tr>`;
   const show = ({ objects, next }) => html`
     ${objects.length ? html`<table><${Columns} titles=${['Key', 'Version', 'State', 'Shard', 'Alarm']} /><tbody>${objects.map(row)}</tbody></table>`
-      : html`<${Empty}>${prefix || after ? 'No key matches.' : 'This kind has no objects. To find an object, type its kind, a slash and its key.'}<//>`}
+      : html`<${Empty}>${prefix || after ? 'No stored key matches.' : 'No object of this kind is stored. To find an object, type its kind, a slash and its key.'}<//>`}
     <${Pages} address=${address} next=${next} />`;
 
   return html`
-    <${Trail}>${kind}<//>
-    <${Part} id="keys" title="Objects" part=${usePart('keys', { kind, prefix, after })} show=${show}>
+    <div class="line">
+      <${Trail}>${kind}<//>
       <input class="end" type="search" aria-label="Keys that begin with" placeholder="Keys that begin with" value=${prefix} onInput=${filter} />
-    <//>`;
+    </div>
+    <${Rooms} address=${address} />
+    <${Part} id="keys" title="Stored objects" part=${usePart('keys', { kind, prefix: typedKey(prefix), after })} show=${show} />`;
 }
 
 function Listed({ kind, task, state }) {

@@ -1,14 +1,16 @@
 // Live objects: the overview's part about all of them, and the part of one object's view.
 import { html } from './preact-htm.js';
+import { objectsAt } from './address.js';
 import { EndsTable, LeftOut, errorsAt, subjectsOf } from './ends.js';
-import { amount, time, visible } from './format.js';
+import { amount, time } from './format.js';
 import { ObjectLink, Part } from './parts.js';
+import { visible } from './text.js';
 import { Columns } from './widgets.js';
 
 const Kinds = ({ kinds }) => html`<div class="rows"><table id="instances" class="figures">
   <${Columns} titles=${['Kind', 'Instances', 'Connections']} />
   <tbody>${kinds.map(([kind, { instances, connections }]) => html`<tr key=${kind}>
-    <td class="name"><b>${kind}</b></td>
+    <td class="name"><a href=${objectsAt({ kind })}>${kind}</a></td>
     <td data-label="instances">${amount(instances)}</td>
     <td data-label="connections">${amount(connections)}</td>
   </tr>`)}</tbody>
@@ -40,13 +42,17 @@ export function LiveObjects({ figures }) {
   return html`<${Part} id="live" title="Live objects" part=${figures} about=${about} show=${show} />`;
 }
 
-// `live` is what the owner of an object of `kind` knows of its instances.
-export function Instance({ kind, live: { in_memory: isInMemory, connections, last_end: end } }) {
+// `live` is what the owner of an object of `kind` knows of its instances, if anything. It knows of no end before `since`.
+export function Instance({ kind, live, since }) {
+  const { in_memory: isInMemory, connections = 0, last_end: end } = live ?? {};
   return html`<section id="instance">
     <div class="line">
       <h2>Live instance</h2>
       <span>${isInMemory ? 'In memory' : 'Not in memory'}, with ${amount(connections)} ${connections === 1 ? 'connection' : 'connections'}</span>
     </div>
+    ${!end && since != null && html`<p class="faint">
+      No instance has ended since ${time(since)}. If one ended before, its end is not known here, as after a crash or a move.
+    </p>`}
     ${end && html`<div class=${end.error ? 'evidence' : ''}>
       <p class="faint">The last instance ended at ${time(end.at_ms)}: ${visible(end.why)}</p>
       ${end.error && html`<p class="error">${visible(end.error)}</p>`}

@@ -1,10 +1,15 @@
 // Two sections: the cluster's last moves, and the reason why one shard is where it is.
 import { html, useEffect, useRef } from './preact-htm.js';
+import { objectsAt } from './address.js';
+import { Command } from './command.js';
 import { atLeast, listed, naturally, time } from './format.js';
 import { useAnswer } from './manager.js';
-import { Columns, Command, Failure, openReason } from './widgets.js';
+import { Key } from './parts.js';
+import { shownKey } from './text.js';
+import { Columns, Failure, ShardLink, openReason } from './widgets.js';
 
 const MOVES_SHOWN = 10;
+const OBJECT_NAME = /^([\w.-]{1,128})\/(.+)$/s;
 
 // Joins neighbouring transfers that belong to one event into one row. They come newest first. A transfer of no shards
 // records an operator's request.
@@ -69,8 +74,20 @@ export function Moves({ moves, processes }) {
   </section>`;
 }
 
+// A text such as `account/alice` is one key for an agent. But it may mean an object, which is placed by its key alone.
+function ObjectHint({ text, token, version }) {
+  const [, kind, key] = text.match(OBJECT_NAME);
+  const { shard, owner } = useAnswer('v1/explain', { key }, token, version);
+  return html`<p id="hint" class="in_doubt">
+    ▲ This is the shard of the whole text, as for an agent. The object <a href=${objectsAt({ kind, key })}>${kind}/<${Key} of=${key} /></a>
+    ${' '}is placed by its key alone${shard != null && html`: <${ShardLink} shard=${shard} />, ${owner ? `owned by ${owner.name}` : 'which has no owner'}`}.
+  </p>`;
+}
+
 export function Reason({ query, head, processes, leases, token, select }) {
-  const { error, shard, state, owner, epoch, because, moves } = useAnswer('v1/explain', query, token, Math.floor(leases.now_ms / 1000));
+  const second = Math.floor(leases.now_ms / 1000);
+  const key = query.get('key') ?? '';
+  const { error, shard, state, owner, epoch, because, moves } = useAnswer('v1/explain', query, token, second);
   const box = useRef();
   useEffect(() => {
     select(shard);
@@ -79,7 +96,7 @@ export function Reason({ query, head, processes, leases, token, select }) {
   }, [shard]);
 
   const doubt = processes.find((it) => it.id === owner?.executor)?.doubt;
-  const title = [state && `Shard ${shard}`, query.get('key')].filter(Boolean).join(' · ');
+  const title = [state && `Shard ${shard}`, shownKey(key)].filter(Boolean).join(' · ');
   const transfers = moves?.flatMap((entry) => entry.transfers.map((it) => ({ ...it, at_ms: entry.at_ms })));
   return html`<section id="reason" ref=${box}>
     <div class="line" aria-live="polite">
@@ -87,6 +104,7 @@ export function Reason({ query, head, processes, leases, token, select }) {
       ${state && html`<span>${state}${owner && ` by ${owner.name} (${owner.address})`}, epoch ${epoch}</span>`}
       <button class="end" onClick=${() => openReason({})}>Close</button>
     </div>
+    ${OBJECT_NAME.test(key) && html`<${ObjectHint} text=${key} token=${token} version=${second} />`}
     <${Failure} error=${error} />
     ${state && html`
       ${doubt && html`<p class="in_doubt">▲ ${owner.name} ${doubt}.</p>`}

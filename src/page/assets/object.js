@@ -1,15 +1,16 @@
 // The view of one object: its owner, its live instance, its work, its tasks' outputs, its state, and its logs and maps.
 import { html, useState } from './preact-htm.js';
 import { Action } from './changes.js';
-import { amount, capital, counted, plural, size, span, time, visible } from './format.js';
+import { amount, capital, counted, plural, sizeOver, span, time } from './format.js';
 import { Instance } from './live.js';
-import { Empty, ObjectLink, Part, Text, Trail, usePart, why } from './parts.js';
-import { Block, Inline, isCut } from './values.js';
+import { Key, ObjectLink, Part, Text, Trail, usePart, why } from './parts.js';
+import { StoredState } from './state.js';
+import { objectName, shownKey, visible } from './text.js';
+import { Inline, isCut } from './values.js';
 import { ShardLink } from './widgets.js';
 import { Evidence, Name, State, otherProblems, schedule, stateOf } from './work.js';
 
 const MAX_ITEMS = 1000;
-const WHOLE_STATE_PAUSE_MS = 60000;
 
 // Loads a part that has lists. Also returns a function that draws how much of a list is shown, with a button for more.
 function useLists(id, name) {
@@ -20,11 +21,18 @@ function useLists(id, name) {
   return [usePart('object', { ...id, part: name, limit }), more];
 }
 
-function Facts({ stored, live: { data, error } }) {
+// The size of the state, the logs and the maps together. A document has nearly all of it in a log.
+function storedSize({ state }, { entries, more_entries: hasMore }) {
+  const bytes = entries.reduce((sum, it) => sum + it.bytes, state?.bytes ?? 0);
+  return sizeOver(bytes, hasMore || entries.some((it) => it.more_bytes));
+}
+
+function Facts({ stored, entries, live: { data, error } }) {
   const unknown = error ? why(error) : data?.owner_unknown;
   const { owner, turn, turn_unknown: silence, live_unknown: unreported } = (!unknown && data) || {};
   return html`<div id="facts" class="line faint">
     ${stored?.state && html`<span>Version ${amount(stored.version)}</span>`}
+    ${stored?.state && entries && html`<span>Stores ${storedSize(stored, entries)}</span>`}
     ${stored && html`<${ShardLink} shard=${stored.shard} />`}
     ${stored?.results > 0 && html`<span>${plural(stored.results, 'stored result')}</span>`}
     ${data && !unknown && html`<span>${owner ? `Owned by ${owner.name}` : 'It has no owner'}</span>`}
@@ -40,7 +48,7 @@ function Problems({ id, problems }) {
   return problems.length > 0 && html`<section id="problems">
     <div class="line">
       <h2>Problems</h2>
-      <span class="end actions">${problems.some((it) => it.can_retry) && html`<${Action} what="${id.kind}/${id.key}"
+      <span class="end actions">${problems.some((it) => it.can_retry) && html`<${Action} what=${objectName(id)}
         change=${{ verb: 'retry', ...id }} effect="All its stopped and failing work runs again now." />`}</span>
     </div>
     ${problems.map((it) => html`<p class="in_doubt">▲ ${capital(it.what)}: <${Text} of=${it.advice} /></p>`)}
@@ -49,23 +57,26 @@ function Problems({ id, problems }) {
 
 function Item({ id, sort, item }) {
   const state = stateOf(item);
-  const what = `the ${sort} ${item.task ?? item.method}`;
+  const name = item.name != null ? `“${shownKey(item.name)}”` : `with the id ${item.id}`;
+  const what = `the ${sort} ${item.task ?? item.method} ${name} of ${objectName(id)}`;
+  const fields = html`<dl><dt>Arguments</dt><dd><${Inline} value=${item} /></dd><dt>Id</dt><dd class="value">${item.id}</dd></dl>`;
+  const details = html`<p class="faint">${capital(state)}, ${schedule(item)}</p>${fields}`;
   const one = { ...id, flag: 'message', value: item.id };
   return html`<article>
     <div class="line">
-      <${State} of=${state} />
+      <${State} item=${item} />
       <span><${Name} item=${item} />${item.kind && (item.kind !== id.kind || item.key !== id.key) && html` to <${ObjectLink} to=${item} />`}</span>
       <span class="faint schedule">${schedule(item)}${item.crashes > 0 && `, ${plural(item.crashes, 'crash', 'crashes')}`}</span>
       <span class="end actions">
-        ${state.startsWith('fail') && html`<${Action} what=${what} change=${{ verb: 'retry', ...one }}
+        ${['failing', 'failed', 'stopped'].includes(state) && html`<${Action} what=${what} details=${details} change=${{ verb: 'retry', ...one }}
           effect=${state === 'failed' ? 'It begins again now, with all its tries.' : 'It runs again now.'} />`}
-        ${state === 'running' && html`<${Action} label="Restart" what="the running tasks" change=${{ verb: 'retry', ...id, flag: 'running' }}
+        ${state === 'running' && html`<${Action} label="Restart" what="the running tasks of ${objectName(id)}" change=${{ verb: 'retry', ...id, flag: 'running' }}
           effect="Each running task of this object is interrupted, and begins again. That uses no try." />`}
-        <${Action} what=${what} change=${{ verb: 'drop', ...one }} effect="It is removed, and does not run again. This cannot be undone." />
+        <${Action} what=${what} details=${details} change=${{ verb: 'drop', ...one }} effect="It is removed, and does not run again. This cannot be undone." />
       </span>
     </div>
     <${Evidence} item=${item} />
-    <dl><dt>Arguments</dt><dd><${Inline} value=${item} /></dd><dt>Id</dt><dd class="value">${item.id}</dd></dl>
+    ${fields}
   </article>`;
 }
 
@@ -109,27 +120,30 @@ function Outputs({ id }) {
   return (part.error || part.data?.outputs) && html`<${Part} id="outputs" title="Outputs of tasks" part=${part} about=${about} show=${show} />`;
 }
 
-const Alarm = ({ id, alarm }) => html`<section id="alarm">
-  <div class="line">
-    <h2>Alarm</h2>
-    <${State} of=${stateOf(alarm)} />
-    <span class="faint">${schedule(alarm)}</span>
-    <span class="end actions">
-      <${Action} what="the alarm" change=${{ verb: 'drop', ...id, flag: 'alarm' }} effect="It is removed, and does not run." />
-    </span>
-  </div>
-  <${Evidence} item=${alarm} />
-</section>`;
+// Only the owner knows that an alarm is stopped, and says so among the object's `problems`.
+function Alarm({ id, alarm, problems }) {
+  const item = { ...alarm, failing: alarm.failures > 0, stopped: problems.some((it) => it.what === 'alarm stopped') };
+  return html`<section id="alarm">
+    <div class="line">
+      <h2>Alarm</h2>
+      <${State} item=${item} />
+      <span class="faint">${schedule(item)}</span>
+      <span class="end actions">
+        <${Action} what="the alarm of ${objectName(id)}" change=${{ verb: 'drop', ...id, flag: 'alarm' }} effect="It is removed, and does not run." />
+      </span>
+    </div>
+    <${Evidence} item=${alarm} />
+  </section>`;
+}
 
-function Entries({ id }) {
-  const [part, more] = useLists(id, 'entries');
+function Entries({ part, more }) {
   const collection = (it) => html`<article key="${it.form}/${it.name}">
     <div class="line">
-      <b>${it.name}</b><span class="faint">${it.form}, ${plural(it.count, 'entry', 'entries')}</span>
+      <b>${it.name}</b><span class="faint">${it.form}, ${plural(it.count, 'entry', 'entries')}, ${sizeOver(it.bytes, it.more_bytes)}</span>
       ${more(it, it.form === 'log' ? 'last' : 'first')}
     </div>
     <dl>${it.items.map((entry) => html`<div key=${entry.number ?? entry.key}>
-      <dt><${Text} of=${String(entry.number ?? entry.key)} /></dt><dd><${Inline} value=${entry} /></dd>
+      <dt><${Key} of=${String(entry.number ?? entry.key)} /></dt><dd><${Inline} value=${entry} /></dd>
     </div>`)}</dl>
   </article>`;
   const about = ({ entries, more_entries: hasMore }) => html`<span class="faint">${hasMore && 'the first '}${entries.length || 'none'}</span>`;
@@ -138,27 +152,24 @@ function Entries({ id }) {
 
 export function OneObject({ address: { kind, key } }) {
   const id = { kind, key };
-  const [whole, setWhole] = useState(false);
   const live = usePart('object', { ...id, part: 'owner' });
-  const stored = usePart('object', { ...id, part: whole ? 'whole_state' : 'state' }, whole ? WHOLE_STATE_PAUSE_MS : undefined);
-  const about = ({ state }) => state && html`
-    <span class="faint">${state.hex != null ? 'binary' : 'JSON'}, ${size(state.bytes)}${isCut(state) && ', of which this is the start'}</span>
-    ${(whole || isCut(state)) && html`<button class="end" onClick=${() => setWhole(!whole)}>${whole ? 'Fold' : 'Show all'}</button>`}`;
-  const show = ({ state }) => (state ? html`<${Block} value=${state} />` : html`<${Empty}>No state is stored under this key.<//>`);
+  const stored = usePart('object', { ...id, part: 'state' });
+  const [entries, moreEntries] = useLists(id, 'entries');
+  const { problems, live: instance, ends_known_since_ms: since } = (!live.error && live.data) || {};
 
   return html`
     <div>
       <div class="line">
-        <${Trail} kind=${kind}><${Text} of=${key} /><//>
-        <span class="end actions">${(stored.data?.state || stored.data?.results > 0) && html`<${Action} what="${kind}/${key}" change=${{ verb: 'delete', ...id }}
+        <${Trail} kind=${kind}><${Key} of=${key} /><//>
+        <span class="end actions">${(stored.data?.state || stored.data?.results > 0) && html`<${Action} what=${objectName(id)} change=${{ verb: 'delete', ...id }}
           effect="Its state, alarm, entries, timers, tasks and stored results are deleted for good. Messages that it has sent still arrive." />`}</span>
       </div>
-      <${Facts} stored=${stored.data} live=${live} />
+      <${Facts} stored=${stored.data} entries=${entries.data} live=${live} />
     </div>
-    <${Problems} id=${id} problems=${otherProblems(live.error ? [] : live.data?.problems)} />
-    ${!live.error && live.data?.live && html`<${Instance} kind=${kind} live=${live.data.live} />`}
+    <${Problems} id=${id} problems=${otherProblems(problems)} />
+    ${(instance || since != null) && html`<${Instance} kind=${kind} live=${instance} since=${since} />`}
     <div class="halves">
-      <div><${Work} id=${id} /><${Outputs} id=${id} />${stored.data?.alarm && html`<${Alarm} id=${id} alarm=${stored.data.alarm} />`}</div>
-      <div><${Part} id="state" title="State" part=${stored} about=${about} show=${show} /><${Entries} id=${id} /></div>
+      <div><${Work} id=${id} /><${Outputs} id=${id} />${stored.data?.alarm && html`<${Alarm} id=${id} alarm=${stored.data.alarm} problems=${problems ?? []} />`}</div>
+      <div><${StoredState} id=${id} folded=${stored} /><${Entries} part=${entries} more=${moreEntries} /></div>
     </div>`;
 }

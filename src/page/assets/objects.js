@@ -7,12 +7,13 @@ import { Keys, TasksOf } from './lists.js';
 import { mayChange } from './manager.js';
 import { OneObject } from './object.js';
 import { Overview } from './overview.js';
+import { typedKey } from './text.js';
 import { Header } from './widgets.js';
 
 // Opens the object `kind/key`. A kind has no slash, so everything after the first one is the key.
 function find(text) {
   const [kind, ...key] = text.split('/');
-  location.hash = objectsAt({ kind: kind.trim(), key: key.join('/') });
+  location.hash = objectsAt({ kind: kind.trim(), key: typedKey(key.join('/')) });
 }
 
 export function Objects({ hash }) {

@@ -46,7 +46,8 @@ function headline({ data, error }, figures, problems) {
   const sum = (state, isTask) => groupsOf(data).filter((it) => Boolean(it.task) === isTask).reduce((all, it) => all + (it[state]?.count ?? 0), 0);
   const say = (count, one, many) => count > 0 && `${amount(count)}\u00a0${count === 1 ? one : many}.`;
   const stored = [say(sum('failed', true), 'task has failed', 'tasks have failed'), say(sum('failing', true), 'task is failing', 'tasks are failing'),
-    say(sum('failing', false), 'message or timer is failing', 'messages or timers are failing')].filter(Boolean);
+    say(sum('failing', false), 'message or timer is failing', 'messages or timers are failing'),
+    say(sum('failed', false), 'message or timer is stopped', 'messages or timers are stopped')].filter(Boolean);
   const sentences = [...failing, ...stored.map((it) => (data.incomplete.includes('failed') ? `At least ${it}` : it)),
     say(problems.length, 'problem needs attention', 'problems need attention')].filter(Boolean);
   return sentences.length ? ['in_doubt', sentences] : quietHeadline(figures);
@@ -81,9 +82,9 @@ const latestFirst = (a, b) => (b.evidence?.at_ms ?? 0) - (a.evidence?.at_ms ?? 0
 function Failures({ counts }) {
   const part = usePart('failures');
   const [all, setAll] = useState(false);
-  const ofMethod = ({ kind, method, failing }) => html`<p class="line" key="${kind}/${method}">
-    <span>Failing messages and timers for <b>${kind}.${method}</b>: ${countOf(counts.data, 'failing', failing)}</span>
-    <${Action} label="Retry all" what="messages for ${kind}.${method}" effect="Its failing and held messages and timers run again now."
+  const ofMethod = ({ kind, method, failing, failed }) => html`<p class="line" key="${kind}/${method}">
+    <span>Failing messages and timers for <b>${kind}.${method}</b>: ${countOf(counts.data, 'failing', failing)}${failed && `, and ${countOf(counts.data, 'failed', failed)} stopped`}</span>
+    <${Action} label="Retry all" what="messages for ${kind}.${method}" effect="Its failing, stopped and held messages and timers run again now."
       change=${{ verb: 'retry', kind, flag: 'method', value: method }} />
   </p>`;
   const about = ({ items, has_more: hasMore }) => html`

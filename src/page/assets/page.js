@@ -2,9 +2,10 @@
 import { html, render } from './preact-htm.js';
 import { readHash, showsObjects } from './address.js';
 import { Cluster } from './cluster.js';
+import { PlainCommand, WithFlags } from './command.js';
 import { IS_LOCAL, login, useEvent } from './manager.js';
 import { Objects } from './objects.js';
-import { Command, Header, openReason } from './widgets.js';
+import { Header, openReason } from './widgets.js';
 
 const Notice = ({ tab, title, children }) => html`
   <${Header} tab=${tab} />
@@ -18,11 +19,11 @@ function Page() {
       <p>Open the link that <code>shard-manager page</code> or <code>shard-manager dev</code> has printed. Each start prints a new one.</p>
     <//>`;
   }
+  if (IS_LOCAL) return html`<${WithFlags} version=${hash}><${showsObjects(hash) ? Objects : Cluster} hash=${hash} /><//>`;
   if (!showsObjects(hash)) return html`<${Cluster} hash=${hash} />`;
-  if (IS_LOCAL) return html`<${Objects} hash=${hash} />`;
   return html`<${Notice} tab="Objects" title="Objects are shown by a command">
     <p>They hold your users' data, so a manager does not serve them. This command reads them from your database, and prints a link.</p>
-    <${Command} words=${['page', '--name', 'NAME', '--store', 'URL']} />
+    <${PlainCommand} words=${['page', '--name', 'NAME', '--store', 'URL']} />
     <p class="faint">With an application, <b>shard-manager dev</b> has printed that link already.</p>
   <//>`;
 }

@@ -2,8 +2,9 @@
 // other.
 import { html, useLayoutEffect, useState } from './preact-htm.js';
 import { objectsAt } from './address.js';
-import { time, visible } from './format.js';
+import { time } from './format.js';
 import { call, useEvent } from './manager.js';
+import { shownKey, visible } from './text.js';
 
 const PAUSE_MS = 2000;
 // After two slow answers in a row, the pause is this many times as long as the quicker one took.
@@ -46,9 +47,9 @@ export function usePart(name, query = {}, pause = PAUSE_MS) {
 export const why = (error) => (error.status ? error.message : 'the command that serves this page does not answer');
 
 // One section. `show` draws its data, and `about` draws what stands beside its title.
-export function Part({ id, title, part: { data, error, at }, about, show, children }) {
+export function Part({ id, title, part: { data, error, at }, about, show }) {
   return html`<section id=${id} aria-busy=${String(!data && !error)}>
-    <div class="line"><h2>${title}</h2>${data && about?.(data)}${children}</div>
+    <div class="line"><h2>${title}</h2>${data && about?.(data)}</div>
     ${error && html`<p class="in_doubt">▲ Unknown${data && ` since ${time(at)}`}: ${why(error)}</p>`}
     ${data ? html`<div class=${error ? 'outdated' : ''}>${show(data)}</div>` : !error && html`<p class="faint">Loading…</p>`}
   </section>`;
@@ -56,7 +57,8 @@ export function Part({ id, title, part: { data, error, at }, about, show, childr
 
 export const Empty = ({ children }) => html`<p class="faint">${children}</p>`;
 export const Text = ({ of }) => html`<bdi>${visible(of)}</bdi>`;
-export const ObjectLink = ({ to: { kind, key } }) => html`<a href=${objectsAt({ kind, key })}>${kind}/<${Text} of=${key} /></a>`;
+export const Key = ({ of }) => html`<bdi>${shownKey(of)}</bdi>`;
+export const ObjectLink = ({ to: { kind, key } }) => html`<a href=${objectsAt({ kind, key })}>${kind}/<${Key} of=${key} /></a>`;
 
 // The breadcrumbs of a view. `children` are the view's own name.
 export const Trail = ({ kind, children }) => html`<h2 class="trail">
@@ -65,8 +67,8 @@ export const Trail = ({ kind, children }) => html`<h2 class="trail">
   <b>${children}</b>
 </h2>`;
 
-// The links between the pages of a list at `address`.
-export const Pages = ({ address, next }) => (address.after || next) && html`<p class="line">
-  ${address.after && html`<a href=${objectsAt({ ...address, after: '' })}>First page</a>`}
-  ${next && html`<a class="end" href=${objectsAt({ ...address, after: next })}>Next page</a>`}
+// The links between the pages of a list at `address`. `field` is the one in the address that says where the page begins.
+export const Pages = ({ address, next, field = 'after' }) => (address[field] || next) && html`<p class="line">
+  ${address[field] && html`<a href=${objectsAt({ ...address, [field]: '' })}>First page</a>`}
+  ${next && html`<a class="end" href=${objectsAt({ ...address, [field]: next })}>Next page</a>`}
 </p>`;

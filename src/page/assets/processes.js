@@ -1,8 +1,9 @@
 // The section that lists the executors and the other processes, and the dialog that drains an executor.
 import { html, useMemo, useState } from './preact-htm.js';
+import { Command } from './command.js';
 import { atLeast, badge, naturally, ranges, rate, span } from './format.js';
 import { IS_LOCAL, mayChange, post, useAnswer } from './manager.js';
-import { Badge, Bar, Columns, Command, Failure, TokenInput, submitted, useDialog } from './widgets.js';
+import { Badge, Bar, Columns, Failure, TokenInput, submitted, useDialog } from './widgets.js';
 
 // How many rows are in view at once.
 const IN_VIEW = 10;

@@ -1,7 +1,8 @@
 // Shows users' values. They arrive as text and are never parsed, so a number keeps all its digits, and a value that
 // was cut short can still be shown.
 import { html, useMemo } from './preact-htm.js';
-import { size, visible } from './format.js';
+import { size } from './format.js';
+import { visible } from './text.js';
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"?|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/g;
 const BYTES = /^\s*\{\s*"\$leasehold:bytes"\s*:\s*"([A-Za-z\d+/]*)(?:=*"\s*\}\s*)?$/;

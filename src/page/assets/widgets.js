@@ -1,7 +1,6 @@
 // Small parts that several sections use.
 import { html, useEffect, useLayoutEffect, useRef } from './preact-htm.js';
-import { badge, quoted } from './format.js';
-import { IS_LOCAL } from './manager.js';
+import { badge } from './format.js';
 
 export function openReason(query) {
   location.hash = new URLSearchParams(query);
@@ -39,27 +38,15 @@ export function Header({ tab, cluster, finds, find, children }) {
 }
 
 // Opens a dialog as soon as it is drawn. Returns the `ref` to put on its element, and a function that closes it.
+// It also closes when the address changes, because it would then stand over another view.
 export function useDialog(closed) {
   const dialog = useRef();
+  const close = () => dialog.current?.close();
   useLayoutEffect(() => {
     dialog.current.addEventListener('close', closed);
     dialog.current.showModal();
+    addEventListener('hashchange', close);
+    return () => removeEventListener('hashchange', close);
   }, []);
-  return [dialog, () => dialog.current?.close()];
-}
-
-// Shows a command to copy. On the local page it has no `--manager`, because it finds the cluster as the page did.
-export function Command({ words, head }) {
-  const manager = head && !IS_LOCAL ? ['--manager', head.leader.replace(/^(0\.0\.0\.0|\[::\])/, location.hostname)] : [];
-  const code = useRef();
-  const copy = () => {
-    getSelection().selectAllChildren(code.current);
-    // navigator.clipboard does not exist on plain HTTP.
-    document.execCommand('copy');
-  };
-  return html`<p class="line">
-    <span class="faint">In a terminal</span>
-    <code ref=${code}>shard-manager ${[...words, ...manager].map(quoted).join(' ')}</code>
-    <button type="button" onClick=${copy}>Copy</button>
-  </p>`;
+  return [dialog, close];
 }

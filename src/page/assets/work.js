@@ -1,8 +1,9 @@
 // Tasks, messages and timers, as every view shows them.
 import { html } from './preact-htm.js';
 import { Action } from './changes.js';
-import { amount, naturally, time, visible } from './format.js';
-import { ObjectLink, Text } from './parts.js';
+import { amount, naturally, time } from './format.js';
+import { Key, ObjectLink } from './parts.js';
+import { visible } from './text.js';
 import { Columns } from './widgets.js';
 
 // Each state has a sign, so that colour is never the only difference.
@@ -14,14 +15,27 @@ export const STATES = {
   failed: { sign: '✕', style: 'not_served' },
 };
 
+// A message, a timer or an alarm that keeps ending processes waits for an operator, as a failed task does.
+const STOPPED = STATES.failed;
+
 export const nextTime = (item) => item.next_ms ?? item.retry_ms ?? item.due_ms ?? item.at_ms;
 
 export function stateOf(item) {
+  if (item.stopped) return 'stopped';
   if (item.state && item.state !== 'waiting') return item.state;
-  return item.failures > 0 ? 'failing' : nextTime(item) > Date.now() ? 'scheduled' : 'waiting';
+  return item.failing ? 'failing' : nextTime(item) > Date.now() ? 'scheduled' : 'waiting';
 }
 
-export const State = ({ of }) => html`<span class="state ${STATES[of].style}"><span aria-hidden="true">${STATES[of].sign} </span>${of}</span>`;
+function Badge({ state }) {
+  const { sign, style } = STATES[state] ?? STOPPED;
+  return html`<span class="state ${style}"><span aria-hidden="true">${sign} </span>${state}</span>`;
+}
+
+// A task stays failing while its next attempt runs.
+export function State({ item }) {
+  const state = stateOf(item);
+  return html`${state === 'running' && item.failing && html`<${Badge} state="failing" />${' '}`}<${Badge} state=${state} />`;
+}
 
 // Leaves out the problems of failing tasks, timers and messages, which the page shows from the database already.
 export const otherProblems = (problems) => (problems ?? []).filter((it) => !/^(task|timer|message) fail/.test(it.what));
@@ -53,10 +67,11 @@ export function schedule(item) {
   const state = stateOf(item);
   if (state === 'running') return `on ${item.process} since ${time(item.since_ms)}, attempt ${item.attempt}`;
   if (state === 'failed') return 'no try left';
+  if (state === 'stopped') return 'until it is retried';
   return `${{ failing: 'next attempt', scheduled: 'due', waiting: 'since' }[state]} ${time(nextTime(item))}`;
 }
 
-export const Name = ({ item }) => html`<b>${item.task ?? item.method}</b>${item.name != null && html` “<${Text} of=${item.name} />”`}`;
+export const Name = ({ item }) => html`<b>${item.task ?? item.method}</b>${item.name != null && html` “<${Key} of=${item.name} />”`}`;
 
 // Shows the last failure. A failure that release 0.1.4 has stored has only its error, and no evidence.
 // `what` names what has failed, if that is not a numbered attempt.
@@ -79,7 +94,7 @@ export function WorkTable({ items }) {
     <tbody>${items.map((it) => html`<tr key=${it.id}>
       <td class="name"><${ObjectLink} to=${it.object} /></td>
       <td class="wraps"><${Name} item=${it} /></td>
-      <td><${State} of=${stateOf(it)} /></td>
+      <td><${State} item=${it} /></td>
       <td class="faint">${when(it)}</td>
       ${hasErrors && html`<td class="text"><span class="clipped">${visible(it.error ?? '')}</span></td>`}
     </tr>`)}</tbody>

@@ -7,13 +7,12 @@
 //! Executors themselves remember the ends of the last ten minutes, their last errors and their live objects. The page
 //! only merges those.
 
-use super::{Error, Local, Parameters, Shared, parameters};
+use super::{Error, Parameters, Shared, parameters};
+use crate::operator::list::why_left_out;
 use axum::Json;
 use leasehold_model::ExecutorId;
-use leasehold_model::message::RoutingTable;
-use leasehold_objects_calls::{Client, EndCounts, LiveSummary, MethodStatistics, Subject};
+use leasehold_objects_calls::{EndCounts, LiveSummary, MethodStatistics, Subject};
 use leasehold_objects_storage::Error as CallError;
-use leasehold_rpc::manager::Manager;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -62,8 +61,7 @@ impl<T: Default> Merged<T> {
         for answer in answers.into_values() {
             match answer {
                 Ok(part) => add(&mut merged.all, part),
-                Err(CallError::UnknownMethod(_)) => merged.unknown.push("its release does not report them".to_owned()),
-                Err(why) => merged.unknown.push(why.to_string()),
+                Err(error) => merged.unknown.push(why_left_out(&error)),
             }
         }
         merged
@@ -147,19 +145,10 @@ impl Samples {
     }
 }
 
-/// A client for the executors, and the table that lists them.
-async fn owners(local: &Local) -> Result<(Client, Arc<RoutingTable>), Error> {
-    let namespace = local.connections.namespace().await?;
-    let (ask, status) = namespace.cluster().await?;
-    let table = ask.answer(ask.manager().routing()).await?.table;
-    let owners = namespace.ask_owners(&status, local.options.https.clone()).await?;
-    Ok((owners, table))
-}
-
 pub(super) async fn figures(local: Shared) -> Result<Json<Value>, Error> {
     let mut samples = local.methods.lock().await;
     if samples.taken.is_none_or(|at| at.elapsed() >= PAUSE) {
-        let (owners, table) = owners(&local).await?;
+        let (owners, table) = local.connections.namespace().await?.ask_all_owners(local.options.https.clone()).await?;
         let asked = Instant::now();
         let (methods, ends, live) = tokio::join!(
             owners.method_statistics(&table, PATIENCE),
@@ -176,7 +165,7 @@ pub(super) async fn figures(local: Shared) -> Result<Json<Value>, Error> {
 /// The last errors of one subject, on all executors. The latest is first.
 pub(super) async fn errors(local: Shared, query: Parameters<Subject>) -> Result<Json<Value>, Error> {
     let subject = parameters(query)?;
-    let (owners, table) = owners(&local).await?;
+    let (owners, table) = local.connections.namespace().await?.ask_all_owners(local.options.https.clone()).await?;
     let Merged { all: mut items, unknown } =
         Merged::of(owners.last_errors(&table, subject, PATIENCE).await, Vec::extend);
 

@@ -28,7 +28,7 @@ use axum::{Json, Router};
 use connections::Connections;
 use leasehold_model::Address;
 use leasehold_rpc::server::Access;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -112,6 +112,7 @@ fn routes(local: &Arc<Local>) -> Router {
     Router::new()
         .route("/v1/objects/kinds", get(objects::kinds))
         .route("/v1/objects/keys", get(objects::keys))
+        .route("/v1/objects/rooms", get(objects::rooms))
         .route("/v1/objects/object", get(objects::object))
         .route("/v1/objects/counts", get(objects::counts))
         .route("/v1/objects/failures", get(objects::failures))
@@ -122,6 +123,7 @@ fn routes(local: &Arc<Local>) -> Router {
         .route("/v1/explain", get(cluster::call))
         .route("/v1/drain-plan", get(cluster::call))
         .route_layer(from_fn_with_state(Arc::clone(local), in_time))
+        .route("/v1/flags", get(flags))
         .route("/v1/events", get(cluster::events))
         .route("/v1/objects/change", post(changes::of_objects))
         .route("/v1/drain", post(changes::drain))
@@ -140,6 +142,13 @@ async fn root(local: Shared, request: Request) -> Response {
     }
     "This page needs a browser with JavaScript. In a terminal, use `shard-manager status` and `shard-manager objects`.\n"
         .into_response()
+}
+
+/// The flags with which a command that the page shows reaches this cluster, its namespace and its owners.
+async fn flags(local: Shared) -> Json<Value> {
+    let Options { namespace, https, .. } = &local.options;
+    let namespace = Vec::from_iter(namespace.iter().map(|name| format!("--namespace={name}")));
+    Json(json!({ "cluster": local.connections.first.flags, "namespace": namespace, "owners": https.flags() }))
 }
 
 /// Limits a request to three times `--timeout`. A request may make several queries, and each of them is limited to

@@ -53,6 +53,16 @@ pub(super) async fn keys(local: Shared, query: Parameters<ListQuery>) -> Result<
     Ok(Json(list::keys(&local.connections.database().await?, &query.kind, selection).await?.report))
 }
 
+pub(super) async fn rooms(local: Shared, query: Parameters<ListQuery>) -> Result<Json<Value>, Error> {
+    let query = parameters(query)?;
+    let selection = query.selection()?;
+    limits::check_name("kind", &query.kind).map_err(usage)?;
+
+    let namespace = local.connections.namespace().await?;
+    let (rooms, _) = list::rooms(&namespace, local.options.https.clone(), &query.kind, selection).await?;
+    Ok(Json(rooms.report))
+}
+
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Part {

@@ -250,6 +250,7 @@ def test_m9_a_message_that_ends_processes_is_stopped_by_name_until_it_is_retried
             assert crashes <= 6
             fresh.owner = fresh.app()
         fresh.shows((FAILING, "a"))
+        assert "; stopped until it is retried" in fresh.admin("objects", "show", "room", "a")
         assert fresh.owner.run("b", note(0)) == [1]
         fresh.timers_pass(now_ms() + 500)
         assert not fresh.owner.events("begun")

@@ -1,5 +1,6 @@
 // A chat for the page's tests and pictures. `POST /METHOD/KEY` calls a method, with a JSON array of its arguments.
 // `POST /open/KEY` opens a block instead, and a WebSocket at `/board/KEY` draws on a live board.
+// One at `/note/KEY` edits a document, and one at `/lounge/KEY` enters a room that stores nothing.
 // While the file `expired` is in the folder FLAGS, its model, its mail server, its blocks and the saves of boards fail.
 import { existsSync } from 'node:fs';
 import { createServer } from 'node:http';
@@ -45,6 +46,12 @@ const summarise = rooms.task('summarise', { tries: 2, output: true, onFailure: a
   connect();
 });
 
+// Each attempt waits for the file `attempt-N` in FLAGS.
+const insist = rooms.task('insist', { tries: 20 }, async (task) => {
+  while (!existsSync(`${process.env.FLAGS}/attempt-${task.attempt}`)) await sleep(50, null, { signal: task.signal });
+  connect();
+});
+
 const boards = new Kind('board', { initial: () => ({ strokes: 0 }) });
 const drawing = boards.live({
   load: (board) => ({ ...board.state }),
@@ -57,6 +64,19 @@ const drawing = boards.live({
     live.broadcast(String(++model.strokes));
   },
 });
+
+const notes = new Kind('note', { initial: () => ({}) });
+const editing = notes.live({
+  updates: { create: () => [], apply: (parts, update) => parts.push(update), snapshot: (parts) => Buffer.concat(parts) },
+  message(parts, { live }, update) {
+    parts.push(update);
+    live.store(update);
+    live.broadcast('stored');
+  },
+});
+
+const lounges = new Kind('lounge', { initial: () => ({}) });
+const LIVE = { board: drawing, note: editing, lounge: lounges.live({ load: () => ({}), message() {} }) };
 
 const methods = {
   open: {
@@ -81,6 +101,8 @@ const methods = {
   }),
   ask: rooms.method('ask', (room, prompt, name = 'answer') => think.with({ name }).start(room, prompt)),
   record: rooms.method('record', (room, afterMs) => transcribe.with({ afterMs }).start(room)),
+  persist: rooms.method('persist', (room) => insist.start(room)),
+  plan: rooms.method('plan', (room, name) => room.schedule({ afterMs: DAY_MS, name }, tidy, room.key)),
   listen: rooms.method('listen', (room) => stream.start(room)),
   invite: rooms.method('invite', (room, user) => room.send(mail, user, `Join ${room.key}`)),
   fill: rooms.method('fill', (room, bytes) => {
@@ -95,7 +117,7 @@ const methods = {
   }),
 };
 
-const shards = await join({ kinds: [rooms, users, files, boards] });
+const shards = await join({ kinds: [rooms, users, files, boards, notes, lounges] });
 const server = createServer(async (request, response) => {
   const [, method, key] = request.url.split('/');
   try {
@@ -106,5 +128,8 @@ const server = createServer(async (request, response) => {
   }
 });
 new ShardMiddleware(shards).attach(server);
-new WebSocketServer({ server }).on('connection', (socket, { url }) => drawing.accept(url.split('/')[2], socket));
+new WebSocketServer({ server }).on('connection', (socket, { url }) => {
+  const [, kind, key] = url.split('/');
+  LIVE[kind].accept(key, socket);
+});
 await shards.runUntilSignal(server.listen(Number(process.env.PORT), process.env.HOST));

@@ -1,8 +1,11 @@
 // `make test-page`: the views of objects. tests/system/up/test_page.py has what needs no browser.
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
+import { writeFileSync } from 'node:fs';
 import { createServer as createHttpServer } from 'node:http';
 import { connect, createServer } from 'node:net';
+import { join } from 'node:path';
 import { pipeline } from 'node:stream';
 import { after, test } from 'node:test';
 import { enter, launch, picture, shows, until } from './harness.mjs';
@@ -129,9 +132,9 @@ const ON_EACH = {
     await page.keyboard.press('/');
     await enter(page, 'room');
     await tabTo(page, HTML);
-    await shows(page, 'main', /room \/ <img src=x.*#1 .*scheduled tidy “expiry”.*log, 12 entries the last 10 Show more 3 .*"text":"<img.*map, 1 entry <img/);
+    await shows(page, 'main', /room \/ <img src=x.*#1 .*scheduled tidy “expiry”.*log, 12 entries, [\d.]+ \w+ the last 10 Show more 3 .*"text":"<img.*map, 1 entry, \d+ bytes <img/);
     await tabTo(page, 'Show more');
-    await shows(page, '#entries', /12 entries 1 /);
+    await shows(page, '#entries', /12 entries, [\d.]+ \w+ 1 /);
     await tabTo(page, 'Delete');
     await shows(page, 'dialog', /^Delete room\/<img.*objects delete room '<img/);
     assert.equal(await page.locator('img').count(), 0);
@@ -390,4 +393,217 @@ test('with one unit', async (t) => {
       assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), view);
     }
   });
+});
+
+test('the page says what is so', async (t) => {
+  const service = await units(t, 1), link = await service.page();
+  const check = (what, steps) => t.test(what, async () => {
+    const page = await service.tabs.open(link);
+    await steps(page).finally(() => page.close());
+  });
+  const statusSays = (pattern) => service.until(`${pattern} in status`, () => pattern.test(service.status()));
+  const statusLacks = (pattern) => service.until(`no ${pattern} in status`, () => !pattern.test(service.status()));
+
+  await check('a task with 20 tries is amber while its next attempt runs, in status too, until it succeeds', async (page) => {
+    const endAttempt = (number) => writeFileSync(join(service.folder, `attempt-${number}`), '');
+    const task = () => service.report('objects', 'show', 'room', 'patient').tasks.items[0];
+    const mend = service.expire();
+    await service.call('persist', 'patient');
+    endAttempt(1);
+    await service.until('the second attempt', () => task().attempt === 2);
+    mend();
+
+    await page.reload();
+    await shows(page, '#tasks', /room\.insist 1 0 0 1 0/);
+    await shows(page, '#summary.in_doubt #sentence', /^1 task is failing\.$/);
+    await statusSays(/task failing: room "patient".*insist, attempt 1: TypeError/);
+    assert.match(service.command('objects', 'show', 'room', 'patient'), /insist, running on .*; failing/);
+    await page.click('#failures a');
+    await shows(page, '#tasks', /failing ● running insist on \S+ since \S+ attempt 2/);
+    await picture(page, 'objects-running-again');
+
+    endAttempt(2);
+    await find(page, '');
+    await page.locator('#summary.served').waitFor();
+    await statusLacks(/task failing/);
+  });
+
+  await check('a document of 600 kB shows its size, and that of each log and map', async (page) => {
+    const socket = await service.connect('note', 'thesis');
+    socket.send(Buffer.alloc(600e3));
+    await once(socket, 'message');
+    await find(page, 'note/thesis');
+    // Updates are stored in base64.
+    await shows(page, '#facts', /Stores 781 KiB/);
+    await shows(page, '#entries', /leasehold\.updates log, 2 entries, 781 KiB/);
+    await picture(page, 'objects-document');
+    assert.match(service.command('objects', 'show', 'note', 'thesis'), /size +800\d{3} bytes.*updates \(2\), 800\d{3} bytes/s);
+  });
+
+  await check('the size of a long map is that of its first 10,000 entries, and says so', async (page) => {
+    await service.call('say', 'crowd', 'ann', 'hi');
+    service.sql(`SET search_path = leasehold_objects; INSERT INTO stored_entries
+      SELECT life, 1, 2, 'votes', 'm' || n, '10' FROM lives, generate_series(1, 30000) n WHERE key = 'crowd'`);
+    await find(page, 'room/crowd');
+    await shows(page, 'main', /Stores over 20 KiB.*members map, 1 entry, 14 bytes.*votes map, 30,000 entries, over 20 KiB/);
+    assert.match(service.command('objects', 'show', 'room', 'crowd'), /map votes \(30000, the first 10\), over 20000 bytes/);
+  });
+
+  await check('a message that is stopped for crashes says so, has no next attempt, and runs when it is retried', async (page) => {
+    const mend = service.expire();
+    await service.call('invite', 'host', 'guest');
+    await statusSays(/message failing/);
+    // tests/system/objects/test_messages.py gets these marks by real crashes.
+    await service.until('the refusal', () => service.sql(
+      `UPDATE leasehold_objects.messages SET marks = 4 WHERE key = 'host' RETURNING error`).includes('keeps ending processes'));
+    mend();
+
+    await shows(page, '#summary.in_doubt #sentence', /^1 message or timer is stopped\.$/);
+    await page.click('#failures a');
+    await shows(page, '#messages', /✕ stopped mail to user\/guest until it is retried/);
+    await picture(page, 'objects-stopped');
+    await statusSays(/mail of user "guest", stopped/);
+    assert.match(service.command('objects', 'show', 'room', 'host'), /mail of user guest, sent [^;]*; stopped until it is retried\n/);
+    assert.equal(service.sql(`SELECT extract(year FROM retry_at) FROM leasehold_objects.messages WHERE key = 'host'`), '9999');
+
+    await change(page, 'Retry the message mail');
+    await shows(page, '#messages', /none/);
+    await statusLacks(/message failing/);
+  });
+
+  await check("account/alice in the Cluster view's box leads to Alice's shard", async (page) => {
+    const { shard } = service.report('explain', 'alice');
+    assert.notEqual(service.report('explain', 'account/alice').shard, shard);
+    await page.getByRole('link', { name: 'Cluster', exact: true }).click();
+    await shows(page, '#processes', /1 executor/);
+    await find(page, 'account/alice');
+    await shows(page, '#hint', RegExp(`The object account/alice is placed by its key alone: Shard ${shard}, owned by ${service.units[0].name}`));
+    await picture(page, 'hint');
+    await page.locator('#hint').getByRole('link', { name: 'Shard' }).click();
+    await shows(page, '#reason', RegExp(`^Shard ${shard} owned`));
+    assert.match(service.command('explain', 'account/alice'), RegExp(`the object account/alice is on shard ${shard}\n`));
+  });
+
+  await check('after "Show all", a state that changes shows its age, and one click shows the new one', async (page) => {
+    const hasLength = (length) => page.waitForFunction((it) => document.querySelector('#state pre').textContent.length === it, length);
+    await service.call('fill', 'large', 50000);
+    await find(page, 'room/large');
+    await page.getByText('Show all').click();
+    await hasLength(50000);
+    await service.call('fill', 'large', 60000);
+    await shows(page, 'main', /Version 2 .*State JSON, 49 KiB ▲ as of [\d:]+, and changed since/);
+    await picture(page, 'objects-outdated');
+    await page.getByRole('button', { name: 'Refresh' }).click();
+    await hasLength(60000);
+    await shows(page, '#state', /^State JSON, 59 KiB as of [\d:]+ Fold/);
+  });
+
+  await check('the dialog that drops one of three timers names it, and each dialog closes on Back', async (page) => {
+    for (const name of [['lunch'], ['tea'], []]) await service.call('plan', 'diary', ...name);
+    await find(page, 'room/other');
+    await find(page, 'room/diary');
+    await shows(page, '#timers', /^Timers 3/);
+    const titles = [/^Drop the timer tidy “lunch” of room\/diary\?/, /“tea” of/, /^Drop the timer tidy with the id \d+ of room\/diary\? Scheduled, due/];
+    for (const [at, title] of titles.entries()) {
+      await page.keyboard.press('Escape');
+      await page.locator('#timers button').nth(at).click();
+      await shows(page, 'dialog', title);
+    }
+    await picture(page, 'objects-dialog');
+    await page.goBack();
+    await shows(page, 'dialog', /^$/);
+    await shows(page, '.trail', /other$/);
+
+    await page.getByRole('link', { name: 'Cluster', exact: true }).click();
+    await page.click('canvas', { position: { x: 5, y: 5 } });
+    await page.getByLabel('Drain').click();
+    await shows(page, 'dialog', /^Drain/);
+    await page.goBack();
+    await shows(page, 'dialog', /^$/);
+  });
+
+  await t.test('a command that is copied under `page --name … --store …` is for that cluster, and has no password', async () => {
+    const { LEASEHOLD_STORE: store, LEASEHOLD_NAME: name, ...env } = service.env;
+    const paste = async (page) => execFileSync('bash', ['--norc', '-c', await page.innerText('code')], { env, encoding: 'utf8' });
+    const key = "-it's\u202e\nodd";
+    await service.call('say', key, 'ann', 'hi');
+    const address = `objects&${new URLSearchParams({ kind: 'room', key })}`;
+
+    const secret = await service.tabs.open((await service.page('--store', store.replace('@', ':hunter2@'))).replace('objects', address));
+    await secret.getByRole('button', { name: 'Delete' }).click();
+    await shows(secret, 'dialog', /--name=chat '--store=postgres:\/\/test:\*\*\*@.*Replace \*\*\* with the password/);
+    await picture(secret, 'objects-command');
+    await secret.close();
+
+    const page = await service.tabs.open((await service.page('--name', name, '--store', store)).replace('objects', address));
+    await page.getByRole('button', { name: 'Delete' }).click();
+    assert.match(await paste(page), /is deleted/);
+    await shows(page, '#state', /No state is stored/);
+    await page.keyboard.press('Escape');
+    await page.getByRole('link', { name: 'Shard' }).click();
+    await shows(page, '#reason code', /explain/);
+    assert.match(await paste(page), RegExp(`owned by ${service.units[0].name}`));
+    await page.close();
+  });
+
+  await check('a Persian key with a zero-width non-joiner is shown as text and found by the box, as are Indic keys and emoji', async (page) => {
+    const scotland = '🏴\u{e0067}\u{e0062}\u{e0073}\u{e0063}\u{e0074}\u{e007f}';
+    for (const key of ['می\u200cخواهم', 'नमस्\u200cते', 'അവന്\u200d', '👩🏽\u200d💻', '🏳\ufe0f\u200d🌈', scotland]) {
+      await service.call('say', key, 'ann', key);
+      await find(page, `room/${key}`);
+      await shows(page, 'main', RegExp(`room / ${key} .*"lines": 1.*"text":"${key}"`));
+      assert.ok(service.command('objects', 'show', 'room', key).startsWith(`room ${key} in`));
+    }
+  });
+
+  await check('a key whose characters can deceive is escaped, and the box finds it by what is shown', async (page) => {
+    const keys = { 'ad\u200dmin': 'ad\\u200dmin', 'ad\\u200dmin': 'ad\\u005cu200dmin', 'a\u202eb\u3164': 'a\\u202eb\\u3164', 'a\u{e0067}': 'a\\udb40\\udc67' };
+    for (const [key, shown] of Object.entries(keys)) {
+      await service.call('say', key, 'ann', 'hi');
+      await find(page, `room/${shown}`);
+      await shows(page, 'main', RegExp(`room / ${shown.replaceAll('\\', '\\\\')} .*"lines": 1`));
+    }
+    assert.ok(service.command('objects', 'show', 'room', 'ad\u200dmin').startsWith('room "ad\\u{200d}min" in'));
+  });
+
+  await check('a live room that stores nothing is listed with its connections', async (page) => {
+    await Promise.all(['attic', 'attic', 'cellar'].map((key) => service.connect('lounge', key)));
+    await find(page, 'lounge');
+    await shows(page, 'main', /Live objects in memory Key Connections attic 2 cellar 1 Stored objects No object of this kind is stored/);
+    await picture(page, 'objects-rooms');
+    assert.deepEqual(service.report('objects', 'list', 'lounge', '--live', '--after=attic').objects, [{ key: 'cellar', connections: 1 }]);
+    await page.getByLabel('Keys that begin with').fill('c');
+    await shows(page, '#rooms', /Connections cellar 1$/);
+    await page.click('#rooms a');
+    await shows(page, '#instance', /In memory, with 1 connection/);
+  });
+});
+
+test("after a room's owner was killed, the page says that its end is not known here, and shows no older end", async (t) => {
+  const service = await units(t, 2), page = await service.tabs.open(await service.page());
+  const owner = () => service.report('explain', 'plan').owner?.name;
+  const first = service.units.find((it) => it.name === owner());
+  const second = service.units.find((it) => it !== first);
+  service.gateway = first.gateway;
+
+  const socket = await service.board('plan');
+  socket.send('a stroke');
+  await once(socket, 'message');
+  const mend = service.expire();
+  socket.send('another stroke');
+  await find(page, 'board/plan');
+  await shows(page, '#instance', /The last instance ended at [\d:]+: its save failed/);
+  mend();
+
+  service.command('drain', first.name);
+  await service.until('the move', () => owner() === second.name);
+  await service.board('plan');
+  await shows(page, '#instance', /In memory, with 1 connection/);
+  process.kill(-second.pid, 'SIGKILL');
+  await service.until('a leader', () => service.status().includes('restart'));
+  service.command('undrain', first.name);
+
+  await shows(page, 'main', RegExp(`Owned by ${first.name} .*Not in memory, with 0 connections No instance has ended since [\\d:]+\\. .*its end is not known here`));
+  await picture(page, 'objects-unknown-end');
+  assert.match(service.command('objects', 'show', 'board', 'plan'), /last end +none since .*not known here/);
 });

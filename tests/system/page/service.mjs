@@ -1,4 +1,5 @@
 // app.mjs under `up` or `dev`, and its page.
+import { spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
@@ -8,6 +9,7 @@ import { BIN, Tabs, binary } from './harness.mjs';
 
 const APP = ['--', process.execPath, resolve('tests/system/page/app.mjs')];
 const MANAGER = binary('shard-manager');
+const KEYS = ['board', 'note', 'lounge', 'open'].map((it) => `--key=path:/${it}/{key}`);
 const LINK = /(http:\S+login=\w+)\n/;
 
 export class Service extends Processes {
@@ -28,11 +30,11 @@ export class Service extends Processes {
   async up(count) {
     for (let started = 0; started < count; started++) {
       const port = await freePorts(5), HOME = join(this.folder, String(this.children.length));
-      const flags = [`--cluster-port=${port}`, `--port=${port + 4}`, '--address=127.0.0.1', '--stop-within=5s', '--key=path:/board/{key}', '--key=path:/open/{key}'];
+      const flags = [`--cluster-port=${port}`, `--port=${port + 4}`, '--address=127.0.0.1', '--stop-within=5s', ...KEYS];
       mkdirSync(HOME);
       const unit = this.start(MANAGER, ['up', ...flags, '--set=cluster.shard_count=24', '--set=rebalance.settle=0s', ...APP], { env: { ...this.env, HOME } });
-      this.units.push(Object.assign(unit, { name: `127.0.0.1-${port + 2}`, page: `http://127.0.0.1:${port + 1}/` }));
-      this.gateway = `http://127.0.0.1:${port + 4}`;
+      this.units.push(Object.assign(unit, { gateway: `http://127.0.0.1:${port + 4}`, name: `127.0.0.1-${port + 2}`, page: `http://127.0.0.1:${port + 1}/` }));
+      this.gateway = unit.gateway;
       await this.until('a ready unit', () => fetch(`${this.gateway}/readyz`).then((it) => it.ok, () => false));
     }
     const owners = () => this.report('executors').filter((it) => it.owned === 24 / this.units.length);
@@ -59,6 +61,8 @@ export class Service extends Processes {
   }
 
   command = (...words) => this.run(MANAGER, ...words);
+  // `status` exits with 1 while it lists a problem.
+  status = () => spawnSync(MANAGER, ['status'], { env: this.env, encoding: 'utf8' }).stdout;
   report = (...words) => JSON.parse(this.command(...words, '--json'));
   psql = () => ['/usr/lib/postgresql/15/bin/psql', this.env.LEASEHOLD_STORE, '-XAt', '-v', 'ON_ERROR_STOP=1'];
   sql = (statement) => this.run(...this.psql(), '-c', statement).trim();
@@ -69,12 +73,14 @@ export class Service extends Processes {
     if (!response.ok) throw new Error(`${method}: ${text}`);
   }
 
-  // Connects to a board. The end of its unit closes the socket.
-  async board(key) {
-    const socket = new WebSocket(`${this.gateway.replace('http', 'ws')}/board/${key}`);
+  // Connects to a live object. The end of its unit closes the socket.
+  async connect(kind, key) {
+    const socket = new WebSocket(`${this.gateway.replace('http', 'ws')}/${kind}/${key}`);
     await once(socket, 'open');
     return socket;
   }
+
+  board = (key) => this.connect('board', key);
 
   // Makes tasks, mails, alarms, blocks and saves fail, and returns a function that mends them.
   expire() {

@@ -20,11 +20,11 @@ from testbed.local_page import OVERVIEW, LocalPage, object_view
 from testbed.paths import NODE, ROOT
 from testbed.waiting import PATIENCE, wait_for
 
-READS = (*OVERVIEW, "keys?kind=room", "tasks?kind=room&task=think&state=failed", *object_view("room", "lobby"))
+READS = (*OVERVIEW, "keys?kind=room", "rooms?kind=room", "tasks?kind=room&task=think&state=failed", *object_view("room", "lobby"))
 CHANGE = "POST /v1/objects/change?kind=room"
 CHANGES = (f"{CHANGE}&verb=delete&key=lobby", "POST /v1/drain?executor=a&draining=true&reason=none")
 OF_OBJECTS = [f"GET /v1/objects/{it}" for it in (*READS, "errors?sort=task&kind=room&name=think")]
-ROUTES = (*OF_OBJECTS, *CHANGES, "GET /v1/events", "GET /v1/explain?shard=0", "GET /v1/drain-plan")
+ROUTES = (*OF_OBJECTS, *CHANGES, "GET /v1/flags", "GET /v1/events", "GET /v1/explain?shard=0", "GET /v1/drain-plan")
 FAILED = ("task:think", "failed")
 
 
@@ -101,7 +101,7 @@ def test_v3_looking_makes_no_table_and_no_object_and_an_idle_page_has_no_session
     units.sql("SET search_path = leasehold_objects; DROP TABLE messages, lives, secrets, outcomes CASCADE")
     before = units.sql(stored)
     unknown = [it for it in READS if page.ask(f"GET /v1/objects/{it}").status != 200]
-    assert (unknown, units.sql(stored)) == (["methods", "problems"], before)
+    assert (unknown, units.sql(stored)) == (["methods", "problems", "rooms?kind=room"], before)
     wait_for("only this session", lambda: units.sql(sessions) == "1", 0.5)
     assert page.read("kinds")["kinds"] == []
 
@@ -205,6 +205,9 @@ def test_v8_blocks_are_counted_and_neither_a_404_nor_an_alarm_is_a_failure(units
 @pytest.mark.parametrize("language", STEPS)
 def test_v8_live_steps_connections_and_the_last_end_are_shown(units: LocalUnits, language: str) -> None:
     unit, page = start_steps(units, language), serve(units)
+    # The owner knows that the kind is live before it has had an instance.
+    wait_for("the kind", lambda: page.read("object?kind=room&key=plan&part=owner")["ends_known_since_ms"], 0.2)
+
     with enter(unit, "hall"), enter(unit, "hall") as clumsy, enter(unit, "hall"), enter(unit, "plan") as author:
         clumsy.send("fail")
         assert close_code(clumsy) == 1011
@@ -223,6 +226,7 @@ def test_v8_live_steps_connections_and_the_last_end_are_shown(units: LocalUnits,
             rooms = [{"kind": "room", "key": key, "connections": count} for key, count in (("hall", 2), ("plan", 1))]
             live = {"kinds": {"room": {"instances": 2, "connections": 3}}, "largest": rooms, "unknown": []}
             wait_for("the rooms", lambda: page.read("methods")["live"] == live, 0.2)
+            assert page.read("rooms?kind=room&after=hall")["objects"] == [{"key": "plan", "connections": 1}]
 
             plan = shown(units, "plan")["live"]
             assert (plan["in_memory"], plan["connections"], plan["last_end"]["step"]) == (True, 1, "save")

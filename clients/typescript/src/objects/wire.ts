@@ -191,7 +191,7 @@ export type Notice =
   | ({ type: "attempt_done"; attempt: number; lost_slots?: true } & Verdict)
   | { type: "abandon"; request: number }
   | { type: "long_turns"; turns: LongTurn[] }
-  | { type: "figures"; ends?: StepEnds[]; live?: LiveChange[] };
+  | { type: "figures"; ends?: StepEnds[]; live?: LiveChange[]; live_kinds?: string[] };
 /** How the blocks of a kind, or one step of its live objects, have ended. */
 export interface StepEnds {
   kind: string;

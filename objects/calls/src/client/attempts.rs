@@ -95,6 +95,7 @@ impl<'a> Attempts<'a> {
                 | Wants::Ends
                 | Wants::LastErrors(_)
                 | Wants::LiveSummary
+                | Wants::Rooms(_)
                 | Wants::LiveStatus
         );
         if self.may_have_run && !only_reads {
@@ -241,6 +242,7 @@ impl Call for Attempts<'_> {
             | Wants::Statistics
             | Wants::Ends
             | Wants::LastErrors(_)
+            | Wants::Rooms(_)
             | Wants::LiveSummary => 1,
             // These are never repeated. A second deletion, for example, could remove what a turn has stored after the
             // first.

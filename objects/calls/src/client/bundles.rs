@@ -96,6 +96,7 @@ impl Shared {
             | Wants::Ends
             | Wants::LastErrors(_)
             | Wants::LiveSummary
+            | Wants::Rooms(_)
             | Wants::LiveStatus
             | Wants::Retry { .. }
             | Wants::Heartbeat(_) => false,

@@ -16,7 +16,9 @@ mod timing;
 pub(crate) use deliveries::Undelivered;
 pub use network::{Posted, TestNetwork};
 
-use crate::metrics::{EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Metrics, Subject};
+use crate::metrics::{
+    EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Metrics, Room, RoomSelection, Subject,
+};
 use crate::owner::Owner;
 use crate::secret::{Secret, SecretSource};
 use crate::wire::{Answer, LONG_POLL, Operation, Query, Request, RunningTurn, Wants};
@@ -331,6 +333,18 @@ impl Client {
     ) -> BTreeMap<ExecutorId, Result<LiveSummary, Error>> {
         let read = |answer| if let Answer::LiveSummary(from, live) = answer { Some((from, live)) } else { None };
         self.ask_each_owner(table, Wants::LiveSummary, timeout, read).await
+    }
+
+    /// Asks each owner in `table` for the selected ones of its live objects. An owner of 0.1.7 or earlier gives
+    /// [`Error::UnknownMethod`].
+    pub async fn rooms(
+        &self,
+        table: &RoutingTable,
+        selection: RoomSelection,
+        timeout: Duration,
+    ) -> BTreeMap<ExecutorId, Result<Vec<Room>, Error>> {
+        let read = |answer| if let Answer::Rooms(from, rooms) = answer { Some((from, rooms)) } else { None };
+        self.ask_each_owner(table, Wants::Rooms(selection), timeout, read).await
     }
 
     /// Asks each owner in `table` about its own process. `read` takes an answer apart into the executor that has given

@@ -24,6 +24,8 @@ pub struct Figures {
     pub ends: Vec<StepEnds>,
     /// The live objects that have changed.
     pub live: Vec<InstanceChange>,
+    /// Kinds that have live objects. They add to those of earlier reports.
+    pub live_kinds: Vec<Arc<str>>,
 }
 
 /// How the blocks of a kind, or one step of its live objects, have ended.
@@ -66,6 +68,7 @@ impl Reported {
         for ends in figures.ends {
             self.add_ends(ends, at_ms, process);
         }
+        self.instances.add_kinds(figures.live_kinds);
         self.instances.apply(figures.live, at_ms);
     }
 
@@ -109,7 +112,7 @@ mod tests {
         let report = ErrorReport { error: error.to_owned(), ..ErrorReport::default() };
         let errors = vec![StepError { key: "lobby".into(), report }];
         let counts = EndCounts { succeeded: 1, rejected: 0, failed: 2 };
-        Figures { ends: vec![StepEnds { kind: kind.into(), step: step.into(), counts, errors }], live: Vec::new() }
+        Figures { ends: vec![StepEnds { kind: kind.into(), step: step.into(), counts, errors }], ..Figures::default() }
     }
 
     #[test]

@@ -2,18 +2,26 @@
 //!
 //! The application reports only the keys that have changed, and this keeps the whole list. So an operator gets an
 //! answer without any work of the application, also while it hangs.
+//!
+//! An instance may have ended unseen: in another process, or together with the application. So an owner says since when
+//! it knows of all ends of a key, and reports no end from before that time as the last one.
 
 use hashlink::LinkedHashMap;
 use leasehold_objects_storage::{Error, ObjectId, limits, lock};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
 /// The most keys whose instances are known. Further ones are not counted.
 const MAX_KEYS: usize = 250_000;
 /// The most keys whose last end is remembered. The oldest end is forgotten first.
 const MAX_LAST_ENDS: usize = 10_000;
+/// The most kinds that are known to have live objects.
+const MAX_KINDS: usize = 4096;
+/// The most rooms in one answer to a [`RoomSelection`].
+const MAX_ROOMS: u32 = 10_001;
 /// The most bytes in each text of an end.
 const MAX_TEXT_BYTES: usize = 500;
 /// How many of the largest rooms are listed.
@@ -69,11 +77,28 @@ pub struct LiveStatus {
     /// What it has now.
     #[serde(flatten)]
     pub counts: LiveCounts,
-    /// Why its last instance in this process has ended.
+    /// Why its last instance has ended, if that is known.
     pub last_end: Option<InstanceEnd>,
+    /// The owner knows of no end before this time. `None` if the kind has no live objects. Owners before 0.1.8 do not
+    /// say.
+    #[serde(default)]
+    pub known_since_ms: Option<i64>,
 }
 
-/// A live object that has connections.
+/// Which live objects of a kind to list. They are ordered by the bytes of their keys.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RoomSelection {
+    /// Their kind.
+    pub kind: Arc<str>,
+    /// What their keys begin with.
+    pub prefix: Arc<str>,
+    /// The last key of the page before. Empty at first.
+    pub after: Arc<str>,
+    /// The most that are listed, up to 10,001.
+    pub limit: u32,
+}
+
+/// A live object that is in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Room {
     /// Its kind.
@@ -118,15 +143,28 @@ impl LiveSummary {
 #[derive(Default)]
 struct Known {
     /// `None` until the connected application has reported. A package of 0.1.6 or earlier never does.
-    counts: Option<HashMap<ObjectId, LiveCounts>>,
+    counts: Option<BTreeMap<ObjectId, LiveCounts>>,
+    /// The kinds that have live objects.
+    kinds: BTreeSet<Arc<str>>,
     /// The oldest is first.
     last_ends: LinkedHashMap<ObjectId, InstanceEnd>,
+    /// Ends before this time may be missing from `last_ends`.
+    complete_since_ms: i64,
 }
 
 #[derive(Default)]
 pub(crate) struct Instances(Mutex<Known>);
 
 impl Instances {
+    pub(super) fn add_kinds(&self, kinds: Vec<Arc<str>>) {
+        let known = &mut lock(&self.0).kinds;
+        for kind in kinds {
+            if known.len() < MAX_KINDS && limits::check_name("kind", &kind).is_ok() {
+                known.insert(kind);
+            }
+        }
+    }
+
     pub(super) fn apply(&self, changes: Vec<InstanceChange>, at_ms: i64) {
         let known = &mut *lock(&self.0);
         let all = known.counts.get_or_insert_default();
@@ -139,8 +177,10 @@ impl Instances {
 
             if let Some(end) = ended {
                 known.last_ends.insert(id.clone(), bounded(&end, at_ms));
-                if known.last_ends.len() > MAX_LAST_ENDS {
-                    known.last_ends.pop_front();
+                if known.last_ends.len() > MAX_LAST_ENDS
+                    && let Some((_, oldest)) = known.last_ends.pop_front()
+                {
+                    known.complete_since_ms = oldest.at_ms;
                 }
             }
 
@@ -151,15 +191,37 @@ impl Instances {
         }
     }
 
-    /// Forgets the instances of an application that has disconnected. The last ends stay.
-    pub fn forget(&self) {
-        lock(&self.0).counts = None;
+    /// Forgets the instances of an application that has disconnected. It has not reported how they ended.
+    pub fn forget(&self, now_ms: i64) {
+        *lock(&self.0) = Known { complete_since_ms: now_ms, ..Known::default() };
     }
 
-    pub fn status(&self, id: &ObjectId) -> Result<LiveStatus, Error> {
+    /// What is known of `id`, whose shard this process has held since `owned_since_ms`.
+    pub fn status(&self, id: &ObjectId, owned_since_ms: i64) -> Result<LiveStatus, Error> {
         let known = lock(&self.0);
         let counts = known.counts.as_ref().ok_or_else(unreported)?.get(id).copied().unwrap_or_default();
-        Ok(LiveStatus { counts, last_end: known.last_ends.get(id).cloned() })
+
+        let since_ms = owned_since_ms.max(known.complete_since_ms);
+        let end = known.last_ends.get(id);
+        let is_live = known.kinds.contains(&id.kind) || counts.instances > 0 || end.is_some();
+        let last_end = end.filter(|it| it.at_ms >= since_ms).cloned();
+        Ok(LiveStatus { counts, last_end, known_since_ms: is_live.then_some(since_ms) })
+    }
+
+    pub fn rooms(&self, RoomSelection { kind, prefix, after, limit }: RoomSelection) -> Result<Vec<Room>, Error> {
+        let known = lock(&self.0);
+        let all = known.counts.as_ref().ok_or_else(unreported)?;
+
+        let id = |key: &Arc<str>| ObjectId { kind: kind.clone(), key: key.clone() };
+        let start = if after < prefix { Bound::Included(id(&prefix)) } else { Bound::Excluded(id(&after)) };
+        let later = all.range((start, Bound::Unbounded));
+        let selected = later.take_while(|(id, _)| id.kind == kind && id.key.starts_with(&*prefix));
+
+        let mut rooms = Vec::new();
+        for (id, counts) in selected.take(limit.min(MAX_ROOMS) as usize) {
+            rooms.push(Room { kind: kind.clone(), key: id.key.clone(), connections: counts.connections });
+        }
+        Ok(rooms)
     }
 
     pub fn summary(&self) -> Result<LiveSummary, Error> {
@@ -229,10 +291,39 @@ mod tests {
         instances.apply(vec![change("first", 1, 2)], 8);
         instances.apply(Vec::from_iter((1..MAX_LAST_ENDS).map(|it| end(&it.to_string(), "idle"))), 9);
 
-        let LiveStatus { counts, last_end } = instances.status(&room("first")).unwrap();
+        let LiveStatus { counts, last_end, .. } = instances.status(&room("first"), 0).unwrap();
         let last_end = last_end.unwrap();
         assert_eq!((counts.connections, &*last_end.cause, last_end.at_ms), (2, "deleted", 7));
-        assert_eq!(instances.status(&room("second")), Ok(LiveStatus::default()));
+        assert_eq!(instances.status(&room("second"), 0).unwrap().last_end, None);
+    }
+
+    #[test]
+    fn an_end_from_before_another_owner_or_application_is_not_reported_as_the_last() {
+        let instances = Instances::default();
+        instances.apply(vec![end("lobby", "idle")], 7);
+        let unknown_before = |ms| Ok(LiveStatus { known_since_ms: Some(ms), ..LiveStatus::default() });
+        assert_eq!(instances.status(&room("lobby"), 8), unknown_before(8));
+
+        instances.forget(9);
+        instances.apply(Vec::new(), 10);
+        assert_eq!(instances.status(&room("lobby"), 0), Ok(LiveStatus::default()));
+        instances.add_kinds(vec!["room".into()]);
+        assert_eq!(instances.status(&room("lobby"), 0), unknown_before(9));
+    }
+
+    #[test]
+    fn the_rooms_of_one_kind_are_listed_by_prefix_and_by_pages() {
+        let instances = Instances::default();
+        instances.apply(Vec::from(["a", "b", "b1", "b2", "c"].map(|key| change(key, 1, 0))), 0);
+        instances.apply(vec![InstanceChange { kind: "roof".into(), ..change("b3", 1, 0) }], 0);
+
+        let keys = |kind: &str, prefix: &str, after: &str| {
+            let selection = RoomSelection { kind: kind.into(), prefix: prefix.into(), after: after.into(), limit: 2 };
+            Vec::from_iter(instances.rooms(selection).unwrap().iter().map(|it| it.key.to_string()))
+        };
+        assert_eq!(keys("room", "b", ""), ["b", "b1"]);
+        assert_eq!(keys("room", "b", "b1"), ["b2"]);
+        assert_eq!(keys("roof", "", ""), ["b3"]);
     }
 
     #[test]
@@ -241,8 +332,8 @@ mod tests {
         assert_eq!(instances.summary(), Err(unreported()));
 
         instances.apply(vec![change("lobby", 1, 1)], 0);
-        instances.forget();
-        assert_eq!(instances.status(&room("lobby")), Err(unreported()));
+        instances.forget(0);
+        assert_eq!(instances.status(&room("lobby"), 0), Err(unreported()));
 
         instances.apply(Vec::new(), 0);
         assert_eq!(instances.summary(), Ok(LiveSummary::default()));

@@ -11,7 +11,7 @@ pub(crate) use by_name::{Name, Series};
 pub(crate) use ends::FinalEnd;
 pub use ends::{EndCounts, LastError, Sort, Subject};
 pub use figures::{BLOCK_STEP, Figures, StepEnds, StepError};
-pub use instances::{InstanceChange, InstanceEnd, LiveCounts, LiveStatus, LiveSummary, Room};
+pub use instances::{InstanceChange, InstanceEnd, LiveCounts, LiveStatus, LiveSummary, Room, RoomSelection};
 pub use methods::MethodStatistics;
 pub(crate) use methods::{MethodMetrics, MethodRun, Origin, RunTimes};
 

@@ -2,7 +2,7 @@
 //!
 //! A message that fails is never dropped. It is *postponed*: its row gets the error and the time of the next attempt,
 //! after a pause that doubles with each failure. If the receiver is only busy, the message is postponed briefly, and no
-//! failure is counted.
+//! failure is counted. A message that is *stopped* for its crashes has no next attempt until an operator retries it.
 
 use super::shares::WINDOW_STEP;
 use super::{Outbox, STORE_PAUSE, Work};
@@ -12,7 +12,7 @@ use leasehold_gateway::retry::Retrier;
 use leasehold_model::backoff::{doubled, jittered};
 use leasehold_objects_storage::{Error, ErrorReport, Evidence};
 use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
-use leasehold_persistence::objects::tasks::task_of;
+use leasehold_persistence::objects::tasks::{NEVER, task_of};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -230,6 +230,9 @@ impl Outbox {
     async fn attempt(&self, message: &Waiting, retrier: &Retrier) -> Option<Note> {
         let successors = match self.send(message, retrier).await {
             Ok(successors) => successors,
+            Err(error @ Refused(Error::InvalidState(_))) if self.is_stopped(message).await => {
+                return Some(self.stop(message, error));
+            }
             Err(error) => return Some(self.postponement(message, error).await),
         };
 
@@ -240,6 +243,23 @@ impl Outbox {
         }
         self.problems.may_have_changed_if(message.failures > 0);
         None
+    }
+
+    /// Whether the receiver has refused `message` because of its crashes. If that is unknown, the next attempt tells.
+    async fn is_stopped(&self, message: &Waiting) -> bool {
+        self.storage.is_message_stopped(message.pair.shard, message.id).await == Ok(true)
+    }
+
+    /// The note that makes `message` wait for an operator.
+    fn stop(&self, message: &Waiting, error: Undelivered) -> Note {
+        let Waiting { id, pair: Pair { from, .. }, method, .. } = message;
+        let kind = &*from.kind;
+        let key = &*from.key;
+        tracing::error!(kind, key, method = &**method, id, "a message keeps ending processes, and is stopped");
+        self.metrics.messages.get_or_create(&[("outcome", "failed")]).inc();
+
+        let evidence = Arc::new(self.evidence(message, error));
+        Note::Postpone { until: NEVER, failures: message.failures.saturating_add(1), error: Some(evidence) }
     }
 
     /// The pause after an `error` that is not the message's fault. `None` if the error counts as its failure.

@@ -208,7 +208,8 @@ impl Outbox {
     }
 
     fn note_attempt_end(&self, shard: u32, task: MessageId, Remainder { time, may_fail }: Remainder) {
-        self.problems.may_have_changed_if(may_fail);
+        // A task that has succeeded may have been shown as failing until now.
+        self.problems.may_have_changed_if(may_fail || self.metrics.messages_failing.get() > 0);
         let Some(time) = time else { return };
         self.work().timers.entry(task).and_modify(|next| *next = Some(next.unwrap_or(time).min(time)));
         self.note_time(shard, time);

@@ -7,6 +7,7 @@ use super::Outbox;
 use futures::FutureExt;
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
 use leasehold_model::problem::Problem;
+use leasehold_model::text::in_quotes;
 use leasehold_objects_storage::limits::MAX_BACKLOG;
 use leasehold_objects_storage::problems::{self, Shown, name, show, spawn};
 use leasehold_objects_storage::{RETRIED, lock};
@@ -59,11 +60,16 @@ impl Problems {
 
 fn advice(message: &Waiting, reporter: &str) -> String {
     let Waiting { id, pair: Pair { to, .. }, method, failures, error, .. } = message;
-    let key = &to.key[..to.key.floor_char_boundary(MAX_KEY_SHOWN)];
+    let key = in_quotes(&to.key[..to.key.floor_char_boundary(MAX_KEY_SHOWN)]);
     // A task's receiver is its sender, which the problem names already.
-    let work = task_of(method).map_or_else(|| format!("{method} of {} {key:?}", to.kind), str::to_owned);
-    let subject = format!("id {id}, {work}, attempt {failures}");
-    match error.as_ref().and_then(|it| it.evidence.as_ref()) {
+    let work = task_of(method).map_or_else(|| format!("{method} of {} {key}", to.kind), str::to_owned);
+    let evidence = error.as_ref().and_then(|it| it.evidence.as_ref());
+    let subject = if !message.is_task() && message.time() >= NEVER {
+        format!("id {id}, {work}, stopped")
+    } else {
+        format!("id {id}, {work}, attempt {}", evidence.map_or(*failures, |it| it.attempt))
+    };
+    match evidence {
         Some(evidence) => problems::failure_advice(&subject, evidence, reporter),
         None => problems::advice(&format!("{subject}: {}", error.as_ref().map_or("", |it| &it.summary))),
     }
@@ -71,8 +77,8 @@ fn advice(message: &Waiting, reporter: &str) -> String {
 
 /// Reads one page of the failing messages of `shards`.
 ///
-/// A task that has used all its tries stays stored indefinitely, with the time [`NEVER`]. Such tasks could fill the
-/// page and hide the other failures. So if the page is full and has any, a second page is read without them.
+/// A task without a try left and a stopped message stay stored indefinitely, with the time [`NEVER`]. They could fill
+/// the page and hide the other failures. So if the page is full and has any, a second page is read without them.
 async fn read_failing(store: &dyn ObjectStore, namespace: &str, shards: &[u32]) -> Result<Vec<Waiting>, Error> {
     let mut failing = store.failing(namespace, shards, MAX_REPORTED, i64::MAX).await?;
     if failing.len() == MAX_REPORTED as usize && failing.iter().any(|it| it.time() >= NEVER) {
@@ -123,7 +129,7 @@ impl Outbox {
             let failure = FailureId {
                 message: message.id,
                 failures: message.failures,
-                is_final: message.time() >= NEVER,
+                is_final: message.is_task() && message.time() >= NEVER,
                 epoch: lease.epoch(),
             };
             let problem = earlier.remove(&failure).unwrap_or_else(|| self.show_failing(lease, message));
@@ -194,8 +200,7 @@ impl Outbox {
         shown.retain(|_, (lease, _)| !lease.valid_for().is_zero());
         let is_news = !shown.contains_key(pair) && shown.len() < MAX_REPORTED as usize;
         if is_news && let Some(lease) = self.storage.served(pair.shard) {
-            let advice =
-                format!("callers are refused while {MAX_BACKLOG} or more wait for {} {:?}", pair.to.kind, pair.to.key);
+            let advice = format!("callers are refused while {MAX_BACKLOG} or more wait for {}", name(&pair.to));
             let problem = show(&lease, Problem::new("message backlog", Some(name(&pair.from)), &advice, false));
             shown.insert(pair.clone(), (lease, problem));
         }

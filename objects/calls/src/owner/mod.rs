@@ -232,7 +232,13 @@ impl Owner {
             Wants::LiveSummary => {
                 Ok(Answer::LiveSummary(self.shards.executor(), self.metrics.reported.instances.summary()?))
             }
-            Wants::LiveStatus => Ok(Answer::LiveStatus(self.metrics.reported.instances.status(&object)?)),
+            Wants::LiveStatus => {
+                let owned_since_ms = self.storage.held_since_ms(&lease);
+                Ok(Answer::LiveStatus(self.metrics.reported.instances.status(&object, owned_since_ms)?))
+            }
+            Wants::Rooms(selection) => {
+                Ok(Answer::Rooms(self.shards.executor(), self.metrics.reported.instances.rooms(selection)?))
+            }
             Wants::Operation(operation) => {
                 self.detached(async move { owner.operate(lease, object, operation, deadline).await }.boxed()).await
             }

@@ -130,6 +130,7 @@ impl Tasks {
         // Record the attempt. The task keeps its time, so it stays due and each later owner finds it.
         let id = slot.progress.id;
         let since = self.storage.now_ms();
+        let failures = rules::lasting_failures(&record);
         record.attempts = record.attempts.saturating_add(1);
         record.running = Some(Running {
             token: id.token,
@@ -137,7 +138,7 @@ impl Tasks {
             executor: Some(self.shards.executor()),
             since,
         });
-        let change = TaskChange::Record { record: record.text(), time, failures: 0, error: None };
+        let change = TaskChange::Record { record: record.text(), time, failures, error: None };
         let output = definition.keep_output_ms.map(|ms| OutputStatus::open(timer.name.clone(), ms));
         let is_recorded = self.swap(lease, TaskSwap { id: due.id, old, change, output }).await;
         if is_recorded != Ok(true) {

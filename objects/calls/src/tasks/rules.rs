@@ -301,16 +301,24 @@ fn evidence(record: &TaskRecord, report: ErrorReport, now: i64) -> Arc<Evidence>
     Arc::new(Evidence { at_ms: now, process, attempt: record.attempts, report })
 }
 
-/// Has the task wait until `time` after an end that may not be its fault. It keeps the evidence, but is not listed as
-/// failing.
-fn excused(record: &TaskRecord, time: i64, evidence: Arc<Evidence>) -> TaskChange {
-    let record = TaskRecord { running: None, ..record.clone() }.text();
-    TaskChange::Record { record, time, failures: 0, error: Some(evidence) }
+/// The count of failures with which the task of `record` stays listed as failing, also while its next attempt runs. It
+/// is 0 unless the task has used a try, or was stopped for its crashes.
+pub(super) const fn lasting_failures(record: &TaskRecord) -> u32 {
+    let is_failing = record.used_tries > 0 || record.has_failed || record.lone_crashes >= LONE_CRASHES;
+    if is_failing { record.attempts } else { 0 }
 }
 
-/// Has the task wait until `time`. It is listed as failing if there is an `error`, or if it has no try left.
+/// Has the task wait until `time` after an end that may not be its fault. It keeps the evidence, but is listed as
+/// failing only if it was before.
+fn excused(record: &TaskRecord, time: i64, evidence: Arc<Evidence>) -> TaskChange {
+    let failures = lasting_failures(record);
+    let record = TaskRecord { running: None, ..record.clone() }.text();
+    TaskChange::Record { record, time, failures, error: Some(evidence) }
+}
+
+/// Has the task wait until `time`. It is listed as failing if there is an `error`, or if it was before.
 fn waits(record: &TaskRecord, time: i64, error: Option<Arc<Evidence>>) -> TaskChange {
-    let failures = if error.is_some() || record.has_failed { record.attempts } else { 0 };
+    let failures = if error.is_some() { record.attempts } else { lasting_failures(record) };
     let record = TaskRecord { running: None, ..record.clone() }.text();
     TaskChange::Record { record, time, failures, error }
 }
@@ -355,6 +363,16 @@ mod tests {
         let End::Finished(Err(failure)) = End::of(&outcome.to_string()) else { panic!("it has not failed") };
         assert_eq!(failure.message, "no: named");
         assert_eq!(failure.report.summary(), "E: no, caused by: named, caused by: key=1");
+    }
+
+    #[test]
+    fn a_task_that_has_used_a_try_stays_failing_through_a_stop_and_a_crash() {
+        for (used_tries, expected) in [(0, 0), (1, 2)] {
+            let record = TaskRecord { attempts: 2, used_tries, ..TaskRecord::default() };
+            for change in [given_back(&record, 0), crashed(&record, 1, false, 0)] {
+                assert!(matches!(change, TaskChange::Record { failures, .. } if failures == expected), "{change:?}");
+            }
+        }
     }
 
     #[test]

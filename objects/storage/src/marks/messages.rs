@@ -5,8 +5,9 @@
 //! next owner took the receiver's shard. So a message is marked only if it was due by then, has marks already, or runs
 //! as a trial of the circuit breaker.
 //!
-//! A stopped message is not reported here. Its receiver refuses each delivery with an error, and the sender's owner
-//! treats that like any other failure. So `status` shows it under the sender, as "message failing" or "timer failing".
+//! A stopped message is not reported here. Its receiver refuses the delivery with an error. The sender's owner stores
+//! that failure, and makes no further attempt until an operator retries the message. So `status` shows it under the
+//! sender, as "message failing" or "timer failing".
 
 use super::rules::{self, Verdict};
 use crate::breaker::{Admission, Refusal, Trial};
@@ -55,6 +56,15 @@ impl Storage {
             Refusal::Busy => Error::Unreachable(error::about(to, lease, "another message of its method runs alone")),
             Refusal::Store(why) => Error::StoreUnavailable(format!("breakers: {why}")),
         })
+    }
+
+    /// Whether a message has so many crash marks that its receiver refuses it. Ask only after a delivery has ended,
+    /// because a running message has one mark more.
+    ///
+    /// # Errors
+    /// The database is away.
+    pub async fn is_message_stopped(&self, sender_shard: u32, id: MessageId) -> Result<bool, Error> {
+        Ok(self.message(sender_shard, id).await?.is_some_and(|it| it.marks >= rules::STOPPED))
     }
 
     /// Admits a message, and adds a mark to its row if it needs one. The message must not run unless this succeeds.

@@ -5,13 +5,15 @@ use crate::objects::entries::Place;
 use crate::objects::evidence::{Evidence, LastFailure};
 use crate::objects::messages::MessageId;
 use crate::objects::operations::{ARGUMENTS_PREFIX, KEYED_PREFIX};
-use crate::objects::tasks::METHOD_PREFIX;
+use crate::objects::tasks::{METHOD_PREFIX, NEVER, task_of};
 use crate::objects::{Error, ObjectId, RESULTS_KEPT_MS};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 /// The most logs and maps that are read of one object.
 pub const MAX_COLLECTIONS: usize = 32;
+/// The most entries of one log or map whose sizes are added up. Unlike a count, that reads the rows themselves.
+const MAX_MEASURED: u64 = 10_000;
 /// The characters that are read of an entry, or of a message's arguments.
 const MAX_VALUE_CHARS: u32 = 1000;
 /// The most characters that are read of a state. A service can store no more.
@@ -62,6 +64,15 @@ pub struct StoredRow {
     pub alarm_evidence: Option<Evidence>,
 }
 
+/// The bytes of stored values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Size {
+    /// The sum of those that were measured.
+    pub bytes: u64,
+    /// Whether there are more values than were measured.
+    pub is_partial: bool,
+}
+
 /// A log or a map that has entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Collection {
@@ -71,6 +82,8 @@ pub struct Collection {
     pub is_log: bool,
     /// How many entries it has, up to [`MAX_COUNTED`](super::MAX_COUNTED).
     pub count: u64,
+    /// The size of its entries.
+    pub size: Size,
     /// The last entries of a log, or the first of a map, in order.
     pub entries: Vec<EntryStart>,
 }
@@ -122,6 +135,21 @@ pub struct Sent {
     pub task: Option<String>,
 }
 
+impl Sent {
+    /// Whether it has failed, and does not run again until an operator retries it.
+    #[must_use]
+    pub fn awaits_operator(&self) -> bool {
+        self.failures > 0 && self.retry_at.unwrap_or(self.due) >= NEVER
+    }
+
+    /// Whether it has failed, and is or will be tried again. A task that an operator has retried since is not failing.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        let is_retried_task = task_of(&self.method).is_some() && self.retry_at == Some(self.due);
+        self.failures > 0 && !self.awaits_operator() && !is_retried_task
+    }
+}
+
 /// What is stored of one object. The parts are read one after the other, so a turn may commit between them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Details {
@@ -141,6 +169,18 @@ pub struct Details {
     pub outputs: (u64, Vec<Output>),
     /// How many results and outcomes are stored under idempotency keys.
     pub results: u64,
+}
+
+impl Details {
+    /// The size of the state, the logs and the maps, as far as they were read.
+    #[must_use]
+    pub fn size(&self) -> Size {
+        let state = self.row.as_ref().map_or(0, |row| row.summary.bytes);
+        Size {
+            bytes: state + self.collections.iter().map(|it| it.size.bytes).sum::<u64>(),
+            is_partial: self.has_more_collections || self.collections.iter().any(|it| it.size.is_partial),
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -252,8 +292,18 @@ impl Inspector {
             entries.sort_by(|one, other| one.place.cmp(&other.place));
 
             let count = self.count(&from, &parameters).await?;
-            found.push(Collection { name, is_log, count, entries });
+            let size = self.size(&from, &parameters, count).await?;
+            found.push(Collection { name, is_log, count, size, entries });
         }
+    }
+
+    /// Adds up the sizes of the first entries in `from`, which has `count` of them.
+    async fn size(&self, from: &str, parameters: &[&str], count: u64) -> Result<Size, Error> {
+        // A count that has stopped at its bound must not pass for that of all entries.
+        let most = MAX_MEASURED.min(self.max_counted.saturating_sub(1));
+        let first = format!("FROM (SELECT bytes {from} ORDER BY place LIMIT {most}) measured");
+        let bytes = self.values("coalesce(sum(bytes), 0)", &first, parameters).await?.pop().unwrap_or(0);
+        Ok(Size { bytes, is_partial: count > most })
     }
 
     /// Reads the rows of `messages` with these `ids`, in an `order`. Each has the fields of a [`Sent`], and those of a

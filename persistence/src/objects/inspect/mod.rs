@@ -8,7 +8,7 @@ mod outputs;
 mod tasks;
 mod work;
 
-pub use details::{Collection, Details, EntryStart, Extent, MAX_COLLECTIONS, MAX_STATE_CHARS, Sent, StoredRow};
+pub use details::{Collection, Details, EntryStart, Extent, MAX_COLLECTIONS, MAX_STATE_CHARS, Sent, Size, StoredRow};
 pub use outputs::Output;
 pub use tasks::{FoundTask, TaskCursor, TaskPage, TaskSelection};
 pub use work::{Work, WorkCount, WorkCounts, WorkSelection, WorkState};

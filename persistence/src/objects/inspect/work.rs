@@ -16,7 +16,7 @@ const TIME: &str = "coalesce(retry_at, due_at)";
 /// Excludes the timers and tasks of deleted objects, which stay in the table until they are swept.
 const IS_ALIVE: &str = "(life IS NULL OR life NOT IN (SELECT life FROM ended_lives LIMIT 10000))";
 
-/// The state of a task. Messages and timers are reported only if they are `Failing`.
+/// The state of a task. Messages and timers are reported only if they are `Failing` or `Failed`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WorkState {
@@ -26,9 +26,9 @@ pub enum WorkState {
     Waiting,
     /// It is due later.
     Scheduled,
-    /// It has failed, and will be tried again.
+    /// It has failed, and is or will be tried again. While a task is tried again, it counts as `Running` too.
     Failing,
-    /// It has no try left.
+    /// It has no try left. A message or a timer is stopped for its crashes.
     Failed,
 }
 
@@ -172,15 +172,19 @@ impl Inspector {
         let timed = |comparison| {
             format!("shard IN ({shards}) AND (life IS NOT NULL OR retry_at IS NOT NULL) AND {TIME} {comparison} {now}")
         };
-        let others = format!("WHEN failures > 0 OR method NOT LIKE '{METHOD_PREFIX}%' THEN NULL");
+        let is_task = format!("method LIKE '{METHOD_PREFIX}%'");
+        // An operator's retry sets a task back to its first time. As in `status`, it is then not failing any more.
+        let is_failing = format!("failures > 0 AND NOT ({is_task} AND next_at = due_at)");
         let (rows, states) = match range {
             Range::Failures => {
-                ("failures > 0".to_owned(), format!("WHEN next_at >= {never} THEN 'failed' ELSE 'failing'"))
+                let states = format!("WHEN next_at >= {never} THEN 'failed' WHEN {is_failing} THEN 'failing'");
+                ("failures > 0".to_owned(), states)
             }
             Range::Due => {
-                (timed("<="), format!(r#"{others} WHEN record LIKE '%"running":{{%' THEN 'running' ELSE 'waiting'"#))
+                let running = format!(r#"WHEN {is_task} AND record LIKE '%"running":{{%' THEN 'running'"#);
+                (timed("<="), format!("{running} WHEN {is_task} AND NOT ({is_failing}) THEN 'waiting'"))
             }
-            Range::Later => (timed(">"), format!("{others} ELSE 'scheduled'")),
+            Range::Later => (timed(">"), format!("WHEN {is_task} AND NOT ({is_failing}) THEN 'scheduled'")),
         };
 
         let record = self.task_record().await?;

@@ -5,7 +5,7 @@ use crate::cli::config::ConfigOptions;
 use crate::cli::status::when;
 use crate::cli::{Exit, Failure, show};
 use crate::operator::show::{Live, Shown, Task, explain, json};
-use crate::operator::text::{count, line, quoted};
+use crate::operator::text::{count, line, quoted, size};
 use leasehold_model::problem::ProblemStatus;
 use leasehold_objects_calls::{LiveStatus, RunningTurn};
 use leasehold_objects_storage::Evidence;
@@ -38,6 +38,7 @@ fn text(Shown { namespace, id, shard, stored, live }: &Shown<'_>) -> String {
         Ok(live) => lines.extend(cluster(live)),
         Err(why) => lines.push(field("owner", &format!("unknown: {}", line(why, MAX_ERROR)))),
     }
+    lines.push(field("size", &format!("{} in its state, logs and maps", size(stored.size()))));
     lines.push(field("results", &count(stored.results)));
 
     lines.extend(stored.collections.iter().flat_map(collection));
@@ -110,12 +111,14 @@ fn cluster(Live { shard, problems, turn, instance }: &Live) -> Vec<String> {
     [field("owner", &owner), field("turn", &turn)].into_iter().chain(instance).chain(problems).collect()
 }
 
-fn live_instance(LiveStatus { counts, last_end }: &LiveStatus) -> Vec<String> {
+fn live_instance(LiveStatus { counts, last_end, known_since_ms }: &LiveStatus) -> Vec<String> {
     let place = if counts.instances > 0 { "in memory" } else { "not in memory" };
     let mut lines = vec![field("live", &format!("{place}; connections: {}", counts.connections))];
     if let Some(end) = last_end {
         lines.push(field("last end", &format!("{}: {}", when(end.at_ms), line(&explain(end), MAX_ERROR))));
         lines.extend(end.error.as_deref().map(error));
+    } else if let Some(since) = known_since_ms {
+        lines.push(field("last end", &format!("none since {}; an earlier one is not known here", when(*since))));
     }
     lines
 }
@@ -127,10 +130,11 @@ fn heading(name: &str, all: u64, which: &str, shown: usize) -> String {
     format!("\n{name} ({}{part})", count(all))
 }
 
-fn collection(Collection { name, is_log, count, entries }: &Collection) -> Vec<String> {
+fn collection(Collection { name, is_log, count, size: bytes, entries }: &Collection) -> Vec<String> {
     let form = if *is_log { "log" } else { "map" };
     let which = if *is_log { "last" } else { "first" };
-    let mut lines = vec![heading(&format!("{form} {}", quoted(name)), *count, which, entries.len())];
+    let title = heading(&format!("{form} {}", quoted(name)), *count, which, entries.len());
+    let mut lines = vec![format!("{title}, {}", size(*bytes))];
     for entry in entries {
         let place = entry.place();
         let at =
@@ -166,7 +170,12 @@ fn message(row: &Sent, time: &str) -> String {
     let method = quoted(&row.method);
     let kind = quoted(&row.to_kind);
     let key = quoted(&row.to_key);
-    format!("{method} of {kind} {key}, {time} {}{}{}", when(row.due), name(row), failed(row.failures, row.retry_at))
+    let state = if row.awaits_operator() {
+        "; stopped until it is retried".to_owned()
+    } else {
+        failed(row.failures, row.retry_at)
+    };
+    format!("{method} of {kind} {key}, {time} {}{}{state}", when(row.due), name(row))
 }
 
 fn task(row: &Sent) -> String {
@@ -181,6 +190,9 @@ fn task(row: &Sent) -> String {
     if record.attempts > 0 {
         text +=
             &format!("; attempt {}, used tries: {}, crashes: {}", record.attempts, record.used_tries, record.crashes);
+    }
+    if row.is_failing() {
+        text += "; failing";
     }
     text
 }

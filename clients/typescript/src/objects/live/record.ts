@@ -43,6 +43,7 @@ export class LiveRecord {
     this.#figures = figures;
     this.#kind = kind;
     this.#counts = counts;
+    figures.addLiveKind(kind);
     for (const [step, name] of Object.entries(NAMES)) if (name) this.#tallies.set(step, figures.addTally(kind, name));
   }
 

@@ -62,6 +62,9 @@ export class Figures {
   readonly #live = new Map<string, LiveChange>();
   /** The objects that have changed since the last report. */
   readonly #changed = new Set<LiveChange>();
+  readonly #liveKinds: string[] = [];
+  /** How many of them this connection was told of. */
+  #toldKinds = 0;
   #timer: NodeJS.Timeout | undefined;
 
   constructor(store: Store) {
@@ -73,6 +76,10 @@ export class Figures {
     const tally = new Tally(kind, step);
     this.#tallies.push(tally);
     return tally;
+  }
+
+  addLiveKind(kind: string): void {
+    this.#liveKinds.push(kind);
   }
 
   /** Adds to the number of an object's instances or connections. */
@@ -92,6 +99,7 @@ export class Figures {
   start(): void {
     this.#timer ??= unscoped(() => setInterval(() => this.#report(), REPORT_EVERY_MS).unref());
     for (const object of this.#live.values()) this.#changed.add(object);
+    this.#toldKinds = 0;
     this.#store.tell({ type: "figures" });
     this.#report();
   }
@@ -113,6 +121,11 @@ export class Figures {
   }
 
   #report(): void {
+    if (this.#toldKinds < this.#liveKinds.length) {
+      this.#store.tell({ type: "figures", live_kinds: this.#liveKinds.slice(this.#toldKinds) });
+      this.#toldKinds = this.#liveKinds.length;
+    }
+
     for (const tally of this.#tallies) {
       const ends = tally.take();
       if (ends) this.#store.tell({ type: "figures", ends: [ends] });

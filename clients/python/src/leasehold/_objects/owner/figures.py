@@ -8,11 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from ..._core.channel import Message
 from ..channel import StoreChannel
 from .evidence import error_fields, summary_of, well_formed
+
+if TYPE_CHECKING:
+    from ..definitions.definition import Definition
 
 REPORT_S = 1.0
 # The most errors of one step in one report.
@@ -51,8 +56,11 @@ class Tally:
 
 
 class Figures:
-    def __init__(self, channel: StoreChannel) -> None:
+    def __init__(self, channel: StoreChannel, kinds: Mapping[str, Definition]) -> None:
         self._channel = channel
+        self._kinds = kinds
+        # The kinds with live objects that this connection was told of.
+        self._live_kinds: list[str] = []
         # By kind and step. The step of blocks is "open".
         self.tallies: defaultdict[Name, Tally] = defaultdict(Tally)
         # The numbers of instances and connections, by kind and key.
@@ -86,6 +94,7 @@ class Figures:
     def start(self) -> None:
         """Reports until `stop`. The holder of a new connection knows no instances, so the first report has all."""
         self._changed = dict.fromkeys(self._counts)
+        self._live_kinds = []
         self._channel.tell({"type": "figures"})
         self._report()
 
@@ -96,6 +105,11 @@ class Figures:
 
     def _report(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(REPORT_S, self._report)
+
+        live_kinds = [kind.name for kind in list(self._kinds.values()) if kind.live is not None]
+        if live_kinds != self._live_kinds:
+            self._live_kinds = live_kinds
+            self._channel.tell({"type": "figures", "live_kinds": live_kinds})
 
         for (kind, step), tally in list(self.tallies.items()):
             if taken := tally.take():

@@ -65,7 +65,7 @@ class Store:
         self.alarms = Alarms(self)
         self.attempts = Attempts(self)
         self.runs = RunIntake(self)
-        self.figures = Figures(self.channel)
+        self.figures = Figures(self.channel, kinds)
         self.holds = Holds()
         self.live = Registry(self)
         self.long_turns = LongTurns(self.channel)
