@@ -4,6 +4,7 @@ import asyncio
 import time
 from contextlib import asynccontextmanager
 from itertools import pairwise
+from unittest.mock import Mock
 
 import pytest
 from leasehold import Kind
@@ -121,7 +122,7 @@ async def m15_a_hand_over_does_not_wait_for_runs_that_have_not_begun():
 @pytest.mark.parametrize(("waited_ms", "order"), [(999, [1, 2, 3, None]), (1000, [1, None, 2, 99])])
 async def m15_what_falls_due_now_takes_turns_with_a_backlog(block_s, waited_ms, order):
     now_ms, begun = 100, []
-    shared = scheduler.Scheduler(lambda: now_ms)
+    shared = scheduler.Scheduler(lambda: now_ms, Mock(must_wait=lambda: False, defers=lambda _: False))
 
     async def work(due):
         job = scheduler.Job(shared, "method", due)

@@ -1,4 +1,4 @@
-"""W13: a process that wakes past its deadline asks its holder first."""
+"""W13: a process that wakes past its deadline asks its holder first. U12: our own steps do not add up to a stall."""
 
 import asyncio
 import sys
@@ -23,7 +23,8 @@ def stall(monkeypatch):
         if name.startswith("leasehold.") and getattr(module, "now", None) is real:
             monkeypatch.setattr(module, "now", lambda: real() + sum(stalled))
     monkeypatch.setattr("leasehold._core.stall.WAIT_TICKS", 10_000, raising=False)
-    return lambda: stalled.append(601)
+    monkeypatch.setattr("leasehold._core.heartbeat.WAIT_TICKS", 10_000)
+    return lambda seconds=601: stalled.append(seconds)
 
 
 @asynccontextmanager
@@ -189,6 +190,46 @@ async def the_commit_of_a_turn_that_stalled_waits(stall, goes_on):
             with pytest.raises(ObjectError, match="stored nothing"):
                 await adding
             assert not holder.objects.sent("commit")
+
+
+@asynccontextmanager
+async def two_blocks(first):
+    """Runs `first` in a block, while a second block waits for its turn. Yields the holder, and that block's task."""
+
+    async def block(step):
+        async with counters.open("a"):
+            step()
+
+    async with serving(store="sqlite:unused.db") as (holder, shards):
+        counters = shards.objects("counter", initial=lambda: 0)
+        blocks = [asyncio.create_task(block(step)) for step in (first, lambda: None)]
+        holder.objects.send({"type": "object", "to": (await holder.objects.request("load"))["line"], "version": 0})
+        await blocks[0]
+        yield holder, blocks[1]
+
+
+async def u12_after_a_slow_step_the_next_waits_for_the_answer_to_a_new_claim(stall):
+    async with two_blocks(lambda: stall(200)) as (holder, second):
+        earlier = next(claim for claim in holder.sent("claim") if claim["seen"] == 1)
+        holder.say(own=OWN, shard_count=1, to=earlier["line"])
+        await holder.claim()
+        assert not second.done()
+
+        holder.say(own=OWN, shard_count=1)
+        await second
+
+
+async def u12_no_step_waits_while_the_last_renewal_is_recent(stall):
+    async with two_blocks(lambda: stall(100)) as (_, second):
+        await until(second.done)
+        await second
+
+
+async def u12_a_holder_that_does_not_answer_an_overdue_claim_only_delays_a_step(stall, monkeypatch):
+    monkeypatch.setattr("leasehold._core.heartbeat.WAIT_TICKS", 1)
+    async with two_blocks(lambda: stall(200)) as (_, second):
+        await until(second.done)
+        await second
 
 
 @pytest.mark.parametrize(("goes_on", "status"), [(True, 200), (False, 504)])

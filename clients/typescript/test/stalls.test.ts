@@ -1,4 +1,4 @@
-/** W13: a process that wakes past its deadline asks its holder first. */
+/** W13: a process that wakes past its deadline asks its holder first. U12: our own steps do not add up to a stall. */
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -27,14 +27,16 @@ async function serving(t: TestContext, { resumes = true, store = undefined as st
   t.mock.method(performance, "now", () => now() + stalledMs);
   // The holder has all the time for its answer, unless the test says otherwise.
   t.mock.timers.enable({ apis: ["setInterval"] });
-  /** Moves the clock past the deadline, as a blocked event loop does. */
-  const stall = (): void => {
-    stalledMs += LONG_MS;
+  /** Moves the clock, as a blocked event loop does. */
+  const block = (ms: number): void => {
+    stalledMs += ms;
   };
+  /** Blocks until the deadline has passed. */
+  const stall = (): void => block(LONG_MS);
   /** Waits for the question, and gives work that wrongly does not wait the turns to run. */
   const asked = () => holder.line("claim", ({ resume }) => resume).then(turns);
   const decide = (goesOn: boolean) => holder.answer({ ...OWN, resumed: goesOn ? [0] : [] });
-  return { holder, shards, events, lease, stall, asked, decide };
+  return { holder, shards, events, lease, block, stall, asked, decide };
 }
 
 test("an admission waits, and the assignment goes on with its epoch and memory", async (t) => {
@@ -77,6 +79,46 @@ test("a holder that does not answer within a second costs the shard", async (t) 
   t.mock.timers.tick(100);
   await refused;
   await until(() => events.includes(LOST));
+});
+
+/** Runs a block that takes `ms`, while a second block waits for its turn. */
+async function twoBlocks(t: TestContext, ms: number) {
+  const { holder, shards, block } = await serving(t, { store: "sqlite:unused.db" });
+  const request = (type: string) => until(() => holder.objects.lines.find((line) => line.type === type));
+  await request("hello");
+  holder.send(holder.greeting, holder.objects.socket);
+
+  const { line: earlierClaim } = await holder.line("claim");
+  const counters = shards.objects("counter", { initial: () => 0 });
+  const second = { hasRun: false };
+  const first = counters.open("a", () => block(ms));
+  void counters.open("a", () => void (second.hasRun = true));
+  holder.send({ type: "object", to: (await request("load")).line, version: 0 }, holder.objects.socket);
+  await first;
+  return { holder, earlierClaim, second };
+}
+
+test("U12: after a slow step, the next waits for the answer to a new claim", async (t) => {
+  const { holder, earlierClaim, second } = await twoBlocks(t, LONG_MS / 3);
+  await holder.answer({ ...OWN, to: earlierClaim });
+  assert.ok(!second.hasRun);
+
+  await holder.answer(OWN);
+  await until(() => second.hasRun);
+});
+
+test("U12: no step waits while the last renewal is recent", async (t) => {
+  const { second } = await twoBlocks(t, LONG_MS / 6);
+  await until(() => second.hasRun);
+});
+
+test("U12: a holder that does not answer an overdue claim only delays a step", async (t) => {
+  const { second } = await twoBlocks(t, LONG_MS / 3);
+  await turns();
+  assert.ok(!second.hasRun);
+
+  t.mock.timers.tick(1000);
+  await until(() => second.hasRun);
 });
 
 test("an older holder is not asked", async (t) => {

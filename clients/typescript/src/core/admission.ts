@@ -9,7 +9,7 @@ import { randomBytes } from "node:crypto";
 import type { Assignment } from "./assignment.js";
 import { Call } from "./call.js";
 import { checkPatience, type ErrorWithResponse, LeaseholdError } from "./errors.js";
-import type { HeldShard, Membership, OpenCall, StallWait } from "./interface.js";
+import type { HeartbeatWait, HeldShard, Membership, OpenCall, StallWait } from "./interface.js";
 import type { Member } from "./member.js";
 import { handingOff, located, noShard, noSuchShard, notReady, type Refusal } from "./refusal.js";
 import { currentScope, noteRefusal } from "./scope.js";
@@ -34,6 +34,7 @@ export interface AdmissionSetup {
 export class Admission<S, L> implements Membership<S, L> {
   readonly logger: Logger;
   readonly stall: StallWait;
+  readonly heartbeat: HeartbeatWait;
   readonly #member: Member<S, L>;
   readonly #table: ShardTable<S, L>;
   readonly #hash: AdmissionSetup["hash"];
@@ -42,6 +43,7 @@ export class Admission<S, L> implements Membership<S, L> {
   constructor(member: Member<S, L>, { hash, notMine }: AdmissionSetup) {
     this.logger = member.table.logger;
     this.stall = member.stall;
+    this.heartbeat = member.heartbeat;
     this.#member = member;
     this.#table = member.table;
     this.#hash = hash;

@@ -10,7 +10,7 @@ import { inspect } from "node:util";
 import { Call } from "./call.js";
 import type { Clock } from "./clock.js";
 import { describe, Fenced, isLoss, LeaseOver, type Lost, type Outcome } from "./errors.js";
-import type { HeldShard, OpenCall, StallWait, Watcher } from "./interface.js";
+import type { HeartbeatWait, HeldShard, OpenCall, StallWait, Watcher } from "./interface.js";
 import { type Scope, unscoped } from "./scope.js";
 import type { Callbacks, Logger } from "./service.js";
 import { Deferred, sharedController, within } from "./waiting.js";
@@ -32,6 +32,7 @@ export interface Table<S, L> {
   readonly logger: Logger;
   readonly clock: Clock;
   readonly stall: StallWait;
+  readonly heartbeat: HeartbeatWait;
   readonly validUntil: number;
   readonly graceMs: number;
   readonly unclaimed: Set<number>;
@@ -306,7 +307,7 @@ export class Assignment<S, L> implements HeldShard {
    * It returns only when all calls, tasks and callbacks have ended. It does not wait for `onLost`.
    */
   async #serve(prepared: { state: S } | undefined): Promise<void> {
-    while (this.#table.stall.mustWait()) await this.#table.stall.decided;
+    while (this.#table.heartbeat.mustWait()) await this.#table.heartbeat.answered;
     if (!this.check()) return;
 
     const loaded = await this.#load(prepared);

@@ -22,6 +22,7 @@ export interface Membership<S = unknown, L = unknown> {
   readonly logger: Logger;
   /** Lets work wait after the event loop was blocked. It is always the same object. */
   readonly stall: StallWait;
+  readonly heartbeat: HeartbeatWait;
   /** The shard of `key`. Throws a `TypeError` if that is no string. */
   shardOf(key: string): number;
   /** The shard's assignment from its load until its release, whether or not it admits calls. */
@@ -129,6 +130,20 @@ export interface StallWait {
   mustWait(): boolean;
   /** Runs `action` now, or after the holder's answer if that is awaited. */
   whenDecided(action: () => void): void;
+}
+
+/**
+ * Lets the lease be renewed between the steps of the service's code. Whatever begins a step does this first:
+ *
+ * `while (heartbeat.mustWait()) await heartbeat.answered`
+ */
+export interface HeartbeatWait {
+  /** Fulfilled when it is worth calling `mustWait` again. Read it only after that has returned `true`. */
+  readonly answered: Promise<void>;
+  /** Whether a step must wait for the holder's answer: to an overdue claim, or after a stall. */
+  mustWait(): boolean;
+  /** Call this before a step that cannot wait. The claim alone makes the holder keep the shards. */
+  sendIfOverdue(): void;
 }
 
 /** A further connection to the holder. The core says when to open and close it, and knows nothing of its lines. */

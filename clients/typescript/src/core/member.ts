@@ -7,6 +7,7 @@
  */
 
 import { LeaseholdError } from "./errors.js";
+import { Heartbeat } from "./heartbeat.js";
 import { NOT_JOINED } from "./interface.js";
 import { Reservations } from "./quotas.js";
 import { Requests } from "./requests.js";
@@ -40,6 +41,7 @@ export class Member<S, L> {
   readonly name: string;
   readonly table: ShardTable<S, L>;
   readonly stall: Stall;
+  readonly heartbeat: Heartbeat;
   readonly requests = new Requests();
   readonly reservations: Reservations;
   /**
@@ -85,7 +87,8 @@ export class Member<S, L> {
     this.name = setup.name;
     this.#hasUnit = setup.hasUnit ?? false;
     this.stall = new Stall(setup.clock, () => this.expire());
-    this.table = new ShardTable(setup, this.stall, () => this.claimSoon());
+    this.heartbeat = new Heartbeat(setup.clock, this.stall, () => unscoped(() => this.claim()));
+    this.table = new ShardTable(setup, this.stall, this.heartbeat, () => this.claimSoon());
     this.reservations = new Reservations(this.requests, () => this.table.valid);
   }
 
@@ -187,6 +190,7 @@ export class Member<S, L> {
   #loseShards(): void {
     this.table.loseAll();
     this.stall.end();
+    this.heartbeat.endWait();
   }
 
   #greet({ holder, grace_ms: graceMs, resumes = false }: Hello): void {
@@ -224,6 +228,7 @@ export class Member<S, L> {
     this.holderReady = answer.ready ?? false;
     this.settled ||= answer.settled ?? false;
 
+    this.heartbeat.onRenewal(sent.at, answer.valid_ms);
     this.table.apply(answer, sent.at);
     this.reservations.lose(answer.lost_reservations ?? []);
 

@@ -19,6 +19,16 @@ export const LATE_MS = 50;
 const WAIT_TICKS = 10;
 const TICK_MS = 100;
 
+/** Calls `giveUp` once the holder's time for an answer is over. The caller must clear the returned interval. */
+export function limitWait(giveUp: () => void): NodeJS.Timeout {
+  let ticks = 0;
+  const tick = (): void => {
+    ticks++;
+    if (ticks >= WAIT_TICKS) giveUp();
+  };
+  return unscoped(() => setInterval(tick, TICK_MS));
+}
+
 export class Stall implements StallWait {
   /** Whether the holder can be asked which shards this process may keep. Holders before 0.1.3 cannot. */
   holderAnswers = false;
@@ -74,13 +84,7 @@ export class Stall implements StallWait {
   begin(giveUp: () => void): void {
     this.asking = true;
     this.#decided = new Deferred();
-
-    let ticks = 0;
-    const tick = (): void => {
-      ticks++;
-      if (ticks >= WAIT_TICKS) giveUp();
-    };
-    this.#timer = unscoped(() => setInterval(tick, TICK_MS));
+    this.#timer = limitWait(giveUp);
   }
 
   end(): void {

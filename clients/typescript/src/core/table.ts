@@ -10,7 +10,7 @@ import { inspect } from "node:util";
 import { Assignment, type Past, type Table } from "./assignment.js";
 import type { Clock } from "./clock.js";
 import { checkCount, isLoss } from "./errors.js";
-import type { StallWait } from "./interface.js";
+import type { HeartbeatWait, StallWait } from "./interface.js";
 import { Preparing } from "./preparing.js";
 import type { Callbacks, Logger } from "./service.js";
 import { ShardNumbers } from "./shard-numbers.js";
@@ -42,6 +42,7 @@ export class ShardTable<S, L> implements Table<S, L> {
   readonly logger: Logger;
   readonly clock: Clock;
   readonly stall: StallWait;
+  readonly heartbeat: HeartbeatWait;
   /** The assignments that are not yet released. */
   readonly assignments = new Map<number, Assignment<S, L>>();
   /** The shards that may have changed since the last claim. The next claim updates only these. */
@@ -68,12 +69,13 @@ export class ShardTable<S, L> implements Table<S, L> {
   readonly #numbers = { have: new ShardNumbers(), calls: new ShardNumbers(), load: new ShardNumbers() };
   #sampledAt = Number.NEGATIVE_INFINITY;
 
-  constructor(setup: TableSetup<S, L>, stall: StallWait, claimSoon: () => void) {
+  constructor(setup: TableSetup<S, L>, stall: StallWait, heartbeat: HeartbeatWait, claimSoon: () => void) {
     this.handler = setup.handler;
     this.hasHandler = setup.hasHandler;
     this.logger = setup.logger;
     this.clock = setup.clock;
     this.stall = stall;
+    this.heartbeat = heartbeat;
     this.#newLease = setup.newLease;
     this.#claimSoon = claimSoon;
     this.#preparing = new Preparing(setup.handler, setup.logger, (shard) => this.changed(shard));

@@ -8,6 +8,7 @@
  */
 
 import { setImmediate as nextIteration } from "node:timers/promises";
+import type { HeartbeatWait } from "../core/interface.js";
 import { unscoped } from "../core/scope.js";
 
 /** The shortest slice. Node.js accepts one connection in each iteration, so longer ones would keep newcomers out. */
@@ -15,6 +16,7 @@ const SLICE_MS = 5;
 
 export class Pacer {
   readonly #longestMs: number;
+  readonly #heartbeat: HeartbeatWait | undefined;
   /** The waiting work of each lane that has any. */
   readonly #lanes = new Map<object, (() => void)[]>();
   /** The lane whose waiting work is running. */
@@ -27,8 +29,10 @@ export class Pacer {
   /**
    * @param longestMs How long work may run until some has to wait. Up to this, a slice also grows to the time that
    * the rest of the event loop takes.
+   * @param heartbeat Give it if the work begins the service's code.
    */
-  constructor(longestMs = SLICE_MS) {
+  constructor(longestMs = SLICE_MS, heartbeat?: HeartbeatWait) {
+    this.#heartbeat = heartbeat;
     this.#longestMs = longestMs;
   }
 
@@ -42,6 +46,7 @@ export class Pacer {
 
   /** Whether work may run now. If so, `charge` it afterwards. Otherwise `enqueue` it. */
   mayRun(lane: object): boolean {
+    if (this.#heartbeat?.mustWait()) return false;
     if (lane === this.#current) return this.#busyMs < this.#sliceMs;
     return this.#busyMs < this.#longestMs && !this.#lanes.has(lane);
   }
@@ -67,6 +72,7 @@ export class Pacer {
       if (this.#busyMs >= this.#sliceMs) await this.#nextSlice();
 
       while (queue.length > 0 && this.#busyMs < this.#sliceMs) {
+        while (this.#heartbeat?.mustWait()) await this.#heartbeat.answered;
         const sliceBegan = performance.now() - this.#busyMs;
         this.#current = lane;
         queue.shift()?.();

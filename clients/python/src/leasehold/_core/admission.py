@@ -17,6 +17,7 @@ from .assignment import Assignment, Stage
 from .caller import Caller, Latest, current, noted
 from .clock import now
 from .grace import after_calls_ms
+from .heartbeat import Heartbeat
 from .locating import Locator, owner_in
 from .member import Member
 from .not_mine import NotMine, Owner, no_shard
@@ -81,6 +82,10 @@ class Admission:
     @property
     def time_to_flush(self) -> float:
         return after_calls_ms(self.grace * 1000, flushes=self._member.service.has("on_revoked")) / 1000
+
+    @property
+    def heartbeat(self) -> Heartbeat:
+        return self._member.heartbeat
 
     @property
     def running_file(self) -> RunningFile:

@@ -188,6 +188,7 @@ class Assignment(Scope):
 
     async def _serve(self, prepared: list[Any]) -> None:
         """Takes the assignment through its stages. A loss cancels this task."""
+        await self.member.heartbeat.wait()
         await self._load(prepared)
         if not await self.confirm():
             return

@@ -86,6 +86,22 @@ class Call(Protocol):
         """Ends the call. Call this once, from any thread."""
 
 
+class HeartbeatWait(Protocol):
+    """Lets the lease be renewed between the steps of the service's code. Use it on the event loop only."""
+
+    def must_wait(self) -> bool:
+        """Whether a step must wait for the holder's answer: to an overdue claim, or after a stall."""
+
+    def defers(self, callback: Callable[[], None]) -> bool:
+        """If steps must wait, arranges for `callback` to run afterwards, and returns `True`. It must then ask again."""
+
+    async def wait(self) -> None:
+        """Returns when a step may begin."""
+
+    def send_if_overdue(self) -> None:
+        """Call this before a step that cannot wait. The claim alone makes the holder keep the shards."""
+
+
 class Membership(Protocol):
     """The time from one join until the process has left. A process that joins again has a new membership."""
 
@@ -116,6 +132,10 @@ class Membership(Protocol):
     @property
     def time_to_flush(self) -> float:
         """The seconds that a hand-over needs after its last call was cancelled."""
+
+    @property
+    def heartbeat(self) -> HeartbeatWait:
+        """Whatever begins a step of the service's code asks this first."""
 
     @property
     def running_file(self) -> RunningFile:

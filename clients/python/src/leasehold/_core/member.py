@@ -24,6 +24,7 @@ from .channel import Channel, Message, ShardNumbers
 from .clock import now
 from .errors import MAX_NUMBER, LeaseholdError, Lost
 from .grace import grace_and_reserve
+from .heartbeat import Heartbeat
 from .preparing import Preparing
 from .quotas import Ledger
 from .scope import Changes
@@ -64,6 +65,7 @@ class Member:
         self.preparing = Preparing(self)
         self.ledger = Ledger(self)
         self.stall = Stall(self, self._lapse)
+        self.heartbeat = Heartbeat(self, self._send_claim)
         self.running_file = RunningFile()
         self.started = False
         self.joined = False
@@ -233,6 +235,7 @@ class Member:
         self._live = False
         self.deadline = -math.inf
         self.stall.watch_due = math.inf
+        self.heartbeat.end_wait()
         for assignment in self.assignments.values():
             if not keeps(assignment):
                 assignment.lose(Lost.LEASE_ENDED)
@@ -288,6 +291,7 @@ class Member:
 
         self.deadline = sent_at + answer["valid_ms"] / 1000
         self._renewed_at = sent_at
+        self.heartbeat.note_renewal(sent_at, answer["valid_ms"] / 1000)
         self._live |= now() < self.deadline
         if self.stall.asking:
             self._end_stall()

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Hashable
 
 from .._core.clock import now
+from .._core.interface import HeartbeatWait
 
 # How long the waiters may run in one iteration of the event loop.
 SLICE_S = 0.005
@@ -25,9 +26,10 @@ class Pacer:
     The time from a waiter's wake-up to its next `await` counts towards the slice.
     """
 
-    def __init__(self, scale: int = 1) -> None:
-        """A slice lasts `scale` times `SLICE_S`."""
+    def __init__(self, scale: int = 1, heartbeat: HeartbeatWait | None = None) -> None:
+        """A slice lasts `scale` times `SLICE_S`. Give a `heartbeat` if the waiters begin the service's code."""
         self._scale = scale
+        self._heartbeat = heartbeat
         self._lanes: dict[Hashable, deque[asyncio.Future[None]]] = {}
         # The waiters whose turn had come when the slice was used up. They return to the front of their lanes.
         self._late: list[tuple[Hashable, asyncio.Future[None]]] = []
@@ -45,6 +47,9 @@ class Pacer:
 
     def has_time(self) -> bool:
         """Whether the slice lasts. The first to ask begins it."""
+        if self._heartbeat is not None and self._heartbeat.must_wait():
+            self._schedule()
+            return False
         if self._slice_end is not None:
             return now() < self._slice_end
         self._slice_end = now() + self._scale * SLICE_S
@@ -85,6 +90,9 @@ class Pacer:
 
     def _next_slice(self) -> None:
         """Wakes twice as many waiters as ran in the last slice. Waking all each time would take quadratic time."""
+        if self._heartbeat is not None and self._heartbeat.defers(self._next_slice):
+            return
+
         while self._late:
             lane, late = self._late.pop()
             self._queue_of(lane).appendleft(late)

@@ -1,4 +1,4 @@
-"""Keeps background work from starving callers and the lease's renewals on the event loop.
+"""Keeps background work from starving callers on the event loop.
 
 Background work is messages, timers, tasks and alarms. Each piece of it is a `Job`, which runs in steps, from one
 `await` to the next. Steps may run only for a short time in each iteration of the event loop, which is called a slice.
@@ -22,6 +22,7 @@ from typing import NamedTuple, TypeVar
 
 from .._core.caller import Latest
 from .._core.clock import now
+from .._core.interface import HeartbeatWait
 from .._core.steps import StepHooks, step_through
 from .._core.stopwatch import held_back
 from .late_cancels import Wakeup
@@ -33,8 +34,8 @@ SLICE_S = 0.005
 # Callers count as active for this long after the last one came. This must be longer than a call takes on a busy
 # machine.
 ACTIVE_S = 2.0
-# The seconds of pause that follow each second of work. There is a pause even without callers, because renewing the
-# lease takes several iterations of the event loop.
+# The seconds of pause that follow each second of work. There is a pause even without callers, because a commit, or
+# the arrival of the first caller, takes several iterations of the event loop.
 PAUSE_WITH_CALLERS = 1.0
 PAUSE_ALONE = 0.02
 MAX_PAUSE_S = 1.0
@@ -110,9 +111,10 @@ class Lane:
 class Scheduler:
     """Gives each slice to the waiting lane that has used least time."""
 
-    def __init__(self, unix_ms: Callable[[], int]) -> None:
+    def __init__(self, unix_ms: Callable[[], int], heartbeat: HeartbeatWait) -> None:
         # The clock of timers. In the testkit it stands still, so a slow machine causes no backlog there.
         self.unix_ms = unix_ms
+        self._heartbeat = heartbeat
         self.lanes: defaultdict[object, Lane] = defaultdict(Lane)
         # The lane for urgent jobs. A job is urgent while it has the turn of a key for which a caller waits.
         self.express = Lane()
@@ -125,7 +127,9 @@ class Scheduler:
 
     def has_room(self, *, is_chosen: bool) -> bool:
         """Whether a step may run now. While jobs wait, only one that was chosen for this slice may run."""
-        return (is_chosen or not self._waiting) and self._slice_used_s < SLICE_S and self._pause_end - now() < SLICE_S
+        if self._waiting and not is_chosen:
+            return False
+        return self._slice_used_s < SLICE_S and self._pause_end - now() < SLICE_S and not self._heartbeat.must_wait()
 
     def enqueue(self, lane: Lane, ticket: int, due: int | None, *, is_preferred: bool) -> Wakeup:
         """Queues a job in `lane`. The returned future gets the result `True` when the job is offered a slice."""
@@ -163,6 +167,8 @@ class Scheduler:
         self._slice_used_s = 0.0
         if self._waiting and (pause := self._pause_end - now()) >= SLICE_S:
             asyncio.get_running_loop().call_later(pause, self._next_slice)
+            return
+        if self._waiting and self._heartbeat.defers(self._next_slice):
             return
 
         self._is_scheduled = False

@@ -38,11 +38,13 @@ export class Document {
     await readUpTo(log.last, log, replay);
 
     const model = this.#updates.create(this.#instance);
+    const { heartbeat, signal } = this.#instance;
     let sliceEnd = performance.now() + SLICE_MS;
     for (const update of replay.updates) {
-      if (performance.now() > sliceEnd) {
+      if (performance.now() > sliceEnd || heartbeat.mustWait()) {
         await nextIteration();
-        this.#instance.signal.throwIfAborted();
+        while (heartbeat.mustWait()) await heartbeat.answered;
+        signal.throwIfAborted();
         sliceEnd = performance.now() + SLICE_MS;
       }
       this.#checkApplied(model, this.#updates.apply(model, update));

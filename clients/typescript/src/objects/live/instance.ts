@@ -7,7 +7,7 @@
  */
 
 import { readable } from "../../core/errors.js";
-import type { HeldShard } from "../../core/interface.js";
+import type { HeartbeatWait, HeldShard } from "../../core/interface.js";
 import { currentScope, holding, inHeldShard } from "../../core/scope.js";
 import type { Awaitable } from "../../core/service.js";
 import { Deferred, isThenable, sharedController, within } from "../../core/waiting.js";
@@ -178,10 +178,16 @@ export class Instance implements Live, Observer, Resident {
     return this.#stage === "running" || this.#isStopping;
   }
 
+  get heartbeat(): HeartbeatWait {
+    return this.#object.shard.context.heartbeat;
+  }
+
   /** Runs the application's code `name` as the work of this instance (C10). */
   runAs<T>(name: Step | "use" | "snapshot", step: () => T, run?: HandlerRun): T {
     const { address, shard } = this.#object;
     const { kind, key } = address;
+    // Events, for example, cannot wait for the heartbeat, because they must precede the key's next turn.
+    this.heartbeat.sendIfOverdue();
     return shard.context.watch.run({ kind, key, name, role: "live", owner: this.#lifetime }, step, run);
   }
 
@@ -243,6 +249,7 @@ export class Instance implements Live, Observer, Resident {
     this.onProgress();
     try {
       if (this.#stage === "loading") await this.#loaded.promise;
+      while (this.heartbeat.mustWait()) await this.heartbeat.answered;
       if (this.#failure) throw this.#failure.error;
       if (this.#isEnded || this.#stage === "obsolete") return undefined;
 
@@ -534,6 +541,7 @@ export class Instance implements Live, Observer, Resident {
 
   async #cleanUp(cleanUp: () => unknown): Promise<void> {
     try {
+      this.heartbeat.sendIfOverdue();
       await cleanUp();
       this.#registry.reporter.stepEnded(this.key, "a clean-up");
     } catch (error) {

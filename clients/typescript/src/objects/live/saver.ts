@@ -348,7 +348,7 @@ export class Saver {
 
   /** Waits for the key's turn. It throws if the instance has ended meanwhile. */
   async #takeTurn(): Promise<{ access: Access; row: Row }> {
-    const { stall } = this.#object.shard.context;
+    const { heartbeat } = this.#object.shard.context;
     if (this.#isClosed) throw ended();
 
     const access = queueFor(this.#object);
@@ -356,7 +356,7 @@ export class Saver {
     this.#access = access;
     try {
       const row = await access.takeTurn();
-      while (stall.mustWait()) await stall.decided;
+      while (heartbeat.mustWait()) await heartbeat.answered;
       access.check();
       return { access, row };
     } catch (error) {

@@ -116,6 +116,7 @@ async function run(
   progress: Progress,
 ): Promise<void> {
   const { object } = access;
+  const { heartbeat, watch } = object.shard.context;
   await access.waitInBackground(job);
 
   // If the cached alarm differs, there are two possible causes. A turn may have changed the alarm since the holder read
@@ -125,6 +126,7 @@ async function run(
     const loaded = await access.wait(object.load());
     if (loaded.alarm !== alarm) return;
   }
+  while (heartbeat.mustWait()) await heartbeat.answered;
   access.check();
 
   // The callback runs outside the turn, so that it can open turns of its own.
@@ -132,7 +134,6 @@ async function run(
   access.leaveTurn();
   access.until = "half the grace";
   progress.called = true;
-  const { watch } = object.shard.context;
   const code: Code = { kind, key, name: "onAlarm", role: "alarm" };
   const running = job.run(true, () => inHeldShard(() => watch.run(code, () => callback(key, access.signal))));
   await access.wait(Promise.resolve(running));

@@ -71,12 +71,13 @@ export class Attempt {
 
   /** Waits for the scheduler, and runs the function. The scheduler's job ends after `BEGINNING_MS` at the latest. */
   async #begin(): Promise<Ending> {
-    const { scheduler, stopwatches, watch } = this.#kind.context;
+    const { heartbeat, scheduler, stopwatches, watch } = this.#kind.context;
     const code: Code = { kind: this.#line.kind, key: this.#line.key, name: this.#line.task, role: "background" };
     const job = scheduler.job(`task ${this.#function.fullName}`);
     try {
       void job.admission().then(this.#waited.resolve);
       await this.#waited.promise;
+      while (heartbeat.mustWait()) await heartbeat.answered;
       this.#controller.signal.throwIfAborted();
 
       let running!: Promise<Ending>;

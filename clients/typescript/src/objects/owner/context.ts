@@ -1,7 +1,7 @@
 /** The parts that all objects of one executor share: the store, the cache, the scheduler and the clocks. */
 
 import type { Clock } from "../../core/clock.js";
-import type { HeldShard, Membership, StallWait } from "../../core/interface.js";
+import type { HeartbeatWait, HeldShard, Membership, StallWait } from "../../core/interface.js";
 import type { Logger } from "../../core/service.js";
 import type { Watch } from "../../core/watch/watch.js";
 import type { CacheOptions } from "../definitions/api.js";
@@ -30,6 +30,7 @@ const LONGEST_LIVE_SLICE_MS = 50;
 export class OwnerContext {
   readonly membership: Membership;
   readonly stall: StallWait;
+  readonly heartbeat: HeartbeatWait;
   readonly logger: Logger;
   readonly watch: Watch;
   readonly holds = new Holds();
@@ -40,7 +41,7 @@ export class OwnerContext {
   readonly metrics: Metrics;
   readonly figures: Figures;
   readonly pacer = new Pacer();
-  readonly livePacer = new Pacer(LONGEST_LIVE_SLICE_MS);
+  readonly livePacer: Pacer;
   readonly scheduler: Scheduler;
   readonly stopwatches: Stopwatches;
   readonly wallClock: () => number;
@@ -51,6 +52,7 @@ export class OwnerContext {
   constructor(membership: Membership, watch: Watch, setup: ObjectsSetup) {
     this.membership = membership;
     this.stall = membership.stall;
+    this.heartbeat = membership.heartbeat;
     this.logger = membership.logger;
     this.watch = watch;
     this.isStrictByDefault = setup.strict ?? false;
@@ -58,6 +60,7 @@ export class OwnerContext {
     this.cache = new Cache(setup, setup.steadyClock);
     this.metrics = new Metrics(this.cache);
     this.figures = new Figures(this.store);
+    this.livePacer = new Pacer(LONGEST_LIVE_SLICE_MS, this.heartbeat);
     this.scheduler = new Scheduler(setup);
     this.stopwatches = new Stopwatches(this.store);
     this.wallClock = setup.wallClock;

@@ -67,7 +67,8 @@ export class LocalKind<T> implements Objects<T> {
 
       // A request that has run before gets its stored result, and its block does not run again.
       const stored = idempotencyKey && (await access.wait(object.storedResult(idempotencyKey)));
-      while (this.#stall.mustWait()) await this.#stall.decided;
+      const { heartbeat } = this.context;
+      while (heartbeat.mustWait()) await heartbeat.answered;
       access.check();
       if (stored) return succeeded(tally, this.#repeat(access, stored) as R);
       if (code.role === "open") this.context.holds.check(object.address, "open");

@@ -91,7 +91,7 @@ export class RunIntake {
   };
 
   async #queue(run: MethodRun): Promise<void> {
-    const { stall } = this.#context;
+    const { stall, heartbeat } = this.#context;
     try {
       while (stall.mustWait()) await stall.decided;
 
@@ -108,7 +108,7 @@ export class RunIntake {
       let row = await access.takeTurn();
       // The loop repeats if a shared commit is refused, and the run must run again alone.
       while (isWaiting(run)) {
-        while (stall.mustWait()) await stall.decided;
+        while (heartbeat.mustWait()) await heartbeat.answered;
         if (!isWaiting(run)) return;
         if (run.isOverdue) return run.interrupt(WITHDRAWN);
         access.check();

@@ -47,6 +47,7 @@ class Document:
             if time.perf_counter() > slice_end:
                 await asyncio.sleep(0)
                 slice_end = time.perf_counter() + SLICE_S
+            await self._instance.store.heartbeat.wait()
             await self._model._apply_stored(update)
 
         self.writer = Writer(replay, log.last, self._take_snapshot)

@@ -134,6 +134,7 @@ class LiveObjects(Generic[L_co]):
 async def _has_loaded(instance: Instance) -> bool:
     """Waits for the load, and raises its error. Returns `False` if the key's next instance is worth a try."""
     await instance.changes.until(lambda: instance.stage is not Stage.LOADING)
+    await instance.store.heartbeat.wait()
     await instance.assignment.confirm()
     if instance.stage is Stage.OBSOLETE:
         return False

@@ -165,6 +165,8 @@ class Instance:
 
     def work(self, step: str) -> Work:
         """One call of the model's code. The tasks and timers that it leaves behind are the instance's."""
+        # Events, for example, cannot wait for the heartbeat, because they must precede the key's next turn.
+        self.store.heartbeat.send_if_overdue()
         own = self._own_work
         return Work(own.file, own.kind, own.key, step, "live", own)
 

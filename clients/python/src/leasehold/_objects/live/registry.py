@@ -26,7 +26,7 @@ class Registry:
         self._store = store
         self._instances: dict[Name, Instance] = {}
         self.back_off = BackOff()
-        self.pacer = Pacer(SLICE_SCALE)
+        self.pacer = Pacer(SLICE_SCALE, store.heartbeat)
         # The tasks of all instances. The event loop itself keeps no task from being collected.
         self.tasks: set[asyncio.Task[object]] = set()
 

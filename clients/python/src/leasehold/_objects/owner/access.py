@@ -139,6 +139,11 @@ class Access:
         while self.cached.commit_waiters is waiters:
             await self.wait()
 
+    async def wait_for_heartbeat(self) -> None:
+        """Waits until the heartbeat lets the service's code begin."""
+        while self.store.heartbeat.defers(self.wake):
+            await self.wait()
+
     def join_queue(self) -> None:
         cached = self.cached
         self._arrived = now()
@@ -185,7 +190,7 @@ class Access:
         """Like `take_turn`, and returns when a method or a callback may begin at once."""
         while True:
             await self.take_turn()
-            await self.assignment.confirm()
+            await self.wait_for_heartbeat()
             self.check()
             if self.job is not None and not self.job.may_run():
                 del self.store.long_turns.running[self]

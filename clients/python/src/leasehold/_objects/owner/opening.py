@@ -105,13 +105,14 @@ class TurnContext(Generic[T]):
         try:
             if len(access.cached.turns) + access.cached.sharing > MAX_WAITING_TURNS:
                 raise ObjectError("OVERLOADED", f"{access.cached}: {MAX_WAITING_TURNS} turns wait already")
-            await access.take_turn()
-            # Look for an earlier result. If the cache is dropped meanwhile, load the object and look again.
-            while self._idempotency_key is not None:
-                self._first_result = await access.stored_result(self._idempotency_key)
+            # If the cache is dropped during a wait, load the object and look for an earlier result again.
+            while True:
+                await access.take_turn()
+                if self._idempotency_key is not None:
+                    self._first_result = await access.stored_result(self._idempotency_key)
+                await access.wait_for_heartbeat()
                 if access.is_current():
                     break
-                await access.take_turn()
             if access.job is None and (held := store.holds.refusal(self._kind.name, self._key, "open")):
                 raise held
             self._begin()

@@ -60,7 +60,8 @@ class Store:
             options["store_timeout_ms"] / 1000, membership.defer_after_stall, lambda: membership.ended
         )
 
-        self.scheduler = Scheduler(lambda: self.unix_ms())
+        self.heartbeat = membership.heartbeat
+        self.scheduler = Scheduler(lambda: self.unix_ms(), self.heartbeat)
         self.stopwatches = Stopwatches(self.channel)
         self.alarms = Alarms(self)
         self.attempts = Attempts(self)
