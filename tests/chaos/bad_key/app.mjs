@@ -1,6 +1,7 @@
 // app.py on the TypeScript package. The variable PACKAGE names the folder of another release's package.
 //
-// It knows two more words. `heap` fills the heap in one long step, and `leak` keeps a little memory for ever.
+// Its threads cannot fault, and it knows two more words.
+// `heap` fills the heap in one long step, and `leak` keeps a little memory for ever.
 
 import { appendFileSync } from "node:fs";
 import { createServer } from "node:http";
@@ -15,16 +16,25 @@ const BRIEF_MS = 200;
 const ALLOCATE_EVERY_MS = 40;
 const CROWD_STEP_MS = 500;
 const SLOW_MS = 4000;
+const COMPUTE_MS = 500;
 const MEBIBYTE_OF_NUMBERS = 131_072;
 
 const note = (event) => appendFileSync(EVENTS, `${event} ${process.pid}\n`);
 const block = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+const computedMs = () => (process.cpuUsage().user + process.cpuUsage().system) / 1000;
 const leaked = [];
 
 const ACTS = {
   loop() {
     note("fault");
     for (;;);
+  },
+  hang() {
+    note("fault");
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0);
+  },
+  compute() {
+    for (const until = computedMs() + COMPUTE_MS; computedMs() < until; );
   },
   crash() {
     note("fault");

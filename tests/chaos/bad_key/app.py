@@ -22,6 +22,7 @@ edit that begins with `on-load.` is harmless until the room's live instance load
 """
 
 import asyncio
+import ctypes
 import os
 import re
 import signal
@@ -37,9 +38,13 @@ ON_LOAD = "on-load."
 BRIEF_S = 0.2
 CROWD_STEP_S = 0.5
 SLOW_S = 4
+COMPUTE_S = 0.5
+FOR_EVER_S = 1e6
 SETUP = os.environ.get("SETUP")
 
 Room = leasehold.Turn[list[str]]
+
+is_in_brief_step = threading.Event()
 
 
 def note(event: str) -> None:
@@ -58,6 +63,38 @@ def loop() -> None:
         pass
 
 
+def hang() -> None:
+    note("fault")
+    time.sleep(FOR_EVER_S)
+
+
+def compute() -> None:
+    until = time.thread_time() + COMPUTE_S
+    while time.thread_time() < until:
+        pass
+
+
+def brief() -> None:
+    is_in_brief_step.set()
+    block(BRIEF_S)
+    is_in_brief_step.clear()
+
+
+def segfault() -> None:
+    note("fault")
+    ctypes.CDLL(None).strlen(None)
+
+
+def segfault_in_thread() -> None:
+    """The thread faults while another edit takes its brief step."""
+
+    def run() -> None:
+        is_in_brief_step.wait()
+        segfault()
+
+    threading.Thread(target=run, daemon=True).start()
+
+
 def crash() -> None:
     note("fault")
     os._exit(3)
@@ -70,9 +107,13 @@ def regex() -> None:
 
 ACTS: dict[str, Callable[[], None]] = {
     "loop": loop,
+    "hang": hang,
     "crash": crash,
+    "segfault": segfault,
+    "segfault-in-thread": segfault_in_thread,
     "regex": regex,
-    "brief": lambda: block(BRIEF_S),
+    "brief": brief,
+    "compute": compute,
     "slow": lambda: block(SLOW_S),
 }
 

@@ -1,4 +1,4 @@
-//! app.py in Rust. It knows the words `loop`, `brief` and `slow`.
+//! app.py in Rust. It knows the words `loop`, `hang`, `compute`, `brief` and `slow`.
 
 use axum::Router;
 use axum::extract::{Json, Path, State, WebSocketUpgrade};
@@ -8,6 +8,7 @@ use leasehold_objects::{
     Client, Connection, Effects, Error, Instance, Live, Loading, MethodResult, Object, Objects, Payload, Service,
     Timer, Turn, connect_from_env, live, object,
 };
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::env::var;
@@ -18,6 +19,7 @@ use std::{future, hint, process, thread};
 
 const ON_LOAD: &str = "on-load.";
 const BRIEF: Duration = Duration::from_millis(200);
+const COMPUTE: Duration = Duration::from_millis(500);
 const CROWD_STEP: Duration = Duration::from_millis(500);
 const SLOW: Duration = Duration::from_secs(4);
 
@@ -25,6 +27,14 @@ fn note(event: &str) {
     let path = var("EVENTS").expect("the test names the file");
     let mut events = OpenOptions::new().append(true).open(path).expect("the test has made the file");
     events.write_all(format!("{event} {}\n", process::id()).as_bytes()).expect("the disk has room");
+}
+
+fn compute() {
+    let computed = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("it is not negative");
+    let until = computed() + COMPUTE;
+    while computed() < until {
+        hint::spin_loop();
+    }
 }
 
 fn carry_out(text: &str) {
@@ -39,6 +49,11 @@ fn carry_out(text: &str) {
                     hint::spin_loop();
                 }
             }
+            "hang" => {
+                note("fault");
+                thread::sleep(Duration::MAX);
+            }
+            "compute" => compute(),
             "brief" => thread::sleep(BRIEF),
             "slow" => thread::sleep(SLOW),
             _ => {}

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from chaos.bad_key import guilty, innocent
+from chaos.bad_key import guilty, innocent, many
 from chaos.bad_key.trial import Trial
 from testbed.paths import LANGUAGES
 from testbed.rows import Finding, Judge, run_rows
@@ -55,17 +55,21 @@ def guilty_rows(language: str) -> list[Row]:
     if language == "node":
         faults.append(("handler", "heap"))
 
-    others = (guilty.lone_unit, guilty.bystanders, guilty.no_holds, guilty.dev)
+    others = [guilty.lone_unit, guilty.bystanders, guilty.no_holds, guilty.dev, many.twenty_hang, many.twenty_loop]
+    if language != "rust":
+        others.append(many.twenty_crash)
+    if language == "python":
+        others.append(guilty.under_a_script)
     return [*(fault_row(language, *it) for it in faults), *(row_of(language, it) for it in others)]
 
 
 def innocent_rows(language: str) -> list[Row]:
     setups = {
-        "python": (innocent.instrumented, innocent.uvloop, innocent.thread),
+        "python": (innocent.instrumented, innocent.uvloop, innocent.thread, innocent.crash_in_a_thread),
         "node": (innocent.instrumented, innocent.inspect),
         "rust": (),
     }
-    return [row_of(language, it) for it in (innocent.plain, *setups[language])]
+    return [row_of(language, it) for it in (innocent.plain, innocent.starved, *setups[language])]
 
 
 SUITES = {"guilty": guilty_rows, "innocent": innocent_rows}

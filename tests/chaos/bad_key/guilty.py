@@ -1,6 +1,7 @@
 """The rows in which one key does stop its processes."""
 
 import re
+import sys
 import time
 from datetime import datetime
 
@@ -15,6 +16,7 @@ BAD = "culprit"
 BYSTANDER = "bystander"
 MAX_STRUCK = 3
 SERVED_WITHIN_S = 45
+CRASHES_AT_ONCE = ("crash", "segfault")
 # By the place of a fault: the way of the edit that causes it, and the name of that code in the log.
 PLACES = {
     "method": ("method", "edit"),
@@ -22,6 +24,14 @@ PLACES = {
     "handler": ("socket", "message"),
     "load": ("socket", "load"),
 }
+# It reports a signal as a shell does, but leaves the holder time to see which thread has crashed.
+SLOW_SCRIPT = """
+import os, subprocess, sys, time
+child = subprocess.Popen(sys.argv[1:])
+os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+time.sleep(0.1)
+sys.exit(128 - child.wait())
+"""
 # An alarm with so many marks is a suspect, and so is a task with so many crashes.
 SUSPECT = 2
 MARKS = "SELECT max(marks) FROM leasehold_objects.crash_marks"
@@ -36,7 +46,7 @@ def first_strike_time(trial: Trial) -> float:
 
 def names_the_fault(trial: Trial, text: str, place: str, fault: str) -> bool:
     """Whether the text names the function of the fault, or else its method or handler where no stack can be had."""
-    has_stack = trial.language != "rust" and fault != "crash"
+    has_stack = trial.language != "rust" and fault not in CRASHES_AT_ONCE
     return (fault if has_stack else PLACES[place][1]) in text
 
 
@@ -57,8 +67,7 @@ def suffer(trial: Trial, place: str, fault: str) -> None:
     struck = first_strike_time(trial)
     judge.say(f"after the first bad edit: struck at {struck - began:.1f} s, held at {held - began:.1f} s")
     what = "from the first strike until all other keys were edited"
-    # A lone unit serves nothing until it has killed its application, twice.
-    if trial.is_short or len(trial.units.units) == 1:
+    if trial.is_short:
         judge.say(f"{what}: {served - struck:.1f} s")
     else:
         judge.expect_within(what, served - struck, SERVED_WITHIN_S)
@@ -66,7 +75,7 @@ def suffer(trial: Trial, place: str, fault: str) -> None:
     judge.expect("the log names the key at a strike", any(BAD in line for line in trial.lines(STRUCK)))
     if fault == "heap":
         judge.expect("the heap was exhausted", bool(trial.lines(HEAP_IS_FULL)))
-    if fault != "crash":
+    if fault not in CRASHES_AT_ONCE:
         lines = [line for line in trial.lines(BLOCKED) if f'key="{BAD}" code="{PLACES[place][1]}"' in line]
         judge.expect("the log names what blocks", any(names_the_fault(trial, it, place, fault) for it in lines))
 
@@ -102,6 +111,10 @@ def restart_mended(trial: Trial) -> None:
 
 
 def hold_and_mend(trial: Trial, place: str, fault: str, units: int = 3) -> None:
+    # A loop is struck only if it gets enough of a core, and a short row must pass on a busy machine.
+    if trial.is_short and fault == "loop":
+        fault = "hang"
+
     judge = trial.judge
     way = PLACES[place][0]
     trial.start(units)
@@ -144,6 +157,14 @@ def case_120_a_client_resends_the_edit_that_hangs_its_room(trial: Trial) -> None
 def lone_unit(trial: Trial) -> None:
     """A handler loops on the only unit."""
     hold_and_mend(trial, "handler", "loop", units=1)
+
+
+def under_a_script(trial: Trial) -> None:
+    """A method faults, and the application's parent is a script."""
+    trial.command = [sys.executable, "-c", SLOW_SCRIPT, *trial.command]
+    trial.start(3)
+    suffer(trial, "method", "segfault")
+    trial.judge.say(f"{trial.count('fault')} processes were stopped")
 
 
 def stop_beside_a_task_and_an_alarm(trial: Trial, times: int) -> list[int]:

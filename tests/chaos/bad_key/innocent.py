@@ -6,16 +6,18 @@ although it takes two for a hold. In the end a key does loop, which shows that t
 
 import contextlib
 import itertools
+import os
 import random
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from chaos.bad_key.trial import HEAP_IS_FULL, SHORT_SHARDS, STORED, STRUCK, WAYS, Trial
 from testbed.clusters.units import Unit
 from testbed.paths import ROOT
-from testbed.processes import frozen
+from testbed.processes import Child, frozen
 from testbed.unsteady import in_background
 from testbed.waiting import PATIENCE, wait_for
 from testbed.workloads.bad_key import POLL_S, SOURCES, ask
@@ -36,6 +38,10 @@ CROWD_GATHERS_S = 3
 # What each edit leaks. Under Sentry's debugger session, V8 lets the heap grow to four times its limit.
 LEAK_MIB = 4
 LEAK_WITHIN_S = 300
+THREAD_CRASHES = 6
+STARVED_S = 60
+LOWEST_PRIORITY = 19
+SHORT_HUNG_AFTER = "--hung-after=15s"
 SILENT = "the application is silent"
 
 INSTRUMENTED_PYTHON = ROOT / "target/instrumented/python/bin/python"
@@ -157,6 +163,49 @@ def rollout(trial: Trial, _: HotKey) -> None:
         trial.replace(unit)
 
 
+def crash_of_another_keys_thread(trial: Trial, hot: HotKey) -> None:
+    unit = hot.owner()
+    application = unit.application()
+    neighbour = next(key for key in trial.keys if trial.owner(key) is unit)
+
+    # A block is not sent again to the next owner, as a call would be.
+    trial.edit("open", neighbour, "segfault-in-thread")
+    wait_for("the thread to fault", application.has_ended, POLL_S)
+    trial.await_units()
+
+
+def starve(pid: int, core: int) -> None:
+    """Leaves a process about one percent of `core`, if another process computes there."""
+    # The process may end at any time, and not every kernel schedules sessions as groups.
+    with contextlib.suppress(OSError):
+        for thread in map(int, os.listdir(f"/proc/{pid}/task")):
+            os.sched_setaffinity(thread, {core})
+            os.setpriority(os.PRIO_PROCESS, thread, LOWEST_PRIORITY)
+        Path(f"/proc/{pid}/autogroup").write_text(str(LOWEST_PRIORITY))
+
+
+def starvation(trial: Trial, hot: HotKey) -> None:
+    core = max(os.sched_getaffinity(0))
+    applications = [unit.application() for unit in trial.units.running()]
+    hot.text = "compute"
+    hot.await_edits()
+    stored = hot.stored
+
+    neighbour = Child(trial.units, "neighbour", ["taskset", "-c", str(core), "sh", "-c", "while :; do :; done"], {})
+    for _ in range(STARVED_S):
+        for application in applications:
+            starve(application.pid, core)
+        time.sleep(1)
+    neighbour.kill()
+
+    trial.judge.expect("the hot key was starved", hot.stored - stored < STARVED_S / STALL_S)
+    hot.text = "brief"
+    # Only root could give them their priority back.
+    for application in applications:
+        if not application.has_ended():
+            application.kill()
+
+
 def faults_of(trial: Trial, kills: int) -> list[Fault]:
     if trial.is_short:
         return [pause_of_the_application, *[kill] * FEW_KILLS]
@@ -167,15 +216,17 @@ def faults_of(trial: Trial, kills: int) -> list[Fault]:
     return [code_of_no_key, crowd_of_short_steps, *leaks, *pauses, database_outage, rollout, *[kill] * kills]
 
 
-def blame_nobody(trial: Trial, kills: int) -> None:
+def blame_nobody(trial: Trial, faults: list[Fault]) -> None:
     judge = trial.judge
     # One blocked thread then stops a Rust service, as it does the others.
     trial.variables["TOKIO_WORKER_THREADS"] = 1
+    if trial.is_short:
+        trial.flags.append(SHORT_HUNG_AFTER)
     trial.start(3)
 
     hot = HotKey(trial)
     with in_background(hot.keep_editing):
-        for fault, repeats in itertools.groupby(faults_of(trial, kills)):
+        for fault, repeats in itertools.groupby(faults):
             trial.await_units()
             earlier = trial.lines(STRUCK)
             count = len(list(repeats))
@@ -198,12 +249,24 @@ def blame_nobody(trial: Trial, kills: int) -> None:
 
 def blame_nobody_cheaply(trial: Trial) -> None:
     trial.units.shards = SHORT_SHARDS
-    blame_nobody(trial, FEW_KILLS)
+    blame_nobody(trial, faults_of(trial, FEW_KILLS))
 
 
 def plain(trial: Trial) -> None:
     """Kills, pauses, blockages, an outage and a rollout hit a hot key."""
-    blame_nobody(trial, KILLS)
+    blame_nobody(trial, faults_of(trial, KILLS))
+
+
+def starved(trial: Trial) -> None:
+    """For a minute, the hot key's half second of computing gets about one percent of a core."""
+    trial.units.shards = SHORT_SHARDS
+    blame_nobody(trial, [starvation])
+
+
+def crash_in_a_thread(trial: Trial) -> None:
+    """The threads of other keys fault while the hot key's code runs."""
+    trial.units.shards = SHORT_SHARDS
+    blame_nobody(trial, [crash_of_another_keys_thread] * THREAD_CRASHES)
 
 
 def inspect(trial: Trial) -> None:

@@ -30,11 +30,9 @@ KEYS = 1000
 CALLERS = 8
 # A caller pauses for so long before it tries again.
 RETRY_S = 1
-# Two strikes of a Rust service take a minute.
 HELD_WITHIN_S = 150
 SHORT_KEYS = 100
 SHORT_SHARDS = 64
-SHORT_HUNG_AFTER = "--hung-after=15s"
 
 
 def edit_at(address: str, way: str, key: str, text: str) -> str:
@@ -63,7 +61,7 @@ def edit_by_socket(address: str, key: str, text: str) -> str:
 
 
 class Trial(Rooms):
-    """A short trial has fewer keys and shards, kills a hung application sooner, and judges no time."""
+    """A short trial has fewer keys and shards, and judges no time."""
 
     def __init__(self, folder: str, binaries: Path, language: str, judge: Judge, is_short: bool) -> None:
         units = LocalUnits(folder, "", "rooms", SHORT_SHARDS if is_short else SHARDS)
@@ -76,9 +74,7 @@ class Trial(Rooms):
 
         self.server = PostgresServer(units, "fsync=off")
         units.store = self.server.url
-        if is_short:
-            self.flags.append(SHORT_HUNG_AFTER)
-        else:
+        if not is_short:
             self.variables["LEASEHOLD__REBALANCE__SETTLE"] = None
 
     def start(self, count: int) -> None:
