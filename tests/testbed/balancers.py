@@ -66,7 +66,7 @@ def run_our_haproxy(group: Group, units: Sequence[Unit]) -> Balancer:
 
     file = group.folder / "haproxy.cfg"
     file.write_text(text)
-    process = Child(group, "haproxy", ["/usr/sbin/haproxy", "-db", "-n", 100, "-f", file])
+    process = Child(group, "haproxy", ["/usr/sbin/haproxy", "-db", "-n", 1000, "-f", file])
     return Balancer(process, address).await_listening()
 
 

@@ -14,6 +14,7 @@ import asyncio
 import hashlib
 import json
 import os
+import time
 from dataclasses import asdict, dataclass
 from typing import Any
 from urllib.parse import parse_qs
@@ -93,6 +94,9 @@ class Application:
         if scope["path"] == "/stream":
             self.orders[name] = asyncio.get_running_loop().create_future()
             await stream(options, record, self.orders[name], receive, send)
+        elif scope["path"] == "/silence":
+            await receive()
+            record.caller_has_left = True
         else:
             await answer(options, send)
 
@@ -117,6 +121,7 @@ async def answer(options: dict[str, list[str]], send: Any) -> None:
         return int(options[name][0]) if name in options else default
 
     await asyncio.sleep(number("after", 0))
+    time.sleep(number("block_ms", 0) / 1000)  # noqa: ASYNC251 - as a computation does
 
     body = bytes(number("bytes", 2))
     headers = [it.encode().split(b":", 1) for it in options.get("header", [])]

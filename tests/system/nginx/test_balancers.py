@@ -4,6 +4,7 @@ import collections
 import contextlib
 import itertools
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,6 +13,7 @@ import pytest
 from system.nginx.app import digest
 from system.nginx.callers import HOST, Request
 from system.nginx.proxies import APP, Application, Proxy, application_of, start_our_haproxy, start_our_nginx
+from testbed import calls
 from testbed.clusters.units import LocalUnits, Unit
 from testbed.marks import slow
 from testbed.processes import Group
@@ -41,6 +43,42 @@ def test_our_balancer_passes_every_kind_of_request(units: LocalUnits, start: Sta
     with balancer.open_websocket() as websocket:
         websocket.send("hello")
         assert websocket.recv() == "hello"
+
+
+@pytest.mark.parametrize("start", [start_our_nginx, slow(start_our_haproxy)])
+def test_b4_our_balancer_passes_on_that_a_waiting_caller_has_left(units: LocalUnits, start: Start) -> None:
+    balancer, application = one_unit(units, start)
+
+    with balancer.connect() as caller:
+        caller.send(Request("/silence"))
+        application.await_record(caller.record)
+
+    application.await_departure(caller.record)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", BALANCERS)
+def test_b4_a_flooded_service_behind_our_balancer_still_answers_in_time(units: LocalUnits, start: Start) -> None:
+    """The service can answer 50 requests a second. 400 callers each give up after 2 s, and call again."""
+    balancer, _ = one_unit(units, start)
+    callers = 400
+    began = time.monotonic()
+
+    def count_late_successes(number: int) -> int:
+        """Counts the answers from 20 s to 40 s. By then, the first requests have all been given up."""
+        time.sleep(2 * number / callers)
+        served = 0
+        while time.monotonic() < began + 40:
+            with contextlib.suppress(*calls.BROKEN):
+                answer = calls.call(calls.connect(balancer.address, timeout=2), f"GET /answer?key={number}&block_ms=20")
+                if answer.status != 200:
+                    time.sleep(2)
+                elif time.monotonic() >= began + 20:
+                    served += 1
+        return served
+
+    with ThreadPoolExecutor(callers) as pool:
+        assert sum(pool.map(count_late_successes, range(callers))) / 20 >= 10
 
 
 def test_no_answer_makes_our_nginx_give_up_its_units(units: LocalUnits) -> None:
