@@ -159,7 +159,10 @@ impl Server {
         within(self.timeouts().connect, sqlx::Connection::close(session.connection)).await.ok();
     }
 
-    /// Sets a session's schema, timeouts and durability. `idle_session_timeout` exists from PostgreSQL 14 on.
+    /// Sets a session's schema, timeouts and durability.
+    ///
+    /// `idle_session_timeout` exists from PostgreSQL 14 on, and `transaction_timeout` from 17 on. Either would end the
+    /// session, and with it a manager's lock.
     pub async fn set_up(&self, connection: &mut PgConnection) -> Result<(), Failed> {
         let Setup { schema: Schema { name: schema, .. }, timeouts, always_replicate, .. } = &self.setup;
         // A timeout of 0 would mean none.
@@ -177,6 +180,7 @@ impl Server {
              SET tcp_keepalives_idle = {idle}; SET tcp_keepalives_interval = {interval}; SET tcp_keepalives_count = {count}; \
              SET tcp_user_timeout = {unacknowledged}; {durability}; \
              SELECT set_config('idle_session_timeout', '0', false) WHERE current_setting('idle_session_timeout', true) IS NOT NULL; \
+             SELECT set_config('transaction_timeout', '0', false) WHERE current_setting('transaction_timeout', true) IS NOT NULL; \
              SELECT current_user::text"
         );
 

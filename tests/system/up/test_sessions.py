@@ -1,15 +1,19 @@
 """A unit serves on four sessions, and takes more only while the server has room."""
 
 import contextlib
+import os
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
 from system.up.programs import APP, KEY, visit
+from testbed.clusters.units import LocalUnits
+from testbed.processes import Group
 from testbed.stores.pgbouncer import PgBouncer
-from testbed.stores.postgres import ROLE
+from testbed.stores.postgres import ROLE, PostgresServer
 from testbed.waiting import wait_for
 
 CALLERS = 12
@@ -61,6 +65,26 @@ def test_a_unit_starts_and_serves_on_four_sessions(server, units):
     sessions = limit_connections(server, units, 4)
     with load([units.up("a", *KEY, *APP).await_ready()]):
         wait_for("four sessions", lambda: sessions() == 4)
+
+
+@pytest.mark.psql
+@pytest.mark.parametrize("is_pooled", [False, True])
+def test_the_roles_transaction_timeout_ends_no_session(folder, is_pooled):
+    with Group(folder) as group:
+        server = PostgresServer(group, "fsync=off")
+        server.programs = Path(os.environ["PSQL"]).parent
+        server.start()
+        (home := group.folder / "units").mkdir()
+
+        with LocalUnits(home, server.url) as units:
+            if is_pooled:
+                units.store = PgBouncer(group, server, server.url, size=15).url
+            server.sql(f"ALTER ROLE {ROLE} SET transaction_timeout = '1s'")
+            unit = units.up("a", *KEY, *APP).await_ready()
+            server.sql(SLOW_INSERTS.format(schema="leasehold_objects").replace("0.05", "1.5"))
+
+            assert visit(unit.public, "ann") == 1
+            assert "transaction timeout" not in server.process.log.read_text()
 
 
 def test_b2_a_unit_whose_application_gets_no_session_says_so(server, units):
