@@ -33,6 +33,7 @@ use leasehold_rpc::server::{Access, AgentServer, Limits};
 use leasehold_rpc::tunnel::Carrier;
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,6 +81,7 @@ pub struct GatewayProcess {
     /// Where its own HTTP routes are served: at `http`, unless `route.keyless` is on.
     pub api: SocketAddr,
     router: Router,
+    forwarder: Arc<Forwarder>,
     dialer: Dialer,
     servers: Servers,
     tunnels: Option<Tunnels>,
@@ -173,11 +175,11 @@ impl GatewayProcess {
         }
 
         let routes = public.map_or(routes, |public| public.routes(router.clone()));
-        let routes = Guarded::forwarding(routes, &of_callers, forwarder, cores);
+        let routes = Guarded::forwarding(routes, &of_callers, Arc::clone(&forwarder), cores);
         let routes = routes.with_idle_timeout(loaded.forwarding.idle_timeout);
         servers.serve("HTTP", crate::http::serve(http_listener, routes, places, servers.shutdown(), closing));
 
-        Ok(Self { grpc, http, api, router, dialer, servers, tunnels })
+        Ok(Self { grpc, http, api, router, forwarder, dialer, servers, tunnels })
     }
 
     /// Resolves with the reason if one of the gateway's servers fails.
@@ -208,6 +210,17 @@ impl GatewayProcess {
             Some(mut tunnels) => tunnels.stop(self.servers.close()).await,
             None => self.servers.close().await,
         }
+    }
+
+    /// Like [`stop`](Self::stop). Once `no_owner_is_left` has resolved, requests no longer wait for an owner.
+    pub(crate) async fn stop_in_unit(self, no_owner_is_left: impl Future<Output = ()>) {
+        let forwarder = Arc::clone(&self.forwarder);
+        let mut stopped = pin!(self.stop());
+        tokio::select! {
+            () = &mut stopped => return,
+            () = no_owner_is_left => forwarder.stop_waiting_for_owners(),
+        }
+        stopped.await;
     }
 }
 

@@ -245,7 +245,8 @@ impl Unit {
         if gives_notice {
             sleep_until(began + notice).await;
         }
-        let gateway_stopped = OptionFuture::from(self.gateway.map(GatewayProcess::stop));
+        let no_owner_is_left = wait_until_no_owner_is_left(&self.managers);
+        let gateway_stopped = OptionFuture::from(self.gateway.map(|gateway| gateway.stop_in_unit(no_owner_is_left)));
         if timeout_at(began + cut, gateway_stopped).await.is_err() {
             tracing::warn!("requests have outlasted --stop-within; their connections are cut");
         }
@@ -268,6 +269,24 @@ impl Unit {
 async fn wait_for_leader(managers: &Managers) {
     while managers.status(Detail::Brief).await.is_err() {
         sleep(LEADER_POLL / 5).await;
+    }
+}
+
+/// Waits until the leader says that no executor has shards, and that none would take any.
+///
+/// While no leader answers, this goes on waiting, because the next leader may still give the shards to another unit.
+async fn wait_until_no_owner_is_left(managers: &Managers) {
+    let may_serve = |executor: &ExecutorStatus| {
+        executor.lease_remaining_ms > 0 && (!executor.draining || executor.owned + executor.releasing > 0)
+    };
+
+    loop {
+        match managers.status(Detail::Brief).await {
+            Ok(status) if !status.executors.iter().any(may_serve) => return,
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "no leader says whether an owner is left"),
+        }
+        sleep(LEADER_POLL).await;
     }
 }
 

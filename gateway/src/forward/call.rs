@@ -24,6 +24,7 @@ use leasehold_rpc::middleware::MEMBER;
 use leasehold_rpc::tunnel::Body;
 use std::borrow::Cow;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -299,6 +300,9 @@ impl Call for Forwarded<'_> {
         let is_refused_for_good = matches!(outcome, Outcome::Refused(refusal) if !is_temporary(refusal));
         if is_refused_for_good || !self.request.rewind() {
             return Repeat::Never;
+        }
+        if !self.forwarder.waits_for_owners.load(Ordering::Relaxed) {
+            return Repeat::TooLate;
         }
 
         self.forwarder.router.refresh();

@@ -67,6 +67,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use replay::Replay;
 use spool::Spool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use websocket::Handshake;
@@ -130,6 +131,8 @@ pub struct Forwarder {
     answer_time: Duration,
     errors: ErrorLog,
     retrier: Retrier,
+    /// Whether a request that has reached no owner waits for one.
+    waits_for_owners: AtomicBool,
     stop: Stop,
     unit: Option<Unit>,
     outcomes: Family<[(&'static str, &'static str); 1], Counter>,
@@ -209,12 +212,18 @@ impl Forwarder {
             answer_time,
             errors: ErrorLog::new(),
             retrier,
+            waits_for_owners: AtomicBool::new(true),
             stop: stop.shared(),
             unit,
             outcomes: Family::default(),
             answered: OnceLock::new(),
             _reporting,
         })
+    }
+
+    /// From now on, a request whose attempt fails gets its error at once, as if its time were up.
+    pub fn stop_waiting_for_owners(&self) {
+        self.waits_for_owners.store(false, Ordering::Relaxed);
     }
 
     /// Whether the gateway's own health checks are served at the port that forwards.

@@ -4,11 +4,13 @@ import signal
 import time
 
 import pytest
+from websockets.exceptions import ConnectionClosed, InvalidStatus
+from websockets.sync.client import connect
 
-from system.up.programs import APP, KEY, key_of, visit
+from system.up.programs import APP, KEY, STEPS, key_of, visit
 from testbed.calls import answer, call, send
 from testbed.clusters.units import LocalUnits
-from testbed.waiting import wait_for
+from testbed.waiting import PATIENCE, wait_for
 
 
 @pytest.mark.slow
@@ -37,6 +39,53 @@ def test_u5_the_gateway_finishes_its_requests_after_its_application_has_ended(un
     wait_for("the public port to close", lambda: not a.health())
     assert application.has_ended() and not a.has_ended()
     assert (answer(under_way).value, a.exit_code()) == ("done", 0)
+
+
+def open_tab(unit, key):
+    return connect(f"ws://{unit.public}/rooms/{key}", proxy=None, open_timeout=PATIENCE)
+
+
+def await_going_away(tab):
+    with pytest.raises(ConnectionClosed) as closed:
+        tab.recv(PATIENCE)
+    assert closed.value.rcvd.code == 1012
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("language", STEPS)
+def test_u5_the_stop_of_the_only_unit_does_not_wait_for_a_tab_that_connects_again(units, language):
+    unit = units.up("a", "--key", "path:/rooms/{key}", *STEPS[language]).await_ready()
+    with open_tab(unit, "a") as tab:
+        assert tab.recv(PATIENCE) == "welcome"
+        unit.signal(signal.SIGTERM)
+        await_going_away(tab)
+
+    with pytest.raises(InvalidStatus, match="503"):
+        open_tab(unit, "a")
+    assert unit.exit_code() == 0
+    assert "outlasted" not in unit.output()
+
+
+@pytest.mark.slow
+def test_u5_a_request_at_a_stopping_unit_rides_out_the_move_while_another_unit_is_left(units):
+    words = (*KEY, *APP)
+    staying = units.up("staying", *words, APP_STALL_S=60).await_ready()
+    stopping = units.up("stopping", *words)
+    units.await_start(stopping)
+    key = key_of(units, stopping)
+
+    # The other unit cannot load the shard before this gateway has closed its port.
+    new_owner = staying.application()
+    old_owner = stopping.application()
+    new_owner.freeze()
+    stopping.signal(signal.SIGTERM)
+    wait_for("the old owner to end", old_owner.has_ended)
+    waiting = send(stopping.public, f"GET /visits/{key}")
+    wait_for("the public port to close", lambda: not stopping.health())
+    new_owner.thaw()
+
+    assert answer(waiting).status == 200
+    assert stopping.exit_code() == 0
 
 
 @pytest.mark.slow
