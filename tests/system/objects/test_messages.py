@@ -6,6 +6,7 @@ import pytest
 
 from system.objects.cluster import SHARDS, Cluster, Row, note, now_ms, tell, timer
 from system.objects.front import Front
+from system.objects.test_operators import objects
 from testbed.calls import answer
 from testbed.clusters.local import T
 from testbed.stores.postgres_relay import Mode
@@ -250,7 +251,7 @@ def test_m9_a_message_that_ends_processes_is_stopped_by_name_until_it_is_retried
             assert crashes <= 6
             fresh.owner = fresh.app()
         fresh.shows((FAILING, "a"))
-        assert "; stopped until it is retried" in fresh.admin("objects", "show", "room", "a")
+        assert "; stopped until it is retried" in objects(fresh, "show", "room", "a").stdout
         assert fresh.owner.run("b", note(0)) == [1]
         fresh.timers_pass(now_ms() + 500)
         assert not fresh.owner.events("begun")
