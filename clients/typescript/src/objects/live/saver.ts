@@ -75,6 +75,8 @@ export class Saver {
     let model: unknown;
     try {
       const { access, row } = await this.#takeTurn();
+      while (instance.heartbeat.mustWait()) await instance.heartbeat.answered;
+      access.check();
       if (!object.row) return instance.end(STALE);
       kind.context.holds.check(object.address, "live");
       if (settings.mustExist && !row.state) {
@@ -207,6 +209,8 @@ export class Saver {
     let step: Step = "save";
     try {
       const { access, row } = await this.#retrying(() => this.#takeTurn());
+      while (this.#instance.heartbeat.mustWait()) await this.#instance.heartbeat.answered;
+      access.check();
 
       if (this.#isReloadDue) {
         step = "reload";
@@ -346,19 +350,18 @@ export class Saver {
     }
   }
 
-  /** Waits for the key's turn. It throws if the instance has ended meanwhile. */
+  /**
+   * Waits for the key's turn. The caller must then wait for the heartbeat, and check the access. Doing that here would
+   * let other steps run between the wait and the caller's step.
+   */
   async #takeTurn(): Promise<{ access: Access; row: Row }> {
-    const { heartbeat } = this.#object.shard.context;
     if (this.#isClosed) throw ended();
 
     const access = queueFor(this.#object);
     access.until = "half the grace";
     this.#access = access;
     try {
-      const row = await access.takeTurn();
-      while (heartbeat.mustWait()) await heartbeat.answered;
-      access.check();
-      return { access, row };
+      return { access, row: await access.takeTurn() };
     } catch (error) {
       this.#leaveTurn();
       throw error;
