@@ -74,6 +74,7 @@ mod object;
 mod objects;
 mod page;
 mod records;
+mod rest;
 mod runs;
 mod service;
 mod state;

@@ -3,7 +3,7 @@
 # With SHORT=1, a suite runs only these tests, as `make test` does.
 QUICK = -m "not (slow or root or citus or old_release or psql)"
 OBJECT_EXAMPLES = --example objects-app --example likes
-UP_EXAMPLES = $(addprefix --example ,visits-up first-service up-crowd up-steps hanging-app up-job up-worker live-app bad-key-app bank counter auction)
+UP_EXAMPLES = $(addprefix --example ,visits-up first-service up-bursts up-crowd up-steps hanging-app up-job up-worker live-app bad-key-app bank counter auction)
 NGINX = nginx-light:/usr/sbin/nginx
 SLOW_TOOLS = bindfs:bindfs faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus
 
@@ -54,11 +54,11 @@ test-beside-nginx: $(COMPILER) python-env node-env ## the same requests through 
 	$(PYTEST_SHARED) tests/system/nginx $(if $(SHORT),$(QUICK))
 
 PSQL ?= $(CURDIR)/target/psql/bin/psql
-test-psql: $(COMPILER) python-env ## psql and Leasehold trust the same servers; micromamba fetches psql unless PSQL names version 17 or later
+test-psql: $(COMPILER) python-env ## psql and Leasehold trust the same servers, and a new server ends no session; micromamba fetches psql unless PSQL names version 17 or later
 	@scripts/install.sh $(POSTGRES)
 	@TOOLS=$(CURDIR)/target/psql scripts/conda-tool.sh postgresql=18:$(PSQL)
 	$(call build)
-	PSQL=$(PSQL) $(PYTEST) -m psql tests/system/up/test_database_tls.py
+	PSQL=$(PSQL) $(PYTEST) -m psql tests/system/up/test_database_tls.py tests/system/up/test_sessions.py
 
 test-partitions: $(COMPILER) python-env ## objects in partitions, and their conversion, on plain PostgreSQL; SHORT=1 is part of `make test`
 	@scripts/install.sh $(POSTGRES) $(if $(SHORT),,time:/usr/bin/time)

@@ -1,12 +1,13 @@
 //! Knows which code of a key each thread is polling, and since when.
 
-use crate::lock;
+use crate::{lock, rest};
 use futures::FutureExt;
 use leasehold_objects_storage::ObjectId;
 use leasehold_objects_storage::strikes::{Running, Sort};
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::task::ready;
 use std::time::{Duration, Instant};
 
 /// Up to this many threads have a slot of their own, so that they never wait for each other.
@@ -101,14 +102,22 @@ impl Polls {
     pub fn run<T>(&self, code: &Arc<Code>, function: impl FnOnce() -> T) -> T {
         let thread = THREAD.with(|it| *it);
         let slot = &self.slots[thread % SLOTS];
-        lock(&slot.0).push(Poll { thread, began: Instant::now(), code: Arc::clone(code) });
+        let began = Instant::now();
+        lock(&slot.0).push(Poll { thread, began, code: Arc::clone(code) });
         let _polling = Polling { slot, thread };
-        function()
+
+        let result = function();
+        rest::count_step(began.elapsed());
+        result
     }
 
-    /// Runs each poll of `work` as one step of `code`.
+    /// Runs each poll of `work` as one step of `code`. None begins on a thread that [rests](rest).
     pub fn watch<F: Future + Unpin>(&self, code: Arc<Code>, mut work: F) -> impl Future<Output = F::Output> {
-        poll_fn(move |context| self.run(&code, || work.poll_unpin(context)))
+        let mut wait = rest::Wait::default();
+        poll_fn(move |context| {
+            ready!(wait.poll(context));
+            self.run(&code, || work.poll_unpin(context))
+        })
     }
 
     /// Allows a heartbeat, unless a poll that began before the last heartbeat is still running.

@@ -15,7 +15,7 @@ use crate::cache::InUse;
 use crate::methods::Table;
 use crate::object::{Answers, TurnGuard};
 use crate::turn::Changes;
-use crate::{Error, lock};
+use crate::{Error, lock, rest};
 use futures::FutureExt;
 use leasehold_actors::extension::LeaseExt;
 use leasehold_objects_calls::{Run, Successor};
@@ -184,7 +184,8 @@ impl Serving {
         // How many of the next runs get a commit of their own, because their shared commit was refused.
         let mut alone = 0_usize;
         while !self.batch.is_empty() {
-            let row = self.while_wanted(self.load()).await?;
+            // Other steps may run during a rest, so it comes before the checks of the shard and of each deadline.
+            let row = self.while_wanted(self.load().then(rest::before)).await?;
             let _entry = self.shared.shards.enter_leaving(lease.shard())?;
             let most = if alone > 0 { 1 } else { MAX_RUNS };
             let group = self.run_methods(&row, most).await;

@@ -6,7 +6,7 @@ use crate::hangs::{self, Code, Role};
 use crate::metrics::Outcome;
 use crate::object::{Answers, TurnGuard};
 use crate::objects::Declared;
-use crate::{Error, State};
+use crate::{Error, State, rest};
 use futures::FutureExt;
 use leasehold_actors::extension::{AnyEntry, LeaseExt};
 use leasehold_objects_calls::BLOCK_STEP;
@@ -55,7 +55,7 @@ impl<'a> Current<'a> {
             };
             Ok((guard, futures::try_join!(object.row(), repeated)?))
         };
-        let (guard, (row, repeated)) = while_served(shards, &object.lease, wait).await?;
+        let (guard, (row, repeated)) = while_served(shards, &object.lease, wait.then(rest::before)).await?;
 
         if repeated.is_some() {
             outcome.0 = &kind.turns.repeated;

@@ -39,6 +39,12 @@ STEPS = {
     "node": ("--", NODE, SOURCE.with_name("steps.mjs")),
     "rust": ("--", BIN / "examples/up-steps"),
 }
+# By language: bursts of slow steps.
+BURSTS = {
+    "python": ("--", PYTHON, SOURCE.with_name("bursts.py")),
+    "node": ("--", NODE, SOURCE.with_name("bursts.mjs")),
+    "rust": ("--", BIN / "examples/up-bursts"),
+}
 
 
 def listed(count):
