@@ -54,6 +54,8 @@ def test_b4_our_balancer_passes_on_that_a_waiting_caller_has_left(units: LocalUn
         application.await_record(caller.record)
 
     application.await_departure(caller.record)
+    # Otherwise the unit's own deadline has ended the request.
+    assert "status=504" not in units.units["a"].output()
 
 
 @pytest.mark.slow
