@@ -92,7 +92,9 @@ async function twoBlocks(t: TestContext, ms: number) {
   const counters = shards.objects("counter", { initial: () => 0 });
   const second = { hasRun: false };
   const first = counters.open("a", () => block(ms));
-  void counters.open("a", () => void (second.hasRun = true));
+  void counters.open("a", () => {
+    second.hasRun = true;
+  });
   holder.send({ type: "object", to: (await request("load")).line, version: 0 }, holder.objects.socket);
   await first;
   return { holder, earlierClaim, second };
