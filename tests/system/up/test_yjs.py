@@ -10,6 +10,7 @@ import pytest
 from system.up.conftest import on_new_database
 from testbed.marks import slow
 from testbed.paths import NODE, PYTHON
+from testbed.processes import Child
 
 FOLDER = Path(__file__).resolve().with_name("yjs")
 PROGRAMS = {"python": (PYTHON, FOLDER / "notes.py"), "node": (NODE, FOLDER / "notes.mjs")}
@@ -38,11 +39,11 @@ def test_stock_clients_see_what_each_case_promises(units):
 def test_a_newcomer_gets_all_that_was_heard_or_imported_and_all_end_equal(units, seed, kills):
     unit = units.units["a"]
     command = [NODE, FOLDER / "property.mjs", str(seed), str(kills)]
-    with subprocess.Popen(command, env=variables(units), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as clients:
-        for _ in clients.stdout:
-            unit.application().kill()
-            os.write(clients.stdin.fileno(), b"\n")
-    assert clients.returncode == 0
+    clients = Child(units, f"clients-{seed}", command, {"SERVICE": unit.public}, stdout=subprocess.PIPE)
+    for _ in clients.popen.stdout:
+        unit.application().kill()
+        os.write(clients.popen.stdin.fileno(), b"\n")
+    assert clients.exit_code() == 0, clients.log_tail()
 
     query = f"SELECT count(*) FROM leasehold_objects.entries WHERE key = 'seed-{seed}' AND value->>'snapshot' = 'true'"
     assert int(units.sql(query)) > 0, "no snapshot was stored"
