@@ -68,7 +68,13 @@ test("C9: a bundle needs no further file", async (t) => {
 test("C9: under the permission model, a long step is marked, and the process lives on", async (t) => {
   const isKnown = (flag: string): boolean => process.allowedNodeEnvironmentFlags.has(flag);
   const model = isKnown("--permission") ? "--permission" : "--experimental-permission";
-  const flags = [model, "--allow-fs-read=*", "--allow-fs-write=*", "--allow-worker", ...["--allow-net"].filter(isKnown)];
+  const flags = [
+    model,
+    "--allow-fs-read=*",
+    "--allow-fs-write=*",
+    "--allow-worker",
+    ...["--allow-net"].filter(isKnown),
+  ];
 
   const { ask, mark, exited } = await watched(t, "slow", { flags });
   const outcome = Promise.race([ask("open"), exited]);
