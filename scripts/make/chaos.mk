@@ -99,7 +99,7 @@ demo-live: $(COMPILER) $(if $(SHORT),,browser) python-env node-env ## Yjs client
 	$(PYTHON) tests/chaos/documents/demo.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
 
 BAD_KEY = $(PYTHON) tests/chaos/bad_key/demo.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),--short)
-demo-bad-key: $(COMPILER) python-env node-env ## one key loops or crashes, in three languages; it is named and held, and 1,000 others are served (about 20 minutes); ONLY="python node-load-crash" for some, SHORT=1 takes a minute, JOBS=2 for two at once
+demo-bad-key: $(COMPILER) python-env node-env ## one key loops or crashes, in three languages; it is named and held, and 1,000 others are served (about 35 minutes); ONLY="python node-load-crash" for some, SHORT=1 takes a minute, JOBS=2 for two at once
 	@scripts/install.sh $(POSTGRES)
 	$(call build,--example bad-key-app)
 	$(BAD_KEY) guilty $(if $(ONLY),--only $(ONLY))

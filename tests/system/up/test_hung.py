@@ -1,6 +1,7 @@
 """An application that has joined, and then stays silent."""
 
 import contextlib
+import re
 import signal
 
 import pytest
@@ -8,13 +9,17 @@ import pytest
 from system.up.programs import APP, HANGING, KEY, key_in, visit
 from testbed.calls import call, send, succeeds
 from testbed.clusters.units import PARTS, LocalUnits, Unit
+from testbed.paths import LANGUAGES
 from testbed.ports import free_port
 from testbed.processes import descendants, signal_each
 from testbed.stores.postgres import postgres_server, postgres_url
 from testbed.waiting import poll, wait_for
+from testbed.workloads import bad_key
 
 KILLED = "the application is hung, and is killed"
+RESTARTED = "the application is started again"
 SOON = ("--hung-after", "4s")
+DEFAULT_HUNG_AFTER_S = 30
 
 
 def await_service(unit: Unit, key: str = "somebody") -> None:
@@ -33,6 +38,22 @@ def test_u12_a_hung_application_turns_unready_and_is_restarted(units: LocalUnits
     wait_for("the kill", application.has_ended)
     await_service(unit)
     assert visit(unit.public, "ann") == 2 and unit.output().count(KILLED) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_u12_c10_a_struck_process_is_killed_at_once_and_restarted_without_a_pause(units: LocalUnits, language: str) -> None:
+    rooms = bad_key.Rooms(units, bad_key.application(language, units.bin))
+    rooms.start(1)
+    rooms.insist("POST /rooms/culprit/method/good")
+
+    with contextlib.closing(send(rooms.any_address(), "POST /rooms/culprit/open/hang")):
+        restart = wait_for("a restart", lambda: rooms.lines(RESTARTED), 0.5)[0]
+
+    silence = re.search(r"silent=([\d.]+)s", rooms.lines(KILLED)[0])
+    assert silence and float(silence[1]) < DEFAULT_HUNG_AFTER_S
+    assert "pause=0ns" in restart
+    assert [strike["key"] for strike in rooms.strikes()] == ["culprit"]
 
 
 @pytest.mark.slow
