@@ -3,7 +3,6 @@
 
 mod loopback;
 mod managers;
-mod released;
 mod support;
 mod tunnels;
 mod wire_stability;

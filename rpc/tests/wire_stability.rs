@@ -90,7 +90,7 @@ fn the_descriptors_are_those_of_the_snapshot() {
 #[test]
 fn the_descriptors_have_all_that_the_last_release_had() {
     let now = rendered();
-    let released = include_str!("../../tests/compat/6d4bd46/leasehold.v1.txt");
+    let released = include_str!("../../tests/compat/bca6801c/leasehold.v1.txt");
     let gone: Vec<_> = released.lines().filter(|line| !now.lines().any(|other| other == *line)).collect();
     assert!(gone.is_empty(), "an older peer relies on these:\n{}", gone.join("\n"));
 }

@@ -74,19 +74,12 @@ demo-links: $(COMPILER) python-env node-env ## links between units and to the da
 demo-links-intact: ## no unit steps aside in a rollout, a database outage, a failover, overload or packet loss, nor behind sidecars (root); takes ROWS and JOBS
 	$(MAKE) --no-print-directory demo-links SHORT= ROWS="$(or $(ROWS),intact)"
 
-# The last release without tasks. OLD_BIN names a folder with its binaries.
-BEFORE_TASKS = 23515d3
-# The last one without outputs. BEFORE_OUTPUTS_BIN names a folder with its binaries.
-BEFORE_OUTPUTS = 6d41bc3
 TASK_ROWS = $(if $(SHORT),short,$(ROWS))
 has_task_row = $(findstring $(1),$(or $(TASK_ROWS),$(1)))
 demo-tasks: $(COMPILER) $(if $(SHORT),,browser) $(if $(call has_task_row,ai-sdk),target/ai-sdk/client.mjs) python-env ## an agent service streams its answers while units are replaced, killed, frozen and rolled back (root, about 20 minutes); ROWS="NAME …" for some, SHORT=1 takes a minute, JOBS=2 for two at once
 	@scripts/install.sh $(UNIT_TOOLS)
 	$(call build)
-	old=$(if $(call has_task_row,old-release),$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_TASKS)))) && \
-	  before_outputs=$(if $(call has_task_row,before-outputs),$(or $(BEFORE_OUTPUTS_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_OUTPUTS)))) && \
-	  $(PYTHON) tests/chaos/tasks/demo.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(BEFORE_TASKS) \
-	    --before-outputs-bin "$$before_outputs" --before-outputs-commit $(BEFORE_OUTPUTS) $(if $(JOBS),--jobs $(JOBS)) $(TASK_ROWS)
+	$(PYTHON) tests/chaos/tasks/demo.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(TASK_ROWS)
 
 target/ai-sdk/client.mjs: $(addprefix tests/chaos/tasks/ai-sdk/,client.mjs package.json package-lock.json)
 	mkdir -p $(@D) && cp $(filter %.json,$^) clients/typescript/.npmrc $(@D)

@@ -8,7 +8,7 @@ ROOT_TESTS = binary(namespaces) | test(/::as_root_/)
 ALL_TESTS = test test-root test-clients test-objects test-up test-partitions test-apps test-page \
   test-beside-nginx test-node-cluster test-node-bursts test-node-dev test-rooms test-chat test-python-newest test-psql \
   check-shipped check-library check-macos doc licenses test-api test-site test-workflows test-alerts test-chart \
-  test-upgrade test-upgrade-objects test-live test-frameworks \
+  test-upgrade test-live test-frameworks \
   demo demo-ha demo-secure demo-quota demo-edge demo-library demo-day demo-bank demo-outage demo-up demo-links \
   demo-links-intact demo-tasks demo-live demo-supervision test-split faults zombie soak model model-bugs sim-many sim-bugs \
   demo-bad-key demo-bad-key-innocent demo-load demo-fleet \

@@ -1,7 +1,7 @@
 # The suites of tests/system.
 
 # With SHORT=1, a suite runs only these tests, as `make test` does.
-QUICK = -m "not (slow or root or citus or old_release or psql)"
+QUICK = -m "not (slow or root or citus or psql)"
 OBJECT_EXAMPLES = --example objects-app --example likes
 UP_EXAMPLES = $(addprefix --example ,visits-up first-service up-bursts up-crowd up-steps hanging-app up-job up-worker live-app bad-key-app bank counter auction)
 NGINX = nginx-light:/usr/sbin/nginx
@@ -20,7 +20,7 @@ SHARE_SEED ?= $(shell git rev-parse --short=12 HEAD)
 test-share: build-examples browser python-env node-env ## SHARE (24) of the tests that are slow or need root, chosen by SHARE_SEED (the commit)
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip iptables:iptables time:/usr/bin/time $(NGINX) $(SLOW_TOOLS)
 	@trap 'echo "To repeat these tests: make test-share SHARE=$(SHARE) SHARE_SEED=$(SHARE_SEED)"' EXIT; \
-	  $(PYTEST_SHARED) tests/system -m "(slow or root) and not (citus or old_release)" --share=$(SHARE) --share-seed=$(SHARE_SEED)
+	  $(PYTEST_SHARED) tests/system -m "(slow or root) and not citus" --share=$(SHARE) --share-seed=$(SHARE_SEED)
 
 test-clients: $(COMPILER) python-env node-env ## drive the Python and TypeScript packages against real holders; SHORT=1 is part of `make test`
 	$(call build)
@@ -89,27 +89,9 @@ test-frameworks: $(COMPILER) python-env node-env ## live objects in Express, Hon
 
 test-compat: tools python-env node-env ## open the stores and run the programs of earlier releases; most of it is part of `make test`
 	$(CARGO) nextest run --locked --workspace --test process compat::
-	$(PYTEST) tests/system/clients/test_released.py
 	$(PYTEST) tests/system/objects/test_released_rows.py
 	$(PYTEST) tests/system/up/test_released_calls.py tests/system/up/test_released_tasks.py
 	$(PYTEST) tests/system/up/test_released_outputs.py tests/system/up/test_released_links.py
-
-# The last release without methods, entries and messages. OLD_BIN names a folder with its binaries.
-BEFORE_CALLS = ef044e5
-# The last one whose outputs do not record their definition, and whose refusals have no value. BEFORE_DEFINITIONS_BIN names
-# a folder with its binaries and its examples/bank.
-BEFORE_DEFINITIONS = 65584b7
-# The last one that holds no key. BEFORE_HOLDS_BIN names a folder with its binaries.
-BEFORE_HOLDS = 6d4bd46
-test-upgrade-objects: $(COMPILER) python-env node-env ## executors of 0.1.2, 0.1.5 and 0.1.6 serve objects beside new ones and after a rollback; nothing stored may be lost
-	@scripts/install.sh $(POSTGRES)
-	$(call build,--example objects-app --example bank)
-	old=$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_CALLS))) && \
-	  before_definitions=$(or $(BEFORE_DEFINITIONS_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_DEFINITIONS))) && \
-	  OLD_BIN="$$old" OLD_COMMIT=$(BEFORE_CALLS) BEFORE_DEFINITIONS_BIN="$$before_definitions" \
-	  $(PYTEST) -m old_release tests/system/objects
-	before_holds=$(or $(BEFORE_HOLDS_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_HOLDS))) && \
-	  OLD_BIN="$$before_holds" OLD_COMMIT=$(BEFORE_HOLDS) $(PYTEST) -m old_release tests/system/up
 
 page-tools: $(COMPILER) browser
 	@scripts/install.sh etcd-server:etcd $(POSTGRES)
@@ -124,4 +106,4 @@ screenshots: page-tools ## take the pictures of the page in docs/images; ONLY="o
 
 .PHONY: test-services test-share test-clients test-objects test-read-order test-up test-task-crowds test-sessions test-partitions
 .PHONY: test-beside-nginx test-frameworks test-psql
-.PHONY: build-examples apps-env citus-folder test-citus test-apps test-compat test-upgrade-objects page-tools test-page screenshots
+.PHONY: build-examples apps-env citus-folder test-citus test-apps test-compat page-tools test-page screenshots

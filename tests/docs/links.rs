@@ -67,10 +67,3 @@ fn every_make_target_in_the_docs_exists() {
     }
     assert!(missing.is_empty(), "{missing:#?}");
 }
-
-#[test]
-fn every_released_make_target_exists() {
-    let (makefile, released) = (makefiles(), read("tests/compat/make-targets.txt"));
-    let missing: Vec<_> = released.lines().filter(|target| !makefile.contains(&format!("\n{target}:"))).collect();
-    assert!(missing.is_empty(), "{missing:?}");
-}

@@ -74,11 +74,3 @@ fn every_alert_has_a_runbook_entry_and_a_test() {
         assert!(tests.contains(&format!("\"{name}\"")), "{name} has no test");
     }
 }
-
-#[test]
-fn every_released_metric_is_registered() {
-    let released = named_in("tests/compat/6d4bd46/surface.json");
-    let registered = registered();
-    let missing: Vec<_> = released.difference(&registered).collect();
-    assert!(!released.is_empty() && missing.is_empty(), "{missing:?}");
-}

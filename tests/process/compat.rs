@@ -1,4 +1,4 @@
-//! What each release stored opens whole, and its program runs. The data is in `tests/compat`.
+//! What each release stored opens whole. The data is in `tests/compat`.
 
 use crate::processes::{Place, Process, text, wait_for};
 use leasehold_harness::{Etcd, Postgres, Redis, free_port};
@@ -9,41 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use witnesses::{records_open_whole_on_etcd, records_open_whole_on_postgres, records_open_whole_on_sqlite};
 
-#[rustfmt::skip]
-#[allow(clippy::all, reason = "frozen with its release")]
-#[path = "../compat/43c2e39/program.rs"]
-mod agents_program;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
-#[path = "../compat/23515d3/program.rs"]
-mod calls_program;
 mod format_3;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
-#[path = "../compat/6d4bd46/program.rs"]
-mod live_program;
-#[rustfmt::skip]
-#[allow(clippy::all, reason = "frozen with its release")]
-#[path = "../compat/b1b0871/program.rs"]
-mod moves_program;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
-#[path = "../compat/ef044e5/program.rs"]
-mod objects_program;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
-#[path = "../compat/65584b7/program.rs"]
-mod outputs_program;
 mod records;
-#[rustfmt::skip]
-#[allow(clippy::all, reason = "frozen with its release")]
-#[path = "../compat/b796a97/program.rs"]
-mod shards_program;
-#[rustfmt::skip]
-#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
-#[path = "../compat/6d41bc3/program.rs"]
-mod tasks_program;
-mod usage;
 mod witnesses;
 
 fn released(release: &str, name: &str) -> PathBuf {
@@ -271,33 +238,8 @@ fn oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev(release
     }
 }
 
-fn sample_configurations_are_accepted(release: &str) {
-    let place = Place::new();
-    let sample = |name: &str| released(release, "samples").join(name).display().to_string();
-    succeeded(place.manager(&["--config", &sample("shard-manager.toml"), "config", "check"]));
-    succeeded(place.executor_command(&["--config", &sample("shard-executor.toml"), "config", "check"]));
-    succeeded(place.executor_command(&[
-        "--config",
-        &sample("shard-executor-route.toml"),
-        "config",
-        "--route",
-        "check",
-    ]));
-}
-
-macro_rules! release {
-    ($module:ident, $commit:literal, $program:ident) => {
-        mod $module {
-            release!($commit: sqlite_stores_open_whole, postgres_stores_open_whole, etcd_and_redis_stores_open_whole);
-            release!($commit: oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev);
-            release!($commit: sample_configurations_are_accepted);
-
-            #[test]
-            fn its_program_builds_and_runs() {
-                super::$program::main();
-            }
-        }
-    };
+/// One test for each of these functions, on the stores of that commit.
+macro_rules! tests {
     ($commit:literal: $($test:ident),+) => {$(
         #[test]
         fn $test() {
@@ -306,57 +248,22 @@ macro_rules! release {
     )+};
 }
 
-release!(release_43c2e39, "43c2e39", agents_program);
-release!(release_b796a97, "b796a97", shards_program);
-release!(release_b1b0871, "b1b0871", moves_program);
+mod release_43c2e39 {
+    tests!("43c2e39": sqlite_stores_open_whole, postgres_stores_open_whole, etcd_and_redis_stores_open_whole);
+    tests!("43c2e39": oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev);
+}
+
+mod release_b796a97 {
+    tests!("b796a97": sqlite_stores_open_whole, postgres_stores_open_whole, etcd_and_redis_stores_open_whole);
+    tests!("b796a97": oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev);
+}
+
+mod release_b1b0871 {
+    tests!("b1b0871": sqlite_stores_open_whole, postgres_stores_open_whole, etcd_and_redis_stores_open_whole);
+    tests!("b1b0871": oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev);
+}
 
 /// Its oplogs, archives and earlier records are those of b1b0871. `tests/system/objects` opens its objects.
 mod release_ef044e5 {
-    release!("ef044e5": records_open_whole_on_sqlite, records_open_whole_on_postgres, records_open_whole_on_etcd);
-    release!("ef044e5": sample_configurations_are_accepted);
-
-    #[test]
-    fn its_program_builds_and_runs() {
-        super::objects_program::main();
-    }
-}
-
-/// `tests/system/up` opens its entries, messages and secrets. It stores all else as ef044e5 does.
-mod release_23515d3 {
-    release!("23515d3": sample_configurations_are_accepted);
-
-    #[test]
-    fn its_program_builds_and_runs() {
-        super::calls_program::main();
-    }
-}
-
-/// `tests/system/up` opens its tasks, bytes and partitions. It stores all else as 23515d3 does.
-mod release_6d41bc3 {
-    release!("6d41bc3": sample_configurations_are_accepted);
-
-    #[test]
-    fn its_program_builds_and_runs() {
-        super::tasks_program::main();
-    }
-}
-
-/// `tests/system/up` opens its outputs, failures and links. It stores all else as 6d41bc3 does.
-mod release_65584b7 {
-    release!("65584b7": sample_configurations_are_accepted);
-
-    #[test]
-    fn its_program_builds_and_runs() {
-        super::outputs_program::main();
-    }
-}
-
-/// `tests/system/up` opens its outputs, refusals and links. It stores all else as 65584b7 does.
-mod release_6d4bd46 {
-    release!("6d4bd46": sample_configurations_are_accepted);
-
-    #[test]
-    fn its_program_builds_and_runs() {
-        super::live_program::main();
-    }
+    tests!("ef044e5": records_open_whole_on_sqlite, records_open_whole_on_postgres, records_open_whole_on_etcd);
 }

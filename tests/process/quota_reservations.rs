@@ -1,5 +1,6 @@
 //! Reservations over HTTP, which the leader stores.
 
+use crate::curl::curl;
 use crate::library::Named;
 use crate::processes::{Place, Process, wait_for};
 use crate::quota_kit::{QuotaCluster, RESERVATIONS, exchange};
@@ -65,26 +66,6 @@ fn q14_reservations_work_in_a_cluster_of_library_hosts() {
 }
 
 #[test]
-fn q14_executors_keep_reservations_while_an_older_manager_is_in_the_election() {
-    let (replicas, manager) = on_etcd(&[]);
-    let older = "/leasehold/leasehold/election/00000000000000aa";
-    replicas.store.ctl(&["put", older, r#"{"address":"127.0.0.1:1"}"#]);
-    let _executor = replicas.executor(&manager.grpc, "e1");
-    let (gateway, _process) = start_gateway(&replicas.place, &manager.grpc);
-    let is_stored = || replicas.store.ctl(&["get", "--prefix", "--keys-only", "/leasehold/"]).contains("reservation");
-    let early = path(&send(&gateway, "POST", RESERVATIONS, "").1);
-    assert!(!is_stored());
-
-    replicas.store.ctl(&["del", older]);
-    wait_for("a stored reservation", || {
-        let late = path(&send(&gateway, "POST", RESERVATIONS, "").1);
-        assert_eq!(send(&gateway, "DELETE", &late, "").0, 204);
-        is_stored().then_some(())
-    });
-    assert_eq!(send(&gateway, "DELETE", &early, "").0, 204);
-}
-
-#[test]
 fn a_caller_that_hangs_up_leaves_the_line_and_takes_no_slot() {
     let cluster = QuotaCluster::start("30s", "concurrency = 1", 1);
     let held = path(&cluster.send("POST", RESERVATIONS, "").1);
@@ -134,4 +115,20 @@ fn an_operator_frees_the_slots_that_linger_after_an_executor() {
     };
     assert_eq!([free("e1"), free("e0")], [0, 1]);
     assert_eq!(cluster.serve(vec![call]), (1, vec![(200, json!(1))]), "the call is repeated with the freed slot");
+}
+
+#[test]
+fn a_reservation_ignores_a_query_without_its_fields() {
+    let place = Place::new();
+    let mut manager = place.manager_with(&["--set=quota.api.capacity=10"]);
+    let (gateway, _process) = start_gateway(&place, &manager.address());
+    let query = "?trace=1&amounts=2&next=ttl&&%ff";
+
+    let (status, open) = curl(&gateway, &format!("{RESERVATIONS}{query}"), &["-d", r#"{"amount": 3}"#]);
+    assert!(status == 201 && open["amount"] == 3, "{open}");
+
+    let with_query = format!("{}{query}", path(&open));
+    assert_eq!(curl(&gateway, &with_query, &["-X", "PATCH", "-d", r#"{"ttl": "1h"}"#]).0, 200);
+    assert_eq!(curl(&gateway, &format!("{with_query}&%75sed=2"), &["-X", "DELETE"]).1["field"], "query");
+    assert_eq!(curl(&gateway, &with_query, &["-X", "DELETE"]).0, 204);
 }

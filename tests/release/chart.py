@@ -354,15 +354,6 @@ def check_misspelt_value_is_named() -> None:
         render(f"--values={values}", "--values=-", "--set=strictValues=true,global.a=b", stdin=json.dumps(OPTIONS))
 
 
-def check_released_values_keep_their_effect() -> None:
-    say("every released value is still known, and has its effect")
-    for released in (ROOT / "tests/compat" / it / "helm" for it in ("ef044e5", "23515d3")):
-        render(f"--values={released}/defaults.yaml", "--set=strictValues=true")
-        manifests = run("helm", "template", "l", CHART, f"--values={released}/new.yaml")
-        missing = [it for it in re.findall(r"  #= (.*)", (released / "new.yaml").read_text()) if it not in manifests]
-        expect(not missing, f"the rendered chart lacks {missing}")
-
-
 def check_pods_take_labels_and_annotations() -> None:
     say("each role's pods take labels and annotations, and nothing else changes")
     given = {"build": 20261228, "example.com/scrape": True, "team": "shop", "removed": None}
@@ -557,7 +548,6 @@ def check_chart(check):
     check_numeric_tag_is_not_rendered_as_a_float()
     check_pods_take_labels_and_annotations()
     check_misspelt_value_is_named()
-    check_released_values_keep_their_effect()
     check_adding_standbys()
     check_switching_witnesses()
     check_upgrade(check)

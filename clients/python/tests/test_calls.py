@@ -146,6 +146,18 @@ async def m1_threads_and_other_event_loops_call_and_read_and_the_loop_itself_can
         await note.call("a", 5)
 
 
+async def m1_a_thread_reads_entries():
+    def in_thread():
+        chat = rooms.at("a").log("chat")
+        return chat.get_blocking(2), chat.page_blocking()
+
+    async with opened():
+        async with rooms.open("a") as turn:
+            turn.log("chat").append("first")
+            turn.log("chat").append("second")
+        assert await asyncio.to_thread(in_thread) == ("second", [(1, "first"), (2, "second")])
+
+
 async def m1_a_method_does_not_see_the_context_of_its_caller():
     user = ContextVar("user", default=None)
     async with opened():

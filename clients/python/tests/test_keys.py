@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pytest
 from fastapi import FastAPI
 from leasehold import asgi
-from leasehold.asgi import ShardMiddleware, key_from_header, key_from_path
+from leasehold.asgi import ShardMiddleware, key_from_cookie, key_from_header, key_from_path
 from leasehold.testkit import TestShards
 from web import calling, key_on, serving
 
@@ -98,6 +98,13 @@ async def without_allow_slash_no_route_runs_for_a_part_of_the_key(test):
 
 def a_direct_callers_own_header_is_still_decoded_by_default():
     assert key_from_header("X-Room")({"headers": [(b"x-room", b"a%2Fb")]}) == "a/b"
+
+
+@pytest.mark.parametrize(
+    ("cookies", "key"), [(b"xsid=1; sid=%C3%BC; sid=2", "ü"), (b'sid="a"', "a"), (b"other=1", None)]
+)
+def the_first_cookie_of_its_name_is_the_key(cookies, key):
+    assert key_from_cookie("sid")({"headers": [(b"cookie", cookies)]}) == key
 
 
 @pytest.mark.parametrize("is_nested", [False, True])

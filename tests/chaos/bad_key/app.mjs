@@ -1,4 +1,4 @@
-// app.py on the TypeScript package. The variable PACKAGE names the folder of another release's package.
+// app.py on the TypeScript package.
 //
 // Its threads cannot fault, and it knows two more words.
 // `heap` fills the heap in one long step, and `leak` keeps a little memory for ever.
@@ -6,10 +6,10 @@
 import { appendFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
+import { join, Kind, ShardMiddleware } from "../../../clients/typescript/dist/index.js";
 import { WebSocketServer } from "../../../clients/typescript/node_modules/ws/wrapper.mjs";
 
-const { EVENTS, HOST, MENDED, NO_HOLDS, PACKAGE = "../../../clients/typescript", PORT, UNIT } = process.env;
-const { join, Kind, ShardMiddleware } = await import(`${PACKAGE}/dist/index.js`);
+const { EVENTS, HOST, MENDED, NO_HOLDS, PORT, UNIT } = process.env;
 
 const ON_LOAD = "on-load.";
 const BRIEF_MS = 200;

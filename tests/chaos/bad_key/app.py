@@ -217,7 +217,6 @@ async def socket(websocket: fastapi.WebSocket, key: str) -> None:
 
 
 def serve(app: fastapi.FastAPI) -> None:
-    # The package of 0.1.6 runs this program too, and lacks the option.
     options = {"hold_keys": False} if "NO_HOLDS" in os.environ else {}
     app.add_middleware(leasehold.asgi.ShardMiddleware, shards=leasehold.join(kinds=[rooms], **options))
     app.include_router(routes)

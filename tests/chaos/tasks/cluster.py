@@ -5,8 +5,7 @@ import json
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from chaos.ledger.release import Release
-from chaos.up.cluster import MACHINES, Shop, run_path
+from chaos.up.cluster import MACHINES, Shop
 from testbed import calls
 from testbed.clusters.units import POLL_S, Unit
 from testbed.paths import NODE, PYTHON, ROOT
@@ -46,12 +45,6 @@ class Service(Shop):
     def start_new(self, machine: str, *flags: str) -> Unit:
         return self.start(machine, self.application, *flags, name=self.name)
 
-    def start_old(self, machine: str, old: Release) -> Unit:
-        command = ("env", "-C", old.program.parent, *run_path(HERE / "old.py"))
-        words = ("--name", self.name, "--store", self.store, "--", *command)
-        self.units[machine] = Unit(self, machine, words, self.defaults(machine), old.bin)
-        return self.units[machine]
-
     def ask_mock(self, request: str) -> Any:
         return calls.call(self.mock, request).value
 
@@ -78,9 +71,6 @@ class Service(Shop):
     def keys_in(self, rows: str) -> set[str]:
         """`rows` is a table, and may have a condition."""
         return set(self.sql(f"SELECT DISTINCT key FROM leasehold_objects.{rows}").split())
-
-    def keys_with_tasks(self) -> set[str]:
-        return self.keys_in("messages WHERE starts_with(method, 'task:')")
 
     def owned_by(self, units: list[Unit], keys: list[str]) -> list[str]:
         owners, names = self.owners(), {it.name for it in units}

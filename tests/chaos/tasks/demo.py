@@ -9,7 +9,6 @@ import argparse
 import sys
 from functools import partial
 
-from chaos.ledger.release import release
 from chaos.tasks.cluster import Service
 from chaos.tasks.rows import ALL, short
 from chaos.tasks.trial import TasksTrial
@@ -21,32 +20,15 @@ ROWS = {row.__name__.replace("_", "-"): row for row in (*ALL, short)}
 TITLES = {name: row.__doc__.splitlines()[0] for name, row in ROWS.items()}
 
 
-def old_releases(options: argparse.Namespace) -> dict[str, tuple[str, str]]:
-    """The binaries and the commit for each row that needs an earlier release."""
-    return {
-        "old-release": (options.old_bin, options.old_commit),
-        "before-outputs": (options.before_outputs_bin, options.before_outputs_commit),
-    }
-
-
 def play(options: argparse.Namespace, row: str, folder: str, findings: list[Finding]) -> None:
-    releases = [release(*old)] if (old := old_releases(options).get(row)) else []
     with Service(folder, options.bin) as site:
         trial = TasksTrial(row, site, findings)
-        ROWS[row](trial, *releases)
+        ROWS[row](trial)
         trial.finish()
 
 
 def main() -> int:
-    parser = arguments(__doc__)
-    parser.add_argument("--old-bin", help="where the binaries of a release without tasks stand")
-    parser.add_argument("--old-commit", help="its commit, for its package")
-    parser.add_argument("--before-outputs-bin", help="where those of a release with tasks but no outputs stand")
-    parser.add_argument("--before-outputs-commit", help="its commit")
-    options, titles = parse_rows(parser, TITLES)
-    for row, old in old_releases(options).items():
-        if row in titles and not all(old):
-            parser.error(f"the row {row} needs the binaries and the commit of its release")
+    options, titles = parse_rows(arguments(__doc__), TITLES)
     exit_on_signals()
     return run_rows(titles, partial(play, options), options.jobs)
 

@@ -3,13 +3,9 @@
 import signal
 import time
 
-from chaos.ledger.release import Release
-from chaos.ledger.trial import BACK_OFF_S
 from chaos.tasks.cluster import AI_SDK, HERE, Client
 from chaos.tasks.trial import TasksTrial
 from chaos.up.cluster import MACHINES, run_path
-from chaos.up.rows import LEASE_S
-from testbed.clusters.units import Unit
 
 
 def replace(trial: TasksTrial) -> None:
@@ -159,62 +155,6 @@ def ai_sdk(trial: TasksTrial) -> None:
     trial.expect_some("chats that resumed a broken stream", sum(it["resumes"] > 0 for it in chats()))
 
 
-def roll_back(trial: TasksTrial, release: Release, new: list[Unit], prompts: dict[str, list[str]]) -> set[str]:
-    """Old units join in mid-answer, and then the new ones stop. Returns the accounts whose answers had to wait."""
-    site = trial.site
-    trial.keep_signing_up()
-    with trial.no_answer_ends():
-        for prompt, keys in prompts.items():
-            trial.ask(keys, prompt)
-        old = trial.admit(site.start_old(it, release) for it in MACHINES[3:])
-        theirs = site.owned_by(old, sorted(trial.readers))
-        trial.cancel(theirs[:3])
-        trial.delete(theirs[3:6])
-    waiting = set(theirs[6:])
-    trial.until("the answers with a new owner to end", lambda: site.keys_in("messages") <= waiting)
-    trial.expect(f"beside new units, old owners keep {len(waiting)} tasks", site.keys_with_tasks() == waiting != set())
-    trial.expect_none("their readers that were told of an end", [it for it in waiting if trial.readers[it].end])
-    trial.stop(*new)
-    return waiting
-
-
-def upgrade(trial: TasksTrial, waiting: set[str]) -> None:
-    site, old = trial.site, trial.site.running()
-    served = {it.unit for it in trial.callers.calls if it.succeeded}
-    trial.expect("each old unit has answered callers", served >= {it.name for it in old})
-    site.await_rotation(*map(site.start_new, MACHINES[:3]))
-    since = time.monotonic()
-    trial.stop(*old)
-    trial.await_repeats(waiting, since, BACK_OFF_S)
-    trial.expect_model_calls(twice=waiting)
-    trial.expect_resumes()
-
-
-def old_release(trial: TasksTrial, release: Release) -> None:
-    """Units of a release without tasks join in mid-answer, and then serve alone. After an upgrade all answers end."""
-    trial.site.application = run_path(HERE / "calling.py")
-    new = trial.start()
-    waiting = roll_back(trial, release, new, {"Greet": trial.keys})
-    trial.wait(2 * LEASE_S)
-    trial.expect("after the rollback, they keep them all", trial.site.keys_with_tasks() == waiting)
-    trial.expect_none("answers that began again under old owners", sorted(trial.repeated()))
-    upgrade(trial, waiting)
-
-
-def before_outputs(trial: TasksTrial, release: Release) -> None:
-    """Units of a release without outputs join, serve alone, and are replaced. Each release ends tasks of the other."""
-    new = trial.start()
-    # The old program ends the quick answers, and is still at work on the others when it is replaced.
-    quick, slow, later = trial.keys[:30], trial.keys[30:90], trial.keys[90:]
-    waiting = roll_back(trial, release, new, {"Greet": quick, "Ponder": slow})
-    trial.request("POST", later, "/ponder")
-    trial.finished_by_old, left = waiting.intersection(quick), waiting.intersection(slow).union(later)
-    trial.until("the old units to end the quick answers", lambda: trial.site.keys_in("messages") <= left)
-    trial.expect_some("answers that old units have ended, which read as cancelled", len(trial.finished_by_old))
-    trial.expect(f"after the rollback, they keep {len(left)} other tasks", trial.site.keys_with_tasks() == left)
-    upgrade(trial, waiting)
-
-
 def short(trial: TasksTrial) -> None:
     """Of 24 answers, one is cancelled and one deleted. One unit stops, and the application of another is killed."""
     # A busy machine may need more than the default time.
@@ -235,4 +175,4 @@ def short(trial: TasksTrial) -> None:
     trial.expect(f"{stopped.name} exits with 0", stopped.exit_code() == 0)
 
 
-ALL = (replace, replace_at_once, killed, all_killed, frozen, deleted, page, ai_sdk, old_release, before_outputs)
+ALL = (replace, replace_at_once, killed, all_killed, frozen, deleted, page, ai_sdk)

@@ -35,8 +35,6 @@ class TasksTrial(SiteTrial):
         self.watched: list[str] = []
         self.cancelled: set[str] = set()
         self.deleted: set[str] = set()
-        # A release without outputs stores no end, so the answers that it has finished read as cancelled.
-        self.finished_by_old: set[str] = set()
         self.readers: dict[str, Reader] = {}
 
     @functools.cached_property
@@ -122,8 +120,8 @@ class TasksTrial(SiteTrial):
     def repeated(self) -> set[str]:
         return {key for key, count in collections.Counter(it.key for it in self.site.model_calls()).items() if count > 1}
 
-    def await_repeats(self, keys: Collection[str], since: float, within: float = RECOVERY_S) -> None:
-        self.until(f"{len(keys)} answers to begin again", lambda: self.repeated() >= set(keys), within)
+    def await_repeats(self, keys: Collection[str], since: float) -> None:
+        self.until(f"{len(keys)} answers to begin again", lambda: self.repeated() >= set(keys))
         self.measured("all of them have begun again after", time.monotonic() - since)
 
     def expect_model_calls(self, twice: Collection[str] = ()) -> None:
@@ -163,7 +161,7 @@ class TasksTrial(SiteTrial):
 
     def expect_readers(self, texts: dict[str, list[str]]) -> None:
         def is_right(key: str, reader: Reader) -> bool:
-            if key in self.cancelled | self.finished_by_old:
+            if key in self.cancelled:
                 return reader.result == (self.late_readers[key].attempts[-1], "cancelled")
             is_whole = reader.result == (texts[key][-1], "succeeded")
             if key in self.deleted:

@@ -17,7 +17,7 @@ import {
 
 const PROBE_PAUSE = 0.05;
 const FOREVER = 600;
-const DURATIONS = ["grace", "stall_timeout", "stop_drain", "join_timeout"];
+const DURATIONS = ["grace", "stall_timeout", "stop_drain", "join_timeout", "prepare_timeout", "call_timeout"];
 
 const plan = JSON.parse(process.argv[2]);
 const script = plan.script;

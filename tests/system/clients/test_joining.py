@@ -28,6 +28,9 @@ def failure(world: World, **options: Any) -> tuple[str, str]:
         slow({"weight": 0}, "weight", "weight"),
         slow({"address": "no port"}, "address", "address"),
         slow({"join_token_file": "missing.token"}, "join_token_file", "joinTokenFile"),
+        slow({"tls_ca_file": "missing.pem"}, "tls_ca_file", "tlsCaFile"),
+        slow({"tls_cert_file": "missing.pem"}, "tls_key_file", "tlsKeyFile"),
+        slow({"calls_over_https": True}, "tls_ca_file", "tlsCaFile"),
         slow({"shard_cuont": 4}, "shard_cuont", "shardCuont"),
     ],
     ids=lambda it: next(iter(it)) if isinstance(it, dict) else "",
@@ -39,6 +42,12 @@ def test_a_wrong_option_is_named_as_the_user_wrote_it(
     _, message = failure(world, **options)
     assert {"python": python, "node": node}[world.language] in message
     assert f"{python}_ms" not in message
+
+
+@pytest.mark.slow
+def test_the_holder_takes_the_timeouts_and_the_clock_allowance(world: World) -> None:
+    world.cluster(1)
+    world.start("h1", prepare_timeout=30, call_timeout=5, clock_allowance_ppm=2000).holds(1)
 
 
 @pytest.mark.parametrize("options", [{"shard_count": 8}, {"cluster": "other"}, {"service": "other"}], ids=str)

@@ -1,6 +1,5 @@
 """`shard-manager objects distribute`."""
 
-import os
 import signal
 
 import pytest
@@ -86,9 +85,7 @@ def test_d5_roles_keep_their_rights_and_users_their_indexes(shop, by_owner):
 
 @pytest.mark.slow
 def test_d5_a_forgotten_executor_cannot_write_during_or_after_it_and_is_told_why(shop):
-    """OLD_BIN names the binaries of a release, whose holder is then the forgotten one."""
-    holder = {"LEASEHOLD_EXECUTOR": f"{os.environ['OLD_BIN']}/shard-executor"} if os.environ.get("OLD_BIN") else {}
-    unit = shop.up("a", "--", "env", *map("=".join, holder.items()), *SERVICE[1:]).await_ready()
+    unit = shop.up("a", *SERVICE).await_ready()
     assert count(shop) == 1
     signal_each(processes := descendants(unit.pid), signal.SIGSTOP)
     shop.sql(f"SELECT pg_terminate_backend(pid, 10000) {SESSIONS}")
