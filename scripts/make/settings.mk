@@ -8,9 +8,8 @@ SEED ?= 0
 N ?= 200
 # The Python suites mostly wait, so several processes share their files. WORKERS=0 runs them in one.
 WORKERS ?= 3
-# The last release, 0.1.6. 65584b7 is 0.1.5, 6d41bc3 is 0.1.4, 23515d3 is 0.1.3, ef044e5 is 0.1.2, b1b0871 is 0.1.1, and
-# b796a97 is 0.1.0.
-LAST_RELEASE = 6d4bd46
+# The last release, 0.1.7.
+LAST_RELEASE = bca6801c
 
 # Huge pages make the compiler about a tenth faster. Under `make --jobs`, Cargo would warn that it gets no jobserver.
 COMPILE = MAKEFLAGS= MALLOC_CONF=thp:always,metadata_thp:always $(CARGO)

@@ -91,7 +91,7 @@ test-compat: tools python-env node-env ## open the stores and run the programs o
 	$(CARGO) nextest run --locked --workspace --test process compat::
 	$(PYTEST) tests/system/objects/test_released_rows.py
 	$(PYTEST) tests/system/up/test_released_calls.py tests/system/up/test_released_tasks.py
-	$(PYTEST) tests/system/up/test_released_outputs.py tests/system/up/test_released_links.py
+	$(PYTEST) tests/system/up/test_released_outputs.py tests/system/up/test_released_links.py tests/system/up/test_released_documents.py
 
 page-tools: $(COMPILER) browser
 	@scripts/install.sh etcd-server:etcd $(POSTGRES)

@@ -267,3 +267,10 @@ mod release_b1b0871 {
 mod release_ef044e5 {
     tests!("ef044e5": records_open_whole_on_sqlite, records_open_whole_on_postgres, records_open_whole_on_etcd);
 }
+
+/// `tests/system` opens its objects, calls, tasks, outputs, links and documents.
+mod release_bca6801c {
+    tests!("bca6801c": sqlite_stores_open_whole, postgres_stores_open_whole, etcd_and_redis_stores_open_whole);
+    tests!("bca6801c": oplogs_open_with_a_second_generation_with_cleared_epochs_and_from_dev);
+    tests!("bca6801c": records_open_whole_on_sqlite, records_open_whole_on_postgres, records_open_whole_on_etcd);
+}

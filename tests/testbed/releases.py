@@ -1,4 +1,4 @@
-"""The Python and TypeScript packages of an earlier release."""
+"""The Python and TypeScript packages of the last release."""
 
 import fcntl
 from pathlib import Path

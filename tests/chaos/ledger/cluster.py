@@ -20,7 +20,6 @@ from testbed.waiting import wait_for
 
 LAPTOP, STAGING, STAGING_DATABASE = "laptop", "staging", "staging-postgres"
 SHARDS, RESTART_S = 64, 1
-# As variables, which an earlier release ignores. It would refuse the flags.
 EXIT_ON_PASSWORD, THREE_COPIES = {"LEASEHOLD_EXIT_ON_REFUSED_PASSWORD": "true"}, {"LEASEHOLD_COPIES": "3"}
 ROLES = {
     "shard-manager": "unit",

@@ -1,4 +1,4 @@
-"""The ledger on the binaries and packages of this checkout, or of an earlier release."""
+"""The ledger on the binaries and packages of this checkout, or of the last release."""
 
 import os
 import shlex

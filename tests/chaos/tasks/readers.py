@@ -36,7 +36,7 @@ class Reader:
         with contextlib.closing(calls.connect(self.address, timeout=SILENCE_S)) as connection:
             response = calls.send(connection, self.request, Last_Event_ID=self.cursor).getresponse()
             if response.status in (400, 404, 410):
-                self.end = json.load(response).get("reason")  # An old release lacks the route, and gives none.
+                self.end = json.load(response)["reason"]
             if response.status != 200:
                 return
             self.resumes += bool(self.cursor)

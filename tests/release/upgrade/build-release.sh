@@ -1,17 +1,13 @@
 #!/usr/bin/env bash
-# `build-release.sh COMMIT` builds that commit's binaries, its carts example and its bank, if it has one.
+# `build-release.sh COMMIT` builds that commit's binaries and its carts example.
 # It prints the folder that holds them. They are kept in target/releases/COMMIT. Remove that folder to build again.
 set -euo pipefail
 cd -P "$(dirname "$0")/../../.."
 
 commit=${1:?usage: build-release.sh COMMIT}
 release=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases/$commit")
-examples=(carts)
-if git cat-file -e "$commit:examples/bank.rs" 2>/dev/null; then
-  examples+=(bank)
-fi
 
-if [[ ! -e $release/built || ! -e $release/examples/${examples[-1]} ]]; then
+if [[ ! -e $release/built ]]; then
   if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
     echo "This clone lacks commit $commit. Use a full clone, or run 'git fetch --unshallow' in a shallow one." >&2
     exit 1
@@ -22,11 +18,11 @@ if [[ ! -e $release/built || ! -e $release/examples/${examples[-1]} ]]; then
   git archive "$commit" | tar -x -C "$release/source"
   (
     cd "$release/source"
-    CARGO_INCREMENTAL=0 ${CARGO:-cargo} build --locked --bins "${examples[@]/#/--example=}" --target-dir "$release/target" >&2
+    CARGO_INCREMENTAL=0 ${CARGO:-cargo} build --locked --bins --example=carts --target-dir "$release/target" >&2
   )
   # Only the programs are kept: the rest takes gigabytes.
   mkdir -p "$release/examples"
-  for program in shard-manager shard-executor "${examples[@]/#/examples/}"; do
+  for program in shard-manager shard-executor examples/carts; do
     cp "$release/target/debug/$program" "$release/$program"
   done
   touch "$release/built"

@@ -1,10 +1,10 @@
-"""Upgrade three running clusters of an earlier release, one process at a time and under load, as docs/run/upgrade.md says.
+"""Upgrade three running clusters of the last release, one process at a time and under load, as docs/run/upgrade.md says.
 
 `agents` has three managers on etcd, three executors and two gateways. `library` has one manager on SQLite and three
 copies of examples/carts.rs on PostgreSQL. `library-ha` has those copies and three managers. Where there are three,
-they are upgraded as witnesses if the old release has those, and witnesses are switched on and off while old and new
-hosts run. Exit code 0: every process ran the old release and then the new one, no caller saw an error, and every
-acknowledged write is there once. The logs are kept if something failed.
+they are upgraded as witnesses, and witnesses are switched off and on while old and new hosts run. Exit code 0: every
+process ran the old release and then the new one, no caller saw an error, and every acknowledged write is there once.
+The logs are kept if something failed.
 """
 
 import argparse
@@ -50,8 +50,6 @@ class Upgradable(AgentCluster):
         self.old, self.new = Path(options.old).resolve(), self.bin
         self.bin = self.old
         self.servers: dict[str, tuple[str, ...]] = {}
-        self.upgraded: set[str] = set()
-        self.old_has_witnesses = "witness.managers" in self.attempt("shard-manager", "config", "show").stdout
 
     def serve(self, name: str, binary: str, command: str, *settings: str) -> str:
         if name not in self.servers:
@@ -93,7 +91,6 @@ class Upgradable(AgentCluster):
     def upgrade(self, name: str) -> None:
         self.must_run(name, self.old)
         self.restart(name)
-        self.upgraded.add(name)
 
     def restart(self, name: str) -> None:
         """Restarts one process and waits as the manual's rolling restart does."""
@@ -146,16 +143,14 @@ class EtcdCluster(Upgradable, HaCluster):
             self.servers[name] = (*others, setting) if on else others
             self.restart(name)
         self.outlast_a_lease()
-        # A plain lease is renewed when 8 s are left. Hosts that know no witnesses always have one.
-        witnessed = self.executors.keys() if self.old_has_witnesses else self.upgraded
-        plain = self.executors.keys() - (witnessed if on else set())
-        expected = {address: name in plain for name, address in self.executors.items()}
+        # A plain lease is renewed when 8 s are left.
+        expected = dict.fromkeys(self.executors.values(), not on)
 
         def long_leases() -> dict[str, bool]:
             executors = self.status().get("executors", [])
             return {it["address"]: it["lease_remaining_ms"] > WITNESS_LEASE_MS for it in executors}
 
-        wait_for(f"plain leases at {sorted(plain)} only", lambda: long_leases() == expected, pause=0.5)
+        wait_for("witnessed leases" if on else "plain leases", lambda: long_leases() == expected, pause=0.5)
 
     def freeze_store(self) -> None:
         """For longer than any lease, so that only witnesses can keep the shards served."""
@@ -168,15 +163,11 @@ class EtcdCluster(Upgradable, HaCluster):
 
     def use_old_witnesses(self, step: Step) -> None:
         """Before the upgrade, so that old and new managers are each other's witnesses."""
-        if self.old_has_witnesses:
-            step("old witnesses on", lambda: self.switch_witnesses(on=True))
+        step("old witnesses on", lambda: self.switch_witnesses(on=True))
 
     def try_witnesses(self, step: Step, upgrade_rest: Callable[[], None]) -> None:
         """Switches with old and new hosts, and ends the upgrade under witnesses. No `step` may move a shard."""
-        if self.old_has_witnesses:
-            step("frozen, mixed", self.freeze_store)
-        else:
-            step("witnesses on", lambda: self.switch_witnesses(on=True))
+        step("frozen, mixed", self.freeze_store)
         step("witnesses off", lambda: self.switch_witnesses(on=False))
         step("on again", lambda: self.switch_witnesses(on=True))
         upgrade_rest()
@@ -348,7 +339,7 @@ def main() -> int:
         "library-ha": (HaLibraryUpgrade, HaLibraryCluster),
     }
     parser = arguments(__doc__)
-    parser.add_argument("--old", required=True, help="where the binaries of the earlier release stand")
+    parser.add_argument("--old", required=True, help="where the binaries of the last release stand")
     parser.add_argument("--only", choices=clusters, help="upgrade one of the clusters")
     parser.add_argument("--shards", type=int, default=12, help="how many shards, each with one caller")
     parser.set_defaults(text="/usr/share/common-licenses/GPL-3", concurrency=8, invocations=5000)

@@ -1,4 +1,4 @@
-"""The objects that ef044e5 stored open whole. Its files are in tests/compat."""
+"""The objects that a release stored open whole. Its files are in tests/compat."""
 
 import asyncio
 import contextlib
@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import AsyncIterator, Callable
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import leasehold
@@ -16,6 +17,7 @@ import pytest
 
 from system.objects.cluster import Cluster, now_ms
 from testbed.clusters.local import LONG
+from testbed.marks import slow
 from testbed.paths import BIN, ROOT
 from testbed.stores.partitions import distribute, kill_conversion, server_for_partitions
 from testbed.stores.postgres import PROGRAMS
@@ -23,31 +25,46 @@ from testbed.waiting import PATIENCE, POLL
 
 pytestmark = pytest.mark.only("python")
 
-RELEASE = ROOT / "tests/compat/ef044e5"
-STORED = json.loads((RELEASE / "objects.json").read_text())
-KINDS = runpy.run_path(str(RELEASE / "kinds.py"))
+COMPAT = ROOT / "tests/compat"
+RELEASES = ("ef044e5", "bca6801c")
+KINDS = runpy.run_path(str(COMPAT / "ef044e5/kinds.py"))
 UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
 
 Expected = dict[str, Any]
 Kinds = dict[str, leasehold.Objects[Any]]
 
 
+@pytest.fixture(params=RELEASES)
+def release(request: pytest.FixtureRequest) -> Path:
+    return COMPAT / request.param
+
+
+@pytest.fixture(params=[0, 1])
+def stored(request: pytest.FixtureRequest, release: Path) -> Expected:
+    """What one of the release's two namespaces must hold."""
+    return answers(release)["namespaces"][request.param]
+
+
 @pytest.fixture
-def restored(fresh: Cluster, store: str, monkeypatch: pytest.MonkeyPatch) -> Cluster:
-    return restore(fresh, store, monkeypatch)
+def restored(fresh: Cluster, release: Path, store: str, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    return restore(fresh, release, store, monkeypatch)
 
 
-def restore(fresh: Cluster, store: str, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+def answers(release: Path) -> Expected:
+    return json.loads((release / "objects.json").read_text())
+
+
+def restore(fresh: Cluster, release: Path, store: str, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
     # Results last for a day, so they are made as young as they were.
-    age_ms = now_ms() - STORED["began_ms"]
+    age_ms = now_ms() - answers(release)["began_ms"]
     if store == "postgres":
-        dump = gzip.decompress((RELEASE / "postgres-objects.sql.gz").read_bytes())
+        dump = gzip.decompress((release / "postgres-objects.sql.gz").read_bytes())
         psql = [PROGRAMS / "psql", "--set=ON_ERROR_STOP=1", "--quiet", fresh.store]
         subprocess.run(psql, input=dump, check=True, timeout=PATIENCE)
         fresh.sql(f"UPDATE results SET expires_at = expires_at + {age_ms} * interval '1 ms'")
     else:
-        unpack = ["tar", "--overwrite", "-xf", RELEASE / "sqlite-objects.tar.xz", "-C", fresh.folder]
+        unpack = ["tar", "--overwrite", "-xf", release / "sqlite-objects.tar.xz", "-C", fresh.folder]
         subprocess.run(unpack, check=True, timeout=PATIENCE)
         fresh.sql(f"UPDATE results SET expires_at = expires_at + {age_ms}")
     return fresh
@@ -98,15 +115,16 @@ async def check_turns_see_what_was_stored(kinds: Kinds, stored: Expected) -> Non
             assert (turn.repeated, turn.result) == (True, result["result"])
 
 
-@pytest.mark.parametrize("stored", STORED["namespaces"], ids=lambda it: it["cluster"])
 def test_released_objects_keep_their_states_alarms_results_and_versions(restored: Cluster, stored: Expected) -> None:
     check_opens_whole(restored, stored)
 
 
-@pytest.mark.parametrize("stored", STORED["namespaces"], ids=lambda it: it["cluster"])
-def test_d5_released_objects_open_whole_in_partitions_after_a_killed_conversion(stored, tmp_path_factory, monkeypatch):
+@pytest.mark.parametrize("release", ["ef044e5", slow("bca6801c")], indirect=True)
+def test_d5_released_objects_open_whole_in_partitions_after_a_killed_conversion(
+    release, stored, tmp_path_factory, monkeypatch
+):
     with server_for_partitions("fsync=off") as server, Cluster(tmp_path_factory.mktemp("w"), "python", server) as cluster:
-        restore(cluster, "postgres", monkeypatch)
+        restore(cluster, release, "postgres", monkeypatch)
         kill_conversion(cluster, cluster.store)
         distribute(cluster.store)
         check_opens_whole(cluster, stored)
@@ -144,8 +162,8 @@ def check_opens_whole(restored: Cluster, stored: Expected) -> None:
         assert after[name] | {"alarm": row["alarm"]} == row | {"version": row["version"] + 1}
 
 
-def test_a_released_namespace_refuses_another_shard_count(restored: Cluster) -> None:
-    [stored, _] = STORED["namespaces"]
+def test_a_released_namespace_refuses_another_shard_count(restored: Cluster, release: Path) -> None:
+    [stored, _] = answers(release)["namespaces"]
     restored.cluster(stored["shard_count"] + 1)
     app = restored.app(namespace=stored["cluster"])
     assert app.exit_code() == 1

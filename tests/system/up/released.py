@@ -20,9 +20,7 @@ from testbed.processes import Child
 from testbed.stores.postgres import PROGRAMS
 from testbed.waiting import PATIENCE, wait_for
 
-RELEASE = ROOT / "tests/compat/23515d3"
-STORED = (RELEASE / "calls.json").read_text()
-CLUSTERS = json.loads(STORED)["clusters"]
+COMPAT = ROOT / "tests/compat"
 # It does not close the file, so that the product finds the WAL.
 SQLITE = """import json, os, sqlite3, sys
 database = sqlite3.connect(sys.argv[1], 30, isolation_level=None)
@@ -39,6 +37,8 @@ class Released(LocalUnits):
     """A stored cluster: under `up` if there is a `postgres` URL, and else under `dev`."""
 
     release: Path
+    # The program that declares what the stores name.
+    service: Path
     kind_names: tuple[str, ...]
     # The secrets that its user was given.
     given: dict[str, Any]
@@ -48,7 +48,7 @@ class Released(LocalUnits):
     def __init__(self, folder: str, postgres: str | None, cluster: dict[str, Any]) -> None:
         super().__init__(folder, postgres or f"sqlite:{folder}/kept/objects.db", cluster["name"], cluster["shard_count"])
         self.is_up, self.cluster = bool(postgres), cluster
-        self.program = runpy.run_path(str(self.release / "rooms.py"))
+        self.program = runpy.run_path(str(self.service))
         self.kinds = dict(zip(self.kind_names, self.program["KINDS"], strict=True))
         reserved, self.manager_grpc = unused_address()
         self.resources.enter_context(reserved)
@@ -82,7 +82,7 @@ class Released(LocalUnits):
         return [list(row.values()) for row in json.loads(text.strip() or "[]")]
 
     def start(self, service: Path | None = None) -> None:
-        words = ("--key", "path:/rooms/{key}", "--", PYTHON, service or self.release / "rooms.py", self.cluster["service"])
+        words = ("--key", "path:/rooms/{key}", "--", PYTHON, service or self.service, self.cluster["service"])
         if self.is_up:
             unit = self.up("unit", *words).await_ready()
             self.manager_grpc, self.public = unit.address("manager_grpc"), unit.public
@@ -124,14 +124,16 @@ class Released(LocalUnits):
 
 
 class ReleasedCalls(Released):
-    """One of the two clusters of 23515d3."""
+    """One of the two clusters of a release's calls.json."""
 
-    release, kind_names = RELEASE, ("room", "Hall_v1.x-y", "inbox")
+    service, kind_names = COMPAT / "23515d3/rooms.py", ("room", "Hall_v1.x-y", "inbox")
 
-    def __init__(self, folder: str, postgres: str | None, cluster: dict[str, Any]) -> None:
-        super().__init__(folder, postgres, cluster)
-        self.owns_folder, self.backend = cluster == CLUSTERS[0], "postgres" if postgres else "sqlite"
-        self.stored = json.loads(STORED.replace("NAMESPACE", self.name))
+    def __init__(self, commit: str, folder: str, postgres: str | None, number: int) -> None:
+        self.release = COMPAT / commit
+        text = (self.release / "calls.json").read_text()
+        super().__init__(folder, postgres, json.loads(text)["clusters"][number])
+        self.owns_folder, self.backend = number == 0, "postgres" if postgres else "sqlite"
+        self.stored = json.loads(text.replace("NAMESPACE", self.name))
         self.given = self.stored["given"][f"{self.backend} {self.name}"]
 
     def restore(self) -> None:

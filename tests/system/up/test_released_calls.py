@@ -1,4 +1,4 @@
-"""The entries, messages, timers, outcomes and secrets that 23515d3 stored open whole."""
+"""The entries, messages, timers, outcomes and secrets that a release stored open whole."""
 
 import asyncio
 import contextlib
@@ -12,7 +12,7 @@ from typing import Any
 import leasehold
 import pytest
 
-from system.up.released import CLUSTERS, RELEASE, STORED, ReleasedCalls, exactly
+from system.up.released import COMPAT, ReleasedCalls, exactly
 from testbed.calls import call
 from testbed.checks import Failed
 from testbed.clusters.units import PARTS, LocalUnits
@@ -23,21 +23,26 @@ from testbed.stores.partitions import CITUS, distribute, kill_conversion, server
 from testbed.stores.postgres import postgres_url
 from testbed.waiting import PATIENCE, wait_for
 
-ON_POSTGRES = ["postgres-0", "postgres-1"]
-# The last has no stored lease to wait for.
-ALL = [*map(slow, [*ON_POSTGRES, "partitions-0", "partitions-1", "sqlite-0"]), "sqlite-1"]
+RELEASES = ("23515d3", "bca6801c")
+# Each names a release, a store and one of its two clusters.
+ON_POSTGRES = [f"{commit}-postgres-{number}" for commit in RELEASES for number in (0, 1)]
+IN_PARTITIONS = [it.replace("postgres", "partitions") for it in ON_POSTGRES]
+WITH_DEV_FOLDER = [f"{commit}-sqlite-0" for commit in RELEASES]
+# These have no stored lease to wait for.
+WITHOUT_MANAGER = [f"{commit}-sqlite-1" for commit in RELEASES]
+ALL = [*map(slow, [*ON_POSTGRES, *IN_PARTITIONS, *WITH_DEV_FOLDER]), *WITHOUT_MANAGER]
 
 
 @pytest.fixture
 def old(request: pytest.FixtureRequest, folder: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[ReleasedCalls]:
     monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
-    store, number = request.param.split("-")
+    commit, store, number = request.param.split("-")
     server = request.getfixturevalue("server") if store == "postgres" else None
     with contextlib.ExitStack() as stack:
         if store == "partitions":
             server = stack.enter_context(server_for_partitions("fsync=off"))
         url = server and postgres_url(server.port, server.create_database())
-        old = stack.enter_context(ReleasedCalls(folder, url, CLUSTERS[int(number)]))
+        old = stack.enter_context(ReleasedCalls(commit, folder, url, int(number)))
         old.restore()
         if store == "partitions":
             kill_conversion(old, url, "WHERE name = 'stored_entries'")
@@ -83,7 +88,9 @@ async def check_outcomes(old: ReleasedCalls) -> None:
     for stored in old.stored["outcomes"]:
         options = {name: stored[name] for name in ("kind", "method", "once") if name in stored}
         assert exactly(await old.edit(stored["key"], ["state", {"ran": 2}], **options)) == exactly(stored["outcome"])
-    assert "first" in old.repeat_posted_call()
+    # Only the stores of 23515d3 have such a call.
+    if old.release.name == "23515d3":
+        assert "first" in old.repeat_posted_call()
 
 
 async def check_cursors(old: ReleasedCalls) -> None:
@@ -165,7 +172,7 @@ def test_released_entries_outcomes_cursors_messages_and_timers_hold(old: Release
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("old", ["postgres-1", "sqlite-1"], indirect=True)
+@pytest.mark.parametrize("old", ["23515d3-postgres-1", "23515d3-sqlite-1"], indirect=True)
 def test_j7_a_task_runs_on_a_released_store_and_replaces_the_released_timer_of_its_name(old: ReleasedCalls) -> None:
     async def check() -> None:
         async with old.worker():
@@ -187,12 +194,13 @@ def test_j7_a_task_runs_on_a_released_store_and_replaces_the_released_timer_of_i
 def test_a_released_cluster_keeps_its_tokens_and_refuses_another_service(old: ReleasedCalls) -> None:
     assert old.tokens() == {"secret": old.given["up"]} | {it: old.token(it) for it in ("join", "admin", "caller")}
     other = ("chat",) if old.cluster["service"] else ("", "cart")
-    assert "another service" in old.up("other", "--", PYTHON, RELEASE / "rooms.py", *other).refusal(78)
+    assert "another service" in old.up("other", "--", PYTHON, old.service, *other).refusal(78)
 
 
 @pytest.mark.slow
-def test_a_released_secret_file_is_written_back(units: LocalUnits) -> None:
+@pytest.mark.parametrize("commit", RELEASES)
+def test_a_released_secret_file_is_written_back(units: LocalUnits, commit: str) -> None:
     units.name, port = "listed", free_port(len(PARTS))
-    shutil.copy(RELEASE / "listed.secret", units.folder)
+    shutil.copy(COMPAT / commit / "listed.secret", units.folder)
     units.up("a", LEASEHOLD_PEERS="127.0.0.1", LEASEHOLD_CLUSTER_PORT=port, LEASEHOLD_STATE_DIR=units.folder).await_ready()
-    assert units.tokens()["secret"] == json.loads(STORED)["listed"]
+    assert units.tokens()["secret"] == json.loads((COMPAT / commit / "calls.json").read_text())["listed"]

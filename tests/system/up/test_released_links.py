@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 import xxhash
 
-from system.up.released import Released
+from system.up.released import COMPAT, Released
 from testbed import commands
 from testbed.clusters.units import CLUSTER_PORT, CUT_OFF, PARTS, Unit
-from testbed.paths import PYTHON, ROOT
+from testbed.paths import PYTHON
 from testbed.ports import free_port, unused_address
 from testbed.stores.postgres import PostgresServer, postgres_url
 from testbed.stores.sql import Postgres
@@ -23,14 +23,16 @@ from testbed.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
-RELEASES = ("65584b7", "6d4bd46")
+# Each release, and the one whose service it ran.
+RELEASES = {"65584b7": "65584b7", "6d4bd46": "6d4bd46", "bca6801c": "6d4bd46"}
 
 
 class ReleasedLinks(Released):
     kind_names = ("room",)
 
     def __init__(self, commit: str, folder: str, postgres: str) -> None:
-        self.release = ROOT / "tests/compat" / commit
+        self.release = COMPAT / commit
+        self.service = COMPAT / RELEASES[commit] / "rooms.py"
         stored = json.loads((self.release / "outputs.json").read_text())
         self.linked = stored["linked"]
         self.unit_ids = stored["given"]["linked"]
@@ -69,7 +71,7 @@ class ReleasedLinks(Released):
     def start_unit(self) -> Unit:
         variables = {"LEASEHOLD_STATE_DIR": self.state, "LEASEHOLD_CLUSTER_PORT": self.cluster_port}
         variables["LEASEHOLD__LEASE__DURATION"] = self.linked["lease"]
-        return self.up("unit", "--key", "path:/rooms/{key}", "--", PYTHON, self.release / "rooms.py", **variables)
+        return self.up("unit", "--key", "path:/rooms/{key}", "--", PYTHON, self.service, **variables)
 
     def status(self) -> str:
         return " ".join(self.run("status").stdout.split())

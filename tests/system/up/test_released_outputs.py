@@ -15,14 +15,15 @@ from typing import Any
 import leasehold
 import pytest
 
-from system.up.released import Released, exactly
-from testbed.paths import BIN, ROOT
+from system.up.released import COMPAT, Released, exactly
+from testbed.paths import BIN
 from testbed.stores.postgres import postgres_url
 from testbed.waiting import PATIENCE, wait_for
 
+# Each release, and the one whose service it ran.
+RELEASES = {"65584b7": "65584b7", "6d4bd46": "6d4bd46", "bca6801c": "6d4bd46"}
 # It recorded neither the definition of an output nor the value of a refusal.
-BEFORE_DEFINITIONS = "65584b7"
-RELEASES = (BEFORE_DEFINITIONS, "6d4bd46")
+WITHOUT_DEFINITIONS = "65584b7"
 PAUSE_MS = 1_800_000
 
 Event = list[Any]
@@ -32,7 +33,8 @@ class ReleasedOutputs(Released):
     kind_names = ("room",)
 
     def __init__(self, commit: str, folder: str, postgres: str | None, backend: str) -> None:
-        self.release = ROOT / "tests/compat" / commit
+        self.release = COMPAT / commit
+        self.service = COMPAT / RELEASES[commit] / "rooms.py"
         stored = json.loads((self.release / "outputs.json").read_text())
         self.outputs = stored["outputs"]
         self.failures = stored["failures"]
@@ -138,7 +140,7 @@ async def check_gone(old: ReleasedOutputs, title: str) -> None:
 
 async def check_another_definition(old: ReleasedOutputs) -> None:
     task_id = old.given["ids"]["retried"]
-    if old.release.name == BEFORE_DEFINITIONS:
+    if old.release.name == WITHOUT_DEFINITIONS:
         by_another = await old.read("retried", 2, task="single", id=task_id)
         assert by_another == last_attempt(old.outputs["retried"]["stored"])
         return

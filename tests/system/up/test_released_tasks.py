@@ -1,4 +1,4 @@
-"""The tasks, bytes, holds and partitions that 6d41bc3 stored open whole.
+"""The tasks, bytes, holds and partitions that a release stored open whole.
 
 Each object logs what has run. tasks.json has that log in three parts: `stored`, what a new service adds `by_itself`, and
 what follows the cancels and retries (`mended`).
@@ -13,23 +13,27 @@ from typing import Any
 
 import pytest
 
-from system.up.released import Released, exactly
-from testbed.paths import BIN, ROOT
+from system.up.released import COMPAT, Released, exactly
+from testbed.paths import BIN
 from testbed.stores.postgres import postgres_url
 from testbed.waiting import PATIENCE, wait_for
 
-RELEASE = ROOT / "tests/compat/6d41bc3"
-STORED = json.loads((RELEASE / "tasks.json").read_text())
-OBJECTS = STORED["objects"]
+RELEASES = ("6d41bc3", "bca6801c")
 HOUR_MS = 3_600_000
 
 
 class ReleasedTasks(Released):
-    release, kind_names = RELEASE, ("room",)
+    service, kind_names = COMPAT / "6d41bc3/rooms.py", ("room",)
 
-    def __init__(self, folder: str, postgres: str | None, backend: str) -> None:
-        super().__init__(folder, postgres, STORED["cluster"])
-        self.backend, self.given = backend, STORED["given"][backend]
+    def __init__(self, commit: str, folder: str, postgres: str | None, backend: str) -> None:
+        self.release = COMPAT / commit
+        stored = json.loads((self.release / "tasks.json").read_text())
+        self.objects = stored["objects"]
+        self.in_partitions = stored["in_partitions"] if backend == "partitions" else {}
+        self.given = stored["given"][backend]
+        self.backend = backend
+
+        super().__init__(folder, postgres, stored["cluster"])
 
     def restore(self) -> None:
         """The hold is made as young as it was, and its pause outlasts the test."""
@@ -44,10 +48,13 @@ class ReleasedTasks(Released):
 
 
 @pytest.fixture(params=["postgres", "partitions", "sqlite"])
-def old(request: pytest.FixtureRequest, folder: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[ReleasedTasks]:
+def old(
+    request: pytest.FixtureRequest, commit: str, folder: str, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[ReleasedTasks]:
     monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
     server = None if request.param == "sqlite" else request.getfixturevalue("server")
-    with ReleasedTasks(folder, server and postgres_url(server.port, server.create_database()), request.param) as old:
+    postgres = server and postgres_url(server.port, server.create_database())
+    with ReleasedTasks(commit, folder, postgres, request.param) as old:
         old.restore()
         yield old
         old.print_logs(25)
@@ -61,20 +68,20 @@ def check_tasks(report: Any, expected: list[dict[str, Any]]) -> None:
 
 
 def check_commands_read_the_store(old: ReleasedTasks) -> None:
-    in_partitions = STORED["in_partitions"] if old.backend == "partitions" else {}
-    keys = [*in_partitions, *(key for key, it in OBJECTS.items() if it["tasks"] or it["timers"] or it["messages"])]
+    with_work = [key for key, it in old.objects.items() if it["tasks"] or it["timers"] or it["messages"]]
+    keys = [*old.in_partitions, *with_work]
     # Each command waits for a manager in vain.
     with ThreadPoolExecutor(8) as commands:
         reports = list(commands.map(old.shown, keys))
     for key, report in zip(keys, reports, strict=True):
-        stored = OBJECTS[key] | in_partitions.get(key, {})
+        stored = old.objects[key] | old.in_partitions.get(key, {})
         check_tasks(report, stored["tasks"])
         assert [it["method"] for it in report["timers"]["items"]] == stored["timers"], key
         assert [[it["method"], it["key"]] for it in report["messages"]["items"]] == [it[:2] for it in stored["messages"]]
 
 
 async def check_notes(old: ReleasedTasks, *parts: str) -> None:
-    for key, stored in OBJECTS.items():
+    for key, stored in old.objects.items():
         expected, deadline = [note for part in parts for note in stored[part]], time.monotonic() + 2 * PATIENCE
         while len(notes := await old.kinds["room"].at(key).log("notes").page()) < len(expected):
             assert time.monotonic() < deadline, (key, notes)
@@ -84,20 +91,20 @@ async def check_notes(old: ReleasedTasks, *parts: str) -> None:
 
 async def check_bytes(old: ReleasedTasks) -> None:
     repeated = await old.edit("bytes", ["return", "a second run"], once="early")
-    assert exactly(repeated) == exactly(["return", OBJECTS["bytes"]["stored"]])
+    assert exactly(repeated) == exactly(["return", old.objects["bytes"]["stored"]])
     file = old.program["FILE"]
     assert await old.kinds["room"].at("bytes").map("files", type(file)).page() == [(file.name, file)]
 
 
 def shows_problems(old: ReleasedTasks) -> bool:
     shown = {(it["what"], (it.get("object") or {}).get("key")) for it in old.report("status")["problems"]}
-    expected = {(it["problem"], key) for key, it in OBJECTS.items() if it["problem"]}
+    expected = {(it["problem"], key) for key, it in old.objects.items() if it["problem"]}
     return expected <= shown and "messages held" in dict(shown)
 
 
 async def mend(old: ReleasedTasks) -> None:
     for key, step in {
-        "to cancel": ["cancel", OBJECTS["to cancel"]["tasks"][0]["name"]],
+        "to cancel": ["cancel", old.objects["to cancel"]["tasks"][0]["name"]],
         "to replace": ["start", "single", "end", "replaced", None, "job"],
         "to delete": ["delete"],
         "pending, to cancel": ["cancel", "job"],
@@ -113,8 +120,9 @@ async def mend(old: ReleasedTasks) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("commit", RELEASES)
 def test_released_tasks_bytes_holds_and_inboxes_hold(old: ReleasedTasks) -> None:
-    [delayed] = [key for key in OBJECTS if key.startswith("Grüße")]
+    [delayed] = [key for key in old.objects if key.startswith("Grüße")]
 
     async def check() -> None:
         async with old.worker():
@@ -130,7 +138,7 @@ def test_released_tasks_bytes_holds_and_inboxes_hold(old: ReleasedTasks) -> None
     (old.folder / "broken").touch()
     old.start()
     asyncio.run(check())
-    check_tasks(old.shown(delayed), OBJECTS[delayed]["tasks"])
+    check_tasks(old.shown(delayed), old.objects[delayed]["tasks"])
     keys = {it["key"] for it in old.report("objects", "list", "room")["objects"]}
     assert keys.isdisjoint(("deleted", "to delete"))
     migration = old.report("objects", "migrate", "room")
