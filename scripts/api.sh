@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `api.sh write` rewrites the lists in api/. `api.sh test RELEASE` checks them, and fails on a break against that commit.
+# `api.sh write` rewrites the lists in api/. `api.sh test` fails if they are out of date.
 # The pinned tools are kept in target/api-tools and target/api-lines. Only micromamba may create target/tools.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."

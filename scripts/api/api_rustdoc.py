@@ -120,16 +120,17 @@ class Crates:
                 if not trait or self.definitions[trait["id"]]["path"][-1] not in UNSTABLE:
                     yield item
 
-    def _used_by(self, item: Json) -> Iterator[tuple[str, int]]:
-        """Our types in the signatures of an item and its parts, each with the name of the part."""
+    def _used_by(self, item: Json) -> Iterator[int]:
+        """Our types in the signatures of an item and its parts."""
         if not (kind_of(item) == "impl" and body_of(item)["is_synthetic"]):
-            yield from (("", used) for used in _mentions(item["inner"]) if self.is_ours(used))
-        for part in (self.items[it] for it in parts_of(item) if it in self.items):
-            yield from ((f"::{part['name']}{name}", used) for name, used in self._used_by(part))
+            yield from filter(self.is_ours, _mentions(item["inner"]))
+        for part in parts_of(item):
+            if part in self.items:
+                yield from self._used_by(self.items[part])
 
-    def reach(self, roots: Iterable[int]) -> tuple[dict[int, tuple[int, str] | None], dict[int, int]]:
-        """Returns the public items, each with the item and part that leads to it, and their impls with their owners."""
-        reached: dict[int, tuple[int, str] | None] = dict.fromkeys(roots)
+    def reach(self, roots: Iterable[int]) -> tuple[list[int], dict[int, int]]:
+        """Returns the public items, and their impls with their owners."""
+        reached = dict.fromkeys(roots)
         impls: dict[int, int] = {}
         candidates = defaultdict(list)
         for impl in self._impls():
@@ -138,14 +139,14 @@ class Crates:
         queue = deque(reached)
         while queue:
             current = queue.popleft()
-            sources = [(current, self.items[current])] if current in self.items else []
+            sources = [self.items[current]] if current in self.items else []
             for impl in candidates[current]:
                 if all(subject in reached for subject in self._subjects(impl)):
                     impls[impl["id"]] = self._subjects(impl)[0]
-                    sources.append((impls[impl["id"]], impl))
-            for owner, source in sources:
-                for part, used in self._used_by(source):
+                    sources.append(impl)
+            for source in sources:
+                for used in self._used_by(source):
                     if used not in reached:
-                        reached[used] = (owner, part)
+                        reached[used] = None
                         queue.append(used)
-        return reached, impls
+        return list(reached), impls

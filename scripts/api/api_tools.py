@@ -1,10 +1,9 @@
-"""What the checks of the three languages share."""
+"""What the lists of the three languages share."""
 
 import os
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
-from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 CARGO = os.environ.get("CARGO", "cargo")
@@ -13,12 +12,6 @@ TOOLS = ROOT / "target/api-tools"
 LINES = ROOT / "target/api-lines/debug/api-lines"
 # The first `cargo doc` checks every dependency.
 TIMEOUT_SECONDS = 3600
-
-
-class Break(NamedTuple):
-    what: str
-    """Names the item and the change. api/accepted.toml quotes it."""
-    detail: str = ""
 
 
 class CheckError(Exception):

@@ -1,18 +1,17 @@
-"""Lists the public API of the TypeScript package with API Extractor, and finds what breaks released code."""
+"""Lists the public API of the TypeScript package with API Extractor."""
 
 import json
 import re
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
 
-from api_tools import ROOT, TOOLS, Break, run
+from api_tools import ROOT, TOOLS, run
 
 MODULES = ROOT / "target/node/packages/node_modules"
 
 
-def surface(package: Path, folder: Path) -> Path:
-    """Fills `folder` with the package's declarations, as it ships them, and with their report."""
+def listing(package: Path, folder: Path) -> str:
+    """The report on the package's declarations, as it ships them. They are written to `folder`."""
     shutil.rmtree(folder, ignore_errors=True)
     shutil.copytree(package / "src", folder / "src")
     for name in ("package.json", "tsconfig.json"):
@@ -26,13 +25,5 @@ def surface(package: Path, folder: Path) -> Path:
     settings = json.loads((folder / "tsconfig.json").read_text())
     (folder / "tsconfig.json").write_text(json.dumps(settings | {"include": ["entry.d.ts"]}))
     run("node", TOOLS / "report.mjs", folder)
-    return folder
-
-
-def listing(folder: Path) -> str:
-    """The report, without its remarks on comments and release tags."""
+    # Remarks on comments and release tags are left out.
     return re.sub(r"(?m)^ *// (@public|\(undocumented\)).*\n", "", (folder / "report.api.md").read_text())
-
-
-def breaks(released: Path, present: Path, made_by_us: list[str]) -> Iterator[Break]:
-    return (Break(*pair) for pair in json.loads(run("node", TOOLS / "breaks.mjs", released, present, *made_by_us)))

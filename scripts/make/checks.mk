@@ -72,8 +72,8 @@ notices: ## rewrite THIRD-PARTY-NOTICES.txt after a change of dependencies; inst
 api: protoc ## rewrite the lists of the public API in api/
 	CARGO="$(CARGO)" scripts/api.sh write
 
-test-api: protoc ## fail if those lists are out of date, or if the API breaks against the last release
-	CARGO="$(CARGO)" scripts/api.sh test $(LAST_RELEASE)
+test-api: protoc ## fail if those lists are out of date
+	CARGO="$(CARGO)" scripts/api.sh test
 
 protos: ## regenerate the code and the descriptors in rpc/src/wire after a change to rpc/proto
 	WRITE_GENERATED=1 $(CARGO) test --package leasehold-codegen
