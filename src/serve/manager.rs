@@ -51,7 +51,8 @@ pub struct ManagerProcess {
     /// Where HTTP is served.
     pub http: SocketAddr,
     pub(crate) metrics: Metrics,
-    /// The handle through which its actors are called.
+    /// The handle through which its actors are called. It is internal, and public only for our tests.
+    #[doc(hidden)]
     pub handle: ManagerHandle,
     ended: watch::Receiver<Option<LeadershipEnd>>,
     servers: Servers,
