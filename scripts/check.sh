@@ -6,13 +6,13 @@ export NO_INSTALL=1
 readonly NOT_INSTALLED=69 cargo=${CARGO:-cargo}
 
 $cargo nextest --version >/dev/null 2>&1 || { echo "missing: cargo-nextest; \`make setup\` installs that" >&2 && exit $NOT_INSTALLED; }
-make --no-print-directory lint-rust
+scripts/run.sh step lint-rust
 left_out=()
 for package in python node; do
   status=0
   "scripts/lint-$package.sh" || status=$?
   case $status in
-    0) make --no-print-directory "test-$package" ;;
+    0) scripts/run.sh trial "$package" ;;
     "$NOT_INSTALLED") left_out+=("$package") ;;
     *) exit "$status" ;;
   esac

@@ -143,7 +143,7 @@ build() {
   profile=${LEASEHOLD_PROFILE:-release}
   built=${CARGO_TARGET_DIR:-target}/$target/$profile
   choose_rust "$1"
-  if command -v apt-get >/dev/null; then make --no-print-directory protoc; fi
+  if command -v apt-get >/dev/null; then scripts/run.sh step protoc; fi
   if [ "$os" = darwin ]; then
     run_cargo "MACOSX_DEPLOYMENT_TARGET=$MIN_MACOS.0"
   elif [ "$libc" = musl ]; then

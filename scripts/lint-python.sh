@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs ruff on every Python file that ruff.toml does not exempt, and mypy on those of them that are not tests.
-# examples/applications needs other packages, so `make test-apps` checks its types: `lint-python.sh ENVIRONMENT FILE…`.
+# examples/applications needs other packages, so `make trial NAME=apps` checks its types: `lint-python.sh ENVIRONMENT FILE…`.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 

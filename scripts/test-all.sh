@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# `test-all.sh TARGET…` runs these make targets in turn, also after a failure, and lists the results.
-# A target that has passed on the same code is not run again, so a run that was cut off goes on where it was.
+# `test-all.sh FILE` runs make with each line of the file in turn, also after a failure, and lists the results.
+# A line that has passed on the same code is not run again, so a run that was cut off goes on where it was.
 # RUN names the run instead of the code, to go on with it after a change.
 set -euo pipefail
 
@@ -9,22 +9,28 @@ run=${RUN:-$(code | cut -c 1-12)}
 readonly folder=target/test-all/$run
 mkdir -p "$folder"
 
+lines=$(grep -v '^#' "${1:?usage: test-all.sh FILE}")
+mapfile -t checks <<<"$lines"
+# The start of the names of a check's files.
+stem() { echo "$folder/${1/ NAME=/-}"; }
+
 failed=() number=0
-for target in "$@"; do
-  printf '\n== %s (%d of %d)\n' "$target" $((++number)) $#
-  [[ -e $folder/$target.passed ]] && echo "It has passed in this run." && continue
+for check in "${checks[@]}"; do
+  printf '\n== %s (%d of %d)\n' "$check" $((++number)) ${#checks[@]}
+  [[ -e $(stem "$check").passed ]] && echo "It has passed in this run." && continue
   began=$SECONDS
-  if "${MAKE:-make}" --no-print-directory "$target" 2>&1 | tee "$folder/$target.log"; then
-    echo "$((SECONDS - began)) s" >"$folder/$target.passed"
+  if "${MAKE:-make}" --no-print-directory $check 2>&1 | tee "$(stem "$check").log"; then
+    echo "$((SECONDS - began)) s" >"$(stem "$check").passed"
   else
-    failed+=("$target")
+    failed+=("$check")
   fi
 done
 
 printf '\n== results of the run %s\n' "$run"
-for target in "$@"; do
-  if [[ -e $folder/$target.passed ]]; then result="passed in $(<"$folder/$target.passed")"; else result="FAILED, see $folder/$target.log"; fi
-  printf '%-22s %s\n' "$target" "$result"
+for check in "${checks[@]}"; do
+  file=$(stem "$check")
+  if [[ -e $file.passed ]]; then result="passed in $(<"$file.passed")"; else result="FAILED, see $file.log"; fi
+  printf '%-27s %s\n' "$check" "$result"
 done
-echo "$(($# - ${#failed[@]})) passed, ${#failed[@]} failed"
+echo "$((${#checks[@]} - ${#failed[@]})) passed, ${#failed[@]} failed"
 ((${#failed[@]} == 0))

@@ -1,4 +1,4 @@
-# This workflow has never run. `make test-workflows` checks it with actionlint.
+# This workflow has never run. `make trial NAME=workflows` checks it with actionlint.
 name: All tests
 
 on:

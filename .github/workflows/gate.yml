@@ -1,4 +1,4 @@
-# This workflow has never run. `make test-workflows` checks it with actionlint.
+# This workflow has never run. `make trial NAME=workflows` checks it with actionlint.
 name: Gate
 
 on:
@@ -41,4 +41,5 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make test-workflows site
+      - run: make trial NAME=workflows
+      - run: make site

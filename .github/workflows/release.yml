@@ -1,4 +1,4 @@
-# This workflow has never run. `make test-workflows` checks it with actionlint.
+# This workflow has never run. `make trial NAME=workflows` checks it with actionlint.
 # It publishes nothing: the release's folder is attached to the run. See docs/internals/releasing.md.
 name: Release
 
@@ -69,7 +69,7 @@ jobs:
         with:
           pattern: binaries-*
           path: target
-      - run: make licenses
+      - run: make trial NAME=licenses
       - run: make release
         env:
           BIN_AMD64: target/binaries-amd64
@@ -79,7 +79,7 @@ jobs:
           BIN_AMD64_MACOS: target/binaries-amd64-macos
           BIN_ARM64_MACOS: target/binaries-arm64-macos
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: make test-release
+      - run: make trial NAME=release
       - uses: actions/upload-artifact@v6
         with:
           name: release

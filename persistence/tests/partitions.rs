@@ -1,4 +1,4 @@
-//! One partition of PostgreSQL as a store of objects. `make test-citus` runs these on Citus, one at a time.
+//! One partition of PostgreSQL as a store of objects. `make trial NAME=citus` runs these on Citus, one at a time.
 
 use leasehold_harness::Postgres;
 use leasehold_persistence::conformance::effects::{log, message, sends, timer, whole, with};

@@ -102,10 +102,12 @@ def install(clones: list[Path]) -> Figures:
 
 def second_test(clones: list[Path]) -> Figures:
     """All that a first run would build is built before. Only the release may have tests that fail."""
-    for clone in clones:
-        run(clone, "make", "tools", "lint", "build-tests")
-        run(clone, "cargo", "build", "--locked", "--features=development", "--bins", "--example=objects-app", "--example=likes")
     ours, released = clones
+    for step in ("tools", "lint", "build-tests"):
+        run(ours, "scripts/run.sh", "step", step)
+        run(released, "make", step)
+    for clone in clones:
+        run(clone, "cargo", "build", "--locked", "--features=development", "--bins", "--example=objects-app", "--example=likes")
     yield "second_test_s", [run(ours, "make", "test"), run(released, "make", "--ignore-errors", "test")]
 
 

@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdout};
 use tokio::time::{sleep, timeout};
 
-/// The argument of `make test-crowd`.
+/// The argument of `make trial NAME=crowd`.
 pub const TEST: &str = "test-crowd";
 /// The first argument of the process in the namespace. The second names its job.
 pub const CHILD: &str = "in-namespace";

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Switches on each bug of calls, messages, timers and tasks whose name has $1 in it, and fails unless the property test names its rule.
-# It needs the patched tree of run.sh: `make calls-bugs`.
+# It needs the patched tree of run.sh: `make trial NAME=calls-bugs`.
 set -euo pipefail
 
 BUGS=(RepeatKeepsNoError AnsweredBeforeDurable UnknownDeliveryIsDone SharedCommitDropsCancel CancelledTimerBegins)

@@ -1,4 +1,4 @@
-//! Plays the corpus of `fuzz/` through its targets: what once was found stays found. `make fuzz` goes on from there.
+//! Plays the corpus of `fuzz/` through its targets: what once was found stays found. `make trial NAME=fuzz` goes on from there.
 
 #![allow(missing_docs, reason = "a test binary has no public items")]
 

@@ -1,4 +1,4 @@
-//! The binaries know every command and flag that the manual shows. `make test-manual` runs the examples for real.
+//! The binaries know every command and flag that the manual shows. `make trial NAME=manual` runs the examples for real.
 
 use crate::{EXECUTOR, MANAGER, deploy, output, said};
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The files of `deploy/up` fit the times of a unit. `make test-beside-nginx` and `make test-chart` run them.
+//! The files of `deploy/up` fit the times of a unit. `make trial NAME=beside-nginx` and `make trial NAME=chart` run them.
 
 use crate::{MANAGER, deploy, number_after, output, said};
 use std::fs;

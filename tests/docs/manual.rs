@@ -2,7 +2,7 @@
 
 use crate::{files, is_word, quoted, read};
 
-/// `make test-wheel` runs the README's example.
+/// `make trial NAME=wheel` runs the README's example.
 #[test]
 fn the_quickstart_has_the_readmes_program_and_commands() {
     let (readme, quickstart) = (read("README.md"), read("docs/start/quickstart.md"));
@@ -14,7 +14,7 @@ fn the_quickstart_has_the_readmes_program_and_commands() {
     }
 }
 
-/// `make test-image`, `make test-kubernetes` and `make test-manual` run these files.
+/// `make trial NAME=image`, `make trial NAME=kubernetes` and `make trial NAME=manual` run these files.
 #[test]
 fn the_deployment_guide_shows_the_files_of_deploy_up() {
     let page = read("docs/run/deployment.md");

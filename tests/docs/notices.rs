@@ -1,4 +1,4 @@
-//! THIRD-PARTY-NOTICES.txt lists the crates that the binaries are built from. `make licenses` checks its whole text.
+//! THIRD-PARTY-NOTICES.txt lists the crates that the binaries are built from. `make trial NAME=licenses` checks its whole text.
 
 use crate::{read, root};
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The routes behind the operator's page, `history` and `watch`. The page itself is tested by `make test-page`.
+//! The routes behind the operator's page, `history` and `watch`. The page itself is tested by `make trial NAME=page`.
 
 use crate::lookup::with_ports;
 use crate::processes::{PATIENCE, Place, text, wait_for};

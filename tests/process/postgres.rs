@@ -26,7 +26,7 @@ fn ends(url: &str, code: i32, parts: &[&str]) {
     assert!(!said.contains("hunter"), "{said}");
 }
 
-/// `make demo`'s promise on another store: a killed manager's successor knows everything, at once.
+/// `make demo NAME=words`'s promise on another store: a killed manager's successor knows everything, at once.
 #[test]
 fn a_manager_on_postgresql_is_killed_and_its_successor_knows_everything() {
     let (place, server) = (Place::new(), Postgres::start());

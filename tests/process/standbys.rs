@@ -1,4 +1,4 @@
-//! Several managers on PostgreSQL. Cuts of the network: `make demo-ha STORE=postgres` and `make test-split`.
+//! Several managers on PostgreSQL. Cuts of the network: `make demo NAME=ha STORE=postgres` and `make trial NAME=split`.
 
 use crate::processes::{PATIENCE, Place, Process, refused, text, wait_for};
 use crate::replicas::{LONG, REDIRECT, Replica, Replicas, SOON, list, within};

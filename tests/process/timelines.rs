@@ -1,4 +1,4 @@
-//! Three witnesses on a PostgreSQL that changes its timeline. With hosts and callers: `make demo-outage`.
+//! Three witnesses on a PostgreSQL that changes its timeline. With hosts and callers: `make demo NAME=outage`.
 
 use crate::processes::{Place, Process, free_address, text, wait_for};
 use crate::replicas::{REDIRECT, Replicas};

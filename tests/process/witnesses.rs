@@ -1,4 +1,4 @@
-//! Witnesses with mutual TLS and tokens, for an agents' executor and a library host. Cuts of the network: `make demo-outage`.
+//! Witnesses with mutual TLS and tokens, for an agents' executor and a library host. Cuts of the network: `make demo NAME=outage`.
 
 use crate::library::Named;
 use crate::processes::{Place, free_address, text, wait_for};

@@ -1,4 +1,4 @@
-//! A few rounds of `make zombie` on each backend: real executors frozen with an append under way, replaced, thawed.
+//! A few rounds of `make trial NAME=zombie` on each backend: real executors frozen with an append under way, replaced, thawed.
 
 #[path = "../zombie/story/mod.rs"]
 mod story;

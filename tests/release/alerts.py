@@ -1,4 +1,4 @@
-"""`make test-alerts`: promtool checks the alert rules, the dashboard's queries and the manual's scrape job."""
+"""`make trial NAME=alerts`: promtool checks the alert rules, the dashboard's queries and the manual's scrape job."""
 
 import json
 import shutil

@@ -1,7 +1,7 @@
 """Runs `make example` as a newcomer does: in a fresh clone of the last commit, without root, sudo or protoc.
 
-`make test-first-run` runs it. Started by root, the newcomer is the user `nobody`. The binaries that it builds have no
-etcd, and are kept in target/first-run. With the argument `pip`, which `make test-git-install` gives, the newcomer installs
+`make trial NAME=first-run` runs it. Started by root, the newcomer is the user `nobody`. The binaries that it builds have no
+etcd, and are kept in target/first-run. With the argument `pip`, which `make trial NAME=git-install` gives, the newcomer installs
 the Python package from the clone's URL instead. Those binaries have etcd.
 """
 

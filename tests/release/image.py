@@ -1,4 +1,4 @@
-"""`make test-image`: the image does the README's job under Compose."""
+"""`make trial NAME=image`: the image does the README's job under Compose."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Part of `make test-image`: the Dockerfile and the Compose file of docs/run/deployment.md, by that page's commands."""
+"""Part of `make trial NAME=image`: the Dockerfile and the Compose file of docs/run/deployment.md, by that page's commands."""
 
 import itertools
 import re

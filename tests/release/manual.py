@@ -1,4 +1,4 @@
-"""`make test-manual`: runs the manual's code blocks, as written, on fresh Debian machines.
+"""`make trial NAME=manual`: runs the manual's code blocks, as written, on fresh Debian machines.
 
 The argument `units` runs only the quickstart, and the deployment, operations and backup of units.
 """
@@ -272,7 +272,7 @@ def check_manual(check):
     agents_on_one_machine(machines.first)
     objects_on_postgres(machines)
     agents_on_etcd(Machines(check, ran))
-    # These need an alarm or a message that fails. `make test-objects` runs such commands.
+    # These need an alarm or a message that fails. `make trial NAME=objects` runs such commands.
     ran.update((OPERATIONS, text) for _, text in blocks(f"docs/{OPERATIONS}") if "objects drop" in text)
     for page in (SEPARATE, OPERATIONS, BACKUP, SECURITY, AGENTS):
         for language, text in blocks(f"docs/{page}"):

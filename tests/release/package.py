@@ -1,4 +1,4 @@
-"""`make test-package`: the package installs, runs under its units, upgrades, and leaves only data behind."""
+"""`make trial NAME=package`: the package installs, runs under its units, upgrades, and leaves only data behind."""
 
 from release import notices
 from release.containers import Host, start_podman

@@ -1,4 +1,4 @@
-"""The frame of the release checks. The Makefile runs each in its own network namespace."""
+"""The frame of the release checks. scripts/run/release.sh runs each in its own network namespace."""
 
 import contextlib
 import json

@@ -1,6 +1,6 @@
 """Does what README.md and docs/python.md tell a new user to do, outside the checkout and without Rust.
 
-`make test-wheel` runs it. Only the port differs from what is printed there. An argument names another wheel.
+`make trial NAME=wheel` runs it. Only the port differs from what is printed there. An argument names another wheel.
 """
 
 import json

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make test-workflows`: checks the hosted workflows, and the release scripts that they run.
+# `make trial NAME=workflows`: checks the hosted workflows, and the release scripts that they run.
 set -euo pipefail
 cd -P "$(dirname "$0")/../.."
 readonly ACTIONLINT=1.7.12 SHELLCHECK=0.11.0

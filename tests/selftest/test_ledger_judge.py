@@ -1,4 +1,4 @@
-"""The judge of `make soak` finds each planted fault, and excuses only what the database itself has lost."""
+"""The judge of `make trial NAME=soak` finds each planted fault, and excuses only what the database itself has lost."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The judge of `make test-live` finds what it must."""
+"""The judge of `make trial NAME=live` finds what it must."""
 
 import pytest
 

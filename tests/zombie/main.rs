@@ -1,4 +1,4 @@
-//! `make zombie`: executors frozen in the middle of an append, on every store, and the proof that it did no harm.
+//! `make trial NAME=zombie`: executors frozen in the middle of an append, on every store, and the proof that it did no harm.
 //!
 //! For each backend a cluster of real processes serves callers without a pause, while one executor after the other is frozen with an
 //! append under way, replaced, and thawed. What the callers were answered must fit one order of events, the store must pass

@@ -1,4 +1,4 @@
-"""Annotations of newer Pythons, which `make test-python-newest` runs. They are text, since 3.11 cannot parse them."""
+"""Annotations of newer Pythons, which `make trial NAME=python-newest` runs. They are text, since 3.11 cannot parse them."""
 
 import sys
 from types import ModuleType

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the pinned packages of `make demo-bad-key-innocent` in target/instrumented.
+# Installs the pinned packages of `make demo NAME=bad-key-innocent` in target/instrumented.
 set -euo pipefail
 cd -P "$(dirname "$0")/../../.."
 

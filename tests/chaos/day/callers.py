@@ -1,4 +1,4 @@
-"""The judges of `make demo-day`: one caller for each shard, and an operator who keeps reading the status."""
+"""The judges of `make demo NAME=day`: one caller for each shard, and an operator who keeps reading the status."""
 
 import json
 import random

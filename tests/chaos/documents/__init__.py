@@ -1,1 +1,1 @@
-"""`make demo-live`: the shared document and the auction, with their real clients."""
+"""`make demo NAME=live`: the shared document and the auction, with their real clients."""

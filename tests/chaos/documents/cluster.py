@@ -1,4 +1,4 @@
-"""The clusters of `make demo-live`."""
+"""The clusters of `make demo NAME=live`."""
 
 import re
 import signal

@@ -1,4 +1,4 @@
-"""The rows of `make demo-live`. The first line of each docstring is the row's title.
+"""The rows of `make demo NAME=live`. The first line of each docstring is the row's title.
 
 A Yjs client sends again whatever the server lacks, and so hides a loss. Therefore only a fresh client judges what is
 stored, when all others have left and the owner was killed.

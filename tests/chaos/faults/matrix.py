@@ -306,9 +306,9 @@ def document(options, run, loads, counts):
     )
     return f"""# The fault matrix
 
-<!-- Written by `make faults`, whole. To change it, edit the scripts in tests/chaos/faults. -->
+<!-- Written by `make trial NAME=faults`, whole. To change it, edit the scripts in tests/chaos/faults. -->
 
-`make faults` starts {store.description}, three managers, three executors on one folder of oplogs and two gateways, each on a host of its own (network
+`make trial NAME=faults` starts {store.description}, three managers, three executors on one folder of oplogs and two gateways, each on a host of its own (network
 namespaces), breaks one part after the other, and writes this page. A cell is: **violations · the longest that any shard was not served, of its bound · errors that callers
 saw**. A dash says why there is nothing to break.
 

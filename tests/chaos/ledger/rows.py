@@ -1,4 +1,4 @@
-"""The rows of `make demo-up` that run the ledger. The first line of each docstring is the row's title.
+"""The rows of `make demo NAME=up` that run the ledger. The first line of each docstring is the row's title.
 
 Each ends with the judge: no effect is lost, doubled or made up.
 """

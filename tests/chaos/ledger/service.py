@@ -1,4 +1,4 @@
-"""The ledger: the service of `make soak`. service.mjs is its twin, and the judge explains its effects.
+"""The ledger: the service of `make trial NAME=soak`. service.mjs is its twin, and the judge explains its effects.
 
 A job's method misbehaves while the folder DEFECTS has a file of its name. An argument starts something else: `worker`
 runs one task as a task queue does, and `crashes` and `never-listens` are bad releases. It must also run on the package

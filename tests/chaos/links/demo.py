@@ -1,6 +1,6 @@
 """Show that a unit with a broken link steps aside, and that no other does. Each row has a cluster of its own.
 
-The ledger of `make soak` runs as units of `shard-manager up` behind HAProxy. Callers and SQL are the judges. Exit code 0:
+The ledger of `make trial NAME=soak` runs as units of `shard-manager up` behind HAProxy. Callers and SQL are the judges. Exit code 0:
 every row kept its bounds. The logs of a row that failed are kept. It needs what tests/chaos/up/demo.py needs, and
 /dev/net/tun.
 """

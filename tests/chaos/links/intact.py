@@ -1,4 +1,4 @@
-"""The rows of `make demo-links-intact`, in which no unit may step aside. Each docstring is its row's title."""
+"""The rows of `make demo NAME=links-intact`, in which no unit may step aside. Each docstring is its row's title."""
 
 import statistics
 import time

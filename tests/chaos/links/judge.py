@@ -1,4 +1,4 @@
-"""The judgements that the rows of `make demo-links` share."""
+"""The judgements that the rows of `make demo NAME=links` share."""
 
 import math
 import threading

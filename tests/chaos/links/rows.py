@@ -1,4 +1,4 @@
-"""The rows of `make demo-links`. The first line of each docstring is the row's title."""
+"""The rows of `make demo NAME=links`. The first line of each docstring is the row's title."""
 
 import itertools
 import threading

@@ -1,1 +1,1 @@
-"""`make test-live`: clients edit live rooms on three units through a seeded sequence of faults."""
+"""`make trial NAME=live`: clients edit live rooms on three units through a seeded sequence of faults."""

@@ -98,7 +98,7 @@ def main() -> int:
 
     exit_on_signals()
     allow_many_sockets()
-    replay = f"make demo-load{' SHORT=1' * options.short} ONLY"
+    replay = f"make demo NAME=load{' SHORT=1' * options.short} ONLY"
     return run_rows(titles, partial(play, options), len(SHORT_ROWS) if options.short else 1, replay=replay)
 
 

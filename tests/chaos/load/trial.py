@@ -1,4 +1,4 @@
-"""One cluster of app.py or app.mjs, and the judgements of `make demo-load` and `make demo-fleet`."""
+"""One cluster of app.py or app.mjs, and the judgements of `make demo NAME=load` and `make demo NAME=fleet`."""
 
 import contextlib
 import statistics

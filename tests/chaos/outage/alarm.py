@@ -1,4 +1,4 @@
-"""The row of `make demo-outage` in which an alarm ends its process."""
+"""The row of `make demo NAME=outage` in which an alarm ends its process."""
 
 import itertools
 import re

@@ -1,4 +1,4 @@
-"""The callers of `make demo-outage`. They go through the gateway, and repeat nothing."""
+"""The callers of `make demo NAME=outage`. They go through the gateway, and repeat nothing."""
 
 import contextlib
 import http.client

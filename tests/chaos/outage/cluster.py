@@ -1,4 +1,4 @@
-"""The cluster of `make demo-outage`: a store, three managers, a gateway and Python hosts, each in its own namespace."""
+"""The cluster of `make demo NAME=outage`: a store, three managers, a gateway and Python hosts, each in its own namespace."""
 
 import argparse
 import json

@@ -1,4 +1,4 @@
-"""A host of `make demo-outage` with objects: each call adds 1 to its key's counter. It keeps the same journal as the others."""
+"""A host of `make demo NAME=outage` with objects: each call adds 1 to its key's counter. It keeps the same journal as the others."""
 
 import argparse
 import asyncio

@@ -1,4 +1,4 @@
-"""The row of `make demo-outage` in which DNS is slow or silent. Its name server runs in the cluster's own network."""
+"""The row of `make demo NAME=outage` in which DNS is slow or silent. Its name server runs in the cluster's own network."""
 
 import argparse
 import socket

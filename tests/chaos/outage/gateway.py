@@ -1,4 +1,4 @@
-"""The row of `make demo-outage` in which a gateway starts without a leader."""
+"""The row of `make demo NAME=outage` in which a gateway starts without a leader."""
 
 import math
 

@@ -1,4 +1,4 @@
-"""A host of `make demo-outage`: an ASGI service on the Python package, which appends what it does to `journal`.
+"""A host of `make demo NAME=outage`: an ASGI service on the Python package, which appends what it does to `journal`.
 
 A file `poison-N` in its working folder makes the load of shard N end the process. With `refuse-N` that load fails.
 """

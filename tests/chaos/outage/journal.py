@@ -1,4 +1,4 @@
-"""What the hosts of `make demo-outage` say themselves: who served which shard, and when."""
+"""What the hosts of `make demo NAME=outage` say themselves: who served which shard, and when."""
 
 import itertools
 import math

@@ -1,4 +1,4 @@
-"""What a host with objects appends to the journal of `make demo-outage`. Its shards load at once."""
+"""What a host with objects appends to the journal of `make demo NAME=outage`. Its shards load at once."""
 
 import asyncio
 import json

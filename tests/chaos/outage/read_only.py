@@ -1,4 +1,4 @@
-"""The row of `make demo-outage` in which the name of the objects' database leads to a read-only server."""
+"""The row of `make demo NAME=outage` in which the name of the objects' database leads to a read-only server."""
 
 import math
 import sys

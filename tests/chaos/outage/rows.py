@@ -1,4 +1,4 @@
-"""The faults of `make demo-outage`, and what each may cost. The first line of a docstring is printed."""
+"""The faults of `make demo NAME=outage`, and what each may cost. The first line of a docstring is printed."""
 
 import math
 import signal

@@ -1,4 +1,4 @@
-"""The row of `make demo-outage` in which an application stalls."""
+"""The row of `make demo NAME=outage` in which an application stalls."""
 
 import signal
 import time

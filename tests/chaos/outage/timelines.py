@@ -1,4 +1,4 @@
-"""The rows of `make demo-outage` in which PostgreSQL changes its timeline by hand. Patroni would rewind a former primary."""
+"""The rows of `make demo NAME=outage` in which PostgreSQL changes its timeline by hand. Patroni would rewind a former primary."""
 
 import math
 import time

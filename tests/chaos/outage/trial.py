@@ -1,4 +1,4 @@
-"""One row of `make demo-outage` on its own cluster: the steps and the judgements that rows share."""
+"""One row of `make demo NAME=outage` on its own cluster: the steps and the judgements that rows share."""
 
 import contextlib
 import math

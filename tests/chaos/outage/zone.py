@@ -1,4 +1,4 @@
-"""The rows of `make demo-outage` in which a zone vanishes: the leader, two executors and the PostgreSQL primary."""
+"""The rows of `make demo NAME=outage` in which a zone vanishes: the leader, two executors and the PostgreSQL primary."""
 
 import argparse
 import math

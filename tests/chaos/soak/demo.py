@@ -1,4 +1,4 @@
-"""Run the ledger on three units, through the faults of `make demo-up` and broken links, two at a time.
+"""Run the ledger on three units, through the faults of `make demo NAME=up` and broken links, two at a time.
 
 It begins with an upgrade from the last release, and ends with a rollback. After each round of faults, service must return
 in time, the books must be exact, and memory and sessions flat. Several seeds run at once. Exit code 0: all held.
@@ -111,7 +111,7 @@ def play(options: argparse.Namespace, row: str, folder: str, findings: list[Find
         has_held = all(it.passed for it in findings)
     finally:
         if not has_held:
-            say(f"{row}: FAILED. To play its rounds again, or some: make soak SEED={seed} ROUND='{' '.join(played)}'")
+            say(f"{row}: FAILED. To play its rounds again, or some: make trial NAME=soak SEED={seed} ROUND='{' '.join(played)}'")
 
 
 def rounds(text: str) -> list[Round]:

@@ -1,4 +1,4 @@
-"""The faults of `make soak`, and how a seed draws them."""
+"""The faults of `make trial NAME=soak`, and how a seed draws them."""
 
 import random
 from collections.abc import Callable, Iterator

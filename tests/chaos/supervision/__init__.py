@@ -1,1 +1,1 @@
-"""`make demo-supervision`."""
+"""`make demo NAME=supervision`."""

@@ -1,4 +1,4 @@
-"""The layout of `make demo-up`: the example `shop` as three units behind HAProxy, on PostgreSQL.
+"""The layout of `make demo NAME=up`: the example `shop` as three units behind HAProxy, on PostgreSQL.
 
 A unit's own process runs the election and, while it leads, the leadership. The `LeaseHolder` runs in the holder, which is
 a child of the application. Holders follow a stream, so they have no session. Nothing runs agents.

@@ -1,4 +1,4 @@
-"""The machines of `make demo-tasks`: those of the shop, with the model's mock and a browser beside the callers."""
+"""The machines of `make demo NAME=tasks`: those of the shop, with the model's mock and a browser beside the callers."""
 
 import collections
 import json
@@ -16,7 +16,7 @@ from testbed.waiting import wait_for
 EVENTS = """SELECT coalesce(json_agg(json_build_array(key, value) ORDER BY number), '[]')
     FROM leasehold_objects.entries WHERE name = 'events'"""
 HERE = Path(__file__).resolve().parent
-# The Makefile copies the AI SDK's client to its packages.
+# scripts/run/demos.sh copies the AI SDK's client to its packages.
 BROWSER, AI_SDK = HERE / "browser.mjs", ROOT / "target/ai-sdk/client.mjs"
 
 

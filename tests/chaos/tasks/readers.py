@@ -1,4 +1,4 @@
-"""The readers of `make demo-tasks`. Each follows one answer through HAProxy, as the example's page does."""
+"""The readers of `make demo NAME=tasks`. Each follows one answer through HAProxy, as the example's page does."""
 
 import contextlib
 import json

@@ -1,4 +1,4 @@
-"""The rows of `make demo-tasks`. The first line of each docstring is the row's title."""
+"""The rows of `make demo NAME=tasks`. The first line of each docstring is the row's title."""
 
 import signal
 import time

@@ -1,4 +1,4 @@
-"""One row of `make demo-tasks`: the steps and the judgements that rows share. Each account gets one prompt."""
+"""One row of `make demo NAME=tasks`: the steps and the judgements that rows share. Each account gets one prompt."""
 
 import collections
 import contextlib

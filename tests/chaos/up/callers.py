@@ -1,4 +1,4 @@
-"""The callers of `make demo-up`. Each write has an idempotency key. They retry only what HAProxy could not deliver."""
+"""The callers of `make demo NAME=up`. Each write has an idempotency key. They retry only what HAProxy could not deliver."""
 
 import json
 import math

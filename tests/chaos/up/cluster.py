@@ -1,4 +1,4 @@
-"""The machines of `make demo-up`: PostgreSQL, HAProxy, and room for six units."""
+"""The machines of `make demo NAME=up`: PostgreSQL, HAProxy, and room for six units."""
 
 import csv
 import shlex

@@ -1,6 +1,6 @@
 """Show that a service needs only its own program and PostgreSQL. Each row does one thing to a cluster of its own.
 
-The example `shop`, or the ledger of `make soak`, runs as three units of `shard-manager up` behind HAProxy. Each has a
+The example `shop`, or the ledger of `make trial NAME=soak`, runs as three units of `shard-manager up` behind HAProxy. Each has a
 network namespace. Callers and SQL are the judges. Exit code 0: every row kept its bounds. The logs of a row that failed
 are kept. Needs root, ip, iptables, HAProxy, PostgreSQL 15, and the Python and Node.js under target.
 """

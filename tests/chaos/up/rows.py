@@ -1,4 +1,4 @@
-"""The rows of `make demo-up`. The first line of each docstring is the row's title."""
+"""The rows of `make demo NAME=up`. The first line of each docstring is the row's title."""
 
 import signal
 import time

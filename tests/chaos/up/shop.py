@@ -1,4 +1,4 @@
-"""Releases of the example `shop` for `make demo-up`. The last argument names one.
+"""Releases of the example `shop` for `make demo NAME=up`. The last argument names one.
 
 `extended` adds a read and a socket at the key's owner, and notes that a handler buffers and takes 5 s to flush.
 `crashes` and `never-listens` join the cluster, and then do what they say.

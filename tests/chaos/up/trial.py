@@ -1,4 +1,4 @@
-"""One row of `make demo-up` on its own cluster: the steps and the judgements that rows share."""
+"""One row of `make demo NAME=up` on its own cluster: the steps and the judgements that rows share."""
 
 import collections
 import dataclasses

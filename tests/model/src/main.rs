@@ -1,4 +1,4 @@
-//! `model bound [NAME] | deep | bugs [NAME] | trace SCENARIO [BUG]`: see `make help` and docs/internals/testing.md.
+//! `model bound [NAME] | deep | bugs [NAME] | trace SCENARIO [BUG]`: see `make trial` and docs/internals/testing.md.
 
 mod bugs;
 mod share;

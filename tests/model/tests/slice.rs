@@ -1,4 +1,4 @@
-//! A bounded slice of what the checker explores; `make model` explores more of it, at a higher speed.
+//! A bounded slice of what the checker explores; `make trial NAME=model` explores more of it, at a higher speed.
 #![allow(clippy::unwrap_used, missing_docs, reason = "a test reads better so")]
 
 #[path = "../../parts.rs"]
@@ -61,7 +61,7 @@ fn lost_registrations_and_former_primaries_leave_one_owner(part: Part) {
 }
 in_parts!(lost_registrations_and_former_primaries_leave_one_owner: a b c);
 
-/// S4, S5, S6, L1, R20 and R7 are looked for: a bug that breaks each is found, and taken for nothing else. `make model-bugs` plants the rest.
+/// S4, S5, S6, L1, R20 and R7 are looked for: a bug that breaks each is found, and taken for nothing else. `make trial NAME=model-bugs` plants the rest.
 fn planted_bugs_are_found_by_the_invariant_that_they_break(part: Part) {
     for bug in part.of([
         Bug::FenceOpenPastDeadline,

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make test-release`: checks the folder that `make release` left. Give it the same ARCH. Arguments go to pytest.
+# `make trial NAME=release`: checks the folder that `make release` left. Give it the same ARCH. Arguments go to pytest.
 set -euo pipefail
 cd -P "$(dirname "$0")/../../.."
 . scripts/dist-common.sh

@@ -15,7 +15,7 @@ from testbed.paths import VERSION
 @pytest.fixture(scope="session", autouse=True)
 def leasehold_image() -> None:
     if os.environ.get("KUBECONFIG") != "/run/node/kubeconfig":
-        pytest.exit("these tests delete and freeze pods, so they run only by `make test-kubernetes`", returncode=69)
+        pytest.exit("these tests delete and freeze pods, so they run only by `make trial NAME=kubernetes`", returncode=69)
     os.environ.update(PASSWORD=secrets.token_hex(), PATH=f"{Path('bin').resolve()}:{os.environ['PATH']}")
     shell(f'buildah pull "docker-archive:$(echo target/dist/leasehold_{VERSION}_*.tar)"')
     step("docker tag")

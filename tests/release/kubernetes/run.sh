@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make test-kubernetes`: runs docs/kubernetes.md, the chart's layouts and deploy/up on a real kubelet. ONLY="WORD …"
+# `make trial NAME=kubernetes`: runs docs/kubernetes.md, the chart's layouts and deploy/up on a real kubelet. ONLY="WORD …"
 # chooses the scenarios with one of these words in their name, as ONLY=units does those of deploy/up.
 # BIN names a folder of binaries to use instead of a debug build.
 set -euo pipefail
@@ -7,7 +7,7 @@ umask 022
 bin=${BIN:+$(realpath -e "$BIN")}
 cd -P "$(dirname "$0")/../../.."
 
-needs() { echo "make test-kubernetes needs $1" >&2 && exit 69; }
+needs() { echo "the trial kubernetes needs $1" >&2 && exit 69; }
 ((EUID == 0)) || needs root
 grep -q '^[0-9]*:memory:' /proc/self/cgroup || needs "cgroup v1: boot with systemd.unified_cgroup_hierarchy=0"
 [[ $PWD != /var/* && $PWD != /run/* ]] || needs "a checkout outside /var and /run, which the node hides"
@@ -24,7 +24,7 @@ for word in "${words[@]}"; do
 done
 
 if [[ -z $bin ]]; then
-  make --no-print-directory protoc
+  scripts/run.sh step protoc
   "${CARGO:-cargo}" build --locked --bins
   bin=$(realpath "${CARGO_TARGET_DIR:-target}/debug")
 fi

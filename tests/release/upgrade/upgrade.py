@@ -348,7 +348,7 @@ def main() -> int:
     for folder in (options.old, options.bin):
         for program in ("shard-manager", "shard-executor", "examples/carts"):
             if not Path(folder, program).is_file():
-                parser.error(f"{folder} lacks {program}; `make test-upgrade` builds it")
+                parser.error(f"{folder} lacks {program}; `make trial NAME=upgrade` builds it")
     for name in [options.only] if options.only else clusters:
         if code := perform(*clusters[name], options, WHOLE_S):
             return code

@@ -123,7 +123,7 @@ pub fn seeds(from: u64, count: u64) -> Vec<u64> {
 
 /// The command that shows a seed.
 pub fn command(seed: u64) -> String {
-    format!("make sim SEED={seed}")
+    format!("make trial NAME=sim SEED={seed}")
 }
 
 /// Runs `seeds`, shows how it goes, and says whether all was well.

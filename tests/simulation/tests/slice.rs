@@ -1,4 +1,4 @@
-//! A bounded slice of the simulation; `make sim-many` runs more of it, at a higher speed.
+//! A bounded slice of the simulation; `make trial NAME=sim-many` runs more of it, at a higher speed.
 #![allow(clippy::unwrap_used, missing_docs, reason = "a test reads better so")]
 
 #[path = "../../parts.rs"]

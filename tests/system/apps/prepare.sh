@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the pinned packages of `make test-apps` in target/apps, and checks the types of the applications. Their
+# Installs the pinned packages of `make trial NAME=apps` in target/apps, and checks the types of the applications. Their
 # TypeScript and JavaScript files are copied into a project there, as a user would copy them.
 set -euo pipefail
 cd -P "$(dirname "$0")/../../.."

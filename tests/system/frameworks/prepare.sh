@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the pinned packages of `make test-frameworks` in target/frameworks.
+# Installs the pinned packages of `make trial NAME=frameworks` in target/frameworks.
 set -euo pipefail
 cd -P "$(dirname "$0")/../../.."
 readonly project=target/frameworks/node

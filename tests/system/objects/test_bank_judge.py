@@ -1,4 +1,4 @@
-"""The judge of `make demo-bank` finds what it promises to find."""
+"""The judge of `make demo NAME=bank` finds what it promises to find."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-// `make test-page`: the views of objects. tests/system/up/test_page.py has what needs no browser.
+// `make trial NAME=page`: the views of objects. tests/system/up/test_page.py has what needs no browser.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';

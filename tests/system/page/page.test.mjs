@@ -1,4 +1,4 @@
-// `make test-page`. Some of these tests measure time, so they need a quiet machine.
+// `make trial NAME=page`. Some of these tests measure time, so they need a quiet machine.
 import assert from 'node:assert/strict';
 import { readdirSync, writeFileSync } from 'node:fs';
 import { setPriority } from 'node:os';

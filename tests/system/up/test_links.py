@@ -1,4 +1,4 @@
-"""A unit with a broken link. `make demo-links` breaks every kind, in a network."""
+"""A unit with a broken link. `make demo NAME=links` breaks every kind, in a network."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Live objects need `--key`. `make test-live` takes them through faults."""
+"""Live objects need `--key`. `make trial NAME=live` takes them through faults."""
 
 import json
 

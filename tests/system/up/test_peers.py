@@ -1,4 +1,4 @@
-"""Units with `--peers`. `make demo-up` shows them through a long outage."""
+"""Units with `--peers`. `make demo NAME=up` shows them through a long outage."""
 
 import stat
 

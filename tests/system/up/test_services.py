@@ -1,4 +1,4 @@
-"""Several services on one database. `make demo-up` shows two that have the option `service`."""
+"""Several services on one database. `make demo NAME=up` shows two that have the option `service`."""
 
 import shutil
 

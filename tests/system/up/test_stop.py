@@ -1,4 +1,4 @@
-"""The order and the times of a stop. `make demo-up` judges stops by callers behind a load balancer."""
+"""The order and the times of a stop. `make demo NAME=up` judges stops by callers behind a load balancer."""
 
 import signal
 import time

@@ -1,4 +1,4 @@
-"""The judge of the ledger, the service of `make soak`. It compares what callers saw with rows that SQL has read.
+"""The judge of the ledger, the service of `make trial NAME=soak`. It compares what callers saw with rows that SQL has read.
 
 Each effect appends an entry to its object's log, and folds the entry's id into the object's state. A caller's *post* is
 one effect. Its turn sends a message or a timer to some keys, and each of those must lead to one further effect. If

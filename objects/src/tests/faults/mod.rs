@@ -1,5 +1,5 @@
 //! Calls, messages, timers and tasks under random faults: two executors share one store, and its rows show that M2, M5, M8,
-//! M10, J1 to J4 and J13 hold. `make test-calls` runs more seeds, and `make calls-bugs` plants bugs for it to find.
+//! M10, J1 to J4 and J13 hold. `make trial NAME=calls` runs more seeds, and `make trial NAME=calls-bugs` plants bugs for it to find.
 //!
 //! A seed gives the steps. Ids and the pauses between attempts stay random, so a failure may need several runs to show again.
 
@@ -45,7 +45,7 @@ fn check_seeds(holds: fn(Vec<Step>) -> TestResult) {
     for seed in first..first + count {
         let mut check = QuickCheck::new().rng(Gen::from_size_and_seed(STEPS, seed)).tests(1);
         if let Err(failure) = check.quicktest(holds) {
-            panic!("{failure:?}\nRun it again with `make test-calls SEED={seed} N=1`.");
+            panic!("{failure:?}\nRun it again with `make trial NAME=calls SEED={seed} N=1`.");
         }
     }
 }

@@ -45,7 +45,7 @@
 //! # Limits
 //! - A process can also freeze where it blocks readers: while it recovers a WAL after a crash, closes the store's last
 //!   connection, or updates the header of the WAL index. Calls then fail with `Unavailable` until it wakes or is
-//!   killed. These moments are short, but `make zombie`, which aims its freezes at commits, hit one in 2 of about 54.
+//!   killed. These moments are short, but `make trial NAME=zombie`, which aims its freezes at commits, hit one in 2 of about 54.
 //! - A copy takes time in proportion to the data, and writes wait meanwhile.
 //! - No other program may write to these files, because its transaction is lost if it is stepped around.
 
