@@ -6,7 +6,6 @@
 //!
 //! | module | for |
 //! | --- | --- |
-//! | [`router`] | calling agents: key to shard to executor, with retries within a deadline |
 //! | [`agents`] | agent types: the trait, and the ones that the binary ships |
 //! | [`bridge`] | agents whose behaviour is an application in any language |
 //! | [`serve`] | running a manager or an executor inside another process |
@@ -21,7 +20,6 @@
 
 pub mod certificates;
 pub mod cli;
-mod compat;
 pub mod dev;
 mod http;
 mod log_queue;
@@ -39,8 +37,6 @@ mod up;
 
 #[doc(inline)]
 pub use leasehold_agents::{bridge, types as agents};
-#[doc(inline)]
-pub use leasehold_gateway::compat as router;
 
 /// The release, and the hash of the sources from `build.rs`.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("LEASEHOLD_BUILD"));

@@ -1,11 +1,10 @@
-//! Calls that use quotas, and reservations, in virtual time.
+//! Calls that use quotas, in virtual time.
 
 use super::*;
 use crate::agent_type::resolve_uses;
 use crate::agent_type::{Admission, Decider, Question, Undecided};
 use crate::bridge::{Bridge, BridgeSettings};
 use leasehold_actors::quotas::Reservation;
-use leasehold_model::compat::reservation::{ReservationRequest, ReservationState};
 use leasehold_model::quota::{Definition, Limit, WhenExhausted};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -123,11 +122,6 @@ impl Limited {
 
     async fn call(&self, call: &str) -> Answer {
         self.start(call, 2).await.await.unwrap()
-    }
-
-    async fn reservation(&self, quota: &str, request: ReservationRequest, key: &str) -> ReservationState {
-        let call = format!("leasehold.quota/{quota} reservation {} {key}", serde_json::to_string(&request).unwrap());
-        serde_json::from_slice(&self.call(&call).await.unwrap().payload).unwrap()
     }
 
     fn take_slot(&self) -> Reservation {
@@ -324,30 +318,4 @@ async fn an_application_that_cannot_be_reached_costs_nothing() {
         assert_eq!(it.left("budget"), 9, "only the answered attempt is charged");
     };
     tokio::task::LocalSet::new().run_until(test).await;
-}
-
-#[test]
-fn a_reservation_is_opened_and_closed_once_however_often_it_is_asked() {
-    paused(async {
-        let (it, open) = (Limited::new(""), ReservationRequest::Open { amount: 4, ttl: SECOND });
-        let first @ ReservationState::Open { id, .. } = it.reservation("budget", open, "key").await else { panic!() };
-        assert_eq!((it.reservation("budget", open, "key").await, it.left("budget")), (first, 6));
-        for used in [1, 1, 0] {
-            let state = it.reservation("budget", ReservationRequest::Close { id, used }, "any").await;
-            assert_eq!((state, it.left("budget")), (ReservationState::Closed { used: 1 }, 9));
-        }
-    });
-}
-
-#[test]
-fn an_expired_reservation_frees_its_slot_and_spends_its_budget() {
-    paused(async {
-        let (it, open) = (Limited::new(""), ReservationRequest::Open { amount: 1, ttl: SECOND });
-        for (quota, left) in [("slot", 1), ("budget", 9)] {
-            let ReservationState::Open { id, .. } = it.reservation(quota, open, "key").await else { panic!() };
-            sleep(2 * SECOND).await;
-            let late = it.reservation(quota, ReservationRequest::Close { id, used: 0 }, "any").await;
-            assert_eq!((late, it.left(quota)), (ReservationState::Gone, left));
-        }
-    });
 }

@@ -7,7 +7,7 @@ use super::super::front::{Draining, ExecutorFront};
 use super::super::message::Pulse;
 use super::super::metrics::ExecutorMetrics;
 use super::*;
-use crate::quotas::{Reservations, Reserver};
+use crate::quotas::Reserver;
 use leasehold_actors::clock::{Clock, VirtualClock};
 use leasehold_actors::holder::message::{Assign, Cleared, Inspect, RenewNow, Sweep};
 use leasehold_actors::quotas::TestManager;
@@ -365,7 +365,6 @@ fn front(rig: &Rig, holder: Holder) -> ExecutorFront {
         inspect: holder.recipient(),
         draining: Draining::default(),
         metrics: rig.metrics.clone(),
-        reservations: Reservations::new(Reserver::new(rig.manager.quotas(), Arc::new(rig.clock.clone()))),
     }
 }
 

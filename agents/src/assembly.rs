@@ -10,7 +10,7 @@ use crate::front::{Draining, ExecutorFront};
 use crate::link::HostLink;
 use crate::message::Pulse;
 use crate::metrics::ExecutorMetrics;
-use crate::quotas::{Reservations, Reserver};
+use crate::quotas::Reserver;
 use actix::{Addr, AsyncContext, Context};
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::host::ShardHost;
@@ -156,7 +156,6 @@ impl ExecutorParts {
             draining,
             pulse: Arc::clone(&pulse),
             metrics: metrics.clone(),
-            reservations: Reservations::new(reserver.clone()),
         });
 
         let store_timeout = limits.store_timeout;

@@ -3,12 +3,10 @@
 //! The front checks each call, admits it at the fence, and passes it to an actor.
 
 mod late;
-mod reservations;
 
 use super::agent_host::{Delete, HostQueue, Invoke, ListAgents};
 use super::agent_type::AgentTypes;
 use super::metrics::ExecutorMetrics;
-use super::quotas::Reservations;
 use crate::message::Pulse;
 use actix::{MailboxError, Recipient};
 use async_trait::async_trait;
@@ -17,7 +15,6 @@ use late::{CallId, LateAnswers};
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::{Assign, CurrentLife, Inspect, RenewNow};
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
-use leasehold_model::compat::reservation;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::{Admitted, Closed, Fence};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer};
@@ -114,8 +111,6 @@ pub struct ExecutorFront {
     pub pulse: Arc<Pulse>,
     /// The executor's metrics.
     pub metrics: ExecutorMetrics,
-    /// The quota reservations that gateways make at this executor, which is the protocol of version 0.1.0.
-    pub reservations: Reservations,
 }
 
 impl ExecutorFront {
@@ -203,10 +198,6 @@ impl Invoker for ExecutorFront {
         check(&invocation).map_err(Refusal::InvalidField).inspect_err(|refusal| {
             self.metrics.count_admission_refusal(refusal.reason());
         })?;
-        if invocation.agent.kind() == reservation::AGENT_TYPE {
-            // Boxed, so that the futures of ordinary calls stay small.
-            return Ok(Box::pin(self.reservation(&invocation, within)).await?);
-        }
 
         let id = CallId::of(&invocation);
         let within = within.min(MAX_WAIT);

@@ -24,7 +24,6 @@
 
 mod archive;
 mod asked;
-mod compat;
 mod error;
 mod executor;
 mod file;
@@ -58,13 +57,13 @@ mod witness;
 
 pub use archive::{Archive, ArchiveTo, BlobStorage};
 pub use asked::find_managers;
-pub use compat::load;
 pub use error::{ConfigError, Problem};
 pub use executor::{Agents, Bridge, ExecutorConfig, Identity, Oplog};
 pub use gateway::{GatewayConfig, Route};
 pub use key::{Default, Key};
 pub use kind::{BridgedApp, Kind, StorageUrl, show_duration};
 pub use leadership::{EtcdAccess, Leadership, StandbyGrpc};
+pub use load as load_with_security;
 pub use manager::{ManagerConfig, Rebalance};
 pub use part::Part;
 pub use reference::render_reference;
@@ -108,20 +107,19 @@ pub struct Loaded<T> {
     pub stop_drain: std::time::Duration,
     /// `cluster.service` of a manager.
     pub service: Option<leasehold_model::ServiceName>,
-    /// The settings for TLS and tokens. Use [`load_with_security`] to get them: `load` refuses a configuration that
-    /// sets them.
+    /// The settings for TLS and tokens.
     pub security: SecuritySettings,
     /// A gateway's `[tunnels]`, if `tunnels.address` is set.
     pub tunnels: Option<Tunnels>,
     /// How a gateway forwards requests to services.
     pub forwarding: leasehold_model::forwarding::Settings,
-    /// `agents.uses`, for `AgentTypes::with_uses`. Only [`load_with_security`] returns any.
+    /// `agents.uses`, for `AgentTypes::with_uses`.
     pub uses: Vec<QuotaUse>,
     /// Settings that are allowed but probably not intended. Log them at the start.
     pub warnings: Vec<String>,
-    /// An executor's `executor.via` or `executor.gateways`. Only [`load_with_security`] returns one.
+    /// An executor's `executor.via` or `executor.gateways`.
     pub uplink: Option<Uplink>,
-    /// `[quota.NAME]` of a manager. Only [`load_with_security`] returns any.
+    /// `[quota.NAME]` of a manager.
     pub quotas: leasehold_model::quota::Definitions,
     shown: Vec<ShownValue>,
 }
@@ -163,7 +161,7 @@ impl<T> Loaded<T> {
 ///
 /// # Errors
 /// Every problem with the sources, the keys, the values and their combination.
-pub fn load_with_security<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigError> {
+pub fn load<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigError> {
     finish(Layers::read(T::BINARY, T::keys(), sources))
 }
 

@@ -25,7 +25,7 @@ impl Part<'_> {
     /// Loads `T`.
     ///
     /// # Errors
-    /// As [`load_with_security`](crate::load_with_security).
+    /// As [`load`](crate::load).
     pub fn load<T: Configuration>(&self, sources: &Sources) -> Result<Loaded<T>, ConfigError> {
         crate::finish(Layers::of_part(T::BINARY, T::keys(), self, sources))
     }

@@ -1,6 +1,6 @@
 //! `[quota.NAME]` of a manager. The user chooses the names, so these keys cannot be in the fixed list in `keys.rs`.
 
-use crate::error::{ConfigError, Problem};
+use crate::error::Problem;
 use crate::kind::{ambiguous_point, plain_digits, quoted};
 use crate::show::ShownValue;
 use crate::source::Source;
@@ -56,12 +56,6 @@ pub(crate) struct Sections(BTreeMap<ResourceName, Section>);
 
 pub(crate) fn is_key(key: &str) -> bool {
     key.split('.').next() == Some("quota")
-}
-
-/// The error for a program that is given quotas and would not apply them.
-pub(crate) fn not_applied() -> ConfigError {
-    let arithmetic = "this program does not apply [quota.NAME]; define them with `shard-manager quota set`".to_owned();
-    ConfigError { problems: vec![Problem::Contradiction { key: "quota", arithmetic }] }
 }
 
 impl Sections {
@@ -186,7 +180,7 @@ impl Section {
 #[cfg(test)]
 mod tests {
     use crate::tests::{env, flags};
-    use crate::{ExecutorConfig, ManagerConfig, Sources, find_managers, load, load_with_security};
+    use crate::{ExecutorConfig, ManagerConfig, Sources, find_managers, load};
 
     #[test]
     fn quotas_come_from_all_sources_and_are_shown_with_their_origin() {
@@ -197,13 +191,12 @@ mod tests {
             overrides: vec!["quota.budget.renews=".to_owned()],
             ..env(&[("LEASEHOLD__QUOTA__API__RATE", "600/min")])
         };
-        let loaded = load_with_security::<ManagerConfig>(&sources).unwrap();
+        let loaded = load::<ManagerConfig>(&sources).unwrap();
         let limits: Vec<_> = loaded.quotas.values().map(|it| it.limit.to_string()).collect();
         assert_eq!(limits, ["600/min, burst 10", "5 in all"]);
         let origin = |key| loaded.render_show().into_iter().find(|it| it.key == key).unwrap().source;
         assert_eq!([origin("quota.api.rate"), origin("quota.api.burst")], ["LEASEHOLD__QUOTA__API__RATE", "default"]);
         assert!(find_managers("shard-executor", &sources).is_ok(), "a client passes them over");
-        assert!(load::<ManagerConfig>(&sources).is_err(), "this caller would ignore them");
         assert!(load::<ExecutorConfig>(&sources).unwrap_err().to_string().contains("a setting of shard-manager"));
     }
 
@@ -220,7 +213,7 @@ mod tests {
             (&["quota.a b.rate=1/s"], "a quota's name is"),
         ];
         for (given, expected) in cases {
-            let error = load_with_security::<ManagerConfig>(&flags(given)).unwrap_err().to_string();
+            let error = load::<ManagerConfig>(&flags(given)).unwrap_err().to_string();
             assert!(error.contains(expected), "{given:?}: {error}");
         }
     }

@@ -1,6 +1,6 @@
 //! The keys for TLS and tokens, which servers and client commands share.
 
-use crate::error::{ConfigError, Problem};
+use crate::error::ConfigError;
 use crate::key::{Default, Key};
 use crate::keys::key;
 use crate::kind::Kind;
@@ -126,25 +126,4 @@ pub fn find_security(binary: &'static str, sources: &Sources) -> Result<Security
         return Ok(settings);
     }
     Err(ConfigError { problems: reader.problems })
-}
-
-/// The error for a program that is given security settings and would not apply them.
-pub(crate) fn not_applied() -> ConfigError {
-    let arithmetic = "TLS or tokens are configured, but this program would not apply them: \
-                      it must call load_with_security and from_loaded";
-    ConfigError { problems: vec![Problem::Contradiction { key: "security", arithmetic: arithmetic.to_owned() }] }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::tests::flags;
-    use crate::{ManagerConfig, load, load_with_security};
-
-    #[test]
-    fn a_program_that_would_ignore_security_keys_is_refused_them() {
-        let sources = flags(&["admin.token_file=admin.token"]);
-        assert!(load::<ManagerConfig>(&sources).unwrap_err().to_string().contains("load_with_security"));
-        let loaded = load_with_security::<ManagerConfig>(&sources).unwrap();
-        assert_eq!(loaded.security.admin_token_file, Some("admin.token".into()));
-    }
 }

@@ -1,6 +1,5 @@
 //! The keys of an executor that dials out to gateways.
 
-use crate::error::{ConfigError, Problem};
 use crate::key::{Default, Key};
 use crate::keys::{EXECUTOR_ADDRESS, EXECUTOR_MANAGERS, EXECUTOR_NAME, key};
 use crate::kind::{self, Kind};
@@ -78,25 +77,17 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Uplink
     Some(uplink)
 }
 
-/// The error for a program that is given these keys and would not apply them.
-pub(crate) fn not_applied(uplink: &Uplink) -> ConfigError {
-    let key = if uplink.via { VIA.path } else { GATEWAYS.path };
-    let arithmetic = "this program would open no tunnel: it must call load_with_security and from_loaded".to_owned();
-    ConfigError { problems: vec![Problem::Contradiction { key, arithmetic }] }
-}
-
 #[cfg(test)]
 mod tests {
     use crate::tests::flags;
-    use crate::{ExecutorConfig, load, load_with_security};
+    use crate::{ExecutorConfig, load};
 
     #[test]
-    fn a_tunnel_takes_one_setting_that_is_never_ignored() {
+    fn a_tunnel_takes_one_setting() {
         let sources = flags(&["executor.via=g1:7492,g2:7492", "listen.grpc=0.0.0.0:7480"]);
-        let uplink = load_with_security::<ExecutorConfig>(&sources).unwrap().uplink.unwrap();
+        let uplink = load::<ExecutorConfig>(&sources).unwrap().uplink.unwrap();
         assert_eq!((uplink.gateways.len(), uplink.via, uplink.managers_named), (2, true, false));
-        assert!(load::<ExecutorConfig>(&sources).unwrap_err().to_string().contains("executor.via"));
         let both = flags(&["executor.via=g1:7492", "executor.gateways=g2:7492"]);
-        assert!(load_with_security::<ExecutorConfig>(&both).unwrap_err().to_string().contains("only one"));
+        assert!(load::<ExecutorConfig>(&both).unwrap_err().to_string().contains("only one"));
     }
 }

@@ -1,6 +1,5 @@
 //! `agents.uses`. Its value is in [`crate::Loaded`], because [`crate::Agents`] is public API that cannot gain a field.
 
-use crate::error::{ConfigError, Problem};
 use crate::key::{Default, Key};
 use crate::keys::key;
 use crate::kind::Kind;
@@ -27,25 +26,17 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Vec<QuotaUse>
     uses.unwrap_or_default()
 }
 
-/// The error for a program that is given `agents.uses` and would not apply it.
-pub(crate) fn not_applied() -> ConfigError {
-    let arithmetic = "it is set, but this program would not apply it: \
-                      it must call load_with_security and AgentTypes::with_uses";
-    ConfigError { problems: vec![Problem::Contradiction { key: AGENTS_USES.path, arithmetic: arithmetic.to_owned() }] }
-}
-
 #[cfg(test)]
 mod tests {
     use crate::tests::flags;
-    use crate::{ExecutorConfig, load, load_with_security};
+    use crate::{ExecutorConfig, load};
 
     #[test]
-    fn uses_that_are_malformed_or_would_be_ignored_are_refused() {
+    fn uses_that_are_malformed_are_refused() {
         let sources = flags(&["agents.uses=a.b=api:2, a.*=none"]);
-        assert_eq!(load_with_security::<ExecutorConfig>(&sources).unwrap().uses.len(), 2);
-        assert!(load::<ExecutorConfig>(&sources).unwrap_err().to_string().contains("with_uses"));
+        assert_eq!(load::<ExecutorConfig>(&sources).unwrap().uses.len(), 2);
         for entry in ["a=api:1", "a.b=api", "a.b=api:0", "a.b=:1", "a.=api:1", "a.b=api:1,jobs:1"] {
-            let error = load_with_security::<ExecutorConfig>(&flags(&[&format!("agents.uses={entry}")])).unwrap_err();
+            let error = load::<ExecutorConfig>(&flags(&[&format!("agents.uses={entry}")])).unwrap_err();
             assert!(error.to_string().contains("TYPE.METHOD=QUOTA:AMOUNT"), "{entry}: {error}");
         }
     }

@@ -117,7 +117,7 @@ fn check_election(reader: &mut Reader, managers: &[Address]) {
 
 #[cfg(test)]
 mod tests {
-    use crate::{ConfigError, Loaded, ManagerConfig, Sources, load_with_security};
+    use crate::{ConfigError, Loaded, ManagerConfig, Sources, load};
 
     fn with(set: &[&str]) -> Result<Loaded<ManagerConfig>, ConfigError> {
         let good = [
@@ -128,7 +128,7 @@ mod tests {
             "witness.managers=c:1,a:1,b:1",
         ];
         let overrides = good.iter().chain(set).map(ToString::to_string).collect();
-        load_with_security(&Sources { overrides, ..Sources::default() })
+        load(&Sources { overrides, ..Sources::default() })
     }
 
     #[test]

@@ -9,8 +9,6 @@
 // The modules that are always built have some items that only the `server` modules use.
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
 
-#[cfg(feature = "server")]
-pub mod compat;
 pub mod cores;
 #[cfg(feature = "server")]
 pub mod cors;
@@ -40,4 +38,4 @@ mod tests;
 #[cfg(feature = "server")]
 pub mod tunnels;
 
-pub use reachability::{Reply, UnitLinks, probe_service};
+pub use reachability::{UnitLinks, probe_connection, probe_service};

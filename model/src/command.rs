@@ -230,8 +230,7 @@ impl Draft {
         if self.store_keeps_records {
             return Ok(());
         }
-        let accepted =
-            "a cluster store that keeps records, as quotas and tunnels need; see ClusterStore::keeps_records";
+        let accepted = "a cluster store that keeps records, as quotas and tunnels need; see StateStore::keeps_records";
         Err(Refusal::InvalidField(crate::ids::InvalidValue::new("store", "a custom store", accepted)))
     }
 

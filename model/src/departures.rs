@@ -4,7 +4,7 @@
 //! A [`LifeDrain`] marks a drain that ends with the current life instead. A name that has left on purpose is marked as
 //! [`Forgotten`], so that it is not reported as missing.
 //!
-//! Both are stored as records, so they survive a change of leader. An older manager ignores them.
+//! Both are stored as records, so they survive a change of leader.
 
 use crate::command::Outcome;
 use crate::error::Refusal;

@@ -3,8 +3,6 @@
 //!
 //! Reports steer placement only. A shard is still freed by a claim or by the end of a lease, never by a report.
 
-pub use crate::compat::protocol::RenewalExtras;
-
 use crate::ids::{ShardEpoch, ShardId};
 use std::collections::BTreeMap;
 

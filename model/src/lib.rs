@@ -31,8 +31,9 @@
 //! | [`program`] | which service and version a process runs |
 //! | [`unit`](mod@unit) | what `up` and `dev` tell their application, and hear from it |
 //! | [`contact`] | which units of `up` serve, and which step aside |
-//! | [`follow`] | executors that managers never dial |
+//! | [`follow`], [`follower_mark`] | executors that managers never dial |
 //! | [`membership`] | gateways as members, tunnel records, presence |
+//! | [`host_verdict`] | whether a gateway reaches a host, and whether that is overloaded |
 //! | [`reachability`] | what gateways report of the hosts that they reach |
 //! | [`lease`] | lease arithmetic of both sides |
 //! | [`witness`] | extending leases while no leader grants |
@@ -54,14 +55,12 @@
 //! | [`routing`] | key to shard, and differences between routing tables |
 //! | [`uses`] | what methods reserve of quotas |
 //! | [`poison`] | whether a poisoned lock ends the process |
-//! | [`compat`] | shapes and formats of earlier releases |
 
 pub mod agents;
 pub mod archive;
 pub mod backoff;
 pub mod command;
 pub mod commits;
-pub mod compat;
 pub mod contact;
 mod deadlines;
 mod departures;
@@ -69,12 +68,14 @@ pub mod election;
 pub mod error;
 pub mod fence;
 pub mod follow;
+pub mod follower_mark;
 pub mod forwarding;
 pub mod generated_key;
 mod health;
 pub mod history;
 pub mod holder;
 pub mod host_report;
+pub mod host_verdict;
 pub mod ids;
 pub mod leader;
 pub mod lease;
@@ -109,13 +110,6 @@ pub mod unit;
 pub mod uses;
 pub mod witness;
 
-/// The released path of [`compat::protocol::RegistrationExtras`].
-pub mod extras {
-    pub use crate::compat::protocol::RegistrationExtras;
-}
-
-pub use compat::error::{CallError, Refusal};
-pub use compat::protocol::Grant;
 pub use ids::{
     Address, AgentId, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
     ServiceName, ShardCount, ShardEpoch, ShardId, StoreMark, Version,

@@ -1,7 +1,5 @@
 //! Values that managers, executors and callers send each other. `rpc` encodes them, and `actors` exchange them.
 
-pub use crate::compat::protocol::{Deregistration, Registration, Renewal};
-pub use crate::compat::status::{ClusterStatus, ExecutorStatus};
 pub use crate::status::NOBODY_TAKES;
 
 use crate::ids::{

@@ -56,7 +56,7 @@ pub struct Registration {
     pub program: Program,
     /// Hash of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
     pub tunnel_hash: Option<SecretHash>,
-    /// What it is loading and can prepare. `None` from a host of an earlier release.
+    /// What it is loading and can prepare.
     pub progress: Option<Progress>,
     /// Whether it can call each witness at its own address.
     pub asks_witnesses: bool,
@@ -82,7 +82,7 @@ impl Registration {
             oplog_store: None,
             previous_life: None,
             report: HostReport::default(),
-            program: Program::default(),
+            program: Program::of_this_release(),
             tunnel_hash: None,
             timeline: None,
             asks_witnesses: false,
@@ -114,7 +114,7 @@ pub struct Renewal {
     pub program: Program,
     /// What it uses and wants of quotas. `None` from an executor without quota support.
     pub quotas: Option<QuotaReport>,
-    /// What it is loading and preparing, and its load. `None` from a host of an earlier release.
+    /// What it is loading and preparing, and its load.
     pub progress: Option<Progress>,
     /// Whether it can call each witness at its own address.
     pub asks_witnesses: bool,
@@ -135,7 +135,7 @@ impl Renewal {
             condition: Condition::default(),
             report: HostReport::default(),
             problems: Problems::default(),
-            program: Program::default(),
+            program: Program::of_this_release(),
             quotas: None,
             timeline: None,
             asks_witnesses: false,
@@ -182,7 +182,7 @@ pub struct Grant {
     /// `None` if no quota is defined, the manager has no quotas, or the renewal had no report. The executor then treats
     /// every quota as unknown.
     pub quotas: Option<QuotaGrant>,
-    /// `None` if the host reports no progress, or the manager is of an earlier release.
+    /// `None` if the host reports no progress.
     pub advice: Option<Advice>,
     /// The numbers of the host's problems that an operator has retried.
     pub retries: Vec<u64>,
@@ -191,7 +191,7 @@ pub struct Grant {
     /// If set, the executor may go on serving shards of the set, but must start serving none. A leader sets it after a
     /// database failover.
     pub keep_only: bool,
-    /// The timeline of the leader's PostgreSQL server. `None` with another store, or from an older manager.
+    /// The timeline of the leader's PostgreSQL server. `None` with another store.
     pub timeline: Option<Timeline>,
 }
 
@@ -206,7 +206,7 @@ impl Grant {
             quotas: None,
             advice: None,
             retries: Vec::new(),
-            witnessing: Witnessing::Unsupported,
+            witnessing: Witnessing::Off,
             keep_only: false,
             timeline: None,
         }

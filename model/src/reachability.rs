@@ -17,16 +17,6 @@ pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The most hosts in each list of a report or its answer.
 pub const MAX_HOSTS: usize = 1024;
 
-/// The reason of a [`Fault`] if requests time out.
-#[doc(hidden)]
-pub const NO_ANSWERS: &str = "requests get no answer";
-/// The reason of a [`Fault`] if requests time out, although the host passes the gateway's probes.
-#[doc(hidden)]
-pub const ONLY_PROBES_ANSWERED: &str = "requests for several shards get no answer, although probes do";
-/// The reason of a [`Fault`] if something in front of the host's middleware refuses each new connection.
-#[doc(hidden)]
-pub const TURNED_AWAY: &str = "new connections get 503 before they reach Leasehold's middleware";
-
 /// What one gateway has found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
@@ -48,6 +38,8 @@ pub struct Report {
 /// Why a gateway considers a host unreachable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
+    /// What kind of fault it is.
+    pub cause: Cause,
     /// The last error, for people.
     pub why: String,
     /// Whether callers' requests have failed.
@@ -56,11 +48,22 @@ pub struct Fault {
     pub fails_probes: bool,
 }
 
+/// What keeps a host from serving a gateway's requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Cause {
+    /// Connections fail or get no answer, or another server answers.
+    Unreachable,
+    /// Something in front of the host's middleware refuses each new connection with 503.
+    Full,
+    /// Requests time out, although the host passes the gateway's probes.
+    Hanging,
+}
+
 impl Fault {
     /// A fault whose reason is cut and cleaned to fit a report.
     #[must_use]
-    pub fn new(why: &str, fails_calls: bool, fails_probes: bool) -> Self {
-        Self { why: crate::host_report::valid_reason(why), fails_calls, fails_probes }
+    pub fn new(cause: Cause, why: &str, fails_calls: bool, fails_probes: bool) -> Self {
+        Self { cause, why: crate::host_report::valid_reason(why), fails_calls, fails_probes }
     }
 }
 

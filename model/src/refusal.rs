@@ -1,7 +1,5 @@
 //! The evidence that a [refusal](crate::error::Refusal) carries, and what a caller should do with it.
 
-pub use crate::compat::error::{CallError, Refusal};
-
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

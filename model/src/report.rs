@@ -1,7 +1,5 @@
 //! Parts of the [status](crate::status): its summary, the managers, the members of their store, and who is missing.
 
-pub use crate::compat::status::ClusterReport;
-
 use crate::ids::{Address, ExecutorName};
 use crate::program::Program;
 use serde::Serialize;

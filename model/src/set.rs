@@ -3,8 +3,6 @@
 //! The manager sends a [`ShardSet`]: the shards that the executor should hold. The executor answers with a [`Claim`]:
 //! the shards that it does hold. Both are always complete lists, so the next message makes up for a lost one.
 
-pub use crate::compat::protocol::Grant;
-
 use crate::ids::{InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

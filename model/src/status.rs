@@ -134,7 +134,7 @@ pub struct ClusterStatus {
     pub executors: Vec<ExecutorStatus>,
     /// How long this process has led, in milliseconds.
     pub leading_ms: u64,
-    /// A short summary of the cluster's health. An older manager sends none.
+    /// A short summary of the cluster's health.
     pub summary: Option<Summary>,
     /// The oplog store that the cluster remembers.
     pub oplog_store: Option<OplogStoreRef>,
@@ -148,13 +148,13 @@ pub struct ClusterStatus {
     pub managers: Vec<ManagerStatus>,
     /// The members of the store. Empty in local mode.
     pub store_members: Vec<StoreMember>,
-    /// The leader's version. An older manager sends none.
+    /// The leader's version.
     pub version: Option<Version>,
     /// The executors, grouped by service and version.
     pub programs: Vec<ProgramStatus>,
     /// Things that may be mistakes, one sentence each. A note is not listed in `troubles`, and does not block restarts.
     pub notes: Vec<String>,
-    /// The pinned shards, the shards with the most load, and whether balancing is paused. An older manager sends none.
+    /// The pinned shards, the shards with the most load, and whether balancing is paused.
     pub placement: Option<PlacementStatus>,
     /// Set if restarts are blocked only because a single executor can take shards, or only the copies of one unit. This
     /// names such an executor. Drained executors may still be restarted. The field is set only in the leader's process.

@@ -8,7 +8,7 @@
 //! with [`ADMITTED`], and then sends its [`Order`] after each change.
 //!
 //! A process that begins to join first sends an [`Announcement`], before it waits for anything. That goes to a second
-//! socket, because a unit of version 0.1.3 would mistake any connection to the first one for its executor.
+//! socket, because the unit takes each connection to the first one for its executor.
 
 use crate::ids::Address;
 use crate::message::Owner;
@@ -117,7 +117,7 @@ pub struct Report {
     pub ready: bool,
     /// Whether it has loaded its share of the shards. See `Shards::settled`.
     pub settled: bool,
-    /// The application's last heartbeat. An executor of version 0.1.3 sends none.
+    /// The application's last heartbeat.
     #[serde(default)]
     pub heartbeat: Option<Heartbeat>,
     /// Whether it has the problem [`STORE_FAILING`].
@@ -130,10 +130,10 @@ pub struct Report {
     /// have no logger.
     #[serde(default)]
     pub calls_early: bool,
-    /// Whether it follows an [`Order`]. An executor of version 0.1.4 does not.
+    /// Always set. Without it, a unit of 0.1.7 would restart the application instead of sending an [`Order`].
     #[serde(default)]
     pub takes_orders: bool,
-    /// Whether it has a lease. An executor of version 0.1.5 does not say.
+    /// Whether it has a lease.
     #[serde(default)]
     pub has_lease: bool,
     /// Whether its last request to the leader has failed.

@@ -1,17 +1,10 @@
 //! Newtypes decode totally and never wrap; keys map to shards as docs/reference/routing.md says.
 
-use leasehold_model::compat::protocol as released;
 use leasehold_model::error::{CallError, Refusal};
-use leasehold_model::host_report::HostReport;
-use leasehold_model::message::Condition;
 use leasehold_model::message::{LeaseKey, Owner, Route, RoutingTable, Weight};
-use leasehold_model::program::Program;
-use leasehold_model::progress::Progress;
-use leasehold_model::protocol::Renewal;
-use leasehold_model::quota::QuotaReport;
 use leasehold_model::refusal::{Credential, Mismatch, QuotaExhausted};
 use leasehold_model::routing::{HASH_SCHEME, shard_of};
-use leasehold_model::set::{Claim, Holdings};
+use leasehold_model::set::Holdings;
 use leasehold_model::{
     Address, AgentId, ClusterName, ExecutorId, ExecutorName, GrantSeq, InvalidValue, LeaseKeyHash, ManagerId, Revision,
     ShardCount, ShardEpoch, ShardId, Tick, Ttl,
@@ -366,22 +359,4 @@ fn a_quota_that_refuses_below_its_limit_says_that_the_request_is_too_large_for_t
     let text = |used| QuotaExhausted::new("api".into(), (used, 10), Some(Duration::from_secs(2)), false).to_string();
     assert_eq!(text(10), "quota api is exhausted: 10 of 10 used; try again in 2 s");
     assert!(text(7).contains("7 of 10 used, and the request needs more than is free; try again"), "{}", text(7));
-}
-
-#[test]
-fn a_renewal_loses_nothing_that_its_released_shape_and_the_extras_can_carry() {
-    let claim = Claim { manager: ManagerId::from_u128(1), applied: Revision(2), shards: Holdings::default() };
-    let renewal = Renewal {
-        epoch_floors: vec![(ShardId(3), ShardEpoch::new(4).unwrap())],
-        condition: Condition { agents: 5, ..Condition::default() },
-        report: HostReport { number: 6, ..HostReport::default() },
-        program: Program::new(Some("shop".parse().unwrap()), None),
-        quotas: Some(QuotaReport { number: 7, ..QuotaReport::default() }),
-        progress: Some(Progress { number: 8, ..Progress::default() }),
-        ..Renewal::new(ExecutorId::from_u128(9), LeaseKey([10; 32]), claim, GrantSeq(11))
-    };
-
-    let parts: (released::Renewal, released::RenewalExtras) = renewal.clone().into();
-
-    assert_eq!(Renewal::from(parts), renewal);
 }

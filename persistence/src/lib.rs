@@ -1,4 +1,4 @@
-//! Stores behind small traits: [`ClusterStore`] for the manager, [`OplogStore`] for executors, and
+//! Stores behind small traits: [`StateStore`] for the manager, [`OplogStore`] for executors, and
 //! [`objects::ObjectStore`] for services.
 //!
 //! A database row never leaves this crate. A store makes no decisions of its own: it applies a write if the write's
@@ -26,7 +26,7 @@ pub mod tls;
 pub mod url;
 mod warning;
 
-pub use cluster::{ClusterStore, StateStore};
+pub use cluster::StateStore;
 pub use election::Elections;
 pub use oplog::OplogStore;
 pub use url::StoreUrl;

@@ -9,7 +9,7 @@ use leasehold_model::plan::Plan;
 use leasehold_model::state::{ClusterState, ShardState};
 use leasehold_model::{ClusterName, Revision, ShardCount, ShardId};
 use leasehold_persistence::cluster::etcd::{EtcdTraffic, check_stored};
-use leasehold_persistence::cluster::{ClusterStore, Error, Write};
+use leasehold_persistence::cluster::{Error, StateStore, Transaction};
 use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions, prefix};
 use std::time::{Duration, Instant};
 
@@ -24,7 +24,7 @@ async fn started(leading: &Leading, shards: u32) -> ClusterState {
 }
 
 /// Commits, and asks what became of it as long as that is not known.
-async fn commit(leading: &Leading, write: &Write) {
+async fn commit(leading: &Leading, write: &Transaction) {
     let landed = async {
         while let Err(failed) = leading.store.commit(write).await {
             assert!(matches!(failed, Error::Unavailable(_) | Error::Unknown(_)), "{failed}");

@@ -7,9 +7,9 @@ use leasehold_harness::{Pooler, Postgres, Process, free_port, wait_until};
 use leasehold_model::command::Command;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardEpoch, ShardId};
-use leasehold_persistence::ClusterStore;
+use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::postgres::Options;
-use leasehold_persistence::cluster::{Error, PostgresClusterStore, Write};
+use leasehold_persistence::cluster::{Error, PostgresClusterStore, Transaction};
 use socket2::{SockFilter, SockRef};
 use std::fs;
 use std::io::{Read, Write as _};
@@ -325,7 +325,7 @@ async fn a_full_disk_refuses_the_whole_write_and_takes_it_when_there_is_room() {
 }
 
 /// As many rows as need room of their own.
-fn raise_all(state: &ClusterState) -> (Write, ClusterState) {
+fn raise_all(state: &ClusterState) -> (Transaction, ClusterState) {
     let above = ShardEpoch::new(state.revision.next().0).unwrap();
     let commands: Vec<_> = (0..SHARDS).map(|shard| Command::RaiseEpoch { shard: ShardId(shard), above }).collect();
     crate::writes::draft(state, u128::from(above.get()), &commands)

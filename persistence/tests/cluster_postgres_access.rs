@@ -4,7 +4,7 @@
 
 use leasehold_harness::{Certificates, Postgres, wait_until};
 use leasehold_model::ClusterName;
-use leasehold_persistence::ClusterStore;
+use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::{Error, PostgresClusterStore};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -5,42 +5,48 @@
 use crate::etcd_support::{assignment, cluster, count, draft, id, lead, register};
 use leasehold_harness::{Etcd, EtcdConfig, Postgres};
 use leasehold_model::command::Command;
+use leasehold_model::records::RecordChanges;
 use leasehold_model::state::ClusterState;
-use leasehold_persistence::cluster::{ClusterStore, Error, PostgresClusterStore, SqliteClusterStore, WriteExtras};
+use leasehold_persistence::cluster::{Error, PostgresClusterStore, SqliteClusterStore, StateStore, Transaction};
 use leasehold_persistence::conformance::records::numbered_records;
 use sqlx::{Connection, SqliteConnection};
 
-async fn load(store: &dyn ClusterStore) -> ClusterState {
+async fn load(store: &dyn StateStore) -> ClusterState {
     store.load(&cluster(), count(8)).await.unwrap()
 }
 
-fn excluding(mut extras: WriteExtras, excludes_older_managers: bool) -> WriteExtras {
-    extras.records.excludes_older_managers = excludes_older_managers;
-    extras
+fn with(mut write: Transaction, records: RecordChanges) -> Transaction {
+    write.records = records;
+    write
+}
+
+fn excluding(mut changes: RecordChanges, excludes_older_managers: bool) -> RecordChanges {
+    changes.excludes_older_managers = excludes_older_managers;
+    changes
 }
 
 /// `look` says whether the store has a place for records, and the schema version that an older manager checks.
 /// Leaves a damaged record behind.
-async fn only_a_quota_raises_the_version(store: &dyn ClusterStore, look: impl AsyncFn() -> (bool, i64)) {
+async fn only_a_quota_raises_the_version(store: &dyn StateStore, look: impl AsyncFn() -> (bool, i64)) {
     let record = || numbered_records(0..1, 1, 0..0);
     let steps = [
-        (WriteExtras::default(), (false, 1)),
+        (RecordChanges::default(), (false, 1)),
         (record(), (true, 1)),
         (excluding(record(), true), (true, 2)),
-        (WriteExtras::default(), (true, 2)),
+        (RecordChanges::default(), (true, 2)),
     ];
-    for (tag, (extras, expected)) in (1..).zip(steps) {
+    for (tag, (changes, expected)) in (1..).zip(steps) {
         let (write, _) = draft(&load(store).await, tag, &[register(tag)]);
-        store.commit_with(&write, &extras).await.unwrap();
+        store.commit(&with(write, changes)).await.unwrap();
         assert_eq!(look().await, expected, "after write {tag}");
     }
-    let mut damaged = WriteExtras::default();
-    damaged.records.put.push(("quota/api".into(), "{}".into()));
-    store.commit_with(&draft(&load(store).await, 9, &[register(9)]).0, &damaged).await.unwrap();
+    let mut damaged = RecordChanges::default();
+    damaged.put.push(("quota/api".into(), "{}".into()));
+    store.commit(&with(draft(&load(store).await, 9, &[register(9)]).0, damaged)).await.unwrap();
     is_corrupt_at(store, "quota/api").await;
 }
 
-async fn is_corrupt_at(store: &dyn ClusterStore, expected: &str) {
+async fn is_corrupt_at(store: &dyn StateStore, expected: &str) {
     let error = store.load(&cluster(), count(8)).await.unwrap_err();
     assert!(matches!(&error, Error::Corrupt { place, .. } if place.ends_with(expected)), "{error}");
 }
@@ -102,15 +108,15 @@ async fn a_leader_that_dies_between_the_parts_of_a_write_leaves_all_of_its_recor
             etcd.ctl(&["del", "--prefix", "/leasehold/test/"]);
             let store = lead(&etcd).await.store;
             let (write, _) = draft(&load(&store).await, 1, &[register(1), register(2), assignment(8, 1..3)]);
-            store.commit_with(&write, &excluding(numbered_records(0..20, 1, 0..0), has_quotas)).await.unwrap();
+            store.commit(&with(write, excluding(numbered_records(0..20, 1, 0..0), has_quotas))).await.unwrap();
             let before = load(&store).await;
             let (write, after) = draft(&before, 2, &[Command::Reap(vec![id(1)])]);
-            let mut extras = numbered_records(10..records, 2, 0..10);
-            extras.records.put[..3].iter_mut().for_each(|(_, value)| *value = "1".repeat(9000));
+            let mut changes = numbered_records(10..records, 2, 0..10);
+            changes.put[..3].iter_mut().for_each(|(_, value)| *value = "1".repeat(9000));
             let mut all = before.stored_records();
-            extras.records.apply_to(&mut all);
+            changes.apply_to(&mut all);
             store.interrupt_after(Some(parts));
-            let answer = store.commit_with(&write, &extras).await;
+            let answer = store.commit(&with(write, changes)).await;
 
             let found = load(&lead(&etcd).await.store).await;
             let applied = found.stored_records() != before.stored_records();

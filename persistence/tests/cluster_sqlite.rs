@@ -5,7 +5,7 @@
 use crate::writes::{SHARDS, cluster, count, first_write, raise};
 use leasehold_model::Revision;
 use leasehold_model::state::ClusterState;
-use leasehold_persistence::ClusterStore;
+use leasehold_persistence::StateStore;
 use leasehold_persistence::cluster::sqlite::Options;
 use leasehold_persistence::cluster::{Error, SqliteClusterStore};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};

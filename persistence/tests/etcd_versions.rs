@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use hyper::{Request, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use leasehold_harness::Etcd;
-use leasehold_persistence::ClusterStore;
+use leasehold_persistence::StateStore;
 use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions};
 use tokio::net::TcpListener;
 use tonic::{Status, body::Body, transport::Endpoint};

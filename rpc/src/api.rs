@@ -3,8 +3,6 @@
 //! A client implements the trait by calling over the network, and a server is given something that implements it. So a
 //! test can replace an executor by a struct with a few methods.
 
-pub use crate::compat::{InvokeApi, ManagerApi, Pushes, Routings};
-
 use async_trait::async_trait;
 use leasehold_model::agents::{AgentPage, AgentQuery, ShardsPage, ShardsQuery};
 use leasehold_model::error::{CallError, Refusal};

@@ -13,7 +13,7 @@ use crate::security::peer::PeerCredential;
 use crate::{decode, encode, status, wire};
 use async_trait::async_trait;
 use leasehold_model::agents::DeletionAnswer;
-use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::error::CallError;
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::poison::abort_or_recover;
 use leasehold_model::{AgentId, ExecutorId};
@@ -53,8 +53,6 @@ struct State {
     /// The executor that answered the last call that ended. Only calls to that executor are batched. Calls to any other
     /// executor go alone. Such an executor may be unreachable, and a call that goes alone can tell whether it was sent.
     answering: Option<ExecutorId>,
-    /// The executor that has refused `InvokeBatch` as an unknown method.
-    too_old: Option<ExecutorId>,
     /// The batch that still takes calls, and the executor that it is for.
     open: Option<(ExecutorId, Vec<(wire::BatchedCall, Reply)>)>,
 }
@@ -99,7 +97,7 @@ impl BatchingClient {
         let mut state = self.shared.state();
         state.under_way += 1;
 
-        let executor = self.executor.filter(|id| state.answering == Some(*id) && state.too_old != Some(*id))?;
+        let executor = self.executor.filter(|id| state.answering == Some(*id))?;
         if state.under_way == 1 || invocation.payload.len() > MAX_BATCHED_PAYLOAD {
             return None;
         }
@@ -137,10 +135,6 @@ impl Shared {
         } else {
             match self.client.clone().of(executor).invoke_batch(calls).await {
                 Ok(answers) => Some(pass_on(answers, &mut replies).await),
-                Err(CallError::Refused(Refusal::UnknownMethod { .. })) => {
-                    self.state().too_old = Some(executor);
-                    None
-                }
                 Err(error) => Some(error),
             }
         };

@@ -6,7 +6,7 @@ use crate::api::ExecutorApi;
 use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
 use crate::invoker::Invoker;
-use crate::manager::{self, Manager, Pushes};
+use crate::manager::{Manager, Pushes};
 use crate::routing::{LastRouting, Updates};
 use crate::security::client::Relayed;
 use crate::security::peer::PeerCredential;
@@ -69,46 +69,6 @@ where
 /// The error for an answer that cannot be decoded. The peer has handled the call, but its outcome is unknown.
 pub(crate) fn unusable(invalid: InvalidValue) -> CallError {
     CallError::Unknown(format!("the answer is not usable: {invalid}"))
-}
-
-// An older peer answers a call that it does not know with `UNIMPLEMENTED`, which would count as an unknown outcome. The
-// following functions turn that status into a refusal. The call is then not retried, and does not count as a failure of
-// the peer.
-
-/// For a manager without `QuotaService`.
-fn no_quotas(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_quotas()) } else { status }
-}
-
-/// For a manager without `MembershipService`.
-fn no_membership(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_membership()) } else { status }
-}
-
-/// For a manager without `DrainLife` and `ForgetExecutor`.
-fn no_departures(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_departures()) } else { status }
-}
-
-/// For a manager without `SteerPlacement` and `PreviewPlacement`.
-fn no_steering(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_steering()) } else { status }
-}
-
-/// For a manager without `RetryObject`.
-fn no_objects(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_objects()) } else { status }
-}
-
-/// For a manager without `ListManagers` and `ListCrashes`.
-fn no_lists(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_lists()) } else { status }
-}
-
-/// For an executor without `InvokeBatch`, which has run none of the calls.
-fn no_batches(status: Status) -> Status {
-    let unknown = || status::refused(&Refusal::UnknownMethod { what: "batches of invocations".to_owned() });
-    if status.code() == tonic::Code::Unimplemented { unknown() } else { status }
 }
 
 /// A manager, over the network.
@@ -211,35 +171,35 @@ impl Manager for ManagerClient {
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
         let mut client = (*self.members).clone();
         let message = encode::membership::join(join);
-        let call = move |request| async move { client.join_gateway(request).await.map_err(no_membership) };
+        let call = move |request| async move { client.join_gateway(request).await };
         decode::membership::joined(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
         let mut client = (*self.members).clone();
         let message = encode::membership::beat(&beat);
-        let call = move |request| async move { client.beat_gateway(request).await.map_err(no_membership) };
+        let call = move |request| async move { client.beat_gateway(request).await };
         decode::membership::beat_answer(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
         let mut client = (*self.members).clone();
         let message = wire::LeaveGatewayRequest { member: Some(encode::membership::member(&member)) };
-        let call = move |request| async move { client.leave_gateway(request).await.map_err(no_membership) };
+        let call = move |request| async move { client.leave_gateway(request).await };
         send(message, self.deadline, call).await.map(drop)
     }
 
     async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {
         let mut client = (*self.members).clone();
         let message = encode::reachability::report(report);
-        let call = move |request| async move { client.report_reachability(request).await.map_err(no_membership) };
+        let call = move |request| async move { client.report_reachability(request).await };
         decode::reachability::answer(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
         let mut client = (*self.members).clone();
         let message = wire::GetPresenceRequest { name: name.into() };
-        let call = move |request| async move { client.get_presence(request).await.map_err(no_membership) };
+        let call = move |request| async move { client.get_presence(request).await };
         decode::membership::presence_answer(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
@@ -254,47 +214,47 @@ impl Manager for ManagerClient {
     async fn drain_life(&self, id: ExecutorId, _: Option<String>) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = wire::DrainLifeRequest { executor_id: id.as_bytes().to_vec() };
-        let call = move |request| async move { client.drain_life(request).await.map_err(no_departures) };
+        let call = move |request| async move { client.drain_life(request).await };
         send(message, self.deadline, call).await.map(drop)
     }
 
     async fn steer(&self, steer: Steer, _: Option<String>) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = encode::placement::steer(steer);
-        let call = move |request| async move { client.steer_placement(request).await.map_err(no_steering) };
+        let call = move |request| async move { client.steer_placement(request).await };
         send(message, self.deadline, call).await.map(drop)
     }
 
     async fn preview(&self, question: Question) -> Result<Preview, CallError> {
         let mut client = self.client.clone();
         let message = encode::placement::question(question);
-        let call = move |request| async move { client.preview_placement(request).await.map_err(no_steering) };
+        let call = move |request| async move { client.preview_placement(request).await };
         decode::placement::preview(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn list_managers(&self) -> Result<Vec<Address>, CallError> {
         let mut client = self.client.clone();
-        let call = move |request| async move { client.list_managers(request).await.map_err(no_lists) };
+        let call = move |request| async move { client.list_managers(request).await };
         decode::managers(send(wire::ListManagersRequest {}, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn list_crashes(&self) -> Result<Vec<ExecutorId>, CallError> {
         let mut client = self.client.clone();
-        let call = move |request| async move { client.list_crashes(request).await.map_err(no_lists) };
+        let call = move |request| async move { client.list_crashes(request).await };
         decode::crashes(send(wire::ListCrashesRequest {}, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = wire::RetryObjectRequest { object: Some(encode::problem::object(object)) };
-        let call = move |request| async move { client.retry_object(request).await.map_err(no_objects) };
+        let call = move |request| async move { client.retry_object(request).await };
         send(message, self.deadline, call).await.map(drop)
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = wire::ForgetExecutorRequest { name: name.into() };
-        let call = move |request| async move { client.forget_executor(request).await.map_err(no_departures) };
+        let call = move |request| async move { client.forget_executor(request).await };
         send(message, self.deadline, call).await.map(drop)
     }
 
@@ -315,19 +275,19 @@ impl Manager for ManagerClient {
     async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
         let mut client = (*self.quotas).clone();
         let message = wire::GetQuotasRequest { resource: name.map(Into::into) };
-        let call = move |request| async move { client.get_quotas(request).await.map_err(no_quotas) };
+        let call = move |request| async move { client.get_quotas(request).await };
         decode::quota::statuses(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
         let mut client = (*self.quotas).clone();
-        let call = move |request| async move { client.change_quota(request).await.map_err(no_quotas) };
+        let call = move |request| async move { client.change_quota(request).await };
         send(encode::quota::change(change), self.deadline, call).await.map(drop)
     }
 
     async fn reserve(&self, request: ReservationRequest) -> Result<ReservationState, CallError> {
         let mut client = (*self.quotas).clone();
-        let call = move |request| async move { client.reserve(request).await.map_err(no_quotas) };
+        let call = move |request| async move { client.reserve(request).await };
         let answer = send(encode::quota::reservation_request(request), self.deadline, call).await?;
         decode::quota::reservation_state(answer).map_err(unusable)
     }
@@ -426,7 +386,7 @@ impl ExecutorApi for ExecutorClient {
         let message = encode::shards_query(first, query);
         let call = move |request| async move { client.list_agents(self.named(request)).await };
         let answer = send(message, self.deadline, call).await?;
-        decode::shards_page(first, answer).map_err(unusable)
+        decode::shards_page(answer).map_err(unusable)
     }
 }
 
@@ -473,7 +433,7 @@ impl AgentClient {
         Self { meant: Some(executor.to_string().parse().expect("an id has letters, digits and dashes")), ..self }
     }
 
-    /// Opens the stream of answers to `calls`. An executor that does not know batches refuses with `UNKNOWN_METHOD`.
+    /// Opens the stream of answers to `calls`.
     pub(crate) async fn invoke_batch(
         mut self,
         calls: Vec<wire::BatchedCall>,
@@ -481,7 +441,7 @@ impl AgentClient {
         let within = Duration::from_millis(calls.iter().map(|call| call.timeout_ms).max().unwrap_or_default());
         let call = |mut request| async move {
             self.add_metadata(&mut request, within);
-            self.client.invoke_batch(request).await.map_err(no_batches)
+            self.client.invoke_batch(request).await
         };
         send(wire::InvokeBatchRequest { calls }, within, call).await
     }

@@ -1,7 +1,4 @@
 //! Calls to agents as a trait over plain values.
-//!
-//! [`crate::api`] must not export it: its methods have the names of [`crate::api::InvokeApi`]'s, so a glob import of
-//! both would make each call ambiguous.
 
 use crate::security::peer::PeerCredential;
 use async_trait::async_trait;

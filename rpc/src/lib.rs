@@ -29,7 +29,6 @@ pub mod bounds;
 pub mod channel;
 pub mod client;
 mod codec;
-pub mod compat;
 mod decode;
 mod encode;
 #[cfg(any(test, feature = "fuzzing"))]

@@ -25,8 +25,8 @@ pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
 
 /// The manager, as executors, routers and operators see it: one method for each call of `leasehold.v1`.
 ///
-/// A call ends as applied, refused or unknown. A method that is not implemented refuses with `UNKNOWN_METHOD`, as an
-/// older manager does. An implementation that forwards calls should deny `clippy::missing_trait_methods`, so that it
+/// A call ends as applied, refused or unknown. A method that is not implemented refuses with `UNKNOWN_METHOD`.
+/// An implementation that forwards calls should deny `clippy::missing_trait_methods`, so that it
 /// cannot forget a method.
 #[async_trait]
 pub trait Manager: Send + Sync + 'static {
@@ -77,28 +77,28 @@ pub trait Manager: Send + Sync + 'static {
 
     /// `JoinGateway`: committed before it is answered, and safe to repeat.
     async fn join_gateway(&self, _join: Join) -> Result<Joined, CallError> {
-        Err(no_membership())
+        Err(unknown_method("join gateway"))
     }
 
     /// `BeatGateway`: its notices are committed before it is answered. Safe to repeat. `UNKNOWN_EXECUTOR` means that
     /// the membership has ended: join again, then report the tunnels again.
     async fn beat_gateway(&self, _beat: Beat) -> Result<BeatAnswer, CallError> {
-        Err(no_membership())
+        Err(unknown_method("beat gateway"))
     }
 
     /// `LeaveGateway`: ends a membership and clears its tunnel records. Succeeds if it has ended already.
     async fn leave_gateway(&self, _member: Member) -> Result<(), CallError> {
-        Err(no_membership())
+        Err(unknown_method("leave gateway"))
     }
 
     /// `ReportReachability`: which hosts a gateway reaches. Safe to repeat.
     async fn report_reachability(&self, _report: Report) -> Result<ReportAnswer, CallError> {
-        Err(no_membership())
+        Err(unknown_method("report reachability"))
     }
 
     /// `GetPresence`.
     async fn presence(&self, _name: ExecutorName) -> Result<PresenceReport, CallError> {
-        Err(no_membership())
+        Err(unknown_method("presence"))
     }
 
     /// `GetClusterStatus`. A request with `Detail::Full` is refused with `STORE_UNAVAILABLE` if no manager can lead
@@ -128,39 +128,39 @@ pub trait Manager: Send + Sync + 'static {
     /// `DrainLife`: drains only the process with this id. Unlike with `SetDraining`, a later process with the same name
     /// is not drained.
     async fn drain_life(&self, _id: ExecutorId, _by: Option<String>) -> Result<(), CallError> {
-        Err(no_departures())
+        Err(unknown_method("drain life"))
     }
 
     /// `ForgetExecutor`: says that the executor of this name has left on purpose, so the status no longer reports it as
     /// missing, and it blocks no restart. Refused for a name that is registered or unknown.
     async fn forget_executor(&self, _name: ExecutorName) -> Result<(), CallError> {
-        Err(no_departures())
+        Err(unknown_method("forget executor"))
     }
 
     /// `SteerPlacement`: an operator's command about placement, such as moving or pinning a shard, or pausing the
     /// balancing. Committed before it is answered, and safe to repeat.
     async fn steer(&self, _steer: Steer, _by: Option<String>) -> Result<(), CallError> {
-        Err(no_steering())
+        Err(unknown_method("steer"))
     }
 
     /// `PreviewPlacement`: what placement would do.
     async fn preview(&self, _question: Question) -> Result<Preview, CallError> {
-        Err(no_steering())
+        Err(unknown_method("preview"))
     }
 
     /// `ListManagers`: up to eight managers that run now. Empty from a manager without standbys.
     async fn list_managers(&self) -> Result<Vec<Address>, CallError> {
-        Err(no_lists())
+        Err(unknown_method("list managers"))
     }
 
     /// `ListCrashes`: the last 1,024 executors that were deregistered as crashed under this leader.
     async fn list_crashes(&self) -> Result<Vec<ExecutorId>, CallError> {
-        Err(no_lists())
+        Err(unknown_method("list crashes"))
     }
 
     /// `RetryObject`: asks the host that reports a problem of this object to retry it. Refused if none does.
     async fn retry_object(&self, _object: ObjectName) -> Result<(), CallError> {
-        Err(no_objects())
+        Err(unknown_method("retry object"))
     }
 
     /// `SetOplogStore`: moves the cluster to the oplog store with this mark. Refused while an executor is registered.
@@ -171,45 +171,20 @@ pub trait Manager: Send + Sync + 'static {
     /// `GetQuotas`: with a name, returns that quota and the executors that hold parts of it. Without a name, returns
     /// all quotas, but not their holders.
     async fn quotas(&self, _name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
-        Err(no_quotas())
+        Err(unknown_method("quotas"))
     }
 
     /// `ChangeQuota`: committed before it is answered, and safe to repeat.
     async fn change_quota(&self, _change: QuotaChange) -> Result<(), CallError> {
-        Err(no_quotas())
+        Err(unknown_method("change quota"))
     }
 
     /// `Reserve`: committed before it is answered, and safe to repeat. Dropping the call gives up its place in line.
-    /// Refused with `UNKNOWN_METHOD` while a manager cannot store reservations.
     async fn reserve(&self, _request: ReservationRequest) -> Result<ReservationState, CallError> {
-        Err(no_quotas())
+        Err(unknown_method("reserve"))
     }
 }
 
 pub(crate) fn unknown_method(what: &str) -> CallError {
     Refusal::UnknownMethod { what: what.to_owned() }.into()
-}
-
-pub(crate) fn no_departures() -> CallError {
-    unknown_method("forget and drain --until-exit; upgrade the managers")
-}
-
-pub(crate) fn no_lists() -> CallError {
-    unknown_method("listing managers and crashes; upgrade the managers")
-}
-
-pub(crate) fn no_objects() -> CallError {
-    unknown_method("commands for objects; upgrade the managers")
-}
-
-pub(crate) fn no_steering() -> CallError {
-    unknown_method("move, pin and rebalance; upgrade the managers")
-}
-
-pub(crate) fn no_membership() -> CallError {
-    unknown_method("gateway membership")
-}
-
-pub(crate) fn no_quotas() -> CallError {
-    unknown_method("quotas at this manager")
 }

@@ -20,6 +20,7 @@ mod relay;
 mod run;
 mod services;
 mod undecodable;
+mod whole_tables;
 
 pub use access::{Accepted, Access, Peer, Requester};
 pub use agent::AgentServer;

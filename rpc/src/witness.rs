@@ -15,7 +15,7 @@ use leasehold_model::protocol::Grant;
 use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, MAX_LEASE, Poll, PollAnswer, Witnessing};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// The most connections that are kept: enough for three different lists of five witnesses each.
 const MAX_CHANNELS: usize = 15;
@@ -57,13 +57,13 @@ impl WitnessClient {
 impl Witnesses for WitnessClient {
     async fn extend(&self, request: ExtensionRequest) -> Result<ExtensionAnswer, CallError> {
         let mut client = ManagerServiceClient::new(self.channel(&request.witness).inner);
-        let call = move |request| async move { client.extend_lease(request).await.map_err(from_older_manager) };
+        let call = move |request| async move { client.extend_lease(request).await };
         send(encode::witness::extension_request(request), MAX_LEASE, call).await.map(decode::witness::extension_answer)
     }
 
     async fn poll(&self, poll: Poll) -> Result<PollAnswer, CallError> {
         let mut client = ManagerServiceClient::new(self.channel(&poll.witness).inner);
-        let call = move |request| async move { client.poll_witness(request).await.map_err(from_older_manager) };
+        let call = move |request| async move { client.poll_witness(request).await };
         decode::witness::poll_answer(send(encode::witness::poll(poll), MAX_LEASE, call).await?).map_err(unusable)
     }
 }
@@ -129,11 +129,7 @@ impl ManagerDialer {
 
 /// The refusal by a manager that is no witness.
 pub(crate) fn not_a_witness() -> Status {
-    status::status(&unknown_method("being a witness; upgrade this manager, and set leadership.standby_grpc = redirect"))
-}
-
-fn from_older_manager(status: Status) -> Status {
-    if status.code() == Code::Unimplemented { not_a_witness() } else { status }
+    status::status(&unknown_method("being a witness; set leadership.standby_grpc = redirect"))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -145,7 +145,7 @@ play_bad_key() {
     ${ONLY:+--only $ONLY}
 }
 
-demo-bad-key() { ## a key that loops or crashes is held, and 1,000 others are served (20 minutes); takes ONLY, SHORT, JOBS
+demo-bad-key() { ## a key that loops or crashes is held, and 1,000 others are served (35 minutes); takes ONLY, SHORT, JOBS
   play_bad_key guilty
 }
 

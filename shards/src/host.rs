@@ -129,7 +129,7 @@ impl<H: Handler> Host<H> {
 
     /// Follows the leader's advice: notes whether this process has settled, and prepares the shards that are coming.
     ///
-    /// A process has *settled* once it has loaded its share of the shards. An older manager sends no advice. The
+    /// A process has *settled* once it has loaded its share of the shards. The
     /// process then counts as settled once it has loaded all that it holds.
     pub(crate) fn advise(self: &Arc<Self>, advice: Option<&Advice>) {
         let has_settled = match advice {

@@ -72,10 +72,7 @@ impl Unit {
             Ok(stream)
         });
 
-        // A missing socket needs no warning: a unit of version 0.1.3 has none.
-        if let Err(error) = &sent
-            && error.kind() != ErrorKind::NotFound
-        {
+        if let Err(error) = &sent {
             tracing::warn!(%error, "cannot tell the unit which process joins");
         }
         sent.ok()

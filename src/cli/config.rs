@@ -4,7 +4,7 @@ use super::{Exit, Failure, say, show, table};
 use crate::operator::text::path_flag;
 use crate::serve::load_security;
 use leasehold_config::{
-    Configuration, Loaded, ShownValue, Sources, find_managers, find_security, load_with_security, render_default, typed,
+    Configuration, Loaded, ShownValue, Sources, find_managers, find_security, load, render_default, typed,
 };
 use leasehold_model::Address;
 use leasehold_model::secret::without_password;
@@ -78,7 +78,7 @@ impl ConfigOptions {
     /// # Errors
     /// Exit code 78 with everything that is wrong.
     pub fn load<T: Configuration>(&self, also: Vec<String>) -> Result<Loaded<T>, Failure> {
-        Ok(load_with_security::<T>(&self.sources(also))?)
+        Ok(load::<T>(&self.sources(also))?)
     }
 
     pub(super) fn sources(&self, also: Vec<String>) -> Sources {

@@ -11,7 +11,7 @@ use crate::page::local::LocalPage;
 use crate::unit::{Inherited, find_program, worker_variables};
 use crate::up::database_url;
 use clap::ArgGroup;
-use leasehold_config::{ManagerConfig, Sources, load_with_security, typed};
+use leasehold_config::{ManagerConfig, Sources, load, typed};
 use leasehold_model::forwarding::KeySource;
 use leasehold_model::quota::{Definitions, QuotaChange};
 use leasehold_model::{Address, ExecutorName};
@@ -213,7 +213,7 @@ async fn finish_start(
 async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Failure> {
     let began = Instant::now();
     let overrides = options.quota.iter().map(|setting| format!("quota.{setting}")).collect();
-    let quotas = load_with_security::<ManagerConfig>(&Sources { overrides, ..Sources::default() })?.quotas;
+    let quotas = load::<ManagerConfig>(&Sources { overrides, ..Sources::default() })?.quotas;
 
     let temporary = tempfile::Builder::new()
         .prefix("leasehold-dev-")

@@ -408,7 +408,7 @@ async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
 
     let explanation = ask.answer(manager.explain(shard)).await?;
 
-    // An older manager has no history. The rest of the answer is shown without it.
+    // If the history cannot be read, the rest of the answer is shown without it.
     let moves = history::read(&manager, Query { shard: Some(shard), ..Query::default() }).await;
     let moves = moves.map(|mut moves| moves.split_off(moves.len().saturating_sub(MOVES_OF_A_SHARD)));
     let listed = moves.as_deref().map_or_else(|error| format!("its moves are unknown: {error}"), history::render);

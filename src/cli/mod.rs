@@ -30,8 +30,6 @@ mod variables;
 pub mod words;
 mod wrong_port;
 
-pub use crate::compat::exit_of;
-
 use output::patiently;
 pub use output::{say, show, table};
 pub(crate) use process::first_umask;

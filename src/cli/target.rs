@@ -101,7 +101,7 @@ pub struct CallFailure {
 #[derive(Clone)]
 pub enum Target {
     /// This process routes the calls itself, by the routing table of these managers.
-    Direct(crate::router::Router, Vec<Address>),
+    Direct(router::Router, Vec<Address>),
     /// Through a gateway.
     Gateway(Arc<Through>),
 }
@@ -148,7 +148,7 @@ impl Target {
     fn through(dialer: Dialer, managers: Vec<Address>) -> Self {
         let settings = RouterSettings::default();
         let settings = RouterSettings { waiting_most: settings.calls_most, ..settings };
-        Self::Direct(router(dialer, &managers, settings).into(), managers)
+        Self::Direct(router(dialer, &managers, settings), managers)
     }
 
     /// Runs `invocation`, with retries for the time `within`.

@@ -126,8 +126,8 @@ impl Cluster {
     ///
     /// # Errors
     /// A part could not start. The message names it.
-    pub async fn start(plan: &Plan) -> Result<Self, Failure> {
-        Self::launch(plan, Setup::default()).await
+    pub async fn start(plan: &Plan, security: &Security) -> Result<Self, Failure> {
+        Self::launch(plan, Setup { security: security.clone(), ..Setup::default() }).await
     }
 
     /// Starts everything, but does not wait for an application. [`Self::application_ready`] does that.

@@ -148,7 +148,7 @@ pub(super) async fn events(State(page): State<Arc<Page>>, request: Request) -> R
 /// The leader and its overview, or `None` if no leader in this process answers. [`super::Source::peers`] says why.
 async fn overview(page: &Page) -> Option<(ManagerHandle, ClusterOverview)> {
     let leader = page.source.leader().ok()?;
-    let overview = leader.cluster_overview().await.ok()?;
+    let overview = leader.overview().await.ok()?;
     Some((leader, overview))
 }
 

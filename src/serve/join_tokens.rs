@@ -1,8 +1,7 @@
 //! Keeps a manager out of the election of another cluster that has the same store and name.
 //!
 //! Each manager with join tokens lists their fingerprints in the store while it runs. A starting manager takes no part
-//! in the election until it shares a token with every listed manager. Older managers, and those without tokens, list
-//! nothing.
+//! in the election until it shares a token with every listed manager. Managers without tokens list nothing.
 //!
 //! A *stranger* is a listed manager that shares no token with this one.
 

@@ -9,6 +9,7 @@ pub mod executor;
 pub(crate) mod gateway;
 mod join_tokens;
 mod leader_listener;
+mod leader_release;
 pub mod manager;
 mod proven_witnesses;
 pub mod replica;

@@ -10,7 +10,7 @@ use super::leader_listener::LeaderListener;
 use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
 use super::proven_witnesses::ProvenWitnesses;
 use super::servers::{Servers, told};
-use super::{bind, certificate, limits, load_security};
+use super::{bind, certificate, leader_release, limits, load_security};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Closing, Guarded, Metrics, Operations};
 use crate::page::{self, Source};
@@ -150,6 +150,7 @@ impl ReplicaProcess {
 
         // A leader waits for its store no longer than its own lease lasts.
         let manager = Settings { store_patience: leadership.lease_ttl, ..settings(loaded) };
+        let program = manager.leader.program.clone();
         let client = Arc::new(WitnessClient::new(dialer.clone()));
         let peers = Peers::new(&manager, client.clone());
         let proof = unit.is_some().then(|| (keeper.table(), Arc::clone(&roster)));
@@ -174,6 +175,7 @@ impl ReplicaProcess {
         let (election, leader_status, ended) = elect_on_own_thread(parts)
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the election's thread: {error}")))?;
 
+        servers.end_on_failure(leader_release::check(program, leader_status.clone(), dialer.clone()));
         let signs = Arc::<Signs>::default();
         let introduced = introduce(leader_status.clone(), Arc::clone(&signs));
         servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), http.port(), servers.stopping()));

@@ -45,6 +45,16 @@ impl Servers {
         self.tasks.push(tokio::spawn(task));
     }
 
+    /// Runs a check until the servers must stop. If it fails, [`Self::failed`] resolves.
+    pub(super) fn end_on_failure(&mut self, check: impl Future<Output = Result<(), Failure>> + Send + 'static) {
+        let unreachable = self.unreachable.clone();
+        self.spawn_until_stop(async move {
+            if let Err(failure) = check.await {
+                unreachable.send_replace(Some(failure));
+            }
+        });
+    }
+
     /// Runs a task that is dropped when the servers must stop.
     pub(super) fn spawn_until_stop(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         let stop = self.shutdown();

@@ -58,7 +58,7 @@ pub mod blobs {
 
 /// What every store of the manager's state must do.
 pub mod cluster {
-    pub use leasehold_persistence::cluster::ClusterStore;
+    pub use leasehold_persistence::cluster::StateStore;
     pub use leasehold_persistence::conformance::cluster::*;
 }
 

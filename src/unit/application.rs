@@ -432,7 +432,6 @@ impl Supervisor {
     async fn watch_until_ended(&self, processes: &Recipients) -> bool {
         let (order, exit) = tokio::select! {
             exit = processes.child.exited() => (Order::Stop, Some(exit)),
-            () = self.refuses_to_step_aside() => (Order::Stop, None),
             order = self.wait_for_order(|order| order != Order::Run) => (order, None),
             never = self.kill_when_hung(processes) => match never {},
             never = self.keep_files() => match never {},
@@ -484,14 +483,6 @@ impl Supervisor {
             }
             has_failed = restored.is_err();
         }
-    }
-
-    /// Resolves when the executor must give up its shards but does not understand the order to step aside. An executor
-    /// of version 0.1.4 is such a case. It gives up its shards only when it leaves, so the caller restarts it.
-    async fn refuses_to_step_aside(&self) {
-        let refuses = |status: &Status| status.is_aside && status.report.as_ref().is_some_and(|it| !it.takes_orders);
-        self.status.subscribe().wait_for(refuses).await.expect("the sender lives in `self`");
-        tracing::warn!("the application is restarted, so that it gives up its shards");
     }
 
     /// Watches the application's heartbeats, and kills it when it hangs.

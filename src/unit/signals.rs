@@ -33,11 +33,10 @@ impl Recipients {
     /// Sends SIGTERM to the child and to the joined processes, and to the whole group once those have ended (U14).
     ///
     /// If no process has joined, the child's orphans get SIGTERM before the group does. An example is a task queue
-    /// whose `sh -c` wrapper has ended. If a process has joined without saying which one it is, the whole group gets
-    /// SIGTERM at once.
+    /// whose `sh -c` wrapper has ended.
     pub async fn terminate(&self) {
         let mut signalled = Vec::new();
-        while !self.status.borrow().has_unknown_process() {
+        loop {
             let mut running = self.joined();
             if self.child.is_running() {
                 running.push(self.child.pid);

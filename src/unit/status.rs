@@ -139,9 +139,4 @@ impl Status {
         let store_fails = self.report.as_ref().is_some_and(|report| report.store_fails);
         CopyState { listens: self.is_running && self.has_listened, executor, lease, store_fails }
     }
-
-    /// Whether a process has joined without announcing its id, as the library of 0.1.3 does.
-    pub(super) const fn has_unknown_process(&self) -> bool {
-        self.report.is_some() && self.application.is_none()
-    }
 }

@@ -90,7 +90,7 @@ impl Stand {
         let folder = folder()?;
         std::fs::write(folder.path().join("requests.lua"), SCRIPT)?;
         let overrides = MANAGER.split(' ').map(String::from).collect();
-        let manager = ManagerProcess::start(&load(&Sources { overrides, ..Sources::default() })?.config).await?;
+        let manager = ManagerProcess::from_loaded(&load(&Sources { overrides, ..Sources::default() })?).await?;
         let upstream = Nginx::start("1", "", "return 200 '{\"value\":1}\\n';").await?;
         let pool =
             format!("upstream up {{ server {}; keepalive 64; keepalive_requests 100000000; }}", upstream.address);

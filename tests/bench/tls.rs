@@ -80,8 +80,7 @@ pub async fn invocations() -> Result<Measured> {
 }
 
 async fn cluster(folder: &Path, security: &Security) -> Result<(Cluster, Arc<[AgentClient]>)> {
-    let cluster =
-        Cluster::start_secured(&Plan { executors: 1, shards: 64, folder: folder.to_owned() }, security).await?;
+    let cluster = Cluster::start(&Plan { executors: 1, shards: 64, folder: folder.to_owned() }, security).await?;
     settled(&cluster.manager.handle).await?;
     let gateway = Address::new(cluster.gateway.grpc.to_string())?;
     let dialer = Dialer::tcp().secured(security).via_gateway();

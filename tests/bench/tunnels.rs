@@ -73,7 +73,7 @@ impl Edge {
             "store.url=memory:",
         ];
         let overrides = overrides.into_iter().chain(FREE_PORTS).map(String::from).collect();
-        let manager = ManagerProcess::start(&load(&Sources { overrides, ..Sources::default() })?.config).await?;
+        let manager = ManagerProcess::from_loaded(&load(&Sources { overrides, ..Sources::default() })?).await?;
         let (grpc, http, tunnels) = (free_address()?, free_address()?, free_address()?);
         let addresses = [("listen.grpc", &grpc), ("listen.http", &http), ("tunnels.address", &tunnels)];
         let mut settings = addresses.map(|(key, address)| format!("{key}={address}")).to_vec();

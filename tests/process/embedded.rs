@@ -3,13 +3,13 @@
 use crate::processes::{Place, free_address, text, wait_for};
 use leasehold::serve::manager::ManagerProcess;
 use leasehold::serve::replica::ReplicaProcess;
-use leasehold_config::{Loaded, ManagerConfig, Sources, load_with_security};
+use leasehold_config::{Loaded, ManagerConfig, Sources, load};
 use leasehold_harness::Etcd;
 
 fn configuration(store: &str) -> Loaded<ManagerConfig> {
     let (store, grpc) = (format!("store.url={store}"), format!("listen.grpc={}", free_address()));
     let settings = [&store, &grpc, "listen.http=127.0.0.1:0", "quota.api.rate=600/min", "cluster.service=carts"];
-    load_with_security(&Sources { overrides: settings.map(str::to_owned).into(), ..Sources::default() }).unwrap()
+    load(&Sources { overrides: settings.map(str::to_owned).into(), ..Sources::default() }).unwrap()
 }
 
 async fn assert_applied(loaded: &Loaded<ManagerConfig>) {

@@ -1,4 +1,4 @@
-"""`make test-chart`: a real API server accepts the chart and the plain manifests. tests/release/kubernetes runs their pods."""
+"""`make trial NAME=chart`: a real API server accepts the chart and the plain manifests. tests/release/kubernetes runs their pods."""
 
 import json
 import os
@@ -92,8 +92,6 @@ def check_stop() -> None:
         ({}, ["60s"], 95),
         ({"executor": {"drainSeconds": 0}}, ["0s"], 35),
         ({"executor": {"drainSeconds": 7200}}, ["3600s"], 7235),
-        ({"image": {"tag": "0.1.0"}}, [], 95),
-        ({"image": {"tag": "0.1.0"}, "executor": {"image": {"tag": "0.1.1"}}}, ["60s"], 95),
     ]
     for values, expected, seconds in cases:
         manifests = render("--values=-", "--show-only=templates/executor.yaml", stdin=json.dumps(values))
@@ -159,9 +157,6 @@ def check_service() -> None:
     policy = example["NetworkPolicy/visits"]
     expect(admits(policy, chart["Deployment/leasehold-gateway"], "http"), "gateways cannot reach the example")
     expect(not admits(policy, chart["StatefulSet/leasehold-manager"], "http"), "the example admits more than gateways")
-    # `helm upgrade --reuse-values` leaves out the values that the installed chart did not have.
-    without = layout("postgres", {"executor": {"enabled": None}})
-    expect("StatefulSet/leasehold-executor" in without, "a release without executor.enabled loses its executors")
     for way_in in ({"networkPolicy": {"enabled": False}}, {"gateway": {"tunnels": {"enabled": True}}}):
         validate(render("--set=executor.enabled=false", "--values=-", stdin=json.dumps(way_in)))
 
@@ -228,8 +223,7 @@ def check_switching_witnesses() -> None:
         return {f"{item['kind']}/{item['metadata']['name']}": item["spec"] for item in items}
 
     release = ("leasehold", CHART, f"--values={CHART}/values-postgres-ha.yaml")
-    # Values that `--reuse-values` takes from an earlier chart lack these two.
-    before = after("install", *release, "--set=manager.witnesses=null,manager.demotionTime=null")
+    before = after("install", *release)
     on = after("upgrade", *release, "--set=manager.witnesses=true")
     changed = [name for name in before if on[name] != before[name]]
     expect(changed == ["StatefulSet/leasehold-manager"], f"switching on changes {changed}")
@@ -292,11 +286,9 @@ def check_mistakes() -> None:
         ("manager.replicas:", "postgres", {"manager": {"replicas": 2}}),
         ("manager.replicas:", "postgres-ha", manager_config({"leadership.standbys": "false"})),
         ("standbys: needs a PostgreSQL", "postgres-ha", manager_config({"store.url": "sqlite:/var/lib/leasehold/a"})),
-        ("standbys: needs a manager's image", "postgres-ha", {"image": {"tag": "0.1.0"}}),
         ("leadership.standby_grpc:", "postgres-ha", manager_config({"leadership.standby_grpc": "closed"})),
         ("witnesses: needs an etcd", "postgres", {"manager": {"witnesses": True}}),
         ("witnesses: must be true or false", "service", {"manager": {"witnesses": 3}}),
-        ("witnesses: needs a manager's image", "service-ha", {"image": {"tag": "0.1.1"}}),
         ("replicas: must be 1, 3 or 5", "service-ha", {"manager": {"replicas": 2}}),
         ("config.witness.managers:", "service-ha", manager_config({"witness.managers": "a:7470"})),
         ("config.leadership.address:", "service-ha", manager_config({"leadership.address": "a:7470"})),
@@ -308,8 +300,6 @@ def check_mistakes() -> None:
         ("executor.enabled:", "service", {"executor": {"enabled": "never"}}),
         ("networkPolicy.members:", "service", {"networkPolicy": {"members": []}}),
         ("networkPolicy.callers:", "service", {"networkPolicy": {"callers": "none"}}),
-        ("reused values of chart 0.1.1", "service", {"valuesVersion": None, "networkPolicy": {"callers": None}}),
-        ("keyless: needs a gateway's image", "service", {"image": {"tag": "0.1.1"}} | gateway_config({"route.keyless": "any"})),
         ("keyless: cannot be", "service", gateway_config({"route.keyless": "$(KEYLESS)"})),
         ("route.stop_grace:", "service", gateway_config({"route.stop_grace": "1m 30s"})),
         ("listen.api:", "service", gateway_config({"route.keyless": "any", "listen.api": "0.0.0.0:0"})),

@@ -8,7 +8,6 @@ mod reports;
 use super::gate::Gate;
 use super::handle::ManagerHandle;
 use super::live_managers::LiveManagers;
-use super::older_managers::OlderManagers;
 use super::table_keeper::KeptTable;
 use super::witness::Witness;
 use async_trait::async_trait;
@@ -21,9 +20,7 @@ use leasehold_model::message::ShardExplanation;
 use leasehold_model::plan::{Preview, Question};
 use leasehold_model::problem::ObjectName;
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
-use leasehold_model::quota::{
-    QuotaChange, ReservationAction, ReservationRequest, ReservationState, ResourceName, ResourceStatus,
-};
+use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
@@ -89,7 +86,6 @@ pub trait HostingUnit: Greeter {
 pub struct ManagerFront {
     leader_status: watch::Receiver<LeaderStatus>,
     roster: Option<Arc<dyn Roster>>,
-    older: Arc<OlderManagers>,
     live: Arc<LiveManagers>,
     witness: Option<Arc<Witness>>,
     table: KeptTable,
@@ -103,7 +99,6 @@ impl ManagerFront {
         Self {
             leader_status,
             roster: None,
-            older: Arc::default(),
             live: Arc::default(),
             witness: None,
             table: KeptTable::default(),
@@ -281,9 +276,6 @@ impl Manager for ManagerFront {
 
     async fn reserve(&self, request: ReservationRequest) -> Result<ReservationState, CallError> {
         let leadership = self.leadership()?;
-        if let (ReservationAction::Open { .. }, Some(roster)) = (request.action, &self.roster) {
-            self.older.check(roster.as_ref()).await?;
-        }
         leadership.unless_ended(leadership.handle.reserve(request).await)
     }
 

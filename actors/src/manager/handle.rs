@@ -99,7 +99,7 @@ impl ManagerHandle {
     ///
     /// # Errors
     /// `NOT_LEADER` or `OVERLOADED`.
-    pub async fn cluster_overview(&self) -> Result<ClusterOverview, CallError> {
+    pub async fn overview(&self) -> Result<ClusterOverview, CallError> {
         let Snapshot { view, wall_ms } = self.snapshot().await?;
         let Recorded { history, is_loaded, .. } = self.history.snapshot();
         let mut overview = blocking::if_large(self.executors(), move || view.overview(wall_ms, &history)).await;
@@ -281,7 +281,7 @@ impl Manager for ManagerHandle {
                 let view = self.snapshot().await?.view;
                 Ok(blocking::if_large(self.executors(), move || view.status()).await)
             }
-            Detail::Full => Ok(self.cluster_overview().await?.status),
+            Detail::Full => Ok(self.overview().await?.status),
         }
     }
 

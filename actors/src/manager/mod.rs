@@ -7,7 +7,6 @@
 //! Its servers use the [`ManagerHandle`]. In distributed mode, an [`Election`] starts a leadership each time that its
 //! process is elected, and the servers use the [`ManagerFront`].
 
-mod compat;
 mod current_leader;
 mod election;
 mod election_metrics;
@@ -26,7 +25,6 @@ mod members;
 mod metrics;
 mod move_log;
 mod not_served;
-mod older_managers;
 mod peers;
 mod persistence;
 mod problem_metrics;
@@ -53,9 +51,6 @@ pub use persistence::Persistence;
 pub use stage::Stage;
 pub use table_keeper::{KeptTable, TableKeeper};
 pub use witness::Witness;
-
-/// Another name for [`LeaderStatus`], kept for compatibility.
-pub use LeaderStatus as Standing;
 
 use crate::clock::SharedClock;
 use leasehold_model::leader as core;

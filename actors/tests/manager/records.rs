@@ -6,7 +6,6 @@ use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{ManagerContext, ManagerMetrics, start};
 use leasehold_model::error::CallError;
 use leasehold_model::quota::{Definition, Limit, QuotaChange, WhenExhausted};
-use leasehold_persistence::cluster::compat::adapt;
 use leasehold_persistence::cluster::memory::{Fault, Op};
 use leasehold_rpc::manager::Manager;
 use prometheus_client::registry::Registry;
@@ -41,7 +40,7 @@ async fn a_custom_store_that_drops_records_refuses_quotas() {
             clock: Arc::new(VirtualClock::start()),
             metrics: ManagerMetrics::register(&mut Registry::default()),
         };
-        let running = start(settings(8), adapt(Arc::new(Panicking::default())), with).await.unwrap();
+        let running = start(settings(8), Arc::new(Panicking::default()), with).await.unwrap();
         let error = running.handle.change_quota(define("jobs")).await.unwrap_err();
         assert!(matches!(error, CallError::Refused(_)) && error.to_string().contains("keeps records"), "{error}");
         assert_eq!(running.handle.quotas(None).await.unwrap(), []);

@@ -5,12 +5,12 @@ use async_trait::async_trait;
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{ExecutorLinks, ManagerContext, ManagerMetrics, start};
 use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::history::Entry;
 use leasehold_model::state::ClusterState;
 use leasehold_model::status::Detail;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount};
-use leasehold_persistence::ClusterStore;
-use leasehold_persistence::cluster::compat::adapt;
-use leasehold_persistence::cluster::{Error, MemoryClusterStore, Write};
+use leasehold_persistence::StateStore;
+use leasehold_persistence::cluster::{Error, MemoryClusterStore, Transaction};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::manager::Manager;
 use prometheus_client::registry::Registry;
@@ -27,13 +27,19 @@ pub struct Panicking {
 }
 
 #[async_trait]
-impl ClusterStore for Panicking {
+impl StateStore for Panicking {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         self.inner.load(cluster, shard_count).await
     }
-    async fn commit(&self, write: &Write) -> Result<(), Error> {
+    async fn commit(&self, write: &Transaction) -> Result<(), Error> {
         assert!(!self.panics.load(Ordering::Relaxed), "a broken driver");
         self.inner.commit(write).await
+    }
+    fn keeps_records(&self) -> bool {
+        false
+    }
+    async fn history(&self, _: Revision) -> Result<Vec<Entry>, Error> {
+        Ok(Vec::new())
     }
     async fn outcome(&self, tag: u128) -> Result<bool, Error> {
         self.inner.outcome(tag).await
@@ -67,7 +73,7 @@ async fn a_panic_in_a_stores_driver_answers_the_write_unknown_and_the_next_leade
             clock: Arc::new(VirtualClock::start()),
             metrics: ManagerMetrics::register(&mut Registry::default()),
         };
-        let running = start(settings(8), adapt(store), with).await.unwrap();
+        let running = start(settings(8), store, with).await.unwrap();
         a.register(&running.handle).await.unwrap();
         sleep(Duration::from_secs(1)).await;
         panics.store(true, Ordering::Relaxed);

@@ -6,8 +6,8 @@ use leasehold_actors::lease_key::key_hash;
 use leasehold_actors::manager::{
     ExecutorLinks, LeadershipEnd, ManagerContext, ManagerHandle, ManagerMetrics, Running, Settings, start,
 };
-use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::follower_mark::kind_of;
 use leasehold_model::holder::Life;
 use leasehold_model::leader;
 use leasehold_model::message::{Condition, Inspection, LeaseKey, Push, PushAnswer};

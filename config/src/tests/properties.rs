@@ -58,8 +58,8 @@ fn setting(keys: &[&'static Key], g: &mut Gen) -> Setting {
 fn comes_back<T: Configuration>(Setting { key, text, way }: &Setting) {
     let loaded = match way {
         0 => from_text::<T>(&format!("[{}]\n{} = {}\n", key.section(), key.name(), key.kind.toml(text))),
-        1 => load_with_security::<T>(&env(&[(&key.variable(), text)])),
-        _ => load_with_security::<T>(&flags(&[&format!("{}={text}", key.path)])),
+        1 => load::<T>(&env(&[(&key.variable(), text)])),
+        _ => load::<T>(&flags(&[&format!("{}={text}", key.path)])),
     };
     match loaded {
         Ok(loaded) => {

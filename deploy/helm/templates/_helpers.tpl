@@ -40,23 +40,15 @@ metadata:
 {{- if contains "$(" $keyless }}
 {{- fail "gateway.config.route.keyless: cannot be a $(VARIABLE), because the ports depend on it" }}
 {{- else if and (eq .role "gateway") (eq $keyless "any") }}
-  {{- if regexMatch `^v?0\.1\.[01]\b` (include "leasehold.tag" .) }}
-  {{- fail "gateway.config.route.keyless: needs a gateway's image of 0.1.2 or later" }}
-  {{- end }}
   {{- $port := get $config "listen.api" | default ":7493" | toString | regexFind `:[1-9]\d*$` | trimPrefix ":" }}
   {{- required "gateway.config.listen.api: must end with a fixed port, as in 0.0.0.0:7493" $port }}
 {{- end }}
 {{- end }}
 
-{{/* Not empty if the role's image is of version 0.1.0, which refuses to start with a key that it does not know. */}}
-{{- define "leasehold.isFirstVersion" -}}
-{{ regexFind `^v?0\.1\.0\b` (include "leasehold.tag" .) }}
-{{- end }}
-
-{{/* Not empty if the release has executors. After `--reuse-values`, executor.enabled can be absent. */}}
+{{/* Not empty if the release has executors. */}}
 {{- define "leasehold.hasExecutors" -}}
 {{- $enabled := .root.Values.executor.enabled }}
-{{- if or (kindIs "invalid" $enabled) (eq (toString $enabled) "true") }}true
+{{- if eq (toString $enabled) "true" }}true
 {{- else if ne (toString $enabled) "false" }}{{ fail (printf "executor.enabled: must be true or false, not %v" $enabled) }}
 {{- end }}
 {{- end }}
@@ -71,8 +63,6 @@ metadata:
   {{- /* Any other URL passes, because it may be a $(VARIABLE). */}}
   {{- if regexMatch "^(sqlite|memory):" $url }}
   {{- fail "manager.config.leadership.standbys: needs a PostgreSQL store.url" }}
-  {{- else if include "leasehold.isFirstVersion" . }}
-  {{- fail "manager.config.leadership.standbys: needs a manager's image newer than 0.1.0" }}
   {{- else if and $several (eq (get $own.config "leadership.standby_grpc" | toString) "closed") }}
   {{- fail "manager.config.leadership.standby_grpc: with `closed` no standby is ready, so a rollout never ends; remove it" }}
   {{- end }}
@@ -86,7 +76,7 @@ metadata:
 {{ . }}.$(POD_NAMESPACE).svc:7470
 {{- end }}
 
-{{/* The witnesses' addresses between commas, or empty. After `--reuse-values`, manager.witnesses can be absent. */}}
+{{/* The witnesses' addresses between commas, or empty. */}}
 {{- define "leasehold.witnesses" -}}
 {{- $own := .root.Values.manager }}
 {{- $enabled := $own.witnesses | default false | toString }}
@@ -95,8 +85,6 @@ metadata:
   {{- fail "manager.witnesses: needs an etcd store.url, or a PostgreSQL one and `leadership.standbys: true` in manager.config" }}
   {{- else if not (has (int $own.replicas) (list 0 1 3 5)) }}
   {{- fail (printf "manager.replicas: must be 1, 3 or 5 with manager.witnesses, not %v" $own.replicas) }}
-  {{- else if regexMatch `^v?0\.1\.[01]\b` (include "leasehold.tag" .) }}
-  {{- fail "manager.witnesses: needs a manager's image newer than 0.1.1" }}
   {{- end }}
   {{- range list "witness.managers" "leadership.address" "leadership.standby_grpc" }}
     {{- if hasKey $own.config . }}{{ fail (printf "manager.config.%s: manager.witnesses sets it; remove it" .) }}{{ end }}

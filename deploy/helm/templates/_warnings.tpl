@@ -2,7 +2,7 @@
 {{- define "leasehold.knownValues" -}}
 {{- $role := "image, replicas, config, resources, env, pod, podLabels, podAnnotations, sidecars" -}}
 "": [image, clusterName, leaseProfile, ipv6, strictValues, secrets, storage, networkPolicy, manager, executor, gateway,
-  valuesVersion, global{{ if not .Chart.IsRoot }}, enabled{{ end }}]
+  global{{ if not .Chart.IsRoot }}, enabled{{ end }}]
 image.: [repository, tag, pullPolicy, pullSecrets]
 secrets.: [tls, tokens, store]
 storage.: [className, managerSize, oplogSize]

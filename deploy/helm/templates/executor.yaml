@@ -9,9 +9,7 @@
   "executor.address" (include "leasehold.address" $pod)
   "executor.managers" (print .Release.Name "-manager:7470")
   "executor.handoff_grace" (print $own.handoffGraceSeconds "s")) }}
-{{- if not (include "leasehold.isFirstVersion" $pod) }}
-{{- $_ := set $pod.config "executor.stop_drain" (print (min $own.drainSeconds 3600) "s") }}
-{{- end -}}
+{{- $_ := set $pod.config "executor.stop_drain" (print (min $own.drainSeconds 3600) "s") -}}
 apiVersion: apps/v1
 kind: StatefulSet
 {{ include "leasehold.metadata" $pod }}

@@ -5,11 +5,6 @@
 {{- fail "networkPolicy.members: with executor.enabled false, list your service's pods here, or none can reach a manager" }}
 {{- end }}
 {{- end }}
-{{- /* In chart 0.1.1, null was the default and admitted callers. Guessing would expose the gateways or cut callers off. */}}
-{{- $reusedNull := and (kindIs "invalid" .Values.networkPolicy.callers) (not .Values.valuesVersion) (hasKey .Values.executor "enabled") }}
-{{- if and .Values.networkPolicy.enabled $reusedNull }}
-{{- fail "networkPolicy.callers: the reused values of chart 0.1.1 leave it unclear; use --reset-then-reuse-values, or set it to `auto` (as it runs now) or []" }}
-{{- end }}
 {{- range $role := $roles }}
 {{- $pod := dict "root" $ "role" $role }}
 ---

@@ -18,7 +18,7 @@ use leasehold_rpc::http1::{Connection, Continue, remove_expect};
 use leasehold_rpc::middleware::MEMBER;
 use leasehold_rpc::request_key::KEY;
 use leasehold_rpc::security::{Denied, Security, TokenKind};
-use leasehold_rpc::tunnel::{Body, Serves, headers};
+use leasehold_rpc::tunnel::{Body, Serves};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -57,14 +57,6 @@ impl Destination {
     }
 }
 
-/// Whether a request's headers are unusually large. A gateway before 0.1.3 may close a connection that brings large
-/// headers, so such requests use a separate channel.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Head {
-    Ordinary,
-    Large,
-}
-
 /// How a request reaches its executor.
 pub(crate) enum Way<'a> {
     /// Over this connection to the executor's address.
@@ -82,7 +74,7 @@ pub(crate) struct Hops {
     /// than the connections within its cluster.
     callers: Security,
     /// The channels to other gateways.
-    peers: Mutex<BTreeMap<(Address, Head), Channel>>,
+    peers: Mutex<BTreeMap<Address, Channel>>,
     /// `None` unless `route.forward` is on.
     services: Option<Services>,
 }
@@ -139,8 +131,7 @@ impl Hops {
         }
 
         self.prepare_for_relay(&mut request, owner.executor);
-        let head = headers::check_request(&request, headers::MAX_ORDINARY).map_or(Head::Large, |()| Head::Ordinary);
-        let response = self.peer(&owner.address, head).forward(request).await?;
+        let response = self.peer(&owner.address).forward(request).await?;
         self.check_relayed_answer(owner, response)
     }
 
@@ -217,14 +208,13 @@ impl Hops {
     }
 
     /// The channel to the gateway at `address`.
-    fn peer(&self, address: &Address, head: Head) -> Channel {
-        let key = (address.clone(), head);
+    fn peer(&self, address: &Address) -> Channel {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        if peers.len() >= MAX_PEERS && !peers.contains_key(&key) {
+        if peers.len() >= MAX_PEERS && !peers.contains_key(address) {
             // Most of them lead to gateways that are gone. Running requests keep their connections.
             peers.clear();
         }
-        peers.entry(key).or_insert_with(|| self.dialer.dial(address)).clone()
+        peers.entry(address.clone()).or_insert_with(|| self.dialer.dial(address)).clone()
     }
 }
 

@@ -4,9 +4,9 @@
 use super::hop::{self, Destination};
 use crate::retry::Places;
 use crate::router::Router;
-use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::ExecutorKind;
+use leasehold_model::follower_mark::kind_of;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::{Owner, Route};
 use leasehold_model::routing::shard_of_key;

@@ -6,20 +6,17 @@
 //! executor has ever given its id to a gateway.
 
 use super::hop::Destination;
-use crate::reachability::{PROBE_TIMEOUT, identify, stranger};
+use crate::reachability::{describe, probe_connection};
 use crate::router::Host;
 use leasehold_model::error::CallError;
+use leasehold_model::host_verdict::{Outcome, PROBE_TIMEOUT, ROUND};
 use leasehold_model::message::Owner;
 use leasehold_model::reachability::Finding;
 use leasehold_rpc::channel::{Dialer, open_http1};
 use leasehold_rpc::http1::Connection;
 use leasehold_rpc::middleware::PROBE_PATH;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 use tokio::time::{sleep, timeout};
-
-/// How long a request waits for the vetting of an executor that gives no id.
-const VETTING: Duration = Duration::from_secs(1);
 
 /// Opens a connection to the executor's address, without a probe.
 pub(super) async fn open(dialer: &Dialer, Owner { name, address, .. }: &Owner) -> Result<Connection, CallError> {
@@ -36,26 +33,27 @@ pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Co
 
     // `vetted` must be read first: the leader's answer sets `identifies` before it sets `vetted`.
     let is_vetted = host.vetted.initialized();
-    let identifies = host.identifies.load(Ordering::Relaxed);
+    let identifies = host.identifies();
     if is_vetted && !identifies {
         return Ok(connection);
     }
 
-    let answer = tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        answer = identify(&mut connection, owner, host) => Some(answer),
-        () = give_up_on_id(host) => None,
+        outcome = probe_connection(&mut connection, &owner.address, owner.executor) => outcome,
+        () = give_up_on_id(host) => Outcome::Slow,
     };
-    match answer {
-        Some(Ok(Finding::Identified)) => {
+    match host.judge(|verdict, now| verdict.read(now, outcome)) {
+        Some(Finding::Identified) => {
             // A server without keep-alive closes the connection after the probe, so the request needs a new one.
             if connection.idle().await {
                 return Ok(connection);
             }
         }
-        Some(Err(CallError::Unknown(why))) if identifies => return Err(CallError::Unreachable(why)),
-        Some(Err(error @ CallError::Unreachable(_))) => return Err(error),
-        Some(_) | None => {
+        None if host.identifies() || outcome == Outcome::Other => {
+            return Err(CallError::Unreachable(describe(outcome, owner)));
+        }
+        Some(Finding::Answered | Finding::Skipped) | None => {
             // A server that takes one connection at a time must be free for the next probe.
             drop(connection);
             vet(to).await?;
@@ -68,8 +66,8 @@ pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Co
 /// another connection, it is only slow. Then only the request's own deadline limits the wait.
 async fn give_up_on_id(host: &Host) {
     sleep(PROBE_TIMEOUT).await;
-    host.doubted.record();
-    if host.identifies.load(Ordering::Relaxed) {
+    host.judge(|verdict, now| verdict.doubted_at = Some(now));
+    if host.identifies() {
         std::future::pending::<()>().await;
     }
 }
@@ -78,17 +76,17 @@ async fn give_up_on_id(host: &Host) {
 /// stranger has answered here. If the leader does not answer in time, the host is accepted.
 async fn vet(Destination { owner, host, .. }: &Destination) -> Result<(), CallError> {
     host.is_awaited.store(true, Ordering::Relaxed);
-    if timeout(VETTING, host.vetted.wait()).await.is_err() {
+    if timeout(ROUND, host.vetted.wait()).await.is_err() {
         host.vetted.set(()).ok();
     }
-    if host.identifies.load(Ordering::Relaxed) { Err(stranger(owner)) } else { Ok(()) }
+    if host.identifies() { Err(CallError::Unreachable(describe(Outcome::Other, owner))) } else { Ok(()) }
 }
 
 /// Call this when an ordinary answer carries the host's id, which shows that the host has the middleware. If no probe
 /// has ever returned that id, something in front of the middleware must be answering the probes, for example with a
 /// login page. In that case this logs a warning, once for each host.
 pub(super) fn note_mark(Destination { owner, host, .. }: &Destination) {
-    if !host.identifies.load(Ordering::Relaxed) && !host.hides_probes.swap(true, Ordering::Relaxed) {
+    if !host.identifies() && !host.hides_probes.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             executor = %owner.name,
             "route.check_hosts cannot check this host: let GET {PROBE_PATH} reach its Leasehold middleware"

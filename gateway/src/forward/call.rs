@@ -12,12 +12,12 @@ use crate::direct::hop::{Destination, Way};
 use crate::direct::owners::Owners;
 use crate::direct::verdict::{self, Verdict};
 use crate::http::IDEMPOTENCY_KEY;
-use crate::reachability::FailedCall;
 use crate::retry::{Call, Deadline, Repeat, Target};
 use crate::router::policy::Outcome;
 use crate::router::{Attempts, gateway_refused};
 use axum::http::{Method, Response, StatusCode};
 use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::host_verdict::FailedCall;
 use leasehold_model::message::Owner;
 use leasehold_model::{ExecutorId, ShardId};
 use leasehold_rpc::middleware::MEMBER;
@@ -210,9 +210,9 @@ impl<'a> Forwarded<'a> {
                 host.note_failed_call(FailedCall::NotConnected("another member answers at its address"));
             }
             (Some(Ok(answer)), _) => {
-                host.calls.clear();
+                host.note_answered_call();
                 if host.is_author_of(answer.headers()) {
-                    host.heard.record();
+                    host.note_heard();
                 }
             }
             // A caller that shortens its deadline says nothing about a host that passes its probes.

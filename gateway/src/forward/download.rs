@@ -130,7 +130,7 @@ impl HttpBody for Download {
             Some(Ok(frame)) => {
                 self.visit.passed_on(frame.data_ref().map_or(0, Bytes::len));
                 if let Some(author) = &self.author {
-                    author.heard.record();
+                    author.note_heard();
                 }
             }
             Some(Err(_)) => self.visit.failed("BROKEN"),

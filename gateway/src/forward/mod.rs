@@ -27,8 +27,6 @@ mod tests;
 mod underscores;
 mod websocket;
 
-pub(crate) use overload::Queue;
-
 use crate::cors::CrossOrigin;
 use crate::direct::hop::{self, Destination, FAILURE, Hops};
 use crate::direct::services::Services;
@@ -514,7 +512,7 @@ impl Forwarder {
         let host = self.router.host(executor);
         let author = host.is_author_of(response.headers()).then_some(host);
         if let Some(author) = &author {
-            author.heard.record();
+            author.note_heard();
         }
         Ok(Answer { response, from: None, author, patience: None })
     }

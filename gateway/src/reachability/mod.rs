@@ -1,28 +1,21 @@
 //! Tells the leader which hosts this gateway cannot reach.
 //!
-//! A *host* is an executor, seen as the target of requests. It can keep renewing its lease while no caller reaches it,
-//! and only gateways can notice that.
-//!
 //! Failed calls are always reported. With `route.check_hosts` the gateway also probes each host that it connects to.
-//! A *finding* is the result of a probe that did not fail. `docs/run/reachability.md` says what the leader does then.
+//! A *finding* is the result of a probe that did not fail. `leasehold_model::host_verdict` has the rules.
 
-mod calls;
 mod probes;
-mod reply;
 mod schedule;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use calls::{FailedCall, FailedCalls};
-pub use probes::probe_service;
-pub(crate) use probes::{PROBE_TIMEOUT, Prober, identify, stranger};
-pub use reply::Reply;
+pub(crate) use probes::{Prober, describe};
+pub use probes::{probe_connection, probe_service};
 
 use crate::router::Router;
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture, RemoteHandle};
 use leasehold_model::Address;
-use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::error::CallError;
 use leasehold_model::ids::GatewayId;
 use leasehold_model::reachability::{REPORT_INTERVAL, Report, ReportAnswer};
 use leasehold_rpc::manager::Manager;
@@ -93,8 +86,8 @@ async fn run(router: Router, prober: Option<Arc<Prober>>, unit: Option<Arc<dyn U
         // Record every probe that has ended, and start those that are due.
         for probe in ended.into_iter().chain(std::iter::from_fn(|| probes.try_join_next())) {
             // A probe is cancelled only when the runtime stops.
-            let Ok((probe, outcome)) = probe else { return };
-            schedule.note(&probe, outcome);
+            let Ok((probe, (outcome, why))) = probe else { return };
+            schedule.note(&probe, outcome, why);
         }
         if let Some(prober) = &prober {
             for probe in schedule.begin(MAX_PROBES - probes.len()) {
@@ -171,9 +164,6 @@ impl Reporter {
         match answer {
             Ok(answer) => schedule.hear(report, &answer),
             Err(_) if had_failed => {}
-            Err(CallError::Refused(Refusal::UnknownMethod { .. })) => {
-                tracing::info!("the manager is too old to hear which hosts are unreachable");
-            }
             Err(error) => tracing::info!(%error, "no leader hears which hosts are unreachable"),
         }
         schedule.end_waiting(report);

@@ -1,31 +1,23 @@
 //! Probes one host, by the same way that its calls take: HTTP, gRPC or its tunnel.
 //!
-//! A probe involves no shard, so a slow shard cannot make it fail. A *stranger* is another process that answers at the
-//! host's address.
-//!
-//! A busy application may take long to accept a new connection, or turn it away. So a probe that has connected and then
-//! got no word from the middleware is *excused*, and passes, if the application has lately sent bytes on another
-//! connection.
+//! A probe involves no shard, so a slow shard cannot make it fail.
 
-use super::reply::{self, Reply};
-use crate::router::{Host, Router};
-use leasehold_model::compat::follower_mark::kind_of;
+use crate::router::Router;
+use http::{Request, header};
 use leasehold_model::error::CallError;
 use leasehold_model::follow::ExecutorKind;
+use leasehold_model::follower_mark::kind_of;
+use leasehold_model::host_verdict::{Outcome, PROBE_TIMEOUT};
 use leasehold_model::membership::Routing;
 use leasehold_model::message::Owner;
-use leasehold_model::reachability::{Finding, TURNED_AWAY};
+use leasehold_model::{Address, ExecutorId};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::channel::{Dialer, open_http1};
 use leasehold_rpc::client::ExecutorClient;
 use leasehold_rpc::http1::Connection;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-use tokio::time::{Instant, timeout};
-
-/// How long a host may take to answer a probe.
-pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+use leasehold_rpc::middleware::{MEMBER, PROBE_PATH};
+use leasehold_rpc::tunnel::Body;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// How this gateway reaches a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,8 +32,8 @@ pub(super) enum Way {
 pub(super) struct Probe {
     pub(super) owner: Owner,
     pub(super) way: Way,
-    pub(super) host: Arc<Host>,
-    /// How many probes, of all hosts together, had succeeded when this one began.
+    pub(super) began: Instant,
+    /// How many probes, of all hosts together, had passed when this one began.
     pub(super) passes: u64,
 }
 
@@ -70,105 +62,85 @@ impl Prober {
         })
     }
 
-    /// Probes a host. The error says why it is unreachable.
-    pub(super) async fn run(&self, probe: &Probe) -> Result<Finding, String> {
-        let host = &probe.host;
-        let began = Instant::now();
-
-        let mut is_connecting = false;
-        let answer = timeout(PROBE_TIMEOUT, self.ask(probe, &mut is_connecting)).await;
-        let is_excused = if is_connecting {
-            // The host's queue of new connections may be full. Only another new connection shows that it is just that.
-            host.identified.is_since(began)
-        } else {
-            Instant::now().checked_sub(PROBE_TIMEOUT).is_some_and(|lately| host.heard.is_since(lately))
-        };
-
-        let why = match answer {
-            Ok(Ok(finding)) => return Ok(finding),
-            // A host whose tunnel is full is busy, and not unreachable.
-            Ok(Err(CallError::Refused(_))) => return Ok(alive(host)),
-            // A 503 may come from a full server or from a proxy, so this gateway leaves the verdict to the others.
-            Ok(Err(error)) if error == turned_away() => {
-                return Ok(if is_excused { alive(host) } else { Finding::Skipped });
-            }
-            Ok(Err(CallError::Unreachable(why))) if !is_connecting => return Err(why),
-            Ok(Err(CallError::Unreachable(why) | CallError::Unknown(why))) => why,
-            Err(_) if is_connecting => format!("no connection within {PROBE_TIMEOUT:?}"),
-            Err(_) => format!("no answer to a probe within {PROBE_TIMEOUT:?}"),
-        };
-        if is_excused { Ok(alive(host)) } else { Err(why) }
-    }
-
-    /// Sends the probe. `is_connecting` is set until its HTTP connection is made. That can outlast the connect timeout,
-    /// which does not cover the look-up of a name.
-    async fn ask(&self, probe: &Probe, is_connecting: &mut bool) -> Result<Finding, CallError> {
-        let Probe { owner, way, host, .. } = probe;
-        match (way, &self.services, self.router.tunnels()) {
-            (Way::Http, Some(dialer), _) => {
-                *is_connecting = true;
-                let mut connection = open_http1(dialer, &owner.address).await?;
-                *is_connecting = false;
-                identify(&mut connection, owner, host).await
-            }
+    /// Probes a host. Also returns what to tell people, if the outcome counts as a failure.
+    pub(super) async fn run(&self, Probe { owner, way, .. }: &Probe) -> (Outcome, String) {
+        let outcome = match (way, &self.services, self.router.tunnels()) {
+            (Way::Http, Some(dialer), _) => probe_at_address(dialer, owner).await,
             (Way::Grpc, ..) => {
-                let found = ExecutorClient::new(self.executors.dial(&owner.address)).inspect().await?;
-                if found.executor == owner.executor { Ok(Finding::Identified) } else { Err(stranger(owner)) }
+                let client = ExecutorClient::new(self.executors.dial(&owner.address));
+                let found = async { Ok(client.inspect().await?.executor) };
+                in_time(found, |found| if found == owner.executor { Outcome::Reached } else { Outcome::Other }).await
             }
             // The executor proved its identity when it opened the tunnel, so any answer will do.
             (Way::Tunnel, _, Some(tunnels)) => {
-                let link = tunnels.get(owner.executor).ok_or_else(|| tunnels.not_here())?;
-                link.tunnel.send(reply::request(&owner.address, owner.executor)).await.map(|_| Finding::Answered)
+                let answer = async {
+                    let link = tunnels.get(owner.executor).ok_or_else(|| tunnels.not_here())?;
+                    link.tunnel.send(request(&owner.address, owner.executor)).await
+                };
+                in_time(answer, |_| Outcome::Present).await
             }
-            (Way::Http | Way::Tunnel | Way::Indirect, ..) => Ok(Finding::Skipped),
+            (Way::Http | Way::Tunnel | Way::Indirect, ..) => unreachable!("`Prober::way` has no such probe"),
+        };
+
+        match outcome {
+            Ok(outcome) => (outcome, describe(outcome, owner)),
+            // A host whose tunnel is full is busy, and not unreachable.
+            Err(CallError::Refused(refusal)) => (Outcome::Present, refusal.to_string()),
+            Err(CallError::Unreachable(why)) => (Outcome::Failed, why),
+            Err(CallError::Unknown(why)) => (Outcome::Slow, why),
         }
     }
 }
 
-/// Probes the executor of a service once, at its address.
+/// The outcome that `read` gives the answer to `call`, or `Slow` if there is none in time.
+async fn in_time<T>(
+    call: impl Future<Output = Result<T, CallError>>,
+    read: impl FnOnce(T) -> Outcome,
+) -> Result<Outcome, CallError> {
+    timeout(PROBE_TIMEOUT, call).await.map_or(Ok(Outcome::Slow), |answer| answer.map(read))
+}
+
+async fn probe_at_address(dialer: &Dialer, owner: &Owner) -> Result<Outcome, CallError> {
+    let deadline = Instant::now() + PROBE_TIMEOUT;
+    // The dialer's own limit does not cover the look-up of a name.
+    let too_late = |_| CallError::Unreachable(format!("no connection within {PROBE_TIMEOUT:?}"));
+    let mut connection = timeout_at(deadline, open_http1(dialer, &owner.address)).await.map_err(too_late)??;
+    let answer = probe_connection(&mut connection, &owner.address, owner.executor);
+    Ok(timeout_at(deadline, answer).await.unwrap_or(Outcome::Slow))
+}
+
+/// Probes the executor of a service once, at its address. A service without the middleware passes too.
 ///
 /// # Errors
-/// Why the executor was not reached.
+/// `Unreachable` if the executor is not there, and `Unknown` if a connection gets no answer.
 pub async fn probe_service(dialer: &Dialer, owner: &Owner) -> Result<(), CallError> {
-    let ask = async {
-        let mut connection = open_http1(dialer, &owner.address).await?;
-        identify(&mut connection, owner, &Host::new(owner.executor)).await
-    };
-    let silent = |_| CallError::Unknown(format!("no answer to a probe within {PROBE_TIMEOUT:?}"));
-    timeout(PROBE_TIMEOUT, ask).await.map_err(silent)?.map(drop)
-}
-
-/// Asks who is at the other end of `connection`. Once a host has answered with its id, any later answer without that id
-/// counts as a stranger's, unless it is a rate limiter's.
-///
-/// # Errors
-/// `Unreachable` if the connection must get no request, and `Unknown` if nobody answers.
-pub(crate) async fn identify(connection: &mut Connection, owner: &Owner, host: &Host) -> Result<Finding, CallError> {
-    match Reply::ask(connection, &owner.address, owner.executor).await {
-        Reply::Member => {
-            host.identifies.store(true, Ordering::Relaxed);
-            host.identified.record();
-            host.heard.record();
-            Ok(Finding::Identified)
-        }
-        Reply::Limited => Ok(alive(host)),
-        Reply::Closed => Err(CallError::Unknown(format!("{} closed the connection during a probe", owner.address))),
-        Reply::OtherMember => Err(stranger(owner)),
-        _ if !host.identifies.load(Ordering::Relaxed) => Ok(Finding::Answered),
-        Reply::Unavailable => Err(turned_away()),
-        Reply::BadGateway | Reply::Unmarked => Err(stranger(owner)),
+    match probe_at_address(dialer, owner).await? {
+        Outcome::Reached | Outcome::Present | Outcome::Unmarked | Outcome::Unavailable => Ok(()),
+        outcome @ (Outcome::Other | Outcome::Failed) => Err(CallError::Unreachable(describe(outcome, owner))),
+        outcome @ (Outcome::TurnedAway | Outcome::Slow) => Err(CallError::Unknown(describe(outcome, owner))),
     }
 }
 
-/// The finding for a host that is there, but has not given its id this time.
-fn alive(host: &Host) -> Finding {
-    if host.identifies.load(Ordering::Relaxed) { Finding::Identified } else { Finding::Answered }
+/// Sends the probe for `executor` on a connection to `address`. It has no deadline.
+pub async fn probe_connection(connection: &mut Connection, address: &Address, executor: ExecutorId) -> Outcome {
+    let Ok(answer) = connection.send(request(address, executor)).await else { return Outcome::TurnedAway };
+    let is_own_mark = answer.headers().get(MEMBER).map(|mark| *mark == executor.to_string());
+    Outcome::of_answer(answer.status().as_u16(), is_own_mark)
 }
 
-fn turned_away() -> CallError {
-    CallError::Unreachable(TURNED_AWAY.to_owned())
+fn request(address: &Address, executor: ExecutorId) -> Request<Body> {
+    let probe = Request::get(PROBE_PATH).header(header::HOST, address.as_str()).header(MEMBER, executor.to_string());
+    probe.body(Body::empty()).expect("an address and an id are ASCII")
 }
 
-pub(crate) fn stranger(Owner { name, address, .. }: &Owner) -> CallError {
-    CallError::Unreachable(format!("another server than {name} answers at {address}"))
+/// Says how a probe of `owner` has ended.
+pub(crate) fn describe(outcome: Outcome, Owner { name, address, .. }: &Owner) -> String {
+    match outcome {
+        Outcome::Reached | Outcome::Present => format!("{name} answers"),
+        Outcome::Other | Outcome::Unmarked => format!("another server than {name} answers at {address}"),
+        Outcome::Unavailable => "new connections get 503 before they reach Leasehold's middleware".to_owned(),
+        Outcome::TurnedAway => format!("{address} closed the connection during a probe, or answered 502 or 504"),
+        Outcome::Slow => format!("no answer to a probe within {PROBE_TIMEOUT:?}"),
+        Outcome::Failed => format!("no connection to {address}"),
+    }
 }

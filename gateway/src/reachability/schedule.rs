@@ -1,18 +1,14 @@
-//! Decides when each host is probed, and concludes from the results which hosts are unreachable. Nothing here does I/O.
-//!
-//! A probe may fail because the gateway itself is cut off. So a failed probe counts against its host, as a *strike*,
-//! only if a probe of another host has succeeded since this host's previous failure. A gateway that is cut off thus
-//! blames nobody, not even while its network comes back.
+//! Decides when each host is probed, and collects the hosts' verdicts for the leader. Nothing here does I/O.
 
 use super::UnitLinks;
 use super::probes::{Probe, Way};
 use crate::router::Host;
+use leasehold_model::host_verdict::{HostVerdict, Outcome, Probed, ROUND};
 use leasehold_model::ids::GatewayId;
 use leasehold_model::message::Owner;
-use leasehold_model::reachability::{
-    Fault, Finding, MAX_HOSTS, ONLY_PROBES_ANSWERED, Report, ReportAnswer, TURNED_AWAY,
-};
-use leasehold_model::{ClusterName, ExecutorId};
+use leasehold_model::reachability::{Cause, Finding, MAX_HOSTS, Report, ReportAnswer};
+use leasehold_model::{ClusterName, ExecutorId, Tick};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,18 +20,11 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// In a large cluster, the interval grows to this time multiplied by the number of hosts. That limits the probes of
 /// healthy hosts to 50 a second.
 const INTERVAL_PER_HOST: Duration = Duration::from_millis(20);
-/// The time between two probes of a host whose probes or calls fail, or that the leader asks about.
-const RETRY: Duration = Duration::from_secs(1);
-/// A host is unreachable once its probes have failed for this long, and it has [`STRIKES`] strikes.
-const PATIENCE: Duration = Duration::from_secs(5);
-const STRIKES: u32 = 2;
-/// How often the gateway's unit is told of the traffic.
-const SHARE_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Schedule {
     entries: BTreeMap<ExecutorId, Entry>,
-    /// How many probes have succeeded, of all hosts together.
+    /// How many probes have passed, of all hosts together.
     passes: u64,
     /// When a healthy host was last probed for comparison.
     compared_at: Option<Instant>,
@@ -50,8 +39,6 @@ struct Entry {
     /// `None` while the host cannot be probed.
     way: Option<Way>,
     host: Arc<Host>,
-    /// When the host's last probe ended, and how.
-    last: Option<(Instant, Result<Finding, Failures>)>,
     /// Whether a probe of the host is under way.
     is_running: bool,
     /// Whether a probe is wanted soon: by the leader, or for comparison with a failing host.
@@ -60,103 +47,29 @@ struct Entry {
     is_told: bool,
 }
 
-/// Failed probes in a row.
-struct Failures {
-    since: Instant,
-    why: String,
-    strikes: u32,
-    /// Whether the probe before these had reached the host.
-    was_reached: bool,
-    /// The value of [`Schedule::passes`] at the latest of these probes. If that counter has risen by the next probe,
-    /// some other host was reached in between. A failure of that probe is then a strike.
-    passes: u64,
-}
-
 /// The place of a due probe in the queue. Smaller values go first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Priority {
     /// `false` if the leader or a caller waits for the result.
     can_wait: bool,
-    /// `None`, which sorts first, if the host was never probed.
-    last_probed: Option<Instant>,
+    age_of_last_probe: Reverse<Duration>,
 }
 
 impl Entry {
-    fn new(owner: Owner, way: Option<Way>, host: Arc<Host>) -> Self {
-        let last = (way == Some(Way::Indirect)).then(|| (Instant::now(), Ok(Finding::Skipped)));
-        Self { owner, way, host, last, is_running: false, is_wanted: false, is_told: false }
-    }
-
     fn finding(&self) -> Option<Finding> {
-        let (_, outcome) = self.last.as_ref()?;
-        outcome.as_ref().ok().copied()
-    }
-
-    fn failures(&self) -> Option<&Failures> {
-        let (_, outcome) = self.last.as_ref()?;
-        outcome.as_ref().err()
-    }
-
-    fn is_reached(&self) -> bool {
-        self.finding().is_some() && self.way != Some(Way::Indirect)
-    }
-
-    /// Whether the host has passed its last probe.
-    fn has_passed(&self) -> bool {
-        self.finding().is_some_and(|finding| finding != Finding::Skipped)
-    }
-
-    /// Whether the host is reached, or was until failures that have not lasted long enough to be reported.
-    ///
-    /// The leader ignores a gateway that reaches no host. If all hosts are busy, this gateway may be the only one that
-    /// gets bytes from this host, so a single failed probe must not make the leader ignore it.
-    fn counts_as_reached(&self) -> bool {
-        match &self.last {
-            Some((at, Err(failures))) => failures.was_reached && *at - failures.since < PATIENCE,
-            Some(_) | None => self.is_reached(),
-        }
+        if self.way == Some(Way::Indirect) { Some(Finding::Skipped) } else { self.host.judge(|it, _| it.finding()) }
     }
 
     /// The priority of the host's next probe, or `None` if none is due. `interval` applies to a healthy host.
-    fn priority(&self, now: Instant, interval: Duration) -> Option<Priority> {
-        if self.is_running || matches!(self.way, None | Some(Way::Indirect)) {
-            return None;
-        }
-
-        let Some((at, outcome)) = &self.last else {
-            let is_urgent = self.is_wanted || self.host.is_awaited.load(Ordering::Relaxed);
-            return Some(Priority { can_wait: !is_urgent, last_probed: None });
+    fn priority(&self, verdict: &HostVerdict, now: Tick, interval: Duration) -> Option<Priority> {
+        let age = verdict.probe_age(now);
+        let is_awaited = age == Duration::MAX && self.host.is_awaited.load(Ordering::Relaxed);
+        let (can_wait, pause) = match verdict.pause_after_failure() {
+            Some(pause) => (true, pause),
+            None if self.is_wanted || is_awaited || verdict.is_in_doubt() => (false, ROUND),
+            None => (true, interval),
         };
-
-        let (is_urgent, pause) = match outcome {
-            // Many servers open their ports just after they have joined, so the first pauses are short.
-            Err(failures) => (false, (*at - failures.since).clamp(RETRY / 10, RETRY)),
-            Ok(_) if self.is_wanted || self.host.doubted.is_since(*at) => (true, RETRY),
-            Ok(_) => (false, interval),
-        };
-        let is_due = *at + pause <= now;
-        is_due.then_some(Priority { can_wait: !is_urgent, last_probed: Some(*at) })
-    }
-
-    /// Lets the last probe's result stand for one that is due.
-    const fn postpone(&mut self, now: Instant) {
-        if let Some((at, _)) = &mut self.last {
-            *at = now;
-        }
-    }
-
-    /// What to report about the host, if its probes or its calls have failed for long enough.
-    fn fault(&self) -> Option<Fault> {
-        let calls = self.host.calls.fault();
-        match &self.last {
-            Some((at, Err(failures))) if *at - failures.since >= PATIENCE => {
-                Some(Fault::new(&failures.why, calls.is_some(), failures.strikes >= STRIKES))
-            }
-            Some(_) if self.has_passed() && self.host.calls.hang() => {
-                calls.map(|_| Fault::new(ONLY_PROBES_ANSWERED, true, false))
-            }
-            Some(_) | None => calls.map(|why| Fault::new(&why, true, false)),
-        }
+        if age >= pause { Some(Priority { can_wait, age_of_last_probe: Reverse(age) }) } else { None }
     }
 }
 
@@ -165,7 +78,7 @@ impl Schedule {
         Self { unit, ..Self::default() }
     }
 
-    /// Replaces the hosts by those of a new routing table. A host keeps its record unless its way has changed.
+    /// Replaces the hosts by those of a new routing table. A host keeps its probes unless its way has changed.
     pub(super) fn follow<'a>(
         &mut self,
         owners: impl Iterator<Item = (&'a Owner, Option<Way>)>,
@@ -174,14 +87,18 @@ impl Schedule {
         let mut before = std::mem::take(&mut self.entries);
         for (owner, way) in owners {
             let known = before.remove(&owner.executor).filter(|entry| entry.way == way);
-            let entry = known.unwrap_or_else(|| Entry::new(owner.clone(), way, host(owner.executor)));
+            let entry = known.unwrap_or_else(|| {
+                let host = host(owner.executor);
+                host.judge(|verdict, _| verdict.forget_probes());
+                Entry { owner: owner.clone(), way, host, is_running: false, is_wanted: false, is_told: false }
+            });
             self.entries.insert(owner.executor, entry);
         }
     }
 
     /// The pause after each pass over the schedule. It grows with the number of hosts, as the cost of a pass does.
     pub(super) fn rest(&self) -> Duration {
-        Duration::from_millis(5) + self.per_host(Duration::from_micros(20))
+        Duration::from_millis(5) + self.per_host(Duration::from_micros(50))
     }
 
     fn per_host(&self, each: Duration) -> Duration {
@@ -190,99 +107,84 @@ impl Schedule {
 
     /// Returns up to `most` probes that are due, the most urgent first, and marks them as running.
     pub(super) fn begin(&mut self, most: usize) -> Vec<Probe> {
-        let now = Instant::now();
         let interval = self.per_host(INTERVAL_PER_HOST).max(INTERVAL);
-        self.want_comparison(now);
+        self.want_comparison();
 
         let mut due = Vec::new();
-        for entry in self.entries.values_mut() {
-            let Some(priority) = entry.priority(now, interval) else { continue };
+        for entry in self.entries.values_mut().filter(|it| !it.is_running) {
+            let Some(way) = entry.way.filter(|way| *way != Way::Indirect) else { continue };
+            let Some(priority) = entry.host.judge(|it, now| entry.priority(it, now, interval)) else { continue };
 
             // Each unit's gateway watches that unit's executors, and the units watch the links between them.
-            let is_routine = priority.can_wait && entry.has_passed();
+            let is_routine = priority.can_wait && entry.host.judge(|it, _| it.has_passed());
             if is_routine && self.unit.as_ref().is_some_and(|unit| unit.is_of_other_unit(&entry.owner.address)) {
-                entry.postpone(now);
+                entry.host.judge(HostVerdict::skip_probe);
             } else {
-                due.push((priority, entry));
+                due.push((priority, way, entry));
             }
         }
-        due.sort_by_key(|(priority, _)| *priority);
+        due.sort_by_key(|(priority, ..)| *priority);
 
         let mut probes = Vec::new();
-        for (_, entry) in due.into_iter().take(most) {
-            let Some(way) = entry.way else { continue };
+        for (_, way, entry) in due.into_iter().take(most) {
             entry.is_running = true;
-            probes.push(Probe { owner: entry.owner.clone(), way, host: Arc::clone(&entry.host), passes: self.passes });
+            probes.push(Probe { owner: entry.owner.clone(), way, began: Instant::now(), passes: self.passes });
         }
         probes
     }
 
-    /// While a failing host has too few strikes, asks for a probe of a healthy host each second. That shows whether the
-    /// fault is this gateway's own.
-    fn want_comparison(&mut self, now: Instant) {
-        let is_undecided = |entry: &Entry| entry.failures().is_some_and(|it| it.strikes < STRIKES);
-        if self.compared_at.is_some_and(|at| now < at + RETRY) || !self.entries.values().any(is_undecided) {
+    /// While a failing host has too few strikes, asks for a probe of a healthy host in each round.
+    fn want_comparison(&mut self) {
+        let is_undecided = |entry: &Entry| entry.host.judge(|it, _| it.needs_comparison());
+        if self.compared_at.is_some_and(|at| at.elapsed() < ROUND) || !self.entries.values().any(is_undecided) {
             return;
         }
 
-        let healthy = self.entries.values_mut().filter(|it| it.is_reached() && !it.is_running);
-        if let Some(entry) = healthy.min_by_key(|it| it.last.as_ref().map(|(at, _)| *at)) {
+        let is_healthy = |entry: &&mut Entry| !entry.is_running && entry.host.judge(|it, _| it.finding().is_some());
+        let healthy = self.entries.values_mut().filter(is_healthy);
+        if let Some(entry) = healthy.min_by_key(|entry| Reverse(entry.host.judge(|it, now| it.probe_age(now)))) {
             entry.is_wanted = true;
-            self.compared_at = Some(now);
+            self.compared_at = Some(Instant::now());
         }
     }
 
-    /// Records how a probe has ended.
-    pub(super) fn note(&mut self, probe: &Probe, outcome: Result<Finding, String>) {
+    /// Records how a probe has ended. `why` describes that, in case it is a failure.
+    pub(super) fn note(&mut self, probe: &Probe, outcome: Outcome, why: String) {
         let Some(entry) = self.entries.get_mut(&probe.owner.executor).filter(|it| it.way == Some(probe.way)) else {
             return;
         };
-        let now = Instant::now();
 
-        let outcome = outcome.map_err(|why| match entry.failures() {
-            None => Failures { since: now, why, strikes: 0, was_reached: entry.is_reached(), passes: self.passes },
-            Some(earlier) => {
-                let is_strike = probe.passes > earlier.passes;
-                let strikes = earlier.strikes.saturating_add(u32::from(is_strike));
-                Failures { since: earlier.since, why, strikes, was_reached: earlier.was_reached, passes: probe.passes }
-            }
-        });
-        if outcome.is_ok() {
+        let before = entry.finding();
+        let took = probe.began.elapsed();
+        let probed = Probed { outcome, why, took, passes_at_start: probe.passes, passes_at_end: self.passes };
+        entry.host.judge(|verdict, now| verdict.probed(now, probed));
+        let finding = entry.finding();
+        if finding.is_some() {
             self.passes += 1;
         }
 
-        // Requests can hang while probes pass. So a probe says nothing about them, unless the probes have failed too.
-        let passes = outcome.as_ref().is_ok_and(|finding| *finding != Finding::Skipped);
-        if passes && !(entry.has_passed() && entry.host.calls.hang()) {
-            entry.host.calls.clear();
-        }
-
         // Report the finding to the leader again if it has changed, or if this probe was requested.
-        let has_changed = entry.finding().as_ref() != outcome.as_ref().ok();
-        if has_changed || entry.is_wanted {
+        if finding != before || entry.is_wanted {
             entry.is_told = false;
         }
-
-        entry.last = Some((now, outcome));
         entry.is_running = false;
         entry.is_wanted = false;
     }
 
-    /// Tells this gateway's unit what callers' requests have shown about its links.
+    /// Tells this gateway's unit what callers' requests have shown about its links, twice in each round.
     pub(super) fn share_traffic(&mut self) {
         let Some(unit) = &self.unit else { return };
-        let now = Instant::now();
-        let since = *self.shared_at.get_or_insert(now);
-        if now - since < SHARE_EVERY {
+        let span = self.shared_at.get_or_insert_with(Instant::now).elapsed();
+        if span < ROUND / 2 {
             return;
         }
-        self.shared_at = Some(now);
+        self.shared_at = Some(Instant::now());
 
         for Entry { owner, host, .. } in self.entries.values() {
-            if host.identifies.load(Ordering::Relaxed) && host.heard.is_since(since) {
+            if host.judge(|it, now| it.identifies && it.heard_at >= Some(now.minus(span))) {
                 unit.heard(&owner.address);
             }
-            if host.doubted.is_since(since) {
+            if host.judge(|it, now| it.doubted_at >= Some(now.minus(span))) {
                 unit.call_failed(&owner.address);
             }
         }
@@ -290,15 +192,16 @@ impl Schedule {
 
     /// A report of the unreachable hosts, and of the findings that the leader has not received yet.
     pub(super) fn report(&self, cluster: ClusterName, gateway: GatewayId) -> Report {
-        let faults = self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.fault()?)));
+        let faults =
+            self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.host.judge(|it, now| it.fault(now))?)));
         // Units tell a full server from a proxy by themselves, and a full server is no fault.
-        let faults = faults.filter(|(_, fault)| self.unit.is_none() || fault.why != TURNED_AWAY);
+        let faults = faults.filter(|(_, fault)| self.unit.is_none() || fault.cause != Cause::Full);
         let untold = self.entries.iter().filter(|(_, entry)| !entry.is_told);
         Report {
             cluster,
             gateway,
             from: None,
-            reaches_some: self.entries.values().any(Entry::counts_as_reached),
+            reaches_some: self.entries.values().any(|entry| entry.host.judge(|it, _| it.counts_as_reached())),
             unreachable: faults.take(MAX_HOSTS).collect(),
             findings: untold.filter_map(|(id, entry)| Some((*id, entry.finding()?))).take(MAX_HOSTS).collect(),
         }
@@ -324,7 +227,7 @@ impl Schedule {
 
         // These hosts have given their ids to other gateways, so an answer without an id comes from a stranger.
         for entry in answer.mistaken.iter().filter_map(|id| self.entries.get(id)) {
-            entry.host.identifies.store(true, Ordering::Relaxed);
+            entry.host.judge(|verdict, _| verdict.identifies = true);
         }
     }
 

@@ -5,9 +5,10 @@ use super::probes::Way;
 use super::schedule::Schedule;
 use crate::router::Host;
 use leasehold_model::ExecutorId;
+use leasehold_model::host_verdict::Outcome;
 use leasehold_model::ids::GatewayId;
 use leasehold_model::message::Owner;
-use leasehold_model::reachability::{Finding, MAX_HOSTS, ReportAnswer};
+use leasehold_model::reachability::{MAX_HOSTS, ReportAnswer};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -22,7 +23,10 @@ async fn c3_probes_and_reports_stay_bounded_with_ten_thousand_hosts_and_a_newcom
     schedule.hear(&report(&schedule), &ReportAnswer { wanted: vec![owners[9999].executor], ..ReportAnswer::default() });
     let first = schedule.begin(MAX_PROBES);
     assert_eq!((first.len(), &first[0].owner), (MAX_PROBES, &owners[9999]));
-    first.iter().chain(&schedule.begin(usize::MAX)).for_each(|probe| schedule.note(probe, Ok(Finding::Identified)));
+    first
+        .iter()
+        .chain(&schedule.begin(usize::MAX))
+        .for_each(|probe| schedule.note(probe, Outcome::Reached, String::new()));
     for told in (0..10_000).step_by(MAX_HOSTS).chain([10_000]) {
         let report = report(&schedule);
         assert_eq!(report.findings.len(), MAX_HOSTS.min(10_000 - told));
@@ -32,7 +36,7 @@ async fn c3_probes_and_reports_stay_bounded_with_ten_thousand_hosts_and_a_newcom
         sleep(Duration::from_secs(199)).await;
         let probes = schedule.begin(usize::MAX);
         assert_eq!(probes.len(), due);
-        probes.iter().for_each(|probe| schedule.note(probe, Err("refused".to_owned())));
+        probes.iter().for_each(|probe| schedule.note(probe, Outcome::Other, String::new()));
     }
     assert_eq!(report(&schedule).unreachable.len(), MAX_HOSTS);
 }
@@ -49,7 +53,7 @@ async fn c3_a_gateway_keeps_its_vote_until_the_last_host_that_it_reached_has_fai
     {
         sleep(Duration::from_secs(pause)).await;
         let probe = schedule.begin(1).pop().unwrap();
-        schedule.note(&probe, if passes { Ok(Finding::Identified) } else { Err("no answer".to_owned()) });
+        schedule.note(&probe, if passes { Outcome::Reached } else { Outcome::Slow }, String::new());
         assert_eq!(schedule.report("test".parse().unwrap(), GatewayId::from_u128(1)).reaches_some, votes);
     }
 }

@@ -1,10 +1,8 @@
 //! Quota reservations over HTTP, for programs that hold no shard. `docs/quotas.md` is the contract.
 //!
 //! The leader stores the reservations and the gateway keeps nothing, so any gateway can close what another one opened.
-//! Version 0.1.0 kept reservations at an executor instead. `compat` serves those during an upgrade.
 
 mod client;
-mod compat;
 mod fields;
 
 pub use client::ReservationClient;
@@ -20,10 +18,10 @@ use axum::routing::post;
 use client::Failure;
 use fields::Fields;
 use leasehold_model::InvalidValue;
-use leasehold_model::compat::reservation as at_executor;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::quota::{
-    NewReservation, ReservationAction, ReservationKey, ReservationRequest, ReservationState, ResourceName,
+    NewReservation, ReservationAction, ReservationId, ReservationKey, ReservationRequest, ReservationState,
+    ResourceName,
 };
 use leasehold_model::refusal::Class;
 use serde_json::json;
@@ -37,13 +35,6 @@ pub(crate) fn routes() -> axum::Router<Gateway> {
     axum::Router::new()
         .route("/v1/quotas/{name}/reservations", post(open))
         .route("/v1/quotas/{name}/reservations/{id}", post(close).delete(close).patch(extend))
-}
-
-/// The state of a reservation after a request, whether the leader or an executor keeps it.
-enum Outcome {
-    Open { id: String, amount: u64, ttl: Duration },
-    Closed { used: u64 },
-    Gone,
 }
 
 /// What all requests about a reservation have in common.
@@ -62,31 +53,13 @@ impl Call {
         Ok(Self { gateway, name: ResourceName::new(name)?, key, deadline })
     }
 
-    async fn ask_leader(&self, action: ReservationAction) -> Result<Outcome, Problem> {
+    async fn ask_leader(&self, action: ReservationAction) -> Result<ReservationState, Problem> {
         let began = Instant::now();
         let request = ReservationRequest { resource: self.name.clone(), action };
         let answer = self.gateway.reservations.send(request, self.deadline).await;
 
-        // `UnknownMethod` means that the managers cannot store reservations yet, as during an upgrade. Open the
-        // reservation at an executor instead.
-        if let ReservationAction::Open { wanted: NewReservation { amount, ttl, .. }, .. } = action
-            && let Err(failure) = &answer
-            && matches!(failure.error, CallError::Refused(Refusal::UnknownMethod { .. }))
-        {
-            return self.ask_executor(at_executor::ReservationRequest::Open { amount, ttl }).await;
-        }
-
         self.gateway.router.metrics().ended(ended_as(&answer), began.elapsed().as_secs_f64());
-        Ok(match answer.map_err(|failure| self.problem(failure))? {
-            ReservationState::Open { id, amount, ttl } => Outcome::Open { id: id.to_string(), amount, ttl },
-            ReservationState::Closed { used } => Outcome::Closed { used },
-            ReservationState::Gone => Outcome::Gone,
-        })
-    }
-
-    async fn ask_executor(&self, request: at_executor::ReservationRequest) -> Result<Outcome, Problem> {
-        let within = self.deadline.saturating_duration_since(Instant::now());
-        compat::send(&self.gateway, &self.name, request, (&self.key, within)).await
+        answer.map_err(|failure| self.problem(failure))
     }
 
     /// The error for the caller. If the request may have run, it names the idempotency key that makes a repeat safe.
@@ -98,8 +71,8 @@ impl Call {
         Problem::failed(&CallError::Unknown(why)).may_have_run(true).repeatable_with(&self.key)
     }
 
-    fn describe(&self, id: &str, amount: u64, ttl: Duration) -> impl IntoResponse + use<> {
-        let body = json!({"id": id, "resource": self.name, "amount": amount, "ttl_ms": ttl.as_millis()});
+    fn describe(&self, id: ReservationId, amount: u64, ttl: Duration) -> impl IntoResponse + use<> {
+        let body = json!({"id": id.to_string(), "resource": self.name, "amount": amount, "ttl_ms": ttl.as_millis()});
         ([(header::CONTENT_TYPE, "application/json")], format!("{body}\n"))
     }
 }
@@ -130,11 +103,11 @@ async fn open(
     let call = Call::new(gateway, &name, &headers)?;
     let wanted = NewReservation { key: ReservationKey::of(&call.key), amount, ttl };
     match call.ask_leader(ReservationAction::Open { wanted, waited: Duration::ZERO, patience: Duration::ZERO }).await? {
-        Outcome::Open { id, amount, ttl } => {
+        ReservationState::Open { id, amount, ttl } => {
             let location = [(header::LOCATION, format!("/v1/quotas/{name}/reservations/{id}"))];
-            Ok((StatusCode::CREATED, location, call.describe(&id, amount, ttl)).into_response())
+            Ok((StatusCode::CREATED, location, call.describe(id, amount, ttl)).into_response())
         }
-        Outcome::Closed { .. } | Outcome::Gone => {
+        ReservationState::Closed { .. } | ReservationState::Gone => {
             Err(gone("the reservation under this Idempotency-Key has ended; reserve with a new key"))
         }
     }
@@ -150,15 +123,13 @@ async fn extend(
     let Path((name, id)) = path.map_err(|rejection| unreadable(&uri, &rejection))?;
     let ttl = Fields::read(&uri, &headers, body, &["ttl"])?.ttl()?;
     let ttl = ttl.ok_or_else(|| InvalidValue::new("ttl", "absent", "a duration such as \"60s\""))?;
-    if id.parse::<at_executor::ReservationId>().is_ok() {
-        let accepted = "a reservation that was opened after every manager and this gateway had left version 0.1.0";
-        return Err(InvalidValue::new("id", id, accepted).into());
-    }
 
     let call = Call::new(gateway, &name, &headers)?;
     match call.ask_leader(ReservationAction::Extend(id.parse()?, ttl)).await? {
-        Outcome::Open { id, amount, ttl } => Ok(call.describe(&id, amount, ttl).into_response()),
-        Outcome::Closed { .. } | Outcome::Gone => Err(gone("the reservation has ended or is unknown; stop its work")),
+        ReservationState::Open { id, amount, ttl } => Ok(call.describe(id, amount, ttl).into_response()),
+        ReservationState::Closed { .. } | ReservationState::Gone => {
+            Err(gone("the reservation has ended or is unknown; stop its work"))
+        }
     }
 }
 
@@ -179,23 +150,17 @@ async fn close(
         (false, used) => used.ok_or_else(|| InvalidValue::new("used", "absent", "a whole number"))?,
     };
 
-    // The form of the id says whether an executor or the leader keeps the reservation.
     let call = Call::new(gateway, &name, &headers)?;
-    let outcome = match id.parse() {
-        Ok(id) => call.ask_executor(at_executor::ReservationRequest::Close { id, used }).await?,
-        Err(_) => call.ask_leader(ReservationAction::Close(id.parse()?, used)).await?,
-    };
-
-    match outcome {
-        Outcome::Closed { used: reported } if reported == used => Ok(StatusCode::NO_CONTENT),
-        Outcome::Closed { used } => {
+    match call.ask_leader(ReservationAction::Close(id.parse()?, used)).await? {
+        ReservationState::Closed { used: reported } if reported == used => Ok(StatusCode::NO_CONTENT),
+        ReservationState::Closed { used } => {
             let detail = format!("the reservation was already closed with {used} used; that report stands");
             Err(Problem::new(StatusCode::CONFLICT, "RESERVATION_CLOSED", detail))
         }
-        Outcome::Gone => Err(gone(
+        ReservationState::Gone => Err(gone(
             "the reservation has expired or is unknown to this quota; once expired, a rate or budget counts as used in full",
         )),
-        Outcome::Open { .. } => Err(CallError::Unknown("the reservation was left open".to_owned()).into()),
+        ReservationState::Open { .. } => Err(CallError::Unknown("the reservation was left open".to_owned()).into()),
     }
 }
 

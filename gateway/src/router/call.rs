@@ -8,10 +8,10 @@ use super::error::{Attempts, RouterError, TUNNEL_FAILED};
 use super::policy::{self, Facts, Next, Outcome};
 use super::request::Request;
 use super::table::{Located, Ownership};
-use crate::reachability::FailedCall;
 use crate::retry::{Call, Deadline, Repeat, Target, Unanswered};
 use futures::FutureExt;
 use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::host_verdict::FailedCall;
 use leasehold_model::message::{InvocationAnswer, Owner};
 use leasehold_model::{ExecutorId, ShardId};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -110,11 +110,7 @@ impl<'r> AgentCall<'r> {
 
     /// Chooses whom the next attempt asks: the executor that the request names, else a hint, else the table's owner.
     fn owner(&mut self, located: Option<Located>) -> Result<Owner, Outcome> {
-        let named = self.named_executor();
-        let hint = self.hint.take();
-        if named.is_none()
-            && let Some(owner) = hint
-        {
+        if let Some(owner) = self.hint.take() {
             return Ok(owner);
         }
 
@@ -124,7 +120,7 @@ impl<'r> AgentCall<'r> {
             return Err(Outcome::Refused(Refusal::ShardParked { shard }));
         }
 
-        let mut owner = named.or(owner.map(|(owner, _)| owner)).ok_or(Outcome::NoOwner)?;
+        let (mut owner, _) = owner.ok_or(Outcome::NoOwner)?;
         // The owner's tunnel may have moved to another gateway while no manager could report that.
         if self.pauses > 0
             && self.router.tables.is_tunnelled(owner.executor)
@@ -133,13 +129,6 @@ impl<'r> AgentCall<'r> {
             owner.address = gateway;
         }
         Ok(owner)
-    }
-
-    /// The executor that the request names, while it is in the table.
-    fn named_executor(&self) -> Option<Owner> {
-        let Request::InvokeAt(executor, _) = &self.request else { return None };
-        let table = self.router.tables.subscribe().borrow().clone()?;
-        table.owners.iter().find(|owner| owner.executor == *executor).cloned()
     }
 
     fn out_of_time(&self, within: Duration, attempts: Attempts) -> RouterError {
@@ -214,8 +203,8 @@ impl Call for AgentCall<'_> {
             _ if self.tunnelled => {}
             Ok(Ok(_) | Err(CallError::Refused(_))) => {
                 let host = self.router.tables.hosts.get(asked);
-                host.calls.clear();
-                host.heard.record();
+                host.note_answered_call();
+                host.note_heard();
             }
             Ok(Err(CallError::Unreachable(why))) => {
                 self.router.tables.hosts.get(asked).note_failed_call(FailedCall::NotConnected(why));

@@ -1,76 +1,58 @@
-//! What a gateway knows about each executor besides its shards: whether it has failed, and how it answers probes.
+//! What a gateway knows about each executor besides its shards: whether it has failed, and the verdict on it.
 //!
 //! A *host* is an executor, seen as the target of requests. It has *failed* when the leader reports that it crashed or
 //! that its lease lapsed. The requests that wait for it then end at once.
 
-use crate::reachability::{FailedCall, FailedCalls};
 use http::{HeaderMap, HeaderValue};
+use leasehold_model::host_verdict::{FailedCall, HostVerdict};
 use leasehold_model::message::RoutingTable;
 use leasehold_model::routing::Failure;
-use leasehold_model::{ExecutorId, Revision};
+use leasehold_model::{ExecutorId, Revision, Tick};
 use leasehold_rpc::middleware::MEMBER;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
-use tokio::sync::{Notify, SetOnce};
+use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::time::Instant;
 
-/// When something last happened. All cores record it for each chunk of each answer, so it is written only if it has
-/// advanced by [`Self::PRECISION`].
-pub(crate) struct LastTime {
-    origin: Instant,
-    /// The steps of [`Self::PRECISION`] from `origin`, rounded up. 0 means never.
-    steps: AtomicU64,
+/// All cores record each chunk of each answer. So [`Host::heard`] is written only once in this time.
+const PRECISION: Duration = Duration::from_millis(50);
+
+/// What a host's lock protects: the verdict, and the forwarded requests that its limit holds back.
+#[derive(Default)]
+pub(crate) struct HostState {
+    pub(crate) verdict: HostVerdict,
+    /// Whether a task adjusts the limit.
+    pub(crate) is_watched: bool,
+    /// The requests that were admitted under the limit, and have no answer yet.
+    pub(crate) under_way: usize,
+    /// The waiting requests by their numbers, so the newest is last.
+    pub(crate) waiting: BTreeMap<u64, oneshot::Sender<()>>,
+    pub(crate) last_number: u64,
 }
 
-impl LastTime {
-    const PRECISION: Duration = Duration::from_millis(Self::PRECISION_MS);
-    const PRECISION_MS: u64 = 50;
-
-    fn never() -> Self {
-        Self { origin: Instant::now(), steps: AtomicU64::new(0) }
-    }
-
-    pub(crate) fn record(&self) {
-        let steps = self.origin.elapsed().as_millis() / Self::PRECISION.as_millis() + 1;
-        let steps = u64::try_from(steps).unwrap_or(u64::MAX);
-        if self.steps.load(Ordering::Relaxed) < steps {
-            self.steps.store(steps, Ordering::Relaxed);
-        }
-    }
-
-    /// Whether it has happened since `instant`, or less than [`Self::PRECISION`] before.
-    pub(crate) fn is_since(&self, instant: Instant) -> bool {
-        let steps = self.steps.load(Ordering::Relaxed);
-        steps > 0 && self.origin + Duration::from_millis(steps.saturating_mul(Self::PRECISION_MS)) > instant
-    }
-}
-
-/// The record of one executor id, which requests and probes share.
+/// The record of one executor id, which requests and probes share. A request to a healthy host takes no lock.
 pub(crate) struct Host {
     /// The executor's id, as a value for the header `Leasehold-Member`.
     pub(crate) member: HeaderValue,
-    /// Whether the host has answered a probe with its id, here or at another gateway.
-    pub(crate) identifies: AtomicBool,
     /// Set once the host has been *vetted*. If a host answers a probe without its id, the gateway asks the leader
     /// whether any gateway has ever got that id. Vetting ends when the leader answers, or when the gateway stops
     /// waiting.
     pub(crate) vetted: SetOnce<()>,
     /// Whether a request has waited for `vetted`.
     pub(crate) is_awaited: AtomicBool,
-    pub(crate) calls: FailedCalls,
     /// Whether something in front of the host's Leasehold middleware answers the probes.
     pub(crate) hides_probes: AtomicBool,
-    /// When the host's application last sent anything.
-    pub(crate) heard: LastTime,
-    /// When it last gave its id on a new connection.
-    pub(crate) identified: LastTime,
-    /// When a call last failed, or had waited long for its connection.
-    pub(crate) doubted: LastTime,
-    /// The forwarded requests that wait because the host is overloaded.
-    #[cfg(feature = "server")]
-    pub(crate) queue: crate::forward::Queue,
+    /// The start of the verdict's clock.
+    origin: Instant,
+    state: Mutex<HostState>,
+    /// A copy of [`HostVerdict::identifies`].
+    identifies: AtomicBool,
+    /// A copy of [`HostVerdict::is_troubled`].
+    is_troubled: AtomicBool,
+    /// The tick at which the host's application last sent anything, up to [`PRECISION`] too late. 0 means never.
+    heard: AtomicU64,
     /// The revision at which the host last failed, or 0.
     failed_at: AtomicU64,
     /// Notified at each failure.
@@ -79,22 +61,46 @@ pub(crate) struct Host {
 
 impl Host {
     pub(crate) fn new(id: ExecutorId) -> Self {
-        let member = id.to_string().try_into().expect("an id is ASCII");
         Self {
-            member,
-            identifies: AtomicBool::new(false),
+            member: id.to_string().try_into().expect("an id is ASCII"),
             vetted: SetOnce::new(),
             is_awaited: AtomicBool::new(false),
-            calls: FailedCalls::default(),
             hides_probes: AtomicBool::new(false),
-            heard: LastTime::never(),
-            identified: LastTime::never(),
-            doubted: LastTime::never(),
-            #[cfg(feature = "server")]
-            queue: crate::forward::Queue::default(),
+            origin: Instant::now(),
+            state: Mutex::default(),
+            identifies: AtomicBool::new(false),
+            is_troubled: AtomicBool::new(false),
+            heard: AtomicU64::new(0),
             failed_at: AtomicU64::new(0),
             failing: Notify::new(),
         }
+    }
+
+    fn now(&self) -> Tick {
+        Tick::ZERO.plus(self.origin.elapsed())
+    }
+
+    /// Calls `work` under the host's lock, with the present time.
+    pub(crate) fn with_state<T>(&self, work: impl FnOnce(&mut HostState, Tick) -> T) -> T {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.verdict.heard_at = Some(Tick(self.heard.load(Ordering::Relaxed))).filter(|at| *at != Tick::ZERO);
+        let result = work(&mut state, self.now());
+        self.identifies.store(state.verdict.identifies, Ordering::Relaxed);
+        self.is_troubled.store(state.verdict.is_troubled(), Ordering::Relaxed);
+        result
+    }
+
+    /// Calls `work` with the verdict and the present time.
+    pub(crate) fn judge<T>(&self, work: impl FnOnce(&mut HostVerdict, Tick) -> T) -> T {
+        self.with_state(|state, now| work(&mut state.verdict, now))
+    }
+
+    pub(crate) fn identifies(&self) -> bool {
+        self.identifies.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_troubled(&self) -> bool {
+        self.is_troubled.load(Ordering::Relaxed)
     }
 
     /// Whether an answer with these headers counts as the application's own. If the application is known to mark its
@@ -102,15 +108,26 @@ impl Host {
     pub(crate) fn is_author_of(&self, answer: &HeaderMap) -> bool {
         match answer.get(MEMBER) {
             Some(member) => *member == self.member,
-            None => !self.identifies.load(Ordering::Relaxed) && !self.hides_probes.load(Ordering::Relaxed),
+            None => !self.identifies() && !self.hides_probes.load(Ordering::Relaxed),
         }
     }
 
-    /// Records that a call has failed. The host is then probed at once.
-    pub(crate) fn note_failed_call(&self, failure: FailedCall<'_>) {
-        if self.calls.add(failure) {
-            self.doubted.record();
+    /// Records that the host's application has sent something.
+    pub(crate) fn note_heard(&self) {
+        let now = self.now();
+        if self.heard.load(Ordering::Relaxed) <= now.0 {
+            self.heard.store(now.plus(PRECISION).0, Ordering::Relaxed);
         }
+    }
+
+    pub(crate) fn note_answered_call(&self) {
+        if self.is_troubled() {
+            self.judge(|verdict, _| verdict.answered());
+        }
+    }
+
+    pub(crate) fn note_failed_call(&self, failure: FailedCall<'_>) {
+        self.judge(|verdict, now| verdict.call_failed(now, failure));
     }
 
     pub(crate) fn has_failed_since(&self, revision: Revision) -> bool {

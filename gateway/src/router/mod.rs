@@ -28,9 +28,9 @@ pub(crate) mod tunnels;
 
 pub use call::{MayHaveRun, set_may_have_run};
 pub use connections::ExecutorDialer;
+pub(crate) use error::gateway_refused;
 pub use error::{Attempts, MAX_OWNERS_LISTED, RouterError, Tried};
-pub(crate) use error::{TUNNEL_FAILED, gateway_refused};
-pub(crate) use hosts::Host;
+pub(crate) use hosts::{Host, HostState};
 pub use leasehold_model::routing::{Heard, judge};
 pub use metrics::RouterMetrics;
 pub use request::{Request, deleted};

@@ -1,9 +1,9 @@
 //! The requests that the router carries. Invocations and deletions are routed and repeated in the same way.
 
+use leasehold_model::AgentId;
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::error::CallError;
 use leasehold_model::message::{Invocation, InvocationAnswer};
-use leasehold_model::{AgentId, ExecutorId};
 use leasehold_rpc::invoker::Invoker;
 use std::time::Duration;
 
@@ -12,9 +12,6 @@ use std::time::Duration;
 pub enum Request {
     /// Runs a method. The invocation carries an idempotency key.
     Invoke(Invocation),
-    /// Runs a method at this executor, whichever shards it holds. Once the executor has left the cluster, the request
-    /// goes to the agent's owner.
-    InvokeAt(ExecutorId, Invocation),
     /// Deletes the agent. That also succeeds if the agent does not exist.
     Delete(AgentId),
 }
@@ -29,7 +26,7 @@ impl Request {
     /// The agent that the request is for.
     pub const fn agent(&self) -> &AgentId {
         match self {
-            Self::Invoke(invocation) | Self::InvokeAt(_, invocation) => &invocation.agent,
+            Self::Invoke(invocation) => &invocation.agent,
             Self::Delete(agent) => agent,
         }
     }
@@ -37,7 +34,7 @@ impl Request {
     /// Sends the request to `api`. A deletion is answered like an invocation, with an empty payload.
     pub async fn send(self, api: &dyn Invoker, within: Duration) -> Result<InvocationAnswer, CallError> {
         match self {
-            Self::Invoke(invocation) | Self::InvokeAt(_, invocation) => api.invoke(invocation, within).await,
+            Self::Invoke(invocation) => api.invoke(invocation, within).await,
             Self::Delete(agent) => api.delete(agent, within).await.map(|DeletionAnswer { shard, epoch, executor }| {
                 InvocationAnswer { payload: Vec::new(), shard, epoch, executor, replayed: false }
             }),

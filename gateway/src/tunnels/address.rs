@@ -43,6 +43,6 @@ pub(super) async fn taken(shared: &Shared, dialer: &Dialer) -> GatewayId {
 /// its own address.
 async fn who_answers(shared: &Shared, dialer: &Dialer) -> Option<GatewayId> {
     let channel = dialer.dial(&shared.registry.address);
-    let answer = timeout(DEADLINE, channel.send(Request::new(Body::empty()))).await.ok()?.ok()?;
+    let answer = timeout(DEADLINE, channel.forward(Request::new(Body::empty()))).await.ok()?.ok()?;
     answer.headers().get(GATEWAY)?.to_str().ok()?.parse().ok()
 }

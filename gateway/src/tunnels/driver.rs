@@ -136,9 +136,6 @@ impl Driver {
                 self.shared.metrics.reaped.inc();
                 warn!(%gateway, "the manager reaped this gateway; it joins again and claims the tunnels that it still has");
             }
-            Status::Unsupported => {
-                warn!("the manager is too old for tunnels; this gateway only routes until it is upgraded")
-            }
         }
     }
 }

@@ -30,8 +30,6 @@ pub(super) enum Status {
     Unconfirmed(CallError),
     /// The manager has removed the gateway, which is joining again.
     Reaped,
-    /// The manager is too old for tunnels, so the gateway only routes.
-    Unsupported,
 }
 
 #[derive(Debug)]
@@ -208,7 +206,6 @@ impl Membership {
         self.sent = None;
         self.next_beat = now.plus(self.heartbeat.min(RETRY));
         self.status = match (&self.status, error) {
-            (Status::Unsupported, _) | (_, CallError::Refused(Refusal::UnknownMethod { .. })) => Status::Unsupported,
             (Status::Joining(_), error) => Status::Joining(Some(error)),
             (Status::AwaitingLeader | Status::Member | Status::Unconfirmed(_) | Status::Reaped, error) => {
                 Status::Unconfirmed(error)

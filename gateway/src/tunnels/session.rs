@@ -26,7 +26,7 @@ const REPLACE_WITHIN: Duration = Duration::from_secs(5);
 /// Admits or rejects an executor's request for a tunnel. If it is admitted, its session starts.
 pub(super) async fn open(shared: &Arc<Shared>, request: Request<Body>) -> Result<Response<Body>, Rejection> {
     let hello = Hello::parse(request.headers())?;
-    if matches!(*shared.status.borrow(), Status::Joining(_) | Status::Unsupported) {
+    if matches!(*shared.status.borrow(), Status::Joining(_)) {
         return Err(Rejection::NoManager);
     }
 

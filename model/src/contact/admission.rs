@@ -27,7 +27,7 @@ impl Rank {
             Self::Stranger
         } else if note.had_contact {
             Self::Member
-        } else if note.is_serving() {
+        } else if note.serves {
             Self::Alone
         } else {
             Self::Newcomer
@@ -84,12 +84,12 @@ fn vouches(voucher: &LiveUnit, unit: &LiveUnit, required: Rank) -> bool {
 
     // A unit that serves vouches for any other, unless it is a stranger.
     let rank = Rank::of(&voucher.note);
-    if rank >= Rank::Alone && voucher.note.is_serving() {
+    if rank >= Rank::Alone && voucher.note.serves {
         return true;
     }
 
     // A member that does not serve still vouches for a unit that does.
-    if rank == Rank::Member && unit.note.is_serving() {
+    if rank == Rank::Member && unit.note.serves {
         return true;
     }
 

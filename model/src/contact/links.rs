@@ -16,8 +16,9 @@
 use super::note::{Link, LiveUnit, MANAGER, Note, UnitId};
 use super::parts::CopyState;
 use super::port::Port;
-use super::probe::{Evidence, Method, Outcome, Probe};
+use super::probe::{Evidence, Method, Probe};
 use super::{BROKEN_AFTER, ROUND};
+use crate::host_verdict::Outcome;
 use crate::ids::Address;
 use crate::time::Tick;
 use std::collections::BTreeMap;
@@ -138,7 +139,7 @@ impl Links {
             let is_replaced = peer.note.name.is_some() && units.iter().any(|unit| unit.note.name == peer.note.name);
             let is_recent = now.since(peer.heard_at) < FORGOTTEN_AFTER;
             // A silent witness is kept, so that it goes on counting as lost.
-            let is_witness = peer.is_witness(&self.witnesses) && !peer.note.is_older();
+            let is_witness = peer.is_witness(&self.witnesses);
             !is_replaced && (is_recent || is_witness)
         });
     }
@@ -183,12 +184,7 @@ impl Links {
             let is_own = *id == self.own;
             for (number, port) in ports.iter_mut().enumerate() {
                 let Some(address) = note.address(number) else { continue };
-                let is_wanted = if number == MANAGER && note.is_older() {
-                    // An older unit's answer does not identify it. So skip an older unit that has the same address as
-                    // this one, as it may in another network. This unit would answer the probe itself, and so prove a
-                    // link that does not exist.
-                    *is_live && note.manager != own.manager
-                } else if number == MANAGER {
+                let is_wanted = if number == MANAGER {
                     true
                 } else if is_own {
                     copies.get(number - 1).is_some_and(|copy| copy.listens)
@@ -236,8 +232,8 @@ impl Links {
         let is_unanswered = match outcome {
             Outcome::Failed => true,
             Outcome::Unavailable | Outcome::TurnedAway => !may_turn_away,
-            Outcome::Slow => probe.method == Method::LargeGreeting && is_prompt,
-            Outcome::Reached | Outcome::Unmarked | Outcome::OtherUnit => false,
+            Outcome::Slow => probe.method == Method::Greeting && is_prompt,
+            Outcome::Reached | Outcome::Other | Outcome::Present | Outcome::Unmarked => false,
         };
         if is_unanswered {
             peer.silent_since.get_or_insert(probe.sent_at);
@@ -289,7 +285,7 @@ impl Links {
 
     /// Whether a unit that served according to its last row has no row now.
     pub fn misses_serving_unit(&self) -> bool {
-        self.peers.values().any(|it| !it.is_live && it.note.is_serving())
+        self.peers.values().any(|it| !it.is_live && it.note.serves)
     }
 
     /// Adds what probes and greetings have shown to this unit's `note`.
@@ -310,8 +306,6 @@ impl Links {
             let has_failed = manager.last_outcome().is_some_and(|it| it != Outcome::Reached && it != Outcome::Slow);
             if has_failed || (is_late && is_prompt && peer.should_answer(MANAGER)) {
                 note.misses.insert(Arc::clone(id));
-            } else if manager.last_outcome() == Some(Outcome::Reached) && peer.note.is_older() {
-                note.reaches.insert(Arc::clone(id));
             }
 
             if peer.ports.iter().any(Port::is_in_doubt) {

@@ -37,7 +37,6 @@
 //! - A *stranger* is a unit that had to step aside without ever having been a member.
 //! - A *worker* is a unit whose application only calls objects, and holds no shards.
 //! - A *witness* is a manager that `--peers` lists. A leader needs a majority of them to end a silent executor's lease.
-//! - An *older* unit runs version 0.1.4, whose notes lack most fields.
 
 mod admission;
 mod database;
@@ -56,8 +55,9 @@ mod view;
 pub use database::Reading;
 pub use note::{CopyPort, Greeting, Link, LiveUnit, MANAGER, Note, UnitId};
 pub use parts::{CopyState, Lease, Parts};
-pub use probe::{Method, Outcome, Probe};
+pub use probe::{Method, Probe};
 
+use crate::host_verdict::Outcome;
 use crate::ids::Address;
 use crate::time::Tick;
 use database::Database;
@@ -299,7 +299,6 @@ impl Contact {
         let copy_problems = (0..self.copies.len()).filter_map(|index| self.copy_problem(index));
         let mut note = Note {
             serves: self.unit.is_serving(),
-            has_contact: self.own.had_contact,
             problems: copy_problems.chain(self.unit_problem()).chain(self.address_problem()).collect(),
             fault: self.fault(now),
             ..self.own.clone()
@@ -523,7 +522,7 @@ impl Contact {
         of_others.chain(self.note(now).problems).collect()
     }
 
-    /// The name of the live unit that has a copy at `address`. Older units do not list their copies.
+    /// The name of the live unit that has a copy at `address`.
     #[must_use]
     pub fn unit_of_copy(&self, address: &Address) -> Option<Address> {
         let mut notes = self.links.rows_of_others().chain([&self.own]);

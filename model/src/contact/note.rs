@@ -2,7 +2,7 @@
 //!
 //! Units that cannot reach each other must still agree on who serves, so each keeps a [`Note`] in its row in the
 //! database. A unit that has lost the database can read no notes, so each probe of a manager also carries a
-//! [`Greeting`]. The parent module explains the words *member*, *stranger*, *contact* and *older*.
+//! [`Greeting`]. The parent module explains the words *member*, *stranger* and *contact*.
 
 use super::probe::Method;
 use crate::ids::{Address, ExecutorId};
@@ -49,8 +49,7 @@ impl CopyPort {
     }
 }
 
-/// What a unit keeps in its row. Version 0.1.4 reads and writes the fields before `name`, and version 0.1.5 those
-/// before `takes_large_probes`.
+/// What a unit keeps in its row.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Note {
@@ -60,19 +59,14 @@ pub struct Note {
     pub leads: bool,
     /// Whether the unit has ever been ready.
     pub was_ready: bool,
-    /// The older units whose manager has answered this unit's last probe. In the note of an older unit, this lists the
-    /// answering units of every version.
-    pub reaches: BTreeSet<UnitId>,
     /// The units whose manager has not answered this unit's last probe, unless an overload explains that.
     pub misses: BTreeSet<UnitId>,
-    /// A copy of `had_contact`, under the name that older units read.
-    pub has_contact: bool,
     /// Whether the unit is a member: it was admitted by contact with another unit.
     pub had_contact: bool,
     /// Whether the unit was kept out, and has not become a member since. The flag is also cleared once the unit has
     /// served for ten minutes.
     pub is_stranger: bool,
-    /// Its address and first port, for messages. `None` for an older unit.
+    /// Its address and first port, for messages.
     pub name: Option<Address>,
     /// Whether members have ever kept the unit out. Being kept out by a unit that was alone does not count.
     pub was_barred_by_members: bool,
@@ -91,7 +85,7 @@ pub struct Note {
     pub links: BTreeMap<UnitId, Vec<Link>>,
     /// For `status`: the unit's own problems, and those that units without a row have told it in greetings.
     pub problems: BTreeSet<String>,
-    /// Whether its manager answers large greetings, and the unit reports `slow_ports`.
+    /// Always set. Without it, units of 0.1.7 would probe this one with small greetings.
     pub takes_large_probes: bool,
     /// The numbers of its ports that are slow to answer its own probes.
     pub slow_ports: BTreeSet<usize>,
@@ -105,24 +99,14 @@ pub struct Note {
 }
 
 impl Note {
-    /// Whether the unit runs 0.1.4.
-    pub(super) const fn is_older(&self) -> bool {
-        self.name.is_none()
-    }
-
     /// Whether the unit never steps aside for a broken link. Such a unit is left out when the serving group is chosen.
     pub(super) const fn is_exempt(&self) -> bool {
-        self.is_older() || (self.ignores_links && self.had_contact)
-    }
-
-    /// Whether the unit serves. An older unit does not write `serves`, so its other fields decide.
-    pub(super) const fn is_serving(&self) -> bool {
-        self.serves || (self.is_older() && !self.is_stranger && (self.had_contact || self.was_ready))
+        self.ignores_links && self.had_contact
     }
 
     /// Whether the unit has completed its start: it is a member, and has been ready unless it is a worker.
     pub(super) const fn is_established(&self) -> bool {
-        !self.is_older() && self.had_contact && (self.was_ready || self.is_worker)
+        self.had_contact && (self.was_ready || self.is_worker)
     }
 
     pub(super) fn address(&self, port: usize) -> Option<&Address> {
@@ -146,16 +130,11 @@ impl Note {
 
     /// How the unit itself probes `port`. It asks a slow copy too, to learn when that is prompt again.
     pub(super) fn method_of_own_probe(&self, port: usize) -> Method {
-        if port != MANAGER {
-            let marks_as = self.copies.get(port - 1).and_then(|it| it.marks_as);
-            marks_as.map_or(Method::Connect, Method::Request)
-        } else if self.is_older() {
-            Method::Poll
-        } else if self.takes_large_probes {
-            Method::LargeGreeting
-        } else {
-            Method::SmallGreeting
+        if port == MANAGER {
+            return Method::Greeting;
         }
+        let marks_as = self.copies.get(port - 1).and_then(|it| it.marks_as);
+        marks_as.map_or(Method::Connect, Method::Request)
     }
 
     pub(super) fn open_copies(&self) -> u32 {
@@ -164,7 +143,7 @@ impl Note {
 
     /// How messages name the unit, after the word "unit".
     pub(super) fn label(&self) -> &str {
-        self.name.as_ref().or(self.manager.as_ref()).map_or("of 0.1.4", Address::as_str)
+        self.name.as_ref().or(self.manager.as_ref()).map_or("without an address", Address::as_str)
     }
 }
 
@@ -180,15 +159,13 @@ pub struct LiveUnit {
 impl LiveUnit {
     /// Whether this unit's probes of the manager of `to` fail, according to the rows.
     pub(super) fn misses(&self, to: &Self) -> bool {
-        self.note.is_older() || self.note.misses.contains(&to.id) || self.link(to, MANAGER) == Link::Broken
+        self.note.misses.contains(&to.id) || self.link(to, MANAGER) == Link::Broken
     }
 
     /// This unit's link to `port` of the unit `to`, according to the rows.
     pub(super) fn link(&self, to: &Self, port: usize) -> Link {
         match self.note.links.get(&to.id).and_then(|links| links.get(port)) {
             Some(link) => *link,
-            // An older unit writes no `links`, only `reaches`.
-            None if port == MANAGER && self.note.reaches.contains(&to.id) => Link::Works,
             None if self.note.is_established() && to.note.is_established() => Link::Works,
             None => Link::Unproven,
         }

@@ -6,7 +6,8 @@
 use super::ROUND;
 use super::failures::Failures;
 use super::note::Link;
-use super::probe::{Evidence, Method, Outcome, Probe};
+use super::probe::{Evidence, Method, Probe};
+use crate::host_verdict::Outcome;
 use crate::time::Tick;
 use std::time::Duration;
 
@@ -74,7 +75,7 @@ impl Port {
     /// Whether to send a probe. `usual_interval` applies to a link that works and is idle.
     pub fn is_due(&self, now: Tick, usual_interval: Duration) -> bool {
         let Some(probed_at) = self.probed_at else { return true };
-        let has_passed = matches!(self.last_outcome(), Some(Outcome::Reached | Outcome::Unmarked));
+        let has_passed = self.last_outcome().is_some_and(Outcome::is_answered);
         let is_sound = self.link == Link::Works && has_passed;
 
         let interval = if self.is_in_doubt() {

@@ -4,6 +4,7 @@
 //! and a network may lose only large packets. So a probe asks for as much proof as its target can give.
 
 use super::note::UnitId;
+use crate::host_verdict::Outcome;
 use crate::ids::{Address, ExecutorId};
 use crate::time::Tick;
 
@@ -26,43 +27,12 @@ pub struct Probe {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Method {
     /// For a manager: a greeting that fills several packets, and an answer of the same size.
-    LargeGreeting,
-    /// For a manager of version 0.1.5, which gives no large answer.
-    SmallGreeting,
-    /// For a manager of version 0.1.4, which does not understand greetings: an empty witness poll.
-    Poll,
+    Greeting,
     /// For a copy: an HTTP request for this executor. Leasehold's middleware answers it, and *marks* the answer with a
     /// header. That tells it from an answer that a proxy gives in the copy's place.
     Request(ExecutorId),
     /// For a copy that is slow or does not mark its answers: a connection alone.
     Connect,
-}
-
-/// How a probe has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
-    /// The target has done all that the method asks for.
-    Reached,
-    /// A request got an answer without the mark, and with another status than 502, 503 or 504.
-    Unmarked,
-    /// A request got 503 without the mark. A copy that is full answers so, and so does a proxy that cannot reach it.
-    Unavailable,
-    /// The connection of a request was closed, or the answer was 502 or 504 without the mark. A proxy does that when it
-    /// cannot reach the copy.
-    TurnedAway,
-    /// The connection was made, but no usable answer came: none in time, a reset or a refusal.
-    Slow,
-    /// Another unit has answered, such as a successor at the same address.
-    OtherUnit,
-    /// There was no connection.
-    Failed,
-}
-
-impl Outcome {
-    /// Whether something else than the middleware has refused a request.
-    pub(super) const fn is_refusal(self) -> bool {
-        matches!(self, Self::Unavailable | Self::TurnedAway)
-    }
 }
 
 /// What one probe says about its link.
@@ -77,16 +47,18 @@ impl Method {
     /// What `outcome` says about a link. `has_worked` says whether the link counts as working so far.
     pub(super) const fn evidence(self, outcome: Outcome, has_worked: bool) -> Evidence {
         match outcome {
-            Outcome::Reached | Outcome::Unmarked => Evidence::Works,
-            Outcome::Unavailable | Outcome::TurnedAway | Outcome::OtherUnit | Outcome::Failed => Evidence::Fails,
+            // Another manager is a successor. But a copy's executor may only have registered again, under another id.
+            Outcome::Other if matches!(self, Self::Greeting) => Evidence::Fails,
+            Outcome::Reached | Outcome::Other | Outcome::Present | Outcome::Unmarked => Evidence::Works,
+            Outcome::Unavailable | Outcome::TurnedAway | Outcome::Failed => Evidence::Fails,
             Outcome::Slow => match self {
                 // The target says in its row when it is slow itself, and such failures are not counted.
-                Self::LargeGreeting => Evidence::Fails,
+                Self::Greeting => Evidence::Fails,
                 // The request may be waiting behind the application's callers.
                 Self::Request(_) => Evidence::Nothing,
                 // Nothing tells an overloaded target from a proxy here, so the link keeps its state.
-                Self::SmallGreeting | Self::Poll | Self::Connect if has_worked => Evidence::Works,
-                Self::SmallGreeting | Self::Poll | Self::Connect => Evidence::Fails,
+                Self::Connect if has_worked => Evidence::Works,
+                Self::Connect => Evidence::Fails,
             },
         }
     }

@@ -199,7 +199,7 @@ impl<'a> View<'a> {
             return None;
         }
 
-        let serving = || self.units.iter().filter(|it| it.note.is_serving() && !it.note.is_worker);
+        let serving = || self.units.iter().filter(|it| it.note.serves && !it.note.is_worker);
         let count_reaching = |to: &LiveUnit| serving().filter(|it| !it.note.misses.contains(&to.id)).count();
         let count = serving().count();
         let reached = count_reaching(leader);

@@ -172,10 +172,6 @@ impl Health {
     /// Adds `id`, which is about to get its part of many shards, to the roll call. Returns whether to prompt it for a
     /// renewal.
     pub fn ask(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
-        // A host that reports no progress is of an older release, and would not answer.
-        if input.paced(id).is_none() {
-            return false;
-        }
         let Some(heard_at) = input.hosts.heard_at(id) else { return false };
         self.roll_call.ask(input.now, id, heard_at)
     }

@@ -10,7 +10,7 @@ use crate::command::Command;
 use crate::error::Refusal;
 use crate::ids::{ExecutorId, GatewayId};
 use crate::membership::MAX_GATEWAYS;
-use crate::reachability::{Fault, Finding, MAX_HOSTS, Report, ReportAnswer};
+use crate::reachability::{Cause, Fault, Finding, MAX_HOSTS, Report, ReportAnswer};
 use crate::refusal::Mismatch;
 use crate::state::ClusterState;
 use crate::time::Tick;
@@ -52,6 +52,7 @@ pub(crate) struct Complaint<'a> {
     pub gateways: usize,
     /// The address of the first of these gateways. `why` is that gateway's error.
     pub from: Option<IpAddr>,
+    pub cause: Cause,
     pub why: &'a str,
 }
 
@@ -160,7 +161,7 @@ impl Reachability {
         }
         let mut faults = self.gateways.values().filter_map(|it| Some((it.from, it.unreachable.get(&id)?)));
         let (from, fault) = faults.next()?;
-        Some(Complaint { gateways: 1 + faults.count(), from, why: &fault.why })
+        Some(Complaint { gateways: 1 + faults.count(), from, cause: fault.cause, why: &fault.why })
     }
 
     /// The complaint of the gateways whose probes reach no host at all. Such gateways may be cut off themselves.
@@ -171,7 +172,7 @@ impl Reachability {
             Some((gateway.from, fault))
         });
         let (from, fault) = faults.next()?;
-        Some(Complaint { gateways: 1 + faults.count(), from, why: &fault.why })
+        Some(Complaint { gateways: 1 + faults.count(), from, cause: fault.cause, why: &fault.why })
     }
 
     /// Adds a host that is new to this leader. If gateways probe and the host has no shards, it counts as unprobed

@@ -14,7 +14,7 @@ pub struct LastWord {
     pub lapsed_at: Option<Tick>,
     /// When its application stopped working, if it has.
     pub failed_at: Option<Tick>,
-    /// Whether it has said that it stops. `None` for an older host, which does not say.
+    /// Whether it has said that it stops. `None` until it has sent its progress.
     pub stopping: Option<bool>,
     /// Why it is unfit, if it is.
     pub unfit: Option<String>,

@@ -8,7 +8,7 @@ use crate::error::{CallError, Refusal};
 use crate::follow::ExecutorKind;
 use crate::ids::{GrantSeq, ManagerId, Revision};
 use crate::lease::{FIRST_PAUSE, attempt_deadline, holder_deadline, renew_at, retry_pause, spread_renewal};
-use crate::program::is_wrong_service;
+use crate::program::is_wrong_program;
 use crate::protocol::{Grant, Registration, Renewal};
 use crate::quota::account::Receipt;
 use crate::set::Holdings;
@@ -208,7 +208,7 @@ impl Holder {
             followed: self.following.is_some_and(|following| following.manager == grant.set.manager),
             seq: grant.seq,
             noted: attempt.noted,
-            expires: holder_deadline(attempt.noted, self.usable_ttl(grant), self.settings.allowance),
+            expires: holder_deadline(attempt.noted, grant.ttl, self.settings.allowance),
             deadline: self.deadline(),
             allowance: self.settings.allowance,
         })
@@ -222,7 +222,7 @@ impl Holder {
         }
 
         let before = self.following.map(|following| following.manager);
-        let ttl = self.usable_ttl(grant);
+        let ttl = grant.ttl;
         let is_accepted = self.lease.grant(attempt.noted, ttl, self.settings.allowance);
         self.follow(grant, before, out);
         self.size_fence(set.shard_count, out);
@@ -278,7 +278,7 @@ impl Holder {
             }
             match verdict(refusal, self.following.is_none()) {
                 // The lease is still live, so there is time to finish running work.
-                Verdict::Again if is_wrong_service(refusal) && !self.is_leaving() => {
+                Verdict::Again if is_wrong_program(refusal) && !self.is_leaving() => {
                     let exit = Exit { code: 78, why: format!("the manager refused for good: {refusal}") };
                     return self.leave(now, exit, Manner::in_order(self.settings.handoff_grace), out);
                 }
@@ -345,7 +345,6 @@ impl Holder {
 
         self.following = None;
         self.advice = None;
-        self.stored_ttl = None;
         self.must_call_again = false;
         self.next_call = None;
         self.fenced.clear();

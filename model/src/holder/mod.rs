@@ -109,8 +109,6 @@ pub struct Holder {
     lease: HolderLease,
     /// The length of the last grant that the lease accepted.
     ttl: Option<Ttl>,
-    /// Like `ttl`, but only from managers that support witnesses. See [`Holder::usable_ttl`].
-    stored_ttl: Option<Ttl>,
     /// `None` if the last grant named no witnesses.
     extensions: Option<witnesses::Extensions>,
     /// The PostgreSQL timeline of the last grant that named one. It is kept when the executor registers anew.
@@ -181,7 +179,6 @@ impl Holder {
             following: None,
             lease: HolderLease::default(),
             ttl: None,
-            stored_ttl: None,
             extensions: None,
             timeline: None,
             keep_only: false,

@@ -8,7 +8,7 @@ use super::event::{Effect, Note, Purpose, WitnessCall};
 use crate::ids::Address;
 use crate::lease::holder_deadline;
 use crate::protocol::Grant;
-use crate::time::{Tick, Ttl};
+use crate::time::Tick;
 use crate::witness::{ExtensionAnswer, ExtensionRequest, Terms, Witnessing};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,26 +52,11 @@ impl Extensions {
 }
 
 impl Holder {
-    /// The part of a grant's length that this executor uses.
-    ///
-    /// A manager of an older release knows no witnesses. It may lead and grant long leases without storing their
-    /// length. Its successor would then wait only for the short length that is stored. So a grant from such a manager
-    /// is cut to the last length that a newer manager gave.
-    pub(super) fn usable_ttl(&self, grant: &Grant) -> Ttl {
-        match (&grant.witnessing, self.stored_ttl) {
-            (Witnessing::Unsupported, Some(stored)) => grant.ttl.min(stored),
-            (Witnessing::Unsupported | Witnessing::Off | Witnessing::On(_), _) => grant.ttl,
-        }
-    }
-
     /// Stores what an accepted grant says about witnesses. A grant that names none ends the extensions.
     pub(super) fn take_terms(&mut self, noted: Tick, grant: &Grant, out: &mut Vec<Effect>) {
         let before = self.extensions.take();
         if before.as_ref().is_some_and(|before| before.is_riding) {
             out.push(Effect::Note(Note::RodeThrough));
-        }
-        if grant.witnessing != Witnessing::Unsupported {
-            self.stored_ttl = Some(grant.ttl);
         }
         let Witnessing::On(terms) = &grant.witnessing else { return };
 
@@ -125,7 +110,7 @@ impl Holder {
                 lease,
                 ride_through_left: extensions.ceiling.since(now),
                 timeline: self.timeline,
-                serving: Some(self.shards.open().collect()),
+                serving: self.shards.open().collect(),
             };
             out.push(Effect::AskWitness { call, request, within: lease.as_duration() / 2 });
         }

@@ -42,7 +42,6 @@ mod standstill;
 mod timelines;
 mod views;
 
-pub use crate::compat::status::Overview;
 pub use crate::health::Finding;
 pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Reply, RequestId};
 pub use failures::Failures;
@@ -53,9 +52,9 @@ pub use views::{ClusterOverview, Previewer, Published, View, routing_table};
 pub(crate) use views::{millis, ranges};
 
 use crate::command::{Command, Outcome};
-use crate::compat::follower_mark::kind_of;
 use crate::error::Refusal;
 use crate::follow::ExecutorKind;
+use crate::follower_mark::kind_of;
 use crate::health::Reachability;
 use crate::ids::{Address, ExecutorId, GatewayId, LeaseKeyHash, ManagerId};
 use crate::membership::{self, Calendar};

@@ -150,8 +150,7 @@ impl Leader {
     /// Records whether `id`, which deregisters, has stopped or crashed. A crash counts against the shards that it was
     /// loading.
     pub(super) fn hear_ending(&mut self, now: Tick, id: ExecutorId, ending: &Ending) {
-        // An executor of an older release sends no progress, and does not say whether it has stopped or crashed.
-        let Some(record) = self.records.get_mut(id).filter(|record| record.progress.is_some()) else { return };
+        let Some(record) = self.records.get_mut(id) else { return };
         record.stopped = Some(*ending == Ending::Stop);
         if let Ending::Crash { interrupted } = ending {
             let interrupted = interrupted.clone().unwrap_or_else(|| self.planner.harmed_by_crash(id));
@@ -194,8 +193,7 @@ impl Leader {
         Effect::Served { executor, applied, loading }
     }
 
-    /// The planner's advice for `id`. `None` if it has sent no progress, which is the case with executors of older
-    /// releases.
+    /// The planner's advice for `id`. `None` until it has sent its progress to this leader.
     pub(super) fn advice_for(&self, id: ExecutorId) -> Option<Advice> {
         self.records.get(id)?.progress.as_ref().map(|_| self.planner.advice(id))
     }

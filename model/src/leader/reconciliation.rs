@@ -197,7 +197,7 @@ impl Reconciliation {
             format!("no shard moves for {}", left(self.earliest_end))
         } else if now < self.unknown_end {
             format!(
-                "no shard moves until a majority of the witnesses, of version 0.1.3 or later, confirms that no lost \
+                "no shard moves until a majority of the witnesses confirms that no lost \
                  executor serves, for {} at most",
                 left(self.unknown_end)
             )

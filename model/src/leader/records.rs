@@ -37,7 +37,7 @@ pub(super) struct ExecutorRecord {
     report: Option<Box<HostReport>>,
     /// Its service and version. `None` until it has registered or renewed with this leader.
     pub program: Option<Box<Program>>,
-    /// What it last reported of its moves, without `number`, `loading` and `totals`. `None` if its release sends none.
+    /// What it last reported of its moves, without `number`, `loading` and `totals`. `None` before its first report.
     pub progress: Option<Arc<Progress>>,
     /// The `number` of that report, by which an older one is recognised.
     pub progress_number: u64,
@@ -46,7 +46,7 @@ pub(super) struct ExecutorRecord {
 }
 
 impl ExecutorRecord {
-    /// Whether the executor is stopping cleanly, or has done so. `None` for an older release, which does not say.
+    /// Whether the executor is stopping cleanly, or has done so. `None` before its first report.
     pub fn stops(&self) -> Option<bool> {
         self.stopped.or(self.progress.as_ref().map(|progress| progress.stopping))
     }

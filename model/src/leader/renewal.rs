@@ -36,7 +36,7 @@ impl Leader {
         }
 
         self.hear_program(id, &renewal.program);
-        // The executor may have registered before `cluster.service` was set.
+        // The executor may have registered before `cluster.service` was set, or with an older leader.
         if let Err(refusal) = self.settings.program.accept(&renewal.program) {
             return Self::refuse(request, refusal, out);
         }

@@ -98,9 +98,7 @@ impl TimelineGuard {
         }
         let Some(Terms { managers, lease, .. }) = &self.terms else { return };
 
-        // A witness of an older release notes no timelines, and sends no `remembers_for`. Its answer still counts.
-        // Otherwise the first manager to be upgraded could never grant.
-        let has_run_long_enough = answer.remembers_for.is_none_or(|it| it >= lease.as_duration());
+        let has_run_long_enough = answer.remembers_for >= lease.as_duration();
         if managers.addresses().contains(witness) && has_run_long_enough {
             self.answered.insert(witness.clone());
         }

@@ -1,7 +1,7 @@
 //! The shards that have an owner but are not served yet, because the owner is still loading them.
 //!
-//! Placement, the views and the history all take this fact from here, so that they agree. Only hosts that report their
-//! progress are tracked. With an older host, a shard counts as served as soon as it is granted.
+//! Placement, the views and the history all take this fact from here, so that they agree. A host is tracked once it has
+//! reported its progress to this leader.
 
 use crate::ids::{ExecutorId, Revision, ShardId};
 use crate::progress::Progress;

@@ -39,7 +39,7 @@ pub struct Preview {
     pub before: Evenness,
     /// The spread after the moves.
     pub after: Evenness,
-    /// Why executors get no moves now, one sentence each. An older manager sends none.
+    /// Why executors get no moves now, one sentence each.
     pub objections: Vec<String>,
 }
 

@@ -23,7 +23,6 @@ mod reservation;
 mod shortage;
 mod status;
 
-pub use crate::compat::protocol::Granted;
 pub use command::{CreditId, HoldingUpdate, QuotaChange, QuotaCommand};
 pub use definition::{
     Definition, Kind, Limit, MAX_AMOUNT, MAX_LINGER, MAX_RESOURCES, NANO, Rate, Renews, ResourceName, TimeUnit,

@@ -30,8 +30,8 @@ struct Entry {
     rides_until: Tick,
     /// The leader has forbidden extensions of this executor's lease until this instant.
     refused_until: Tick,
-    /// Whether the executor serves any shard. `None` if its version is too old to report that.
-    serves: Option<bool>,
+    /// Whether the executor serves any shard.
+    serves: bool,
 }
 
 /// Limits extensions to the executors in the store, after a failover of the store that may have lost commits.
@@ -114,8 +114,8 @@ impl Witness {
         entry.extended_at = now;
         entry.rides_until = now.plus(request.ride_through_left);
         entry.extended_until = now.plus(request.lease.as_duration()).min(entry.rides_until);
-        entry.serves = request.serving.as_ref().map(|shards| !shards.is_empty());
-        self.served_until.extend(request.serving.iter().flatten().map(|shard| (*shard, entry.extended_until)));
+        entry.serves = !request.serving.is_empty();
+        self.served_until.extend(request.serving.iter().map(|shard| (*shard, entry.extended_until)));
         Ok(true)
     }
 
@@ -149,7 +149,7 @@ impl Witness {
             silences: poll.executors.iter().map(silence).collect(),
             is_standby: false,
             timelines: self.timelines.clone(),
-            remembers_for: Some(now.since(self.remembers_since)),
+            remembers_for: now.since(self.remembers_since),
             silence_towards_unknown: poll.known.as_ref().map(|known| now.since(self.last_extension_beyond(known))),
         })
     }
@@ -177,20 +177,19 @@ impl Witness {
     #[must_use]
     pub fn riding_through(&self, now: Tick) -> Option<RidingThrough> {
         let extended = || self.executors.values().filter(|entry| now < entry.extended_until);
-        let serving = || extended().filter(|entry| entry.serves != Some(false));
+        let serving = || extended().filter(|entry| entry.serves);
         let executors = extended().count();
         if executors == 0 {
             return None;
         }
 
         let served = self.served_until.iter().filter(|(_, until)| now < **until).map(|(shard, _)| *shard);
-        let all_report_shards = extended().all(|entry| entry.serves.is_some());
 
         Some(RidingThrough {
             executors,
             idle: executors - serving().count(),
             left: serving().map(|entry| entry.rides_until.since(now)).min().unwrap_or_default(),
-            served: all_report_shards.then(|| served.collect()),
+            served: served.collect(),
         })
     }
 

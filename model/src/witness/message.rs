@@ -27,8 +27,8 @@ pub struct ExtensionRequest {
     pub ride_through_left: Duration,
     /// The timeline of the executor's last grant. The witness remembers it.
     pub timeline: Option<Timeline>,
-    /// The shards that it serves. `None` from an older executor. For `status` only.
-    pub serving: Option<Vec<ShardId>>,
+    /// The shards that it serves. For `status` only.
+    pub serving: Vec<ShardId>,
 }
 
 /// A witness's answer to an executor.
@@ -76,10 +76,10 @@ pub struct PollAnswer {
     pub is_standby: bool,
     /// For each PostgreSQL system, the latest timeline that the witness knows.
     pub timelines: Vec<Timeline>,
-    /// How far back its memory reaches. `None` from an older witness, which notes no timeline.
-    pub remembers_for: Option<Duration>,
+    /// How far back its memory reaches.
+    pub remembers_for: Duration,
     /// For how long the witness has certainly not extended the lease of any executor outside [`Poll::known`]. `None` if
-    /// the poll has no such list, or the witness is of an older version.
+    /// the poll has no such list.
     pub silence_towards_unknown: Option<Duration>,
 }
 

@@ -92,10 +92,8 @@ pub struct Settings {
 /// What a grant says about witnesses.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub enum Witnessing {
-    /// The grant says nothing, because its manager is of a release without witnesses.
-    #[default]
-    Unsupported,
     /// Nobody may extend this lease.
+    #[default]
     Off,
     /// Witnesses may extend it.
     On(Terms),

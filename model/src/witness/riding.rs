@@ -16,17 +16,15 @@ pub struct RidingThrough {
     pub idle: usize,
     /// The time until the first executor that serves shards must stop, unless a leader renews its lease before then.
     pub left: Duration,
-    /// The shards that were reported as served in requests whose extensions have not ended. `None` if any of the
-    /// executors is too old to report its shards.
-    pub served: Option<BTreeSet<ShardId>>,
+    /// The shards that were reported as served in requests whose extensions have not ended.
+    pub served: BTreeSet<ShardId>,
 }
 
 impl RidingThrough {
     /// Names the shards that none of them serves, if there are any.
     #[must_use]
     pub fn unserved(&self, count: ShardCount) -> Option<String> {
-        let served = self.served.as_ref()?;
-        let shards = Vec::from_iter((0..count.get()).map(ShardId).filter(|shard| !served.contains(shard)));
+        let shards = Vec::from_iter((0..count.get()).map(ShardId).filter(|shard| !self.served.contains(shard)));
         let unserved = shards.len();
         if unserved == 0 {
             return None;

@@ -10,15 +10,14 @@ use serde::{Deserialize, Serialize};
 /// The witnesses of one executor's lease. A new leader polls them to end the lease early.
 ///
 /// Without this record, a leader waits for the whole length in the executor's row, which covers all extensions. That is
-/// safe too, so an older manager may ignore the record.
+/// safe too.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WitnessedLease {
     /// All terms that the executor may have received.
     pub terms: Vec<Terms>,
     /// The length of the longest grant that the executor may still hold, without extensions.
     ///
-    /// `None` until the executor is known to have received a grant with witnesses. Only from then on does it shorten
-    /// the grants of an older manager to this length.
+    /// `None` until the executor is known to have received a grant with witnesses.
     pub longest_grant: Option<Ttl>,
 }
 

@@ -1,8 +1,8 @@
 //! Links that look well to a simple probe while calls fail, and healthy units that look unwell.
 
 use super::world::{Breakage, PLAIN, World, address};
-use leasehold_model::contact::{Lease, MANAGER, Method, Note, Outcome, ROUND};
-use std::sync::Arc;
+use leasehold_model::contact::{Lease, MANAGER};
+use leasehold_model::host_verdict::Outcome;
 
 /// Lets `set` break a link for 12 s and repair it for 4 s, `cycles` times. Returns who is ready after each step.
 fn flap(world: &mut World, cycles: usize, set: impl Fn(&mut World)) -> Vec<Vec<usize>> {
@@ -85,19 +85,6 @@ fn u15_a_failure_does_not_count_while_either_end_is_slow_to_answer_its_own_probe
         world.units[slow].is_slow = false;
         assert_eq!(world.run(50).ready().len(), 1);
     }
-}
-
-#[test]
-fn u15_a_unit_of_0_1_5_gets_the_probes_of_that_release() {
-    let row = r#"{"manager":"u1:7470","name":"u1:7470","copies":[{"address":"u1:7472","is_open":true}]}"#;
-    let mut world = World::plain(2);
-    world.stop(1);
-    world.units[1].row = Some((world.now, Arc::new(serde_json::from_str::<Note>(row).unwrap())));
-
-    let mut unit = world.run(2).units[0].clone();
-    let probes = unit.contact.tick(world.now.plus(ROUND), &unit.parts);
-    let methods = Vec::from_iter(probes.iter().filter(|it| &*it.unit == "1").map(|it| it.method));
-    assert_eq!(methods, [Method::SmallGreeting, Method::Connect]);
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Units that are busy, slow or many, and whose links work.
 
 use super::world::{Breakage, PLAIN, World};
-use leasehold_model::contact::{Lease, Outcome};
+use leasehold_model::contact::Lease;
+use leasehold_model::host_verdict::Outcome;
 use std::time::Duration;
 
 fn all(count: usize) -> Vec<usize> {

@@ -5,9 +5,7 @@ mod load;
 mod properties;
 mod world;
 
-use leasehold_model::Tick;
-use leasehold_model::contact::{MANAGER, Note, ROUND};
-use std::sync::Arc;
+use leasehold_model::contact::{MANAGER, ROUND};
 use world::{Kind, PLAIN, WORKER, World};
 
 /// Adds `count` units in another network.
@@ -173,25 +171,6 @@ fn u15_a_unit_that_never_had_company_keeps_one_out_and_yields_to_two() {
         world.start(PLAIN);
         assert_eq!(world.run(30).ready(), expected);
     }
-}
-
-#[test]
-fn u15_older_units_keep_strangers_out_and_count_for_neither_side() {
-    let mut world = World::default();
-    for at in 0..2 {
-        let note = format!(r#"{{"manager":"u{at}:7470","was_ready":true,"had_contact":true,"reaches":["2"]}}"#);
-        world.start(PLAIN);
-        world.stop(at);
-        world.units[at].row = Some((Tick::NEVER, Arc::new(serde_json::from_str::<Note>(&note).unwrap())));
-    }
-    world.separate(&[0, 1], &[2]);
-    world.start(PLAIN);
-    assert!(world.run(60).ready().is_empty());
-    world.heal();
-    assert_eq!(world.run(20).ready(), [2]);
-    assert_eq!(world.units[2].contact.note(world.now).reaches.len(), 2);
-    world.separate(&[0, 1], &[2]);
-    assert!(world.stays(120));
 }
 
 #[test]

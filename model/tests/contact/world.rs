@@ -1,9 +1,10 @@
 //! Units that run the deciding code, with a database, an election and a network that are simulated.
 
 use leasehold_model::contact::{
-    Contact, CopyPort, CopyState, LIVE_FOR, Lease, LiveUnit, MANAGER, Mandate, Method, Note, Outcome, Parts, Probe,
-    ROUND, Reading, UnitId, Verdict,
+    Contact, CopyPort, CopyState, LIVE_FOR, Lease, LiveUnit, MANAGER, Mandate, Method, Note, Parts, Probe, ROUND,
+    Reading, UnitId, Verdict,
 };
+use leasehold_model::host_verdict::Outcome;
 use leasehold_model::{Address, ExecutorId, Tick};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -236,17 +237,16 @@ impl World {
                 (Breakage::Sidecar(_) | Breakage::Unavailable, Method::Connect) => return (Outcome::Reached, 0),
                 (Breakage::Sidecar(seconds), Method::Request(_)) => return (Outcome::TurnedAway, seconds),
                 (Breakage::Sidecar(seconds), _) => return (Outcome::Slow, seconds.min(10)),
-                (Breakage::LargePackets, Method::LargeGreeting) => return (Outcome::Slow, 10),
+                (Breakage::LargePackets, Method::Greeting) => return (Outcome::Slow, 10),
                 (Breakage::LargePackets | Breakage::Unavailable, _) => {}
             }
         }
 
         let target = &self.units[to];
         match probe.method {
-            Method::Poll => (Outcome::Reached, 0),
             _ if !target.runs => (Outcome::Failed, 0),
-            Method::LargeGreeting | Method::SmallGreeting if target.is_slow => (Outcome::Slow, 10),
-            Method::LargeGreeting | Method::SmallGreeting => {
+            Method::Greeting if target.is_slow => (Outcome::Slow, 10),
+            Method::Greeting => {
                 for (from, to) in [(from, to), (to, from)] {
                     let greeting = self.units[from].contact.greeting(now, self.units[to].id.clone());
                     self.units[to].contact.greeted(now, greeting);

@@ -111,16 +111,6 @@ fn w1_answers_count_only_under_the_list_of_the_last_grant() {
 }
 
 #[test]
-fn w1_the_grant_of_an_older_manager_is_cut_to_the_stored_length() {
-    let mut bench = waiting();
-    bench.answer(Ok(grant(1, set(M2, 10, &[(1, 1)]))));
-    assert_eq!(bench.holder.deadline().since(bench.now), ms(5994));
-    bench.fire(Purpose::Call);
-    bench.answer(Ok(Grant { witnessing: Witnessing::Off, ..grant(1, set(M1, 10, &[(1, 1)])) }));
-    assert_eq!(bench.holder.deadline(), ends(bench.now));
-}
-
-#[test]
 fn a_failed_renewal_is_tried_again_after_the_witnesses_were_asked_and_several_times_before_the_lease_ends() {
     let mut bench = waiting();
     for _ in 0..3 {
@@ -164,7 +154,7 @@ fn w11_the_timeline_of_a_grant_goes_to_witnesses_and_leaders_also_in_the_next_li
     assert_eq!(bench.renewal().timeline, timeline);
     let request = |effect| if let Effect::AskWitness { request, .. } = effect { Some(request) } else { None };
     let request = bench.fire(Purpose::Witnesses).into_iter().find_map(request).unwrap();
-    assert_eq!((request.timeline, request.serving), (timeline, Some(vec![ShardId(1)])));
+    assert_eq!((request.timeline, request.serving), (timeline, vec![ShardId(1)]));
     bench.answer(Err(Refusal::UnknownExecutor.into()));
     bench.step(Event::NewIdentity(life(2)));
     assert_eq!(bench.registration().timeline, timeline);

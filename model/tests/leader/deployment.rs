@@ -6,7 +6,7 @@ use leasehold_model::ids::GatewayId;
 use leasehold_model::leader::{Event, Reply};
 use leasehold_model::progress::Progress;
 use leasehold_model::protocol::{Registration, Renewal};
-use leasehold_model::reachability::{Fault, Finding, Report, ReportAnswer};
+use leasehold_model::reachability::{Cause, Fault, Finding, Report, ReportAnswer};
 use leasehold_model::report::Summary;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -88,7 +88,10 @@ impl Deployment {
             gateway: GatewayId::from_u128(gateway),
             from: None,
             reaches_some: !findings.is_empty(),
-            unreachable: failing.iter().map(|n| (executor(*n), Fault::new("refused", false, true))).collect(),
+            unreachable: failing
+                .iter()
+                .map(|n| (executor(*n), Fault::new(Cause::Unreachable, "refused", false, true)))
+                .collect(),
             findings,
         }
     }

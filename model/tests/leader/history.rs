@@ -2,7 +2,7 @@
 
 use super::world::{LEASE, World, executor, settings};
 use leasehold_model::history::{Entry, KEPT, MAX_TRANSFERS, Query, Run, Transfer, not_served};
-use leasehold_model::report::{ClusterReport, Level, Summary};
+use leasehold_model::report::{Level, Summary};
 use leasehold_model::{ManagerId, Revision, ShardId};
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,16 +149,4 @@ fn a_move_for_balance_that_spans_a_failover_is_recorded_as_rebalanced() {
     assert_eq!(moved.from.unwrap().as_str(), "e1");
     assert_eq!(moved.to.unwrap().as_str(), "e2");
     assert_eq!(moved.cause, "rebalanced");
-}
-
-#[test]
-fn a_report_in_the_released_shape_says_what_blocks_a_restart() {
-    let mut report = ClusterReport::from(settled(&[1, 2]).full_status());
-    assert_eq!(report.restart_blocker(None), None);
-
-    let stranger = "e3".parse().unwrap();
-    assert_eq!(report.restart_blocker(Some(&stranger)).as_deref(), Some("no executor e3 is registered"));
-
-    report.add_trouble("a manager is missing".to_owned());
-    assert_eq!(report.restart_blocker(None).as_deref(), Some("a manager is missing"));
 }

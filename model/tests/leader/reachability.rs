@@ -5,7 +5,7 @@ use super::world::executor;
 use leasehold_model::Revision;
 use leasehold_model::leader::Note;
 use leasehold_model::membership::MAX_GATEWAYS;
-use leasehold_model::reachability::{Fault, Finding, Report};
+use leasehold_model::reachability::{Cause, Fault, Finding, Report};
 use leasehold_model::report::Level;
 use std::time::Duration;
 
@@ -141,7 +141,7 @@ fn c3_a_gateway_that_reaches_nobody_moves_nothing_and_holds_back_no_newcomer() {
 #[test]
 fn c3_failed_calls_alone_are_shown_and_move_nothing() {
     let mut s = Deployment::new(2, 0);
-    let unreachable = [(executor(2), Fault::new("refused", true, false))].into();
+    let unreachable = [(executor(2), Fault::new(Cause::Unreachable, "refused", true, false))].into();
     s.send(Report { unreachable, ..s.report(1, &[1, 2]) });
     s.run(5);
     assert_eq!((s.owned(), &*s.summary().may_restart()), (vec![6, 6], "no: e2 is unreachable from a gateway"));

@@ -1,8 +1,8 @@
 //! A store that applies what the core commits, and a record of everything that the core wanted done.
 
 use leasehold_model::command::{Command, Draft};
-use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::error::Refusal;
+use leasehold_model::follower_mark::kind_of;
 use leasehold_model::history::Recorder;
 use leasehold_model::holder::Life;
 use leasehold_model::leader::{

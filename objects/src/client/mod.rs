@@ -4,7 +4,6 @@
 //! entries.
 
 mod call;
-mod compat;
 mod feeds;
 mod follow;
 mod output;

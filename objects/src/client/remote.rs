@@ -78,17 +78,7 @@ impl<T> Remote<T> {
             return Err(Error::InvalidField(format!("definition: {definition} is not a task of the kind {kind}")));
         }
 
-        self.read_output(Some(definition.name()), task, after).await
-    }
-
-    /// Reads an output. Without a `definition`, the task may be of any definition.
-    pub(super) async fn read_output<V: DeserializeOwned + Send + Sync + 'static>(
-        &self,
-        definition: Option<&str>,
-        task: TaskRef<'_>,
-        after: Option<&str>,
-    ) -> Result<BoxStream<'static, Result<Output<V>, Error>>, Error> {
-        let first_read = output::read(&self.client.feeds, &self.asker, definition, task, after);
+        let first_read = output::read(&self.client.feeds, &self.asker, Some(definition.name()), task, after);
         tokio::select! {
             events = first_read => Ok(self.client.fail_on_stop(events?)),
             () = self.client.left() => Err(super::stopping()),

@@ -7,7 +7,6 @@
 //! The *head* is the row or key that has the cluster's name, its shard count, the revision and the last write's tag.
 //! *Records* are key-value pairs that are stored beside the shards and executors, such as those of quotas.
 
-pub mod compat;
 mod counters;
 #[cfg(feature = "etcd")]
 pub mod etcd;
@@ -25,7 +24,6 @@ mod schema;
 #[cfg(feature = "sqlite")]
 pub mod sqlite;
 
-pub use compat::{ClusterStore, Write, WriteExtras};
 pub use counters::{Counters, Counts};
 #[cfg(feature = "etcd")]
 pub use etcd::EtcdClusterStore;

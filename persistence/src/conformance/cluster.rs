@@ -1,4 +1,4 @@
-//! What every [`ClusterStore`] must do.
+//! What every [`StateStore`] must do.
 //!
 //! Each function is one test and takes a [`Fixture`] over an empty store of its own. [`cluster_store_conformance!`] makes
 //! tests of all of them:
@@ -7,7 +7,7 @@
 //! leasehold_persistence::cluster_store_conformance!(MyFixture::new());
 //! ```
 
-use crate::cluster::{ClusterStore, Counts, Error, Write, WriteExtras};
+use crate::cluster::{Counts, Error, StateStore, Transaction};
 use async_trait::async_trait;
 use leasehold_model::command::{Changes, Command, Draft};
 use leasehold_model::history::{Entry, HistoryWrite, Run, Transfer};
@@ -38,7 +38,7 @@ pub trait Fixture: Send + Sync {
 /// An opened store.
 pub struct Opened {
     /// The store.
-    pub store: Arc<dyn ClusterStore>,
+    pub store: Arc<dyn StateStore>,
     /// Reads its counts.
     pub counts: Box<dyn Fn() -> Counts + Send + Sync>,
 }
@@ -106,7 +106,7 @@ fn register(number: u8) -> Command {
 }
 
 /// Takes the commands to `state`; a refused one is left out. Answers the write and the state after it.
-pub(super) fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (Write, ClusterState) {
+pub(super) fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (Transaction, ClusterState) {
     let mut draft = Draft::on(state);
     for command in commands {
         let _ = draft.apply(command);
@@ -115,14 +115,14 @@ pub(super) fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (W
     let next = state.revision.next();
     // A write that changes nothing is only made to an empty store; here it is made anyway.
     after.revision = next;
-    (Write { tag, expected: state.revision, next, changes }, after)
+    (Transaction::new(tag, state.revision, next, changes), after)
 }
 
 pub(super) async fn open(fixture: &dyn Fixture) -> Opened {
     fixture.open().await.expect("the store opens")
 }
 
-pub(super) async fn load(store: &Arc<dyn ClusterStore>, shards: u32) -> ClusterState {
+pub(super) async fn load(store: &Arc<dyn StateStore>, shards: u32) -> ClusterState {
     store.load(&cluster(), count(shards)).await.expect("the store loads")
 }
 
@@ -368,7 +368,7 @@ pub async fn the_greatest_epoch_and_revision_are_stored_and_a_greater_one_is_ref
         changes.shards.insert(ShardId(0), Shard { epoch: ShardEpoch::MAX, state: ShardState::Owned(id) });
         let releasing = ShardState::Releasing { from: id, since };
         changes.shards.insert(ShardId(1), Shard { epoch: ShardEpoch::MAX, state: releasing });
-        Write { tag: 2, expected, next, changes }
+        Transaction::new(2, expected, next, changes)
     };
     let giants = [
         write(state.revision, Revision(u64::MAX), Revision(1)),
@@ -403,38 +403,39 @@ pub async fn confirming_the_leadership_writes_nothing(fixture: &dyn Fixture) {
     assert_eq!(load(&opened.store, 64).await, state, "compaction forgets nothing of the present state");
 }
 
-/// For stores that implement [`ClusterStore::commit_with`]. It is optional, so the macro runs it only when it is named.
+/// For stores that keep [`Transaction::oplog_store`]. It is optional, so the macro runs it only when it is named.
 pub async fn the_oplog_store_is_kept_until_a_write_changes_it(fixture: &dyn Fixture) {
     let named = |mark, location| OplogStoreRef::new(StoreMark::from_u128(mark), location);
-    let with = |store: Option<&OplogStoreRef>| WriteExtras { oplog_store: store.cloned(), ..WriteExtras::default() };
     let (first, second) = (named(7, "sqlite:it's here"), named(8, ""));
     let mut state = ClusterState::empty(cluster(), count(64));
     for (tag, written, expected) in [(1, Some(&first), &first), (2, None, &first), (3, Some(&second), &second)] {
         let store = open(fixture).await.store;
         assert_eq!(load(&store, 64).await, state);
         let (write, _) = draft(&state, tag, &[]);
-        store.commit_with(&write, &with(written)).await.expect("a write");
-        let stale = Write { tag: 9, ..write };
-        store.commit_with(&stale, &with(Some(&named(9, "stale")))).await.expect_err("a stale revision");
+        let write = Transaction { oplog_store: written.cloned(), ..write };
+        store.commit(&write).await.expect("a write");
+        let stale = Transaction { tag: 9, oplog_store: Some(named(9, "stale")), ..write };
+        store.commit(&stale).await.expect_err("a stale revision");
         state = load(&store, 64).await;
         assert_eq!(state.oplog_store(), Some(expected));
     }
 }
 
-/// For stores that implement [`ClusterStore::history`]. It is optional, so the macro runs it only when it is named.
+/// For stores that implement [`StateStore::history`]. It is optional, so the macro runs it only when it is named.
 pub async fn the_history_changes_only_with_a_write_and_is_read_back_in_order(fixture: &dyn Fixture) {
     let entry = |revision, not_served_ms| {
         let transfer = Transfer { count: 2, shards: vec![Run(3, 4, 5)], not_served_ms, ..Transfer::default() };
         Arc::new(Entry { revision: Revision(revision), at_ms: 7, transfers: vec![transfer], left: Vec::new() })
     };
-    let with = |put, delete| WriteExtras { history: HistoryWrite { put, delete }, ..WriteExtras::default() };
+    let with = |put, delete| HistoryWrite { put, delete };
     let hundred = (1..=100).map(|revision| entry(revision, None)).collect();
-    for (tag, extras) in [(1, with(hundred, vec![])), (2, with(vec![entry(9, Some(40))], vec![Revision(1)]))] {
+    for (tag, history) in [(1, with(hundred, vec![])), (2, with(vec![entry(9, Some(40))], vec![Revision(1)]))] {
         let store = open(fixture).await.store;
         let (write, _) = draft(&load(&store, 64).await, tag, &[]);
-        store.commit_with(&write, &extras).await.expect("a write");
-        let stale = with(vec![entry(101, None)], vec![Revision(2)]);
-        store.commit_with(&Write { tag: 9, ..write }, &stale).await.expect_err("a stale revision");
+        let write = Transaction { history, ..write };
+        store.commit(&write).await.expect("a write");
+        let stale = Transaction { tag: 9, history: with(vec![entry(101, None)], vec![Revision(2)]), ..write };
+        store.commit(&stale).await.expect_err("a stale revision");
     }
     let (store, mut read, mut after) = (open(fixture).await.store, Vec::new(), Revision(0));
     while let page @ [.., last] = &store.history(after).await.expect("a page")[..] {

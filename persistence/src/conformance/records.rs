@@ -1,18 +1,19 @@
-//! What a [`ClusterStore`](crate::ClusterStore) must do that keeps records.
+//! What a [`StateStore`](crate::StateStore) must do that keeps records.
 
 use super::cluster::{Fixture, draft, load, open};
-use crate::cluster::{Write, WriteExtras};
+use crate::cluster::Transaction;
+use leasehold_model::records::RecordChanges;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// Extras that put and delete numbered records, of a table that no manager knows.
+/// Changes that put and delete numbered records, of a table that no manager knows.
 #[must_use]
-pub fn numbered_records(put: Range<u32>, version: u32, delete: Range<u32>) -> WriteExtras {
+pub fn numbered_records(put: Range<u32>, version: u32, delete: Range<u32>) -> RecordChanges {
     let key = |number| format!("conformance/it's {number}/\u{e9}");
-    let mut extras = WriteExtras::default();
-    extras.records.put = put.map(|number| (key(number), format!(r#"{{"v":{version},"text":"\"\\ 🗺"}}"#))).collect();
-    extras.records.delete = delete.map(key).collect();
-    extras
+    let mut records = RecordChanges::default();
+    records.put = put.map(|number| (key(number), format!(r#"{{"v":{version},"text":"\"\\ 🗺"}}"#))).collect();
+    records.delete = delete.map(key).collect();
+    records
 }
 
 /// Q6: for stores that keep records. It is optional, so the macro runs it only when it is named.
@@ -23,22 +24,23 @@ pub async fn records_change_only_with_a_write_and_are_loaded_by_the_next_process
         numbered_records(0..0, 0, 0..0),
         numbered_records(1490..1510, 3, 10..1200),
     ];
-    writes[1].records.excludes_older_managers = true;
-    writes[3].records.excludes_older_managers = true;
+    writes[1].excludes_older_managers = true;
+    writes[3].excludes_older_managers = true;
     let mut expected = BTreeMap::new();
-    for (tag, extras) in (1..).zip(writes) {
+    for (tag, records) in (1..).zip(writes) {
         let opened = open(fixture).await;
         assert!(opened.store.keeps_records());
         let state = load(&opened.store, 64).await;
         assert_eq!(state.stored_records(), expected, "before write {tag}");
         let (write, _) = draft(&state, tag, &[]);
-        opened.store.commit_with(&write, &extras).await.expect("a write");
+        let write = Transaction { records: records.clone(), ..write };
+        opened.store.commit(&write).await.expect("a write");
         assert!(opened.store.outcome(tag).await.expect("an outcome"));
         let counts = (opened.counts)();
-        assert_eq!((counts.commits, counts.rows), (1, 1 + extras.records.len() as u64), "the head and what changed");
-        let stale = numbered_records(0..1, 9, 1..2);
-        opened.store.commit_with(&Write { tag: 9, ..write }, &stale).await.expect_err("a stale revision");
-        extras.records.apply_to(&mut expected);
+        assert_eq!((counts.commits, counts.rows), (1, 1 + records.len() as u64), "the head and what changed");
+        let stale = Transaction { tag: 9, records: numbered_records(0..1, 9, 1..2), ..write };
+        opened.store.commit(&stale).await.expect_err("a stale revision");
+        records.apply_to(&mut expected);
     }
     assert_eq!(load(&open(fixture).await.store, 64).await.stored_records(), expected);
 }

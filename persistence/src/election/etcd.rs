@@ -27,8 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The newest store format that this build reads. Format 3 has added the quota reservations of callers that hold no
-/// lease.
+/// Managers of 0.1.7 refuse quota reservations while a manager in the queue names a lower format than this.
 const FORMAT: u32 = 3;
 /// etcd's answer to a put or a revocation under a lease that is gone. etcd's own clients also recognize this error by
 /// its text.
@@ -54,8 +53,7 @@ pub struct EtcdElections {
 #[derive(Serialize, Deserialize)]
 struct Place {
     address: Address,
-    /// The newest store format that this manager reads. Version 0.1.0 does not write this field, so it reads as 0.
-    #[serde(default)]
+    #[serde(skip_deserializing)]
     format: u32,
 }
 

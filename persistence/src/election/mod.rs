@@ -134,13 +134,6 @@ pub trait Roster: Send + Sync + 'static {
         Ok(managers.into_iter().filter(|it| it.role != ManagerRole::Missing).map(|it| it.address).collect())
     }
 
-    /// Whether a manager in the queue runs a build that cannot read the quota reservations of callers. Such a manager
-    /// could not lead once a reservation is stored.
-    ///
-    /// # Errors
-    /// As [`Roster::managers`].
-    async fn has_older_manager(&self) -> Result<bool, Error>;
-
     /// Lists this process's join tokens for [`JoinTokens::LISTED_FOR`], in place of those that it listed before.
     ///
     /// # Errors

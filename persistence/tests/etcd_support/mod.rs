@@ -6,7 +6,7 @@ use leasehold_model::message::Weight;
 use leasehold_model::plan::Plan;
 use leasehold_model::state::{ClusterState, Executor};
 use leasehold_model::{Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, ShardCount, ShardId, Ttl};
-use leasehold_persistence::cluster::{Error, EtcdClusterStore, Write};
+use leasehold_persistence::cluster::{Error, EtcdClusterStore, Transaction};
 use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions, EtcdTls, LeaderKey, prefix};
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -50,13 +50,13 @@ pub fn assignment(shards: u32, to: Range<u128>) -> Command {
 }
 
 /// The write of `commands`, none of which may be refused, and the state after it.
-pub fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (Write, ClusterState) {
+pub fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (Transaction, ClusterState) {
     let mut draft = Draft::on(state);
     for command in commands {
         let _ = draft.apply(command).unwrap();
     }
     let (after, changes) = draft.finish();
-    (Write { tag, expected: state.revision, next: after.revision, changes }, after)
+    (Transaction::new(tag, state.revision, after.revision, changes), after)
 }
 
 pub fn options(endpoints: Vec<String>) -> EtcdOptions {

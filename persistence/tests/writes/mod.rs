@@ -7,7 +7,7 @@ use leasehold_model::state::{ClusterState, Executor};
 use leasehold_model::{
     Address, ClusterName, ExecutorId, ExecutorName, LeaseKeyHash, ShardCount, ShardEpoch, ShardId, Ttl,
 };
-use leasehold_persistence::cluster::Write;
+use leasehold_persistence::cluster::Transaction;
 
 pub const SHARDS: u32 = 1024;
 const EXECUTORS: u128 = 200;
@@ -36,7 +36,7 @@ fn register(number: u128) -> Command {
 }
 
 /// The first write of a store with 200 executors and 1,024 shards.
-pub fn first_write() -> (Write, ClusterState) {
+pub fn first_write() -> (Transaction, ClusterState) {
     let mut commands: Vec<_> = (1..=EXECUTORS).map(register).collect();
     let owner = |shard| ExecutorId::from_u128(1 + u128::from(shard) % EXECUTORS);
     let grants = (0..SHARDS).map(|shard| (ShardId(shard), owner(shard))).collect();
@@ -45,17 +45,17 @@ pub fn first_write() -> (Write, ClusterState) {
 }
 
 /// The write of `commands`, none of which may be refused, and the state after it.
-pub fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (Write, ClusterState) {
+pub fn draft(state: &ClusterState, tag: u128, commands: &[Command]) -> (Transaction, ClusterState) {
     let mut draft = Draft::on(state);
     for command in commands {
         let _ = draft.apply(command).unwrap();
     }
     let (after, changes) = draft.finish();
-    (Write { tag, expected: state.revision, next: after.revision, changes }, after)
+    (Transaction::new(tag, state.revision, after.revision, changes), after)
 }
 
 /// A write that raises one epoch, tagged by the revision it leads to. What it does depends on nothing else.
-pub fn raise(state: &ClusterState) -> (Write, ClusterState) {
+pub fn raise(state: &ClusterState) -> (Transaction, ClusterState) {
     let next = state.revision.next().0;
     let shard = ShardId(u32::try_from(next % u64::from(state.shard_count.get())).unwrap());
     let raise = Command::RaiseEpoch { shard, above: ShardEpoch::new(next).unwrap() };

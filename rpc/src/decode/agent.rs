@@ -1,6 +1,6 @@
 //! Decodes the calls to agents, their answers, and an executor's answers to `ListAgents` and `Inspect`.
 
-use super::{Decoded, Path, any_shard, at_most, condition, executor_id, holdings, millis, text};
+use super::{Decoded, Path, any_shard, at_most, condition, executor_id, holdings, millis, required, text};
 use crate::bounds::{MAX_IDEMPOTENCY_KEY, MAX_METHOD, MAX_PAYLOAD};
 use crate::wire::invoke_batch_response::Outcome;
 use crate::{status, wire};
@@ -9,7 +9,7 @@ use leasehold_model::agents::{
 };
 use leasehold_model::error::CallError;
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer};
-use leasehold_model::{AgentId, ExecutorName, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
+use leasehold_model::{AgentId, ExecutorName, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch};
 use std::time::Duration;
 use tonic::Status;
 
@@ -121,9 +121,9 @@ pub(crate) fn shards_query(wire: wire::ListAgentsRequest) -> Decoded<ShardsQuery
     Ok(ShardsQuery { shards, ..agent_query(wire)?.into() })
 }
 
-/// The answer to `ListAgents` for several shards. An older executor ignores the list, and answers for `first` alone.
-pub(crate) fn shards_page(first: ShardId, wire: wire::ListAgentsResponse) -> Decoded<ShardsPage> {
-    let Some(finished) = wire.finished_shards else { return Ok(ShardsPage::of_first(first, agent_page(wire)?)) };
+/// The answer to `ListAgents` for several shards.
+pub(crate) fn shards_page(wire: wire::ListAgentsResponse) -> Decoded<ShardsPage> {
+    let finished = required("finished_shards", wire.finished_shards)?;
     if wire.agent_shards.len() != wire.agents.len() {
         return Err(InvalidValue::new("agent_shards", wire.agent_shards.len(), "one for each agent"));
     }
@@ -144,19 +144,4 @@ pub(crate) fn inspection(wire: wire::InspectResponse) -> Decoded<Inspection> {
         draining: holdings(&wire.draining_shards, &wire.draining_epochs, ShardCount::MAX).within("draining")?,
         condition: condition(wire.condition)?,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_executor_that_ignores_the_list_of_shards_has_listed_the_first_alone() {
-        for (more, finished) in [(true, 0), (false, 1)] {
-            let agents = vec![wire::ListedAgent { agent: "a/b".into(), standing: wire::AgentStanding::Idle.into() }];
-            let answer = wire::ListAgentsResponse { agents, more, ..Default::default() };
-            let page = shards_page(ShardId(7), answer).unwrap();
-            assert_eq!((page.agents[0].0, page.finished), (ShardId(7), finished));
-        }
-    }
 }

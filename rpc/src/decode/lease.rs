@@ -6,8 +6,7 @@ use super::{
 };
 use crate::bounds::MAX_HASH_SCHEME;
 use crate::wire;
-use leasehold_model::compat::follower_mark::stated_kind;
-use leasehold_model::compat::protocol::ending_of;
+use leasehold_model::follower_mark::kind_of;
 use leasehold_model::message::{LeaseKey, Push, PushAnswer, Weight};
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::program::Program;
@@ -80,7 +79,7 @@ pub(crate) fn registration(wire: wire::RegisterRequest) -> Decoded<Registration>
         zone: zone(wire.zone)?,
         weight: Weight::new(wire.weight)?,
         lease_key: LeaseKey::from_slice(&wire.lease_key)?,
-        kind: stated_kind(executor, wire.follower)?,
+        kind: kind_of(executor),
         oplog_store: wire.oplog_store.as_ref().map(oplog_store).transpose()?,
         previous_life: previous.map(|id| ExecutorId::from_slice("previous_executor_id", id)).transpose()?,
         report: host_report(wire.report)?,
@@ -133,13 +132,10 @@ pub(crate) fn renewal(wire: wire::RenewShardLeaseRequest) -> Decoded<Renewal> {
 /// `Deregister`.
 pub(crate) fn deregistration(wire: wire::DeregisterRequest) -> Decoded<Deregistration> {
     let executor = executor_id(&wire.executor_id)?;
+    let has_crashed = required("crashed", wire.crashed)?;
     let quotas = wire.quotas.map(quota::report).transpose()?;
     let interrupted = wire.interrupted.map(|it| placement::shards("interrupted", it.shards)).transpose()?;
-    let ending = match wire.crashed {
-        Some(true) => Ending::Crash { interrupted },
-        Some(false) => Ending::Stop,
-        None => ending_of(quotas.as_ref()),
-    };
+    let ending = if has_crashed { Ending::Crash { interrupted } } else { Ending::Stop };
     Ok(Deregistration { executor, lease_key: LeaseKey::from_slice(&wire.lease_key)?, quotas, ending })
 }
 

@@ -5,7 +5,7 @@ use super::status::list;
 use super::{Decoded, at_most, executor_id, text};
 use crate::wire;
 use leasehold_model::host_report::MAX_REASON;
-use leasehold_model::reachability::{Fault, Finding, MAX_HOSTS, Report, ReportAnswer};
+use leasehold_model::reachability::{Cause, Fault, Finding, MAX_HOSTS, Report, ReportAnswer};
 use leasehold_model::{ClusterName, ExecutorId};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,8 +16,13 @@ fn ids(field: &str, ids: Vec<Vec<u8>>) -> Decoded<Vec<ExecutorId>> {
 }
 
 fn fault(wire: wire::UnreachableHost) -> Decoded<(ExecutorId, Fault)> {
-    let wire::UnreachableHost { executor_id: id, why, fails_calls, fails_probes } = wire;
-    Ok((executor_id(&id)?, Fault { why: text("why", why, MAX_REASON)?, fails_calls, fails_probes }))
+    let cause = match wire.cause() {
+        wire::UnreachableCause::Unspecified => Cause::Unreachable,
+        wire::UnreachableCause::Full => Cause::Full,
+        wire::UnreachableCause::Hanging => Cause::Hanging,
+    };
+    let wire::UnreachableHost { executor_id: id, why, fails_calls, fails_probes, .. } = wire;
+    Ok((executor_id(&id)?, Fault { cause, why: text("why", why, MAX_REASON)?, fails_calls, fails_probes }))
 }
 
 pub(crate) fn report(wire: wire::ReportReachabilityRequest, from: Option<IpAddr>) -> Decoded<Report> {
@@ -62,7 +67,7 @@ mod tests {
             gateway: GatewayId::from_u128(1),
             from: None,
             reaches_some: true,
-            unreachable: [(id(1), Fault::new(&"refused\n".repeat(100), false, true))].into(),
+            unreachable: [(id(1), Fault::new(Cause::Hanging, &"refused\n".repeat(100), false, true))].into(),
             findings: [(id(2), Finding::Identified), (id(3), Finding::Answered), (id(4), Finding::Skipped)].into(),
         };
         assert_eq!(report(encode::report(sent.clone()), None).unwrap(), sent);

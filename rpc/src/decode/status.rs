@@ -4,7 +4,7 @@ use super::lease::{oplog_store, program};
 use super::{Decoded, Path, at_most, condition, executor_id, membership, millis, zone};
 use crate::bounds::MAX_LIST;
 use crate::wire;
-use leasehold_model::compat::follower_mark::stated_kind;
+use leasehold_model::follower_mark::kind_of;
 use leasehold_model::message::{ShardTotals, Weight};
 use leasehold_model::report::{
     Level, ManagerRole, ManagerStatus, MemberState, MissingExecutor, ProgramStatus, StoreMember, Summary,
@@ -44,7 +44,7 @@ fn executor(wire: wire::ExecutorStatus) -> Decoded<ExecutorStatus> {
     let id = executor_id(&wire.executor_id)?;
     Ok(ExecutorStatus {
         id,
-        kind: stated_kind(id, wire.follower)?,
+        kind: kind_of(id),
         objection: wire.objection,
         name: ExecutorName::new(wire.name)?,
         address: Address::new(wire.address)?,

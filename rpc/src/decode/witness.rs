@@ -1,6 +1,6 @@
 //! Decodes the calls to witnesses, their answers, and the settings of witnessing that a grant carries.
 
-use super::{Decoded, Path, any_shard, at_most, bytes32};
+use super::{Decoded, Path, any_shard, at_most, bytes32, required};
 use crate::wire;
 use leasehold_model::message::LeaseKey;
 use leasehold_model::timeline::{ServerTimeline, Timeline};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The settings of witnessing in a grant. `lease` is the grant's length, which is also the length of each extension.
 pub(super) fn witnessing(wire: Option<wire::Witnessing>, lease: Ttl) -> Decoded<Witnessing> {
-    let Some(wire) = wire else { return Ok(Witnessing::Unsupported) };
+    let wire = required("witnessing", wire)?;
     if wire.managers.is_empty() {
         return Ok(Witnessing::Off);
     }
@@ -44,7 +44,7 @@ pub(crate) fn extension_request(wire: wire::ExtendLeaseRequest) -> Decoded<Exten
         lease: Ttl::from_ms(wire.lease_ms).called("lease_ms")?,
         ride_through_left: Duration::from_millis(wire.ride_through_left_ms),
         timeline: optional_timeline(wire.timeline)?,
-        serving: wire.serving.map(served_shards).transpose().within("serving")?,
+        serving: served_shards(required("serving", wire.serving)?).within("serving")?,
     })
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn poll_answer(wire: wire::PollWitnessResponse) -> Decoded<PollAnswer
         silences: wire.silences.into_iter().map(silence).collect(),
         is_standby: wire.is_standby,
         timelines: wire.timelines.into_iter().map(timeline).collect::<Decoded<_>>().within("timelines")?,
-        remembers_for: wire.remembers_for_ms.map(Duration::from_millis),
+        remembers_for: Duration::from_millis(required("remembers_for_ms", wire.remembers_for_ms)?),
         silence_towards_unknown: wire.silence_towards_unknown_ms.map(Duration::from_millis),
     })
 }

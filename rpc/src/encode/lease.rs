@@ -35,7 +35,7 @@ pub(crate) fn grant(grant: &Grant) -> Option<wire::Grant> {
         advice: grant.advice.as_ref().map(placement::advice),
         retries: grant.retries.clone(),
         quotas: grant.quotas.as_ref().map(quota::grant),
-        witnessing: witness::witnessing(&grant.witnessing),
+        witnessing: Some(witness::witnessing(&grant.witnessing)),
         keep_only: grant.keep_only,
         timeline: grant.timeline.map(witness::timeline),
     })

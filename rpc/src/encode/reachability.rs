@@ -2,17 +2,24 @@
 
 use crate::wire;
 use leasehold_model::ExecutorId;
-use leasehold_model::reachability::{Fault, Finding, Report, ReportAnswer};
+use leasehold_model::reachability::{Cause, Fault, Finding, Report, ReportAnswer};
 
 fn ids<'a>(ids: impl IntoIterator<Item = &'a ExecutorId>) -> Vec<Vec<u8>> {
     ids.into_iter().map(|id| id.as_bytes().to_vec()).collect()
 }
 
+fn fault((id, Fault { cause, why, fails_calls, fails_probes }): (ExecutorId, Fault)) -> wire::UnreachableHost {
+    let cause = match cause {
+        Cause::Unreachable => wire::UnreachableCause::Unspecified,
+        Cause::Full => wire::UnreachableCause::Full,
+        Cause::Hanging => wire::UnreachableCause::Hanging,
+    };
+    wire::UnreachableHost { executor_id: id.as_bytes().to_vec(), why, fails_calls, fails_probes, cause: cause.into() }
+}
+
 pub(crate) fn report(report: Report) -> wire::ReportReachabilityRequest {
     let found = |finding| ids(report.findings.iter().filter(|(_, it)| **it == finding).map(|(id, _)| id));
-    let unreachable = report.unreachable.into_iter().map(|(id, Fault { why, fails_calls, fails_probes })| {
-        wire::UnreachableHost { executor_id: id.as_bytes().to_vec(), why, fails_calls, fails_probes }
-    });
+    let unreachable = report.unreachable.into_iter().map(fault);
 
     wire::ReportReachabilityRequest {
         cluster: report.cluster.into(),

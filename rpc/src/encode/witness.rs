@@ -10,14 +10,13 @@ fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) fn witnessing(witnessing: &Witnessing) -> Option<wire::Witnessing> {
+pub(super) fn witnessing(witnessing: &Witnessing) -> wire::Witnessing {
     match witnessing {
-        Witnessing::Unsupported => None,
-        Witnessing::Off => Some(wire::Witnessing::default()),
-        Witnessing::On(terms) => Some(wire::Witnessing {
+        Witnessing::Off => wire::Witnessing::default(),
+        Witnessing::On(terms) => wire::Witnessing {
             managers: terms.managers.addresses().iter().map(ToString::to_string).collect(),
             ride_through_ms: terms.ride_through.as_ms(),
-        }),
+        },
     }
 }
 
@@ -42,7 +41,7 @@ pub(crate) fn extension_request(request: ExtensionRequest) -> wire::ExtendLeaseR
         lease_ms: request.lease.as_ms(),
         ride_through_left_ms: millis(request.ride_through_left),
         timeline: request.timeline.map(timeline),
-        serving: request.serving.map(|shards| wire::ServedShards { shards: shards.iter().map(|it| it.0).collect() }),
+        serving: Some(wire::ServedShards { shards: request.serving.iter().map(|it| it.0).collect() }),
     }
 }
 
@@ -67,7 +66,7 @@ pub(crate) fn poll_answer(answer: PollAnswer) -> wire::PollWitnessResponse {
         silences: answer.silences.into_iter().map(silence).collect(),
         is_standby: answer.is_standby,
         timelines: answer.timelines.into_iter().map(timeline).collect(),
-        remembers_for_ms: answer.remembers_for.map(millis),
+        remembers_for_ms: Some(millis(answer.remembers_for)),
         silence_towards_unknown_ms: answer.silence_towards_unknown.map(millis),
     }
 }

@@ -286,19 +286,3 @@ fn every_reason_has_a_section_in_docs_errors_that_states_its_codes_and_details()
     }
     assert_eq!(sections.len(), expected.len(), "docs/errors.md has a section for no reason");
 }
-
-#[test]
-fn the_released_error_says_the_same_of_every_refusal_and_converts_back() {
-    for refusal in every_refusal() {
-        let released = leasehold_model::Refusal::from(refusal.clone());
-        assert_eq!(
-            (released.reason(), released.class(), released.retry_after(), released.to_string()),
-            (refusal.reason(), refusal.class(), refusal.retry_after(), refusal.to_string())
-        );
-        if let Refusal::QuotaExhausted(exhausted) = &refusal {
-            assert!(matches!(released, leasehold_model::Refusal::Overloaded { used: 9, limit: 10, .. }));
-            assert_eq!(released.quota_exhausted().as_ref(), Some(exhausted));
-        }
-        assert_eq!(Refusal::from(released), refusal);
-    }
-}

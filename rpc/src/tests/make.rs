@@ -1,7 +1,7 @@
 //! Arbitrary model values.
 
 use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE};
-use leasehold_model::compat::follower_mark::kind_of;
+use leasehold_model::follower_mark::kind_of;
 use leasehold_model::message::*;
 use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
@@ -151,7 +151,7 @@ impl Make for Grant {
         let managers = ["a:1", "b:2", "[::1]:3"].map(|it| it.parse().unwrap()).to_vec().try_into().unwrap();
         let terms = Terms { managers, lease: ttl, ride_through: Ttl::from_ms(any).unwrap() };
         Self {
-            witnessing: g.choose(&[Witnessing::Unsupported, Witnessing::Off, Witnessing::On(terms)]).unwrap().clone(),
+            witnessing: g.choose(&[Witnessing::Off, Witnessing::On(terms)]).unwrap().clone(),
             keep_only: bool::arbitrary(g),
             timeline: maybe(g, timeline),
             set: set(g),

@@ -5,7 +5,7 @@
 use super::frames::{receive_body, remove_connection_headers, send_body};
 use super::pings::{Check, keep_alive};
 use super::{Body, CONNECTION_WINDOW, MAX_CALLS, MOVE, STREAM_WINDOW, Serves, Timing, headers};
-use crate::http1::{Continue, remove_expect};
+use crate::http1::Continue;
 use futures::FutureExt;
 use futures::future::{Either, select};
 use h2::Reason;
@@ -103,16 +103,7 @@ impl Tunnel {
         head.headers.remove(MOVE);
         remove_connection_headers(&mut head.headers);
 
-        // An executor that sends `100 Continue` announces that by enabling extended CONNECT. An older one never sends
-        // it, so the body must not wait for it.
-        let mut proceed = head.extensions.remove::<Continue>();
-        if let Some(signal) = &proceed
-            && !self.0.sender.is_extended_connect_protocol_enabled()
-        {
-            signal.give();
-            remove_expect(&mut head.headers);
-            proceed = None;
-        }
+        let proceed = head.extensions.remove::<Continue>();
 
         // The request is still sent as HTTP/2. But `h2` accepts a URI without an authority only if the request is
         // labelled HTTP/1.1.

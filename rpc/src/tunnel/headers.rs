@@ -7,7 +7,7 @@ use tonic::codegen::http::{HeaderMap, Request};
 
 /// The field that a refusal names.
 pub const FIELD: &str = "headers";
-/// Bytes of headers that every HTTP/2 peer accepts. Gateways before 0.1.3 accept no more.
+/// Bytes of headers that every HTTP/2 peer accepts.
 pub const MAX_ORDINARY: u32 = 16 * 1024;
 /// The most bytes of headers in a request from one gateway to another. This fits the 32 KiB that nginx allows by
 /// default, even when they are spread over 1,000 headers.

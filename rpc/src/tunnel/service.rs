@@ -76,8 +76,7 @@ pub(super) async fn handshake(io: Box<dyn Io>) -> io::Result<Connection> {
         .max_header_list_size(headers::RECEIVED)
         // The gateway's request to move needs a stream beside the calls.
         .max_concurrent_streams(MAX_CALLS + 1)
-        // This setting serves only as a signal to the gateway that `Expect: 100-continue` is answered. Older executors
-        // neither enable this setting nor answer `Expect`.
+        // Gateways of 0.1.7 pass `Expect: 100-continue` on only if this setting is on. Nothing else uses it.
         .enable_connect_protocol()
         .max_pending_accept_reset_streams(MAX_CANCELLED_UNSEEN)
         // `h2` limits how many streams it resets for errors. Late data of cancelled calls counts as such an error, and

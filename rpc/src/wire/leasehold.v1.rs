@@ -582,7 +582,6 @@ pub mod quota_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Opens, extends or closes a caller's reservation. Committed before it is answered, and safe to repeat.
-        /// UNKNOWN_METHOD for opening while a manager of version 0.1.0 is in the election.
         pub async fn reserve(
             &mut self,
             request: impl tonic::IntoRequest<super::ReserveRequest>,
@@ -640,7 +639,6 @@ pub mod quota_service_server {
             tonic::Status,
         >;
         /// Opens, extends or closes a caller's reservation. Committed before it is answered, and safe to repeat.
-        /// UNKNOWN_METHOD for opening while a manager of version 0.1.0 is in the election.
         async fn reserve(
             &self,
             request: tonic::Request<super::ReserveRequest>,
@@ -1053,6 +1051,8 @@ pub struct UnreachableHost {
     /// It has failed several probes, while other hosts passed theirs.
     #[prost(bool, tag = "4")]
     pub fails_probes: bool,
+    #[prost(enumeration = "UnreachableCause", tag = "5")]
+    pub cause: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportReachabilityResponse {
@@ -1180,6 +1180,38 @@ pub struct GatewayStatus {
     pub lease_remaining_ms: u64,
     #[prost(bool, tag = "5")]
     pub leaving: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UnreachableCause {
+    /// Connections fail or get no answer, or another server answers.
+    Unspecified = 0,
+    /// Something in front of the host's middleware refuses each new connection with 503.
+    Full = 1,
+    /// Requests time out, although the host passes the gateway's probes.
+    Hanging = 2,
+}
+impl UnreachableCause {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "UNREACHABLE_CAUSE_UNSPECIFIED",
+            Self::Full => "UNREACHABLE_CAUSE_FULL",
+            Self::Hanging => "UNREACHABLE_CAUSE_HANGING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UNREACHABLE_CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
+            "UNREACHABLE_CAUSE_FULL" => Some(Self::Full),
+            "UNREACHABLE_CAUSE_HANGING" => Some(Self::Hanging),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2232,7 +2264,7 @@ pub struct ExtendLeaseRequest {
     /// The timeline of its last grant.
     #[prost(message, optional, tag = "5")]
     pub timeline: ::core::option::Option<Timeline>,
-    /// Absent from an executor before 0.1.3. For the status only.
+    /// For the status only.
     #[prost(message, optional, tag = "6")]
     pub serving: ::core::option::Option<ServedShards>,
 }
@@ -2289,7 +2321,7 @@ pub struct PollWitnessResponse {
     /// The latest timeline that it has noted of each system: at most 8.
     #[prost(message, repeated, tag = "3")]
     pub timelines: ::prost::alloc::vec::Vec<Timeline>,
-    /// How far back its memory reaches. Absent from a witness before 0.1.3, which notes no timeline.
+    /// How far back its memory reaches.
     #[prost(uint64, optional, tag = "4")]
     pub remembers_for_ms: ::core::option::Option<u64>,
     /// With `known`: how long it has certainly extended no other executor. Rounded down.
@@ -2556,7 +2588,7 @@ pub struct ListCrashesResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRoutingTableRequest {
-    /// A manager that does not lead answers with the last table that it knows, if it knows one. An older manager ignores this.
+    /// A manager that does not lead answers with the last table that it knows, if it knows one.
     #[prost(bool, tag = "1")]
     pub allow_stale: bool,
     /// Also send the gateways and the tunnel records.
@@ -2573,7 +2605,7 @@ pub struct GetRoutingTableResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRoutingTableRequest {
-    /// After the first table, send differences. An older manager ignores this and sends tables.
+    /// After the first table, send differences.
     #[prost(bool, tag = "1")]
     pub differences: bool,
     /// With `differences`: send at most one every 100 ms, and none that changes only the revision.
@@ -5770,7 +5802,7 @@ pub mod agent_service_client {
                 .insert(GrpcMethod::new("leasehold.v1.AgentService", "Invoke"));
             self.inner.unary(req, path, codec).await
         }
-        /// Runs several calls at once, each as Invoke would. Answers each once, as it ends. Before 0.1.1 it is UNIMPLEMENTED.
+        /// Runs several calls at once, each as Invoke would. Answers each once, as it ends.
         pub async fn invoke_batch(
             &mut self,
             request: impl tonic::IntoRequest<super::InvokeBatchRequest>,
@@ -5844,7 +5876,7 @@ pub mod agent_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Runs several calls at once, each as Invoke would. Answers each once, as it ends. Before 0.1.1 it is UNIMPLEMENTED.
+        /// Runs several calls at once, each as Invoke would. Answers each once, as it ends.
         async fn invoke_batch(
             &self,
             request: tonic::Request<super::InvokeBatchRequest>,

@@ -6,7 +6,6 @@ use super::{Ask, Asked, Change};
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, number, show};
 use leasehold_config::typed;
-use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::quota::{
     CreditId, Definition, Limit, MAX_AMOUNT, Options, QuotaChange, Rate, ResourceName, ResourceStatus, WhenExhausted,
 };
@@ -130,7 +129,7 @@ pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Resul
     match command {
         QuotaCommand::List(ask) => {
             let ask = ask.find(options).await?;
-            let all = answer(&ask, ask.manager().quotas(None)).await?;
+            let all = ask.answer(ask.manager().quotas(None)).await?;
             show(&all, ask.json, || render::list(&all))?;
         }
         QuotaCommand::Explain { name, ask } => {
@@ -145,7 +144,7 @@ pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Resul
         QuotaCommand::Free { name, executor, ask } => free(name, executor, &ask.find(options).await?).await?,
         QuotaCommand::Remove { name, ask } => {
             let ask = ask.find(options).await?;
-            answer(&ask, ask.manager().change_quota(QuotaChange::Remove(name.clone()))).await?;
+            ask.answer(ask.manager().change_quota(QuotaChange::Remove(name.clone()))).await?;
             show(&json!({ "name": name, "removed": true }), ask.json, || {
                 format!("{name} is removed: its reservations are refused")
             })?;
@@ -155,7 +154,7 @@ pub(super) async fn run(command: QuotaCommand, options: &ConfigOptions) -> Resul
 }
 
 async fn explain(name: &ResourceName, ask: &Asked) -> Result<ResourceStatus, Failure> {
-    let found = answer(ask, ask.manager().quotas(Some(name.clone()))).await?.pop();
+    let found = ask.answer(ask.manager().quotas(Some(name.clone()))).await?.pop();
     found.ok_or_else(|| Failure::new(Exit::Failed, format!("the manager's answer lacks {name}")))
 }
 
@@ -163,7 +162,7 @@ async fn free(name: ResourceName, executor: Option<ExecutorName>, ask: &Asked) -
     let lingering = explain(&name, ask).await?.holders.into_iter().filter(|it| it.lingers_ms.is_some());
     let slots: u64 = lingering.filter(|it| executor.as_ref().is_none_or(|of| *of == it.name)).map(|it| it.held).sum();
     if slots > 0 {
-        answer(ask, ask.manager().change_quota(QuotaChange::Free(name.clone(), executor))).await?;
+        ask.answer(ask.manager().change_quota(QuotaChange::Free(name.clone(), executor))).await?;
     }
     show(&json!({ "name": name, "freed": slots }), ask.json, || match slots {
         0 => format!("{name}: no such slot lingers; `quota explain {name}` shows who holds it"),
@@ -173,7 +172,7 @@ async fn free(name: ResourceName, executor: Option<ExecutorName>, ask: &Asked) -
 
 async fn set(name: ResourceName, fields: Fields, ask: &Asked) -> Result<(), Failure> {
     let manager = ask.manager();
-    let stored = answer(ask, manager.quotas(None)).await?.into_iter().find(|it| it.name == name);
+    let stored = ask.answer(manager.quotas(None)).await?.into_iter().find(|it| it.name == name);
     let created = stored.is_none();
     if created && fields.rate.is_none() && fields.concurrency.or(fields.capacity).is_none() {
         let advice = "check `quota list`, or create it with --rate, --concurrency or --capacity";
@@ -182,7 +181,7 @@ async fn set(name: ResourceName, fields: Fields, ask: &Asked) -> Result<(), Fail
 
     let definition = fields.over(stored.map(|it| it.definition))?;
     let change = QuotaChange::Set(name.clone(), definition);
-    answer(ask, manager.change_quota(change.clone())).await?;
+    ask.answer(manager.change_quota(change.clone())).await?;
     show(&json!({ "name": name, "definition": definition, "created": created }), ask.json, || {
         format!("{} {change}", if created { "created" } else { "changed" })
     })
@@ -190,7 +189,7 @@ async fn set(name: ResourceName, fields: Fields, ask: &Asked) -> Result<(), Fail
 
 async fn credit(name: ResourceName, amount: u64, id: CreditId, ask: &Asked) -> Result<(), Failure> {
     let change = QuotaChange::Credit(name.clone(), amount, id);
-    answer(ask, ask.manager().change_quota(change)).await.map_err(|mut failure| {
+    ask.answer(ask.manager().change_quota(change)).await.map_err(|mut failure| {
         // With several managers, the error is only the last one's. An earlier one may have applied the credit.
         if matches!(failure.exit, Exit::TryAgain | Exit::NobodyAnswers) {
             failure.message += &format!("\nrepeat the command with --id {id}, so that the credit counts only once");
@@ -198,16 +197,4 @@ async fn credit(name: ResourceName, amount: u64, id: CreditId, ask: &Asked) -> R
         failure
     })?;
     show(&json!({ "name": name, "credited": amount, "id": id }), ask.json, || format!("{name}: {amount} credited"))
-}
-
-/// As [`Asked::answer`], with advice if the manager is too old.
-async fn answer<T>(ask: &Asked, call: impl Future<Output = Result<T, CallError>>) -> Result<T, Failure> {
-    let supported = async {
-        match call.await {
-            Err(CallError::Refused(Refusal::UnknownMethod { .. })) => Ok(None),
-            outcome => outcome.map(Some),
-        }
-    };
-    let too_old = || Failure::new(Exit::Failed, "this manager's version has no quotas; upgrade all managers first");
-    ask.answer(supported).await?.ok_or_else(too_old)
 }

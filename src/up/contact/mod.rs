@@ -290,7 +290,7 @@ impl HostingUnit for Shared {
         problems.retain(|problem| !status.troubles.iter().any(|trouble| trouble.contains(problem)));
 
         // Troubles change the exit code of `status`, and notes do not. With `--ignore-broken-links`, broken links are
-        // only notes, so the exit code is the same as in version 0.1.4.
+        // only notes.
         let list = if self.ignores_links { &mut status.notes } else { &mut status.troubles };
         list.extend(problems.into_iter().take(MAX_PROBLEMS));
     }

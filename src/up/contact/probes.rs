@@ -9,27 +9,26 @@ use crate::up::address;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use leasehold_actors::manager::LeaderStatus;
-use leasehold_gateway::Reply;
-use leasehold_model::contact::{Method, Outcome, Parts, Probe, ROUND};
+use leasehold_gateway::probe_connection;
+use leasehold_model::contact::{Method, Parts, Probe, ROUND};
 use leasehold_model::error::{CallError, Refusal};
-use leasehold_model::witness::Poll;
-use leasehold_model::{Address, ExecutorId, Ttl};
+use leasehold_model::host_verdict::Outcome;
+use leasehold_model::{Address, ExecutorId};
 use leasehold_rpc::channel::{ChannelSettings, Dialer, open_http1};
 use leasehold_rpc::greeting;
-use leasehold_rpc::witness::{WitnessClient, Witnesses};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-/// How long a large greeting may take.
-const LARGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a greeting may take.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request to a copy may take. A sidecar proxy reports a closed port only once it has given up connecting.
 /// With four attempts of 10 s each, as HAProxy often makes, that takes 40 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(50);
-/// How long any other probe may take.
-const SHORT_TIMEOUT: Duration = Duration::from_millis(1800);
+/// How long a connection may take, with the look-up of its name.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1800);
 
 /// How to connect to the two kinds of port: those of managers, and those of the application's copies.
 pub(in crate::up) struct Dialers {
@@ -46,7 +45,7 @@ pub(super) async fn run(
     mut dialers: Dialers,
 ) {
     // An unanswered HTTP/2 ping must not end a greeting before its own limit.
-    let patient = ChannelSettings { keepalive_timeout: LARGE_TIMEOUT, ..ChannelSettings::default() };
+    let patient = ChannelSettings { keepalive_timeout: GREETING_TIMEOUT, ..ChannelSettings::default() };
     dialers.managers = dialers.managers.settings(patient);
 
     let mut steps = interval(STEP);
@@ -89,14 +88,9 @@ pub(super) async fn run(
 /// Tries one port, and tells the core the outcome.
 async fn run_probe(shared: &Shared, dialers: &Dialers, probe: Probe) {
     let answer = match probe.method {
-        Method::LargeGreeting => greet(shared, &dialers.managers, &probe, padding(), LARGE_TIMEOUT).await,
-        Method::SmallGreeting => greet(shared, &dialers.managers, &probe, Vec::new(), SHORT_TIMEOUT).await,
-        Method::Poll => {
-            let poll = Poll::empty(probe.address.clone(), Ttl::from_duration(ROUND).expect("it is within the range"));
-            outcome_of(WitnessClient::new(dialers.managers.clone()).poll(poll)).await
-        }
+        Method::Greeting => greet(shared, &dialers.managers, &probe).await,
         Method::Request(executor) => ask_copy(&dialers.copies, &probe.address, executor).await,
-        Method::Connect => outcome_of(open_http1(&dialers.copies, &probe.address)).await,
+        Method::Connect => connect(&dialers.copies, &probe.address).await,
     };
 
     let outcome = match answer {
@@ -112,29 +106,22 @@ async fn run_probe(shared: &Shared, dialers: &Dialers, probe: Probe) {
     shared.with_core(|core, now| core.probed(now, &probe, outcome));
 }
 
-/// Waits for `call`, for at most [`SHORT_TIMEOUT`]. What the answer says does not matter.
-async fn outcome_of<T>(call: impl Future<Output = Result<T, CallError>>) -> Result<Outcome, CallError> {
-    match timeout(SHORT_TIMEOUT, call).await {
-        Ok(Ok(_)) => Ok(Outcome::Reached),
-        Ok(Err(error)) => Err(error),
+/// Opens a connection to a copy, and sends nothing.
+async fn connect(dialer: &Dialer, address: &Address) -> Result<Outcome, CallError> {
+    match timeout(CONNECT_TIMEOUT, open_http1(dialer, address)).await {
+        Ok(connection) => connection.map(|_| Outcome::Reached),
         Err(_) => Ok(Outcome::Slow),
     }
 }
 
 /// Exchanges greetings with a unit's manager.
-async fn greet(
-    shared: &Shared,
-    dialer: &Dialer,
-    probe: &Probe,
-    padding: Vec<u8>,
-    within: Duration,
-) -> Result<Outcome, CallError> {
+async fn greet(shared: &Shared, dialer: &Dialer, probe: &Probe) -> Result<Outcome, CallError> {
     let greeting = shared.with_core(|core, now| core.greeting(now, Arc::clone(&probe.unit)));
-    let answer = greeting::greet(dialer.dial(&probe.address), greeting, padding, within).await?;
+    let answer = greeting::greet(dialer.dial(&probe.address), greeting, padding(), GREETING_TIMEOUT).await?;
 
     // Another unit may have that address by now, such as the successor of the one that was probed.
     if answer.from != probe.unit {
-        return Ok(Outcome::OtherUnit);
+        return Ok(Outcome::Other);
     }
 
     shared.with_core(|core, now| core.greeted(now, answer));
@@ -144,13 +131,6 @@ async fn greet(
 /// Sends a copy the request that its middleware answers.
 async fn ask_copy(dialer: &Dialer, address: &Address, executor: ExecutorId) -> Result<Outcome, CallError> {
     let mut connection = open_http1(dialer, address).await?;
-
-    Ok(match timeout(REQUEST_TIMEOUT, Reply::ask(&mut connection, address, executor)).await {
-        // Any mark will do. The copy's executor may have registered again, under another id, since its row was written.
-        Ok(Reply::Member | Reply::OtherMember) => Outcome::Reached,
-        Ok(Reply::Limited | Reply::Unmarked) => Outcome::Unmarked,
-        Ok(Reply::Unavailable) => Outcome::Unavailable,
-        Ok(Reply::BadGateway | Reply::Closed) => Outcome::TurnedAway,
-        Err(_) => Outcome::Slow,
-    })
+    let answer = probe_connection(&mut connection, address, executor);
+    Ok(timeout(REQUEST_TIMEOUT, answer).await.unwrap_or(Outcome::Slow))
 }

@@ -5,9 +5,9 @@ use crate::mark::Mark;
 use crate::protocol::Protocol;
 use crate::state::{FenceImage, Message, Part, Process, State, UNIT, instant, key_of};
 use crate::truth::{Breach, Rule};
-use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::FenceKeeper;
+use leasehold_model::follower_mark::kind_of;
 use leasehold_model::holder::{
     Attempt, Effect, Event, Exit, Holder, Identity, Ignored, Life, Loss, Note, Request, Settings, Token, WorkId,
 };

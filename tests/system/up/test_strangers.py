@@ -111,7 +111,7 @@ def test_u11_a_laptop_wins_no_election_while_units_run(machines):
 @pytest.mark.root
 def test_u11_a_leader_that_fewer_than_half_reach_yields(machines):
     first, *others = [machines.start(name).await_ready() for name in "abc"]
-    met = "SELECT count(*) FROM leasehold.units WHERE (note::json ->> 'has_contact')::boolean"
+    met = "SELECT count(*) FROM leasehold.units WHERE (note::json ->> 'had_contact')::boolean"
     wait_for("contact", lambda: machines.sql(met) == "3")
     assert first.leads()
     machines.network.separate("a", "bc")

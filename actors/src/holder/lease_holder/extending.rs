@@ -51,9 +51,7 @@ impl LeaseHolder {
     ) {
         let Some(witnesses) = self.extending.witnesses.clone() else { return };
         self.extending.used_at = Some(call.noted);
-        if let Some(open) = &mut request.serving {
-            self.keep_served(open);
-        }
+        self.keep_served(&mut request.serving);
 
         let answer = timed(within, async move { witnesses.extend(request).await });
         ctx.spawn(answer.into_actor(self).map(move |answer, holder, ctx| {

@@ -88,7 +88,7 @@ impl LeaseHolder {
 
     /// Returns the event that causes an early renewal, unless one is due already or the leader would ignore the progress.
     pub(super) fn report_soon(&mut self) -> Option<Event> {
-        // An older manager gives no advice, and reads no progress.
+        // Without advice there is no grant yet, and so nothing to renew.
         if self.core.advice().is_none() || self.reporting.is_renewal_due {
             return None;
         }

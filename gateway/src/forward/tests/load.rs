@@ -5,7 +5,7 @@ use crate::UnitLinks;
 use futures::future::join_all;
 use http_body_util::BodyExt;
 use leasehold_model::Address;
-use leasehold_model::reachability::{Fault, Finding, ONLY_PROBES_ANSWERED, TURNED_AWAY};
+use leasehold_model::reachability::{Cause, Fault, Finding};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -38,7 +38,7 @@ async fn b1_after_a_503_the_connection_gets_no_request_and_the_gateway_does_not_
     world.host(0).server = Server::RefusesProbes(503);
     assert_eq!(world.ask(request("POST", 0)).await.1["may_have_run"], false);
     assert_eq!(world.runs(), [0; 3]);
-    assert_eq!(fault(&world), Some(Fault::new(TURNED_AWAY, true, false)));
+    assert!(matches!(fault(&world), Some(Fault { cause: Cause::Full, fails_calls: true, fails_probes: false, .. })));
 
     let last_finding =
         || world.leader().reports.iter().rev().find_map(|it| it.findings.get(&owner(0).executor).copied());
@@ -51,7 +51,7 @@ async fn b1_after_a_503_the_connection_gets_no_request_and_the_gateway_does_not_
 
 #[tokio::test(start_paused = true)]
 async fn b1_a_full_host_whose_streams_flow_is_not_reported() {
-    for server in [Server::RefusesProbes(503), Server::Closes] {
+    for server in [Server::RefusesProbes(503), Server::RefusesProbes(504), Server::Closes] {
         let world = probing().await;
         world.host(0).script = vec![Act::Drip];
         tokio::spawn(world.send(request("GET", 0), ().into()).await.into_body().collect());
@@ -89,7 +89,7 @@ async fn b1_case_122_requests_that_hang_are_reported_while_probes_pass() {
 
     let probes = world.host(0).probes;
     sleep(25 * SECOND).await;
-    assert_eq!(fault(&world), Some(Fault::new(ONLY_PROBES_ANSWERED, true, false)));
+    assert!(matches!(fault(&world), Some(Fault { cause: Cause::Hanging, fails_calls: true, fails_probes: false, .. })));
     assert!((1..=4).contains(&(world.host(0).probes - probes)), "old failures cause no extra probes");
 
     world.host(0).script.clear();

@@ -39,7 +39,7 @@ async fn c3_a_host_that_fails_its_probes_is_reported_until_it_passes_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn c3_a_host_without_middleware_is_reachable_and_is_served_also_under_an_older_manager() {
+async fn c3_a_host_without_middleware_is_reachable_and_is_served_also_if_no_leader_hears_reports() {
     for is_old in [false, true] {
         let world = World::start(|settings| settings.check_hosts = true);
         (world.host(0).server, world.leader().is_old) = (Server::Stranger, is_old);

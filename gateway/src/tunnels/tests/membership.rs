@@ -92,18 +92,6 @@ async fn a_gateway_that_cannot_join_accepts_no_tunnel_and_reports_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn under_an_older_manager_a_gateway_only_routes_and_joins_after_the_upgrade() {
-    let world = World::default();
-    world.manager.change(|state| state.old = true);
-    let g1 = world.gateway("g1").await;
-    world.executor(0, &["g1"]).await;
-    assert_eq!((g1.joined().await, g1.readiness()(), g1.metric("open")), (Ok(()), None, 0));
-    world.manager.change(|state| state.old = false);
-    sleep(HEARTBEAT).await;
-    assert_eq!(world.holder(0), Some(address("g1")));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_gateway_without_a_manager_takes_back_its_own_executors_and_no_others() {
     let world = World::default();
     let (g1, g2) = (world.gateway("g1").await, world.gateway("g2").await);

@@ -91,7 +91,7 @@ async fn a_push_of_shards_never_passes_a_gateway() {
     let push = Request::post("/leasehold.v1.ExecutorService/AssignShards")
         .header("content-type", "application/grpc")
         .header("leasehold-executor", life(0).executor.to_string());
-    world.dialer("manager").dial(&address("g1")).send(push.body(Body::empty()).unwrap()).await.unwrap();
+    world.dialer("manager").dial(&address("g1")).forward(push.body(Body::empty()).unwrap()).await.unwrap();
     assert_eq!(g1.metric(r#"relayed_calls_total{outcome="refused"}"#), 1);
 }
 

@@ -2,7 +2,7 @@
 
 use super::View;
 use crate::health::{Complaint, Verdict};
-use crate::reachability::{ONLY_PROBES_ANSWERED, TURNED_AWAY};
+use crate::reachability::Cause;
 use crate::status::ExecutorStatus;
 
 /// Names the gateways of a complaint, such as `the gateway at 10.0.0.9`.
@@ -15,13 +15,11 @@ fn source(complaint: Complaint<'_>) -> String {
 }
 
 /// What to check if the executor is reached and does not serve. `None` if it is not reached.
-fn advice_if_reached(complaint: Complaint<'_>) -> Option<&'static str> {
-    match complaint.why {
-        ONLY_PROBES_ANSWERED => {
-            Some("look for what its handlers wait for, such as a thread pool or a lock, or restart it")
-        }
-        TURNED_AWAY => Some("check whether its server is full, and any proxy in front of it"),
-        _ => None,
+const fn advice_if_reached(complaint: Complaint<'_>) -> Option<&'static str> {
+    match complaint.cause {
+        Cause::Hanging => Some("look for what its handlers wait for, such as a thread pool or a lock, or restart it"),
+        Cause::Full => Some("check whether its server is full, and any proxy in front of it"),
+        Cause::Unreachable => None,
     }
 }
 

@@ -53,10 +53,6 @@ impl Planner {
                     self.count_move(from, id);
                     self.enqueue(shard, from, id, Reason::Home);
                     room -= 1;
-                    // An older host does not say when the shard has arrived.
-                    if input.paced(id).is_none() {
-                        self.homes.forget(shard);
-                    }
                 }
                 Some(_) | None => self.homes.forget(shard),
             }

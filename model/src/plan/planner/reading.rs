@@ -98,10 +98,7 @@ impl Planner {
         }
 
         let was_not_released = owner.is_some() && self.departures.get(&shard).is_some_and(|it| owner == Some(it.from));
-        // A host of an older release never reports that it serves a shard. So a move to it counts as finished with the
-        // grant that this plan makes.
-        let arrives = input.is_free(shard) && self.targets.get(&shard).is_some_and(|to| input.paced(*to).is_none());
-        if was_not_released || arrives {
+        if was_not_released {
             self.departures.remove(&shard);
         }
 

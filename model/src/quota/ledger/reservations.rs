@@ -11,9 +11,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The key of a record that keeps version 0.1.0 from leading while any reservation is open. That version would grant
-/// the reserved amounts a second time. It reads this record as a resource with an invalid name, and so refuses the
-/// store. Its error message shows the key, which tells the operator why.
+/// A store of release 0.1.7 or earlier has this record while any reservation is open. It is no resource, although its key
+/// looks like one. It is deleted with the last open reservation.
 const GUARD_KEY: &str = "quota/open.reservations.need.manager.0.1.1";
 
 /// A reservation's row. It outlives the reservation for a while, so that a repeated request gets the same answer.
@@ -111,10 +110,8 @@ impl Reservations {
 
     pub(super) fn add_changes(&self, before: &Self, changes: &mut RecordChanges) {
         changes.add(&before.rows, &self.rows);
-        match (before.open.is_empty(), self.open.is_empty()) {
-            (true, false) => changes.put.push((GUARD_KEY.to_owned(), "{}".to_owned())),
-            (false, true) => changes.delete.push(GUARD_KEY.to_owned()),
-            (true, true) | (false, false) => {}
+        if !before.open.is_empty() && self.open.is_empty() {
+            changes.delete.push(GUARD_KEY.to_owned());
         }
     }
 

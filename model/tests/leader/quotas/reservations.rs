@@ -8,9 +8,8 @@ use leasehold_model::error::Refusal;
 use leasehold_model::leader::{CommitFailure, RequestId};
 use leasehold_model::quota::{
     MAX_PATIENCE, NewReservation, QuotaCommand, Renews, ReservationAction, ReservationCommand, ReservationId,
-    ReservationKey, ReservationRequest, ReservationState, Resource,
+    ReservationKey, ReservationRequest, ReservationState,
 };
-use leasehold_model::records::Table;
 use leasehold_model::refusal::QuotaExhausted;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -121,14 +120,17 @@ fn q14_a_leader_that_stood_still_expires_nothing_that_callers_could_not_extend()
 }
 
 #[test]
-fn q14_an_older_manager_refuses_the_store_exactly_while_a_reservation_is_open() {
-    // Version 0.1.0 reads this table, and ignores those that it does not know.
-    let opens_in_older = |w: &World| Table::<Resource>::load(&mut w.stored.stored_records()).map(drop);
+fn q14_the_guard_record_of_0_1_7_is_no_resource_and_goes_with_the_last_reservation() {
+    let guard = "quota/open.reservations.need.manager.0.1.1";
     let mut w = World::with_quota(slots(1), 0);
     let held = id(&w.open(1, 1));
-    assert!(opens_in_older(&w).unwrap_err().to_string().contains("need.manager.0.1.1"));
+    let mut records = w.stored.stored_records();
+    records.insert(guard.to_owned(), "{}".to_owned());
+    let loaded = (*w.stored).clone().with_records(records.clone()).unwrap();
+
     w.close(held, 0);
-    assert_eq!(opens_in_older(&w), Ok(()));
+    w.stored.record_changes_since(&loaded).apply_to(&mut records);
+    assert_eq!(records, w.stored.stored_records());
 }
 
 #[test]

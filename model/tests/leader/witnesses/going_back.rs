@@ -117,14 +117,6 @@ fn w11_an_earlier_timeline_of_another_system_is_no_way_back() {
 }
 
 #[test]
-fn w11_older_witnesses_do_not_hold_up_an_upgraded_leader() {
-    let mut c = Cluster { older: vec!['b', 'c'], ..Cluster::new(witnessed("abc"), 2) };
-    c.promote(1);
-    c.run(1);
-    assert_eq!(c.objection(1), "");
-}
-
-#[test]
 fn w11_an_accepted_timeline_begins_a_higher_era_with_higher_epochs_after_the_steps_of_a_failover() {
     let (mut c, former) = promoted_for(100);
     let later = Arc::clone(&c.w.stored);

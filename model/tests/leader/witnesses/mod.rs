@@ -45,7 +45,7 @@ fn request(witness: char) -> ExtensionRequest {
         lease: seconds(6),
         ride_through_left: Duration::from_secs(200),
         timeline: None,
-        serving: None,
+        serving: Vec::new(),
     }
 }
 
@@ -57,15 +57,13 @@ struct Cluster {
     /// Who asks which witnesses each second.
     riding: Vec<(u128, &'static str)>,
     has_standby: bool,
-    /// The witnesses that answer as 0.1.2 does.
-    older: Vec<char>,
 }
 
 impl Cluster {
     fn new(settings: Settings, executors: u128) -> Self {
         let witnesses = "abcde".chars().map(|it| (address(it), Witness::start(address(it), Tick::ZERO))).collect();
         let (w, renewing) = (World::with(20, settings), (1..=executors).collect());
-        let mut cluster = Self { w, witnesses, renewing, riding: Vec::new(), has_standby: true, older: Vec::new() };
+        let mut cluster = Self { w, witnesses, renewing, riding: Vec::new(), has_standby: true };
         for n in 1..=executors {
             cluster.register(n);
         }
@@ -134,11 +132,7 @@ impl Cluster {
     fn answer(&mut self, polls: &[(PollId, Poll)]) {
         for (id, poll) in polls {
             let Some(witness) = self.witnesses.get_mut(&poll.witness) else { continue };
-            let mut answer = PollAnswer { is_standby: self.has_standby, ..witness.poll(self.w.now, poll).unwrap() };
-            if self.older.iter().any(|name| address(*name) == poll.witness) {
-                answer =
-                    PollAnswer { timelines: Vec::new(), remembers_for: None, silence_towards_unknown: None, ..answer };
-            }
+            let answer = PollAnswer { is_standby: self.has_standby, ..witness.poll(self.w.now, poll).unwrap() };
             self.w.step(Event::Polled(*id, poll.witness.clone(), answer));
         }
     }

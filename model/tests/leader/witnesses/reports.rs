@@ -36,18 +36,16 @@ fn c7_an_owner_that_has_not_reported_for_a_lease_is_a_problem_however_long_its_s
 #[test]
 fn c7_a_host_rides_through_only_for_the_shards_that_it_serves() {
     let (mut witness, now, count) = (Witness::start(address('a'), Tick::ZERO), Tick(1), ShardCount::new(12).unwrap());
-    let mut ask = |n, serving: Option<Vec<u32>>| {
-        let serving = serving.map(|shards| shards.into_iter().map(ShardId).collect());
+    let mut ask = |n, serving: Vec<u32>| {
+        let serving = serving.into_iter().map(ShardId).collect();
         witness.extend(now, &ExtensionRequest { serving, ..request('a') }, key_hash(n)).unwrap();
         let riding = witness.riding_through(now).unwrap();
         (riding.to_string(), riding.unserved(count).unwrap_or_default())
     };
-    let (riding, unserved) = ask(1, Some(Vec::new()));
+    let (riding, unserved) = ask(1, Vec::new());
     assert_eq!(riding, "1 executor keeps its lease, but serves no shard");
     assert_eq!(unserved, "12 of 12 shards are not known to be served (0-11)");
-    let (riding, unserved) = ask(2, Some(vec![0, 1, 2, 3, 7]));
+    let (riding, unserved) = ask(2, vec![0, 1, 2, 3, 7]);
     assert!(riding.starts_with("1 executor is riding through") && riding.ends_with("serves no shard"), "{riding}");
     assert_eq!(unserved, "7 of 12 shards are not known to be served (4-6, 8-11)");
-    let (riding, unserved) = ask(3, None);
-    assert!(riding.starts_with("2 executors are riding through") && unserved.is_empty(), "an older host does not say");
 }

@@ -138,11 +138,3 @@ fn w9_nothing_is_given_out_until_a_majority_has_been_silent_towards_unknown_exec
     assert!(extends_lost_host(&mut c, "ab"));
     assert_eq!(reconciled_after(&mut c), 6);
 }
-
-#[test]
-fn w9_with_a_majority_of_older_witnesses_nothing_is_given_out_until_no_executor_can_ride_through() {
-    let mut c = Cluster { older: vec!['a', 'b'], ..failed_over() };
-    c.run(100);
-    assert!(c.w.full_status().troubles[0].contains("of version 0.1.3 or later"));
-    assert_eq!(reconciled_after(&mut c), 230);
-}

@@ -129,7 +129,7 @@ async fn history(client: Client, key: &str, attempts: &[tasks::Begun]) -> Result
     let mut outputs = Vec::new();
     for last in attempts {
         if journal.iter().any(|(_, it)| matches!(it, Event::Ended { attempt, .. } if *attempt == last.attempt)) {
-            let events = cell.output(TaskRef::Id(&last.id), None).await?;
+            let events = cell.output_of(tasks::WORK, TaskRef::Id(&last.id), None).await?;
             outputs.push((last.clone(), events.map_ok(|it| Arc::unwrap_or_clone(it.event)).try_collect().await?));
         }
     }

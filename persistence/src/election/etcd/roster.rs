@@ -5,7 +5,7 @@
 //! can report it as missing until the key's lease ends.
 
 use super::join_tokens::{self, TokenEntry};
-use super::{EtcdElections, FORMAT, Place, repeatable};
+use super::{EtcdElections, Place, repeatable};
 use crate::cluster::Error;
 use crate::election::{Elections, JoinTokens, Roster};
 use crate::etcd::{EtcdConnection, EtcdOptions, prefix};
@@ -195,10 +195,6 @@ impl Roster for EtcdRoster {
             managers.push(ManagerStatus { address, role: ManagerRole::Missing });
         }
         Ok(managers)
-    }
-
-    async fn has_older_manager(&self) -> Result<bool, Error> {
-        Ok(self.places(&self.elections.queue()).await?.iter().any(|place| place.format < FORMAT))
     }
 
     async fn list_join_tokens(&self, tokens: &JoinTokens) -> Result<(), Error> {

@@ -1,8 +1,8 @@
 //! Tells which stored addresses of managers belong to processes that use this database now.
 //!
 //! A copy of a database has the original's rows, however recent, but none of its locks. So a unit's manager proves its
-//! presence by holding an advisory lock that is named after its row. Managers that belong to no unit, and all managers
-//! of version 0.1.3, hold no such lock. They count as present once their row is seen to change.
+//! presence by holding an advisory lock that is named after its row. Managers that belong to no unit hold no such
+//! lock. They count as present once their row is seen to change.
 
 use super::database::Query;
 use crate::cluster::postgres::lock::hex;

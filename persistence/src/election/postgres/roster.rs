@@ -291,11 +291,6 @@ impl Roster for PostgresRoster {
         Ok(locked(&self.proof).accepted(&rows))
     }
 
-    /// Always `false`, because every build that has the election on PostgreSQL reads the current store format.
-    async fn has_older_manager(&self) -> Result<bool, Error> {
-        Ok(false)
-    }
-
     async fn list_join_tokens(&self, tokens: &JoinTokens) -> Result<(), Error> {
         self.tokens.renew(&self.link, tokens).await
     }

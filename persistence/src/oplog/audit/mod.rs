@@ -23,9 +23,6 @@ use super::{Entry, EntryIndex, Error, Writer};
 use async_trait::async_trait;
 use leasehold_model::{AgentId, ShardId};
 
-/// Another name for [`AgentStatus`], kept for compatibility.
-pub use AgentStatus as Standing;
-
 /// Whether an oplog's agent runs, is suspended or was deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AgentStatus {

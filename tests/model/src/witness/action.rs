@@ -83,8 +83,7 @@ pub fn weighted(extra: Extra) -> Vec<(Action, usize)> {
         let failover = |config| (Action::Failover { config, stored }, 8);
         actions.extend([(Action::ResumeStore { stored }, 30), failover(Config::Usual)]);
         if extra == Extra::Settings {
-            actions
-                .extend([Config::Shorter, Config::Longer, Config::OtherList, Config::Off, Config::Older].map(failover));
+            actions.extend([Config::Shorter, Config::Longer, Config::OtherList, Config::Off].map(failover));
         }
     }
     if extra == Extra::Timelines {

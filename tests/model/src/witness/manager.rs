@@ -13,7 +13,6 @@ use leasehold_model::leader::{Confirmation, Effect, Event, Leader, Note, Reply, 
 use leasehold_model::state::ClusterState;
 use leasehold_model::steering::Steer;
 use leasehold_model::timeline::ServerTimeline;
-use leasehold_model::witness::Witnessing;
 use leasehold_model::{ClusterName, ManagerId, ShardCount, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,12 +47,9 @@ impl Store {
         ClusterState::empty(ClusterName::new("model").expect("a valid name"), count)
     }
 
-    /// Reads the records back from their stored form. For an older manager, those of witnesses get keys that it does not know.
-    fn load(&self, config: Config, state: &ClusterState) -> Arc<ClusterState> {
-        let (known, unknown) = ("witnessed_leases/", "unknown/");
-        let (from, to) = if config == Config::Older { (known, unknown) } else { (unknown, known) };
-        let records = state.stored_records().into_iter().map(|(key, value)| (key.replace(from, to), value));
-        let state = state.clone().with_records(records).expect("the stored records are sound");
+    /// Reads the records back from their stored form.
+    fn load(&self, state: &ClusterState) -> Arc<ClusterState> {
+        let state = state.clone().with_records(state.stored_records()).expect("the stored records are sound");
         Arc::new(state.read_from_server(Some(ServerTimeline { system: 1, number: self.promotions + 1 })))
     }
 }
@@ -87,7 +83,7 @@ impl Cluster {
     pub fn take_over(&mut self, config: Config, stored: &ClusterState) {
         self.ids += 1;
         let (id, now) = (ManagerId::from_u128(self.ids.into()), self.network.clock(Node::Leader));
-        let (state, mut effects) = (self.store.load(config, stored), Vec::new());
+        let (state, mut effects) = (self.store.load(stored), Vec::new());
         let leader = Leader::take_over(config.settings(), id, Arc::clone(&state), now, &mut effects);
         let (commits, (callers, timer, confirming, stalled)) = (Commits::new(state), Default::default());
         self.managers.insert(0, Manager { config, leader, commits, callers, timer, confirming, stalled });
@@ -255,11 +251,8 @@ impl Cluster {
     fn reply(&mut self, side: usize, request: RequestId, reply: Reply) {
         let Some((at, attempt)) = self.managers[side].callers.remove(&request) else { return };
         let result = match reply {
-            Reply::Granted(mut grant) => {
+            Reply::Granted(grant) => {
                 self.check_told(attempt.executor, &grant.set);
-                if self.managers[side].config == Config::Older {
-                    grant.witnessing = Witnessing::Unsupported;
-                }
                 Ok(grant)
             }
             Reply::Refused(refusal) => Err(CallError::Refused(refusal)),

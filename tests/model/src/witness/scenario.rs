@@ -61,7 +61,7 @@ pub const ALL: &[Scenario] = &[
     WALKS,
     Scenario {
         name: "witness setting walks",
-        text: "the same while lengths and lists change, witnesses are switched off, and older managers lead",
+        text: "the same while lengths and lists change, and witnesses are switched off",
         extra: Extra::Settings,
         reach: &[ExtendedInChange, LetGo, Reaped, Healed],
         ..WALKS
@@ -105,14 +105,7 @@ pub const ALL: &[Scenario] = &[
     Scenario {
         name: "witness settings",
         text: "leaders with other lists and lengths follow each other, and an executor misses some",
-        orders: &[
-            Wait(4),
-            STAYS_AWAY,
-            failover(Config::OtherList),
-            failover(Config::Shorter),
-            failover(Config::Off),
-            failover(Config::Older),
-        ],
+        orders: &[Wait(4), STAYS_AWAY, failover(Config::OtherList), failover(Config::Shorter), failover(Config::Off)],
         reach: &[ExtendedInChange],
         ..WALKS
     },

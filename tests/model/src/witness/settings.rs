@@ -21,8 +21,6 @@ pub enum Config {
     /// It shares one witness with the usual list.
     OtherList,
     Off,
-    /// A release without witnesses. It ignores their records, and its grants say nothing of them.
-    Older,
 }
 
 impl Config {
@@ -32,7 +30,7 @@ impl Config {
             Self::Usual | Self::OtherList => Some((6, 30)),
             Self::Shorter => Some((4, 24)),
             Self::Longer => Some((9, LONGEST_RIDE)),
-            Self::Off | Self::Older => None,
+            Self::Off => None,
         }
     }
 

@@ -1,8 +1,7 @@
-//! How older peers and the stores tell a follower: by a mark in its id. So a row needs no field that an older manager would
-//! reject or drop.
+//! A follower is marked in its id. The stores have no other field for an executor's kind.
 
 use crate::follow::ExecutorKind;
-use crate::ids::{ExecutorId, InvalidValue};
+use crate::ids::ExecutorId;
 
 /// Bytes 6 to 9 of an id.
 const MARK_BITS: u128 = 0xffff_ffff << 48;
@@ -27,17 +26,4 @@ impl ExecutorId {
 #[must_use]
 pub const fn kind_of(id: ExecutorId) -> ExecutorKind {
     if id.is_follower() { ExecutorKind::Follower } else { ExecutorKind::Dialled }
-}
-
-/// The kind of an executor that says whether it is a `follower`. An older one does not say.
-///
-/// # Errors
-/// It contradicts its id, so the next leader would read another kind from the store.
-pub fn stated_kind(id: ExecutorId, follower: Option<bool>) -> Result<ExecutorKind, InvalidValue> {
-    match follower {
-        Some(stated) if stated != id.is_follower() => {
-            Err(InvalidValue::new("follower", stated, "what the mark in executor_id says"))
-        }
-        Some(_) | None => Ok(kind_of(id)),
-    }
 }

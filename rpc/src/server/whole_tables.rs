@@ -9,7 +9,7 @@ use std::time::Duration;
 const PAUSE_PER_TUNNEL: Duration = Duration::from_micros(10);
 
 /// A whole table for each change, or for several. `members` says whether the watcher is sent the tunnel records.
-pub(crate) fn whole_tables(updates: Updates, members: bool) -> Updates {
+pub(super) fn whole_tables(updates: Updates, members: bool) -> Updates {
     let tables = futures::stream::unfold((tables(updates), Duration::ZERO), move |(mut tables, pause)| async move {
         if members && pause >= Duration::from_millis(1) {
             tokio::time::sleep(pause).await;
