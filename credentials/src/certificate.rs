@@ -3,32 +3,56 @@
 //! The process checks its own certificate in the same way as its peers will. So a mistake is reported at the start with
 //! its remedy, and not later as a failed handshake.
 
-use crate::pem::sections;
 use crate::{Content, Error, Fault, File};
+use pem::Pem;
 use rustls::RootCertStore;
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
 
+/// All sections of a PEM file. Comments, and other text between the sections, are skipped.
+///
+/// rustls does not read the file itself, because it silently skips a section whose markers are not alone on their lines.
+fn sections(content: &Content) -> Result<Vec<Pem>, Error> {
+    let lines = content.text.split_inclusive(['\r', '\n']);
+    let text: String = lines.filter(|line| !line.trim_start().starts_with('#')).collect();
+
+    // The parser skips a section that lacks one of its markers. Its error is dropped, because it can quote a key.
+    match pem::parse_many(&text) {
+        Ok(all) if ["-----BEGIN", "-----END"].iter().all(|marker| text.matches(marker).count() == all.len()) => Ok(all),
+        Ok(_) | Err(_) => {
+            Err(content.file.error("has a PEM section that is incomplete, or has a blank line or other text in it"))
+        }
+    }
+}
+
 /// The certificates of a file, decoded and as clean PEM. There is at least one.
 fn certificates(content: &Content) -> Result<(Vec<CertificateDer<'static>>, String), Error> {
-    let mut all = Vec::new();
-    let mut pem = String::new();
-    for section in sections(content)?.into_iter().filter(|section| section.label.ends_with("CERTIFICATE")) {
-        let advice = "write it again with `openssl x509`";
-        let invalid =
-            || content.file.error(format_args!("has an invalid certificate at line {}; {advice}", section.line));
-        all.push(section.decode().ok_or_else(invalid)?);
-        pem.push_str(&section.pem);
-    }
-
+    let mut all = sections(content)?;
+    all.retain(|section| section.tag().ends_with("CERTIFICATE"));
     if all.is_empty() {
         return Err(content.file.error("is not a list of PEM certificates"));
     }
-    Ok((all, pem))
+    if let Some(index) = all.iter().position(|section| section.tag() != "CERTIFICATE") {
+        let advice = "write it again with `openssl x509`";
+        return Err(content.file.error(format_args!("has an invalid certificate: number {}; {advice}", index + 1)));
+    }
+
+    let pem = all.iter().map(pem::encode).collect();
+    Ok((all.into_iter().map(|section| section.into_contents().into()).collect(), pem))
+}
+
+/// The revocation lists of a PEM file.
+///
+/// # Errors
+/// A section of the file is damaged.
+pub fn revocation_lists(content: &Content) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
+    let lists = sections(content)?.into_iter().filter(|section| section.tag() == "X509 CRL");
+    Ok(lists.map(|section| section.into_contents().into()).collect())
 }
 
 /// The end of a certificate's validity in Unix seconds. `None` unless it is X.509 version 3.
@@ -56,7 +80,8 @@ pub struct Authorities {
     pub roots: Arc<RootCertStore>,
     /// For a client that parses PEM itself.
     pub pem: String,
-    certificates: Vec<CertificateDer<'static>>,
+    /// For a client that verifies certificates itself.
+    pub certificates: Vec<CertificateDer<'static>>,
 }
 
 impl Authorities {
@@ -118,7 +143,10 @@ impl Identity {
     pub fn parse(cert: &Content, key: &Content) -> Result<Self, Error> {
         let (chain, chain_pem) = certificates(cert)?;
         EndEntityCert::try_from(&chain[0]).map_err(|error| cert.file.error(Fault::from(&error).explain("")))?;
-        let found = sections(key)?.into_iter().find_map(|section| Some((section.decode()?, section.pem)));
+
+        // The parser's error is dropped, because it can quote the key.
+        let decode = |pem: String| Some((PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()?, pem));
+        let found = sections(key)?.iter().map(pem::encode).find_map(decode);
         let (der, key_pem) = found.ok_or_else(|| key.file.error("holds no unencrypted private key in PEM"))?;
         let certified = CertifiedKey::from_der(chain, der, &default_provider())
             .map_err(|error| key.file.error(format_args!("cannot be used with {}: {error}", cert.file.key)))?;
@@ -166,5 +194,38 @@ impl Identity {
 
     fn leaf(&self) -> EndEntityCert<'_> {
         EndEntityCert::try_from(&self.certified.cert[0]).expect("`parse` has read it")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ONE: &str = "-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n";
+
+    fn count(text: String) -> Result<usize, Error> {
+        Ok(revocation_lists(&Content { file: File::new("key", "a.pem"), text })?.len())
+    }
+
+    #[test]
+    fn sections_are_found_however_files_were_joined() {
+        for between in ["", " ", "\r\n", "\r", "\n  ", "subject=a\n"] {
+            assert_eq!(count([ONE.trim(), between, ONE].concat()), Ok(2), "{between:?}");
+        }
+    }
+
+    #[test]
+    fn a_section_that_is_commented_out_does_not_count() {
+        let comment: String = ONE.lines().map(|line| format!("# {line}\n")).collect();
+        assert_eq!(count([ONE, &comment, ONE].concat()), Ok(2));
+    }
+
+    #[test]
+    fn a_damaged_section_is_refused_wherever_it_is() {
+        for damaged in [&ONE[..27], &ONE[1..], &format!("#{ONE}"), &ONE.replace("END X", "END Y")] {
+            for parts in [[ONE, damaged], [damaged, ONE]] {
+                assert!(count(parts.concat()).is_err_and(|error| error.why.contains("incomplete")), "{parts:?}");
+            }
+        }
     }
 }

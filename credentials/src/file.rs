@@ -8,7 +8,6 @@ use std::path::PathBuf;
 
 /// The largest file that is read: 1 MiB.
 const MAX_BYTES: u64 = 1024 * 1024;
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// A file that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,7 +70,7 @@ impl File {
     /// Reads all of it.
     ///
     /// # Errors
-    /// It is unreadable, not a regular file, too large, or in UTF-16.
+    /// It is unreadable, not a regular file, too large, or not text.
     pub fn read(&self) -> Result<Content, Error> {
         let unreadable = |error| self.error(format_args!("cannot be read: {error}"));
         // Opening a pipe would block, and it could not be read a second time.
@@ -86,10 +85,15 @@ impl File {
         if bytes.len() as u64 > MAX_BYTES {
             return Err(self.error(format_args!("is larger than {MAX_BYTES} bytes")));
         }
-        if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = bytes[..] {
-            return Err(self.error("is in UTF-16; save it as UTF-8"));
+
+        // Malformed bytes are no error here, because comments may be in any encoding.
+        let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+        if text.contains('\0') {
+            return Err(
+                self.error("is not UTF-8, or UTF-16 with a byte order mark; save it as UTF-8 text, such as PEM")
+            );
         }
-        // Comments in the file may be in any encoding, and concatenated files can have byte order marks in the middle.
-        Ok(Content { file: self.clone(), text: String::from_utf8_lossy(&bytes).replace(BYTE_ORDER_MARK, "") })
+        // Concatenated files have byte order marks in the middle.
+        Ok(Content { file: self.clone(), text: text.replace('\u{feff}', "") })
     }
 }

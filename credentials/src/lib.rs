@@ -5,10 +5,9 @@
 mod certificate;
 mod fault;
 mod file;
-mod pem;
 mod reread;
 
-pub use certificate::{Authorities, Identity, Usage, expiry};
+pub use certificate::{Authorities, Identity, Usage, expiry, revocation_lists};
 pub use fault::{Fault, explain_refusal, tls_error};
 pub use file::{Content, Error, File};
 pub use reread::Reread;

@@ -18,7 +18,13 @@ NOT_BUILT = {
     "zstd-sys": ("zstd/COPYING", "zstd/contrib", "zstd/lib/dictBuilder", "zstd/lib/legacy"),
 }
 # Crates that were packed without their licence file, and a crate of the same repository that has it.
-LICENCE_FROM = {"sqlx-core": "sqlx", "sqlx-postgres": "sqlx", "sqlx-sqlite": "sqlx", "tonic-prost": "tonic"}
+LICENCE_FROM = {
+    "asn1-rs-impl": "asn1-rs",
+    "sqlx-core": "sqlx",
+    "sqlx-postgres": "sqlx",
+    "sqlx-sqlite": "sqlx",
+    "tonic-prost": "tonic",
+}
 # Crates that offer a choice of licences, and were packed with the text of only this one.
 ONLY_TEXT = {"object_store": "Apache-2.0", "wide": "Zlib"}
 # The share of a licence's standard wording that a crate's files must have. Names and appendices differ.

@@ -27,7 +27,7 @@ const PACE: Duration = Duration::from_secs(2);
 /// What both commands need to know.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Counting {
-    /// The file to count: UTF-8 or UTF-16, at most 64 MiB
+    /// The file to count: UTF-8, or UTF-16 with a byte order mark; at most 64 MiB
     file: PathBuf,
     /// Which agents count
     #[arg(long = "type", value_enum, default_value = "counter")]

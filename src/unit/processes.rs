@@ -3,13 +3,10 @@
 //! On other systems the list is empty.
 
 use leasehold_rpc::platform::Platform;
+use procfs_core::FromRead;
+use procfs_core::process::{Stat, StatFlags};
 use rustix::process::{Pid, Signal, getpid};
 use std::fs;
-
-/// The kernel's flag `PF_FORKNOEXEC`.
-const FORKED_WITHOUT_EXEC: u32 = 0x40;
-/// The index of `sigcatch` among the fields that follow the name in `/proc/PID/stat`.
-const SIGCATCH_FIELD: usize = 31;
 
 /// A process that has not ended. An id is `None` if it belongs to another PID namespace.
 pub(super) struct Process {
@@ -25,33 +22,24 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Parses `/proc/PID/stat`, which reads `PID (NAME) STATE PARENT …`. Returns `None` for a zombie.
-    fn parse(stat: &str) -> Option<Self> {
-        // The name may itself contain spaces and parentheses.
-        let (pid_and_name, fields) = stat.rsplit_once(") ")?;
-        let (pid, name) = pid_and_name.split_once(" (")?;
-        let fields = Vec::from_iter(fields.split(' '));
-        let [state, parent, group, session, _, _, flags, ..] = fields[..] else { return None };
-        if state == "Z" {
+    /// Reads the process `id`, which is a number or `self`. Returns `None` for a zombie.
+    fn read(id: &str) -> Option<Self> {
+        let stat = Stat::from_file(format!("/proc/{id}/stat")).ok()?;
+        if stat.state == 'Z' {
             return None;
         }
 
-        let parse_id = |id: &str| pid_of(id.parse().ok()?);
+        // The ids of a process that is being removed can be negative.
+        let pid = |id: i32| pid_of(id.try_into().ok()?);
         Some(Self {
-            pid: parse_id(pid)?,
-            parent: parse_id(parent),
-            group: parse_id(group),
-            session: parse_id(session),
-            name: name.to_owned(),
-            is_fork: flags.parse::<u32>().ok()? & FORKED_WITHOUT_EXEC != 0,
-            handlers: fields.get(SIGCATCH_FIELD)?.parse().ok()?,
+            pid: pid(stat.pid)?,
+            parent: pid(stat.ppid),
+            group: pid(stat.pgrp),
+            session: pid(stat.session),
+            name: stat.comm,
+            is_fork: StatFlags::from_bits_retain(stat.flags).contains(StatFlags::PF_FORKNOEXEC),
+            handlers: stat.sigcatch,
         })
-    }
-
-    /// Reads the process `id`, which is a number or `self`.
-    fn read(id: &str) -> Option<Self> {
-        let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
-        Self::parse(&String::from_utf8_lossy(&stat))
     }
 
     pub const fn handles(&self, signal: Signal) -> bool {

@@ -29,7 +29,7 @@ const MODES: [&str; 5] = ["disable", "prefer", "require", "verify-ca", "verify-f
 
 /// Returns `url` as our stores read it, or `None` if it is not a URL of PostgreSQL (U1).
 pub(crate) fn translate(url: &str) -> Option<String> {
-    let (scheme, rest) = url.trim_start_matches('\u{feff}').trim().split_once("://")?;
+    let (scheme, rest) = typed::trimmed(url).split_once("://")?;
     let dialect = scheme.strip_prefix("jdbc:").unwrap_or(scheme).split('+').next().filter(|it| SCHEMES.contains(it))?;
     let scheme = if dialect == "postgres" { dialect } else { "postgresql" };
 

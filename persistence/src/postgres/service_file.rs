@@ -35,7 +35,7 @@ pub(super) fn read(variables: &BTreeMap<String, String>) -> Result<Section, Stri
     for file in files {
         let in_file = |why: String| format!("PGSERVICE: the file {}: {why}", file.display());
         let text = match fs::read(&file) {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Ok(bytes) => encoding_rs::UTF_8.decode(&bytes).0.into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(in_file(error.to_string())),
         };
@@ -49,7 +49,7 @@ pub(super) fn read(variables: &BTreeMap<String, String>) -> Result<Section, Stri
 /// As in libpq, the first section of a name counts, and in it the first value of a parameter.
 fn find_section(text: &str, service: &str) -> Result<Option<Section>, String> {
     let heading = format!("[{service}]");
-    let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
+    let mut lines = text.lines().map(str::trim).enumerate();
     if !lines.any(|(_, line)| line.starts_with(&heading)) {
         return Ok(None);
     }

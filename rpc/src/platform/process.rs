@@ -195,6 +195,8 @@ fn state(platform: Platform, pid: u32) -> State {
 #[cfg(target_os = "linux")]
 mod linux {
     use super::{Activity, State};
+    use procfs_core::FromRead;
+    use procfs_core::process::{Stat, StatFlags};
     use rustix::io::Errno;
     use rustix::process::{Pid, PidfdFlags, pidfd_open};
     use std::fs::{self, File};
@@ -202,12 +204,6 @@ mod linux {
     use std::os::unix::fs::FileExt;
     use std::path::Path;
 
-    /// `PF_EXITING`. The kernel sets this flag of a thread before it closes the files of its process.
-    const EXITING: u64 = 4;
-    /// `PF_DUMPCORE`. Only the thread that takes a fault's signal gets this flag, also if no core file is written.
-    const HAS_FAULTED: u64 = 0x200;
-    /// `PF_SIGNALED`. A thread gets it if a signal ends it, as the exit or the fault of any other thread does.
-    const SIGNALLED: u64 = 0x400;
     /// More than a file `stat` has.
     const STAT_BYTES: usize = 2048;
 
@@ -243,23 +239,25 @@ mod linux {
     pub(super) fn has_ended_by_itself(stat: &File) -> bool {
         let mut bytes = [0; STAT_BYTES];
         let Ok(length) = stat.read_at(&mut bytes, 0) else { return false };
-        let Some(Thread { flags, .. }) = Thread::parse(&bytes[..length]) else { return false };
+        let Ok(thread) = Stat::from_read(&bytes[..length]) else { return false };
 
-        let has_exited = flags & EXITING != 0 && flags & SIGNALLED == 0;
-        has_exited || flags & HAS_FAULTED != 0
+        // A thread is signalled if a signal ends it, as the exit or the fault of any other thread does.
+        let has_exited = has_flag(&thread, StatFlags::PF_EXITING) && !has_flag(&thread, StatFlags::PF_SIGNALED);
+        // Only the thread that takes a fault's signal gets this flag, also if no core file is written.
+        has_exited || has_flag(&thread, StatFlags::PF_DUMPCORE)
     }
 
     fn read_state(number: &str) -> Option<State> {
         let folder = Path::new("/proc").join(number);
-        let main = Thread::parse(&fs::read(folder.join("stat")).ok()?)?;
+        let main = Stat::from_file(folder.join("stat")).ok()?;
 
         // The main thread can be a zombie while others run on.
         for entry in fs::read_dir(folder.join("task")).ok()? {
             match fs::read(entry.ok()?.path().join("stat")) {
-                Ok(stat) if Thread::parse(&stat)?.has_ended => {}
+                Ok(stat) if has_ended(&Stat::from_read(stat.as_slice()).ok()?) => {}
                 Ok(_) => {
                     return Some(State::Running {
-                        start_time: main.start_time,
+                        start_time: main.starttime,
                         activity: activity(&folder, number, &main),
                     });
                 }
@@ -271,47 +269,27 @@ mod linux {
     }
 
     /// The file `stat` of a process describes its main thread, but has the processor time of all threads.
-    fn activity(folder: &Path, number: &str, process: &Thread) -> Option<Activity> {
-        let main = Thread::parse(&fs::read(folder.join("task").join(number).join("stat")).ok()?)?;
-        let other_threads = process.ticks.saturating_sub(main.ticks);
+    fn activity(folder: &Path, number: &str, process: &Stat) -> Option<Activity> {
+        let main = Stat::from_file(folder.join("task").join(number).join("stat")).ok()?;
+        let main_thread = main.utime + main.stime;
+        let other_threads = (process.utime + process.stime).saturating_sub(main_thread);
 
         // A thread may end while the others are read.
-        let stats = fs::read_dir(folder.join("task")).ok()?.flatten().flat_map(|it| fs::read(it.path().join("stat")));
-        let threads = stats.filter_map(|stat| Thread::parse(&stat));
-        let runnable_threads = threads.map(|thread| u32::from(thread.is_runnable)).sum();
+        let entries = fs::read_dir(folder.join("task")).ok()?.flatten();
+        let threads = entries.flat_map(|it| Stat::from_file(it.path().join("stat")));
+        let runnable_threads = threads.map(|thread| u32::from(thread.state == 'R')).sum();
 
-        main.is_active.then_some(Activity { main_thread: main.ticks, other_threads, runnable_threads })
+        matches!(main.state, 'R' | 'S').then_some(Activity { main_thread, other_threads, runnable_threads })
     }
 
-    struct Thread {
-        has_ended: bool,
-        is_active: bool,
-        is_runnable: bool,
-        flags: u64,
-        ticks: u64,
-        start_time: u64,
+    /// The kernel marks a thread as exiting before it closes the files of its process.
+    fn has_ended(thread: &Stat) -> bool {
+        matches!(thread.state, 'Z' | 'X') || has_flag(thread, StatFlags::PF_EXITING)
     }
 
-    impl Thread {
-        /// Reads the fields 3, 9, 14, 15 and 22 of a file `stat`. Field 2 is the thread's name in brackets,
-        /// and may hold any bytes.
-        fn parse(stat: &[u8]) -> Option<Self> {
-            let text = String::from_utf8_lossy(stat);
-            let (_, after_name) = text.rsplit_once(')')?;
-            let field = |number: usize| after_name.split_whitespace().nth(number - 3);
-
-            let is_zombie = matches!(field(3)?, "Z" | "X");
-            let count = |number: usize| field(number)?.parse::<u64>().ok();
-            let flags = count(9)?;
-            Some(Self {
-                has_ended: is_zombie || flags & EXITING != 0,
-                is_active: matches!(field(3)?, "R" | "S"),
-                is_runnable: field(3)? == "R",
-                flags,
-                ticks: count(14)? + count(15)?,
-                start_time: count(22)?,
-            })
-        }
+    /// `Stat::flags` would fail on a flag of a newer kernel.
+    fn has_flag(thread: &Stat, flag: StatFlags) -> bool {
+        StatFlags::from_bits_retain(thread.flags).contains(flag)
     }
 }
 

@@ -26,7 +26,7 @@ fn every_authority_of_a_bundle_is_trusted_despite_a_byte_order_mark_or_a_missing
         succeeded(&manager_command(&place, "executors", &flags));
     }
     write(&place, "bundle.pem", &[&others[..100], &ours]);
-    refused(&manager_command(&place, "executors", &flags), 78, &["tls.ca_file", "line 1"]);
+    refused(&manager_command(&place, "executors", &flags), 78, &["tls.ca_file", "incomplete"]);
 }
 
 #[test]
@@ -40,6 +40,18 @@ fn a_token_a_certificate_and_a_key_may_begin_with_a_byte_order_mark() {
     let mut manager = place.manager_with(&[CERT, KEY, JOIN]);
     let flags = ["--manager", &manager.address(), CA, "--set=cluster.join_token_file=mine"];
     succeeded(&manager_command(&place, "executors", &flags));
+}
+
+#[test]
+fn a_file_in_utf16_is_read_only_with_a_byte_order_mark() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let read_saved = |text: &str| {
+        std::fs::write(&file, Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))).unwrap();
+        File::new("admin.token_file", file.path()).read().map(|content| content.text)
+    };
+
+    assert_eq!(read_saved("\u{feff}token\r\n").as_deref(), Ok("token\r\n"));
+    assert!(read_saved("token\r\n").unwrap_err().why.contains("save it as UTF-8"));
 }
 
 #[test]

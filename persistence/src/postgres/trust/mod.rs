@@ -10,7 +10,6 @@
 //! A *root* is a trusted certificate that is its own issuer. A *path* leads from the server's certificate to an
 //! *anchor*, which is a root or such an intermediate authority.
 
-mod der;
 mod names;
 mod path;
 mod policy;
@@ -22,4 +21,3 @@ mod x509;
 pub(super) use policy::{ClientFiles, Encryption, Policy, Version};
 pub(super) use refusal::{explain, is_refused_by_libpq_too};
 pub(super) use verifier::Verifier;
-pub(super) use x509::Certificate;

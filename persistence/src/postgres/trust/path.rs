@@ -5,10 +5,11 @@
 
 use super::refusal::Refusal;
 use super::revocation::RevocationLists;
-use super::x509::{Certificate, SERVES, SIGNS_CERTIFICATES};
+use super::x509::{Certificate, unix_time};
 use leasehold_credentials::{Fault, Usage};
 use rustls::pki_types::{CertificateDer, UnixTime};
-use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
+use webpki::{EndEntityCert, anchor_from_trusted_cert};
+use x509_parser::extensions::KeyUsage;
 
 /// The search for a path from one server's certificate.
 pub(super) struct Search<'a> {
@@ -25,7 +26,8 @@ impl Search<'_> {
     pub fn run(&self, trusted: &[CertificateDer<'_>]) -> Result<(), Refusal> {
         let server = self.server;
         check_alone(server, self.now)?;
-        if !server.allows(SERVES) || server.extensions.has_other_type {
+        let serves = |usage: &KeyUsage| usage.digital_signature() || usage.key_encipherment() || usage.key_agreement();
+        if !server.allows(serves) || server.extensions.has_other_type {
             return Err(Fault::Usage(Usage::Server).into());
         }
 
@@ -89,10 +91,10 @@ impl Search<'_> {
             if server.issuer != anchor.subject || anchor.extensions.constrains_names {
                 return Err(if server.is_own_issuer() { Refusal::UNTRUSTED } else { Refusal::NeedsDirectRoot });
             }
-            if !server.signed.has_known_algorithm() {
+            if !server.signed().has_known_algorithm() {
                 return Err(Refusal::Algorithm);
             }
-            if !server.signed.is_signed_by(&anchor.key) {
+            if !server.signed().is_signed_by(anchor) {
                 return Err(Refusal::UNTRUSTED);
             }
             return self.check_path(&[server, anchor]);
@@ -104,7 +106,7 @@ impl Search<'_> {
         let end = EndEntityCert::try_from(&server_der)?;
         let between: Vec<_> = steps.iter().map(|it| CertificateDer::from(it.der)).collect();
         let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
-        let usage = KeyUsage::server_auth();
+        let usage = webpki::KeyUsage::server_auth();
         let found = end.verify_for_usage(algorithms, &anchors, &between, self.now, usage, None, None)?;
 
         let mut path = vec![server];
@@ -126,7 +128,7 @@ impl Search<'_> {
             }
         }
 
-        let has_issuers_key = server.key.encoded == authorities[0].key.encoded;
+        let has_issuers_key = server.key().raw == authorities[0].key().raw;
         if server.is_own_issuer() && (has_issuers_key || !server.extensions.identifies_issuer_key) {
             return Err(Refusal::NamedAsIssuer);
         }
@@ -159,17 +161,19 @@ fn parse_all<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<Certificate<'a>>
 /// Whether a certificate that looks self-signed was really signed by another key. libpq detects this by the authority
 /// key identifier, so only a certificate with that extension counts.
 fn names_another_key(certificate: &Certificate<'_>) -> bool {
-    let Certificate { signed, key, extensions, .. } = certificate;
-    extensions.identifies_issuer_key && signed.has_known_algorithm() && !signed.is_signed_by(key)
+    let signed = certificate.signed();
+    certificate.extensions.identifies_issuer_key && signed.has_known_algorithm() && !signed.is_signed_by(certificate)
 }
 
 /// The checks that every certificate of a path must pass by itself.
 fn check_alone(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), Fault> {
-    if now < certificate.not_before {
-        return Err(Fault::NotYetValid(certificate.not_before));
+    let not_before = unix_time(certificate.parsed.validity.not_before);
+    let not_after = unix_time(certificate.parsed.validity.not_after);
+    if now < not_before {
+        return Err(Fault::NotYetValid(not_before));
     }
-    if now > certificate.not_after {
-        return Err(Fault::Expired(certificate.not_after));
+    if now > not_after {
+        return Err(Fault::Expired(not_after));
     }
     if certificate.extensions.excludes_servers {
         return Err(Fault::Usage(Usage::Server));
@@ -188,6 +192,6 @@ fn may_sign(authority: &Certificate<'_>, intermediates: usize) -> bool {
     let is_old_root = authority.is_own_issuer() && (!authority.is_version_3 || extensions.key_usage.is_some());
 
     extensions.is_authority.unwrap_or(is_old_root)
-        && authority.allows(SIGNS_CERTIFICATES)
-        && extensions.max_intermediates.is_none_or(|max| intermediates <= usize::from(max))
+        && authority.allows(KeyUsage::key_cert_sign)
+        && extensions.max_intermediates.is_none_or(|max| intermediates <= max as usize)
 }

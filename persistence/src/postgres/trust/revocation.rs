@@ -1,53 +1,27 @@
 //! Certificate revocation lists. They are read here because webpki refuses version 1, which `openssl ca` makes by
 //! default.
 
-use super::der::{INTEGER, Reader, SEQUENCE};
 use super::refusal::Refusal;
-use super::x509::{Certificate, Extension, SIGNS_LISTS, Signed};
-use leasehold_credentials::File;
-use rustls::pki_types::pem::PemObject;
+use super::x509::{Certificate, Signed, unix_time};
+use leasehold_credentials::{File, revocation_lists};
 use rustls::pki_types::{CertificateRevocationListDer, UnixTime};
 use std::path::Path;
+use x509_parser::extensions::KeyUsage;
+use x509_parser::parse_x509_crl;
+use x509_parser::revocation_list::CertificateRevocationList;
 
-/// The tag of a list's extensions.
-const EXTENSIONS: u8 = 0xa0;
 /// The most lists in `sslcrldir`.
 const MAX_FILES: usize = 256;
 
-struct List<'a> {
-    signed: Signed<'a>,
-    issuer: &'a [u8],
-    this_update: UnixTime,
-    next_update: Option<UnixTime>,
-    serials: Vec<&'a [u8]>,
-    /// A critical extension limits the list to some certificates, or to the changes since another list.
-    has_critical_extension: bool,
-}
-
-impl<'a> List<'a> {
-    fn parse(der: &'a [u8]) -> Option<Self> {
-        let signed = Signed::parse(der)?;
-        let mut fields = signed.fields()?;
-        let _version = fields.take(INTEGER);
-        let _algorithm = fields.take(SEQUENCE)?;
-        let issuer = fields.take(SEQUENCE)?;
-        let this_update = fields.time()?;
-        let next_update = fields.time();
-
-        let mut entries = fields.sequence().unwrap_or(Reader(&[]));
-        let mut serials = Vec::new();
-        while !entries.is_empty() {
-            serials.push(entries.sequence()?.take(INTEGER)?);
-        }
-
-        let extensions = Extension::parse_all(fields.take(EXTENSIONS).unwrap_or_default())?;
-        let has_critical_extension = extensions.iter().any(|it| it.is_critical);
-        Some(Self { signed, issuer, this_update, next_update, serials, has_critical_extension })
-    }
-
-    fn is_current(&self, now: UnixTime) -> bool {
-        self.this_update <= now && self.next_update.is_none_or(|next| now <= next)
-    }
+/// Whether `issuer` has signed `list`, and it is current.
+fn counts(list: &CertificateRevocationList<'_>, issuer: &Certificate<'_>, now: UnixTime) -> bool {
+    let signed = Signed {
+        data: list.tbs_cert_list.as_ref(),
+        algorithm: &list.signature_algorithm,
+        signature: list.signature_value.as_ref(),
+    };
+    let is_current = unix_time(list.last_update()) <= now && list.next_update().is_none_or(|it| now <= unix_time(it));
+    list.issuer().as_raw() == issuer.subject && is_current && signed.is_signed_by(issuer)
 }
 
 /// The lists of `sslcrl` and `sslcrldir`.
@@ -57,12 +31,15 @@ pub(super) struct RevocationLists(Vec<CertificateRevocationListDer<'static>>);
 impl RevocationLists {
     pub fn add_file(&mut self, file: &File) -> Result<(), String> {
         let invalid = || file.error("is not a list of revoked certificates in PEM; write it with `openssl crl`");
-        let content = file.read()?;
-        let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(content.text.as_bytes()).collect();
-        let lists = lists.ok().filter(|lists| !lists.is_empty()).ok_or_else(invalid)?;
+        let lists = revocation_lists(&file.read()?)?;
+        if lists.is_empty() {
+            return Err(invalid().into());
+        }
 
         for der in &lists {
-            if List::parse(der).ok_or_else(invalid)?.has_critical_extension {
+            let (_, list) = parse_x509_crl(der).map_err(|_| invalid())?;
+            // A critical extension limits the list to some certificates, or to the changes since another list.
+            if list.extensions().iter().any(|it| it.critical) {
                 return Err(file.error("has a partial or a delta list; use the authority's complete list").into());
             }
         }
@@ -92,15 +69,14 @@ impl RevocationLists {
 
     /// Succeeds if `issuer` has signed a current list, and no such list names `certificate`.
     pub fn check(&self, certificate: &Certificate<'_>, issuer: &Certificate<'_>, now: UnixTime) -> Result<(), Refusal> {
-        let counts = |list: &List<'_>| {
-            list.issuer == issuer.subject && list.is_current(now) && list.signed.is_signed_by(&issuer.key)
-        };
-        let lists: Vec<_> = self.0.iter().filter_map(|der| List::parse(der)).filter(counts).collect();
-
-        if lists.is_empty() || !issuer.allows(SIGNS_LISTS) {
+        let parsed = self.0.iter().flat_map(|der| parse_x509_crl(der)).map(|(_, list)| list);
+        let lists: Vec<_> = parsed.filter(|list| counts(list, issuer, now)).collect();
+        if lists.is_empty() || !issuer.allows(KeyUsage::crl_sign) {
             return Err(Refusal::NoCurrentList(issuer.label()));
         }
-        if lists.iter().any(|list| list.serials.contains(&certificate.serial)) {
+
+        let mut revoked = lists.iter().flat_map(|list| list.iter_revoked_certificates());
+        if revoked.any(|it| it.raw_serial() == certificate.parsed.raw_serial()) {
             return Err(Refusal::Revoked(certificate.label()));
         }
         Ok(())

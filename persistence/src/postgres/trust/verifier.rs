@@ -9,7 +9,6 @@ use super::x509::Certificate;
 use leasehold_credentials::{Authorities, Fault};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use std::fmt;
@@ -32,8 +31,7 @@ impl Trust {
     fn read(verification: &Verification) -> Result<Self, String> {
         let mut listed = Vec::new();
         if let Some(file) = &verification.root_file {
-            let authorities = Authorities::parse(&file.to_file().read()?)?;
-            listed.extend(CertificateDer::pem_slice_iter(authorities.pem.as_bytes()).flatten());
+            listed = Authorities::parse(&file.to_file().read()?)?.certificates;
         }
 
         let mut lists = None::<RevocationLists>;
@@ -115,11 +113,11 @@ impl ServerCertVerifier for Verifier {
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         // rustls has no function for a bare key here, and its function for certificates refuses version 1.
-        let key = parse(certificate)?.key;
+        let server = parse(certificate)?;
         let of_scheme = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
         let mut algorithms = of_scheme.flat_map(|(_, algorithms)| *algorithms);
 
-        if algorithms.any(|algorithm| key.verifies(*algorithm, message, signed.signature())) {
+        if algorithms.any(|algorithm| server.verifies(*algorithm, message, signed.signature())) {
             return Ok(HandshakeSignatureValid::assertion());
         }
         Err(CertificateError::BadSignature.into())
@@ -131,8 +129,8 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = parse(certificate)?.key;
-        verify_tls13_signature_with_raw_key(message, &key.encoded.into(), signed, &self.algorithms)
+        let server = parse(certificate)?;
+        verify_tls13_signature_with_raw_key(message, &server.key().raw.into(), signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -144,6 +142,7 @@ impl ServerCertVerifier for Verifier {
 mod tests {
     use super::*;
     use leasehold_harness::Certificates;
+    use rustls::pki_types::pem::PemObject;
     use std::path::Path;
     use std::time::Duration;
 

@@ -1,112 +1,61 @@
 //! The fields of a certificate that libpq checks. webpki hides them, and does not read version 1 at all.
 
-use super::der::{IDENTIFIER, INTEGER, OCTET_STRING, Reader, SEQUENCE, SET};
 use rustls::pki_types::{SignatureVerificationAlgorithm, UnixTime};
+use std::time::Duration;
+use x509_parser::asn1_rs::{Any, FromDer, Oid, Tag};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::{GeneralName, KeyUsage, ParsedExtension, X509Extension};
+use x509_parser::oid_registry as oid;
+use x509_parser::time::ASN1Time;
+use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo, X509Version};
 
-/// The tags of a certificate's optional fields, and of the kinds of alternative names.
-const VERSION: u8 = 0xa0;
-const ISSUER_ID: u8 = 0x81;
-const SUBJECT_ID: u8 = 0x82;
-const EXTENSIONS: u8 = 0xa3;
-const DNS_NAME: u8 = 0x82;
-const IP_ADDRESS: u8 = 0x87;
+/// The extensions that limit what a certificate is good for. The parser goes on if one of them is malformed.
+const LIMITS: [Oid<'static>; 7] = [
+    oid::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER,
+    oid::OID_X509_EXT_BASIC_CONSTRAINTS,
+    oid::OID_X509_EXT_CERT_TYPE,
+    oid::OID_X509_EXT_EXTENDED_KEY_USAGE,
+    oid::OID_X509_EXT_KEY_USAGE,
+    oid::OID_X509_EXT_NAME_CONSTRAINTS,
+    oid::OID_X509_EXT_SUBJECT_ALT_NAME,
+];
+/// The tag of a DNS name among the alternative names.
+const DNS_NAME: Tag = Tag(2);
 
-/// Object identifiers.
-const COMMON_NAME: &[u8] = &[0x55, 4, 3];
-const KEY_USAGE: &[u8] = &[0x55, 29, 15];
-const ALTERNATIVE_NAMES: &[u8] = &[0x55, 29, 17];
-const BASIC_CONSTRAINTS: &[u8] = &[0x55, 29, 19];
-const NAME_CONSTRAINTS: &[u8] = &[0x55, 29, 30];
-const POLICIES: &[u8] = &[0x55, 29, 32];
-const AUTHORITY_KEY_ID: &[u8] = &[0x55, 29, 35];
-const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 29, 37];
-const NETSCAPE_TYPE: &[u8] = &[0x60, 0x86, 0x48, 1, 0x86, 0xf8, 0x42, 1, 1];
-const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
+type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 
-/// Bits of the key usage. A server needs one of digitalSignature, keyEncipherment and keyAgreement.
-pub(super) const SERVES: u8 = 0xa8;
-pub(super) const SIGNS_CERTIFICATES: u8 = 0x04;
-pub(super) const SIGNS_LISTS: u8 = 0x02;
-/// The bit of the Netscape certificate type that marks a server.
-const NETSCAPE_SERVER: u8 = 0x40;
-
-pub(super) type Algorithm = &'static dyn SignatureVerificationAlgorithm;
-
-/// The envelope of a certificate or a revocation list.
-pub(super) struct Signed<'a> {
-    data: &'a [u8],
-    algorithm: &'a [u8],
-    signature: &'a [u8],
+/// A time before 1970 becomes the start of 1970.
+pub(super) fn unix_time(time: ASN1Time) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_secs(time.timestamp().try_into().unwrap_or(0)))
 }
 
-impl<'a> Signed<'a> {
-    pub fn parse(der: &'a [u8]) -> Option<Self> {
-        let mut parts = Reader(der).sequence()?;
-        Some(Self { data: parts.element()?.encoded, algorithm: parts.take(SEQUENCE)?, signature: parts.bits()? })
-    }
+/// Whether `found` is the algorithm that rustls encodes as `known`: an object identifier, and perhaps parameters.
+fn is_algorithm(found: &AlgorithmIdentifier<'_>, known: &[u8]) -> bool {
+    let Ok((rest, id)) = Oid::from_der(known) else { return false };
+    let parameters = Any::from_der(rest).ok().map(|(_, parameters)| parameters);
+    *found == AlgorithmIdentifier::new(id, parameters)
+}
 
-    /// The fields that the signature covers.
-    pub fn fields(&self) -> Option<Reader<'a>> {
-        Reader(self.data).sequence()
-    }
+/// The signature of a certificate or a revocation list, and the data that it covers.
+pub(super) struct Signed<'a> {
+    pub data: &'a [u8],
+    pub algorithm: &'a AlgorithmIdentifier<'a>,
+    pub signature: &'a [u8],
+}
 
+impl Signed<'_> {
     /// The supported algorithms that can have made its signature. They differ in the kind of key.
     fn algorithms(&self) -> impl Iterator<Item = Algorithm> {
         let known = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
-        known.iter().copied().filter(|it| it.signature_alg_id().as_ref() == self.algorithm)
+        known.iter().copied().filter(|it| is_algorithm(self.algorithm, &it.signature_alg_id()))
     }
 
     pub fn has_known_algorithm(&self) -> bool {
         self.algorithms().next().is_some()
     }
 
-    pub fn is_signed_by(&self, key: &PublicKey<'_>) -> bool {
-        self.algorithms().any(|algorithm| key.verifies(algorithm, self.data, self.signature))
-    }
-}
-
-pub(super) struct PublicKey<'a> {
-    /// The whole `SubjectPublicKeyInfo`.
-    pub encoded: &'a [u8],
-    algorithm: &'a [u8],
-    bits: &'a [u8],
-}
-
-impl<'a> PublicKey<'a> {
-    fn parse(encoded: &'a [u8]) -> Option<Self> {
-        let mut parts = Reader(encoded).sequence()?;
-        Some(Self { encoded, algorithm: parts.take(SEQUENCE)?, bits: parts.bits()? })
-    }
-
-    pub fn verifies(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
-        algorithm.public_key_alg_id().as_ref() == self.algorithm
-            && algorithm.verify_signature(self.bits, message, signature).is_ok()
-    }
-}
-
-/// One extension of a certificate or a revocation list.
-pub(super) struct Extension<'a> {
-    id: &'a [u8],
-    pub is_critical: bool,
-    value: Reader<'a>,
-}
-
-impl<'a> Extension<'a> {
-    /// Reads a sequence of them. An empty `der` has none.
-    pub fn parse_all(der: &'a [u8]) -> Option<Vec<Self>> {
-        let mut all = Vec::new();
-        if der.is_empty() {
-            return Some(all);
-        }
-
-        let mut list = Reader(der).sequence()?;
-        while !list.is_empty() {
-            let mut parts = list.sequence()?;
-            let id = parts.take(IDENTIFIER)?;
-            let is_critical = parts.flag();
-            all.push(Self { id, is_critical, value: Reader(parts.take(OCTET_STRING)?) });
-        }
-        Some(all)
+    pub fn is_signed_by(&self, signer: &Certificate<'_>) -> bool {
+        self.algorithms().any(|algorithm| signer.verifies(algorithm, self.data, self.signature))
     }
 }
 
@@ -116,8 +65,8 @@ pub(super) struct Extensions<'a> {
     /// `None` without basic constraints.
     pub is_authority: Option<bool>,
     /// How many intermediate certificates may come between this one and a server's.
-    pub max_intermediates: Option<u8>,
-    pub key_usage: Option<u8>,
+    pub max_intermediates: Option<u32>,
+    pub key_usage: Option<KeyUsage>,
     /// Whether there is an extended key usage, and it lacks serverAuth.
     pub excludes_servers: bool,
     /// Whether there is a Netscape type, and it is not a server's.
@@ -129,114 +78,136 @@ pub(super) struct Extensions<'a> {
     pub has_unknown_critical: bool,
 }
 
+#[allow(clippy::wildcard_enum_match_arm, reason = "libpq looks at few kinds of extensions and names")]
 impl<'a> Extensions<'a> {
-    fn add(&mut self, Extension { id, is_critical, mut value }: Extension<'a>) -> Option<()> {
-        match id {
-            BASIC_CONSTRAINTS => {
-                let mut parts = value.sequence()?;
-                self.is_authority = Some(parts.flag());
-                if let Some(&[max]) = parts.take(INTEGER) {
-                    self.max_intermediates = Some(max);
-                }
+    fn add(&mut self, extension: &X509Extension<'a>) -> Option<()> {
+        match extension.parsed_extension() {
+            ParsedExtension::BasicConstraints(constraints) => {
+                self.is_authority = Some(constraints.ca);
+                self.max_intermediates = constraints.path_len_constraint;
             }
-            EXTENDED_KEY_USAGE => {
-                let mut usages = value.sequence()?;
-                self.excludes_servers = !std::iter::from_fn(|| usages.take(IDENTIFIER)).any(|it| it == SERVER_AUTH);
-            }
-            ALTERNATIVE_NAMES => {
-                let mut names = value.sequence()?;
-                while !names.is_empty() {
-                    let name = names.element()?;
-                    match name.tag {
-                        DNS_NAME => self.dns_names.push(name.content),
-                        IP_ADDRESS => self.addresses.push(name.content),
+            ParsedExtension::ExtendedKeyUsage(usage) => self.excludes_servers = !usage.server_auth,
+            ParsedExtension::SubjectAlternativeName(names) => {
+                for name in &names.general_names {
+                    match name {
+                        GeneralName::DNSName(name) => self.dns_names.push(name.as_bytes()),
+                        // A name that is not UTF-8 still keeps the common name from counting.
+                        GeneralName::Invalid(DNS_NAME, name) => self.dns_names.push(name),
+                        GeneralName::IPAddress(address) => self.addresses.push(address),
                         _ => {}
                     }
                 }
             }
-            KEY_USAGE => self.key_usage = Some(*value.bits()?.first()?),
-            NETSCAPE_TYPE => self.has_other_type = value.bits()?.first()? & NETSCAPE_SERVER == 0,
-            NAME_CONSTRAINTS => self.constrains_names = true,
-            AUTHORITY_KEY_ID => self.identifies_issuer_key = true,
+            ParsedExtension::KeyUsage(usage) => self.key_usage = Some(*usage),
+            ParsedExtension::NSCertType(kind) => self.has_other_type = !kind.ssl_server(),
+            ParsedExtension::NameConstraints(_) => self.constrains_names = true,
+            ParsedExtension::AuthorityKeyIdentifier(_) => self.identifies_issuer_key = true,
             // libpq asks for no policy.
-            POLICIES => {}
-            _ => self.has_unknown_critical |= is_critical,
+            ParsedExtension::CertificatePolicies(_) => {}
+            _ if LIMITS.contains(&extension.oid) => return None,
+            _ => self.has_unknown_critical |= extension.critical,
         }
         Some(())
     }
 }
 
 /// An X.509 certificate of any version.
-pub(crate) struct Certificate<'a> {
-    pub(super) der: &'a [u8],
-    pub(super) signed: Signed<'a>,
-    pub(super) is_version_3: bool,
-    pub(super) serial: &'a [u8],
-    pub(super) issuer: &'a [u8],
-    pub(super) not_before: UnixTime,
-    pub(super) not_after: UnixTime,
-    pub(super) subject: &'a [u8],
-    pub(super) key: PublicKey<'a>,
-    pub(super) extensions: Extensions<'a>,
+pub(super) struct Certificate<'a> {
+    pub der: &'a [u8],
+    pub is_version_3: bool,
+    pub issuer: &'a [u8],
+    pub subject: &'a [u8],
+    pub extensions: Extensions<'a>,
+    pub parsed: X509Certificate<'a>,
 }
 
 impl<'a> Certificate<'a> {
     /// `None` if it is malformed.
     pub fn parse(der: &'a [u8]) -> Option<Self> {
-        let signed = Signed::parse(der)?;
-        let mut fields = signed.fields()?;
-        let is_version_3 = fields.take(VERSION).is_some_and(|version| version == [INTEGER, 1, 2]);
-        let serial = fields.take(INTEGER)?;
-        let _algorithm = fields.take(SEQUENCE)?;
-        let issuer = fields.take(SEQUENCE)?;
-        let mut validity = fields.sequence()?;
-        let not_before = validity.time()?;
-        let not_after = validity.time()?;
-        let subject = fields.take(SEQUENCE)?;
-        let key = PublicKey::parse(fields.element()?.encoded)?;
-        fields.take(ISSUER_ID);
-        fields.take(SUBJECT_ID);
-
+        let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
         let mut extensions = Extensions::default();
-        for extension in Extension::parse_all(fields.take(EXTENSIONS).unwrap_or_default())? {
+        for extension in parsed.extensions() {
             extensions.add(extension)?;
         }
-        if !fields.is_empty() {
-            return None;
+
+        let is_version_3 = parsed.version == X509Version::V3;
+        let issuer = parsed.issuer.as_raw();
+        let subject = parsed.subject.as_raw();
+        Some(Self { der, is_version_3, issuer, subject, extensions, parsed })
+    }
+
+    pub fn signed(&self) -> Signed<'_> {
+        Signed {
+            data: self.parsed.tbs_certificate.as_ref(),
+            algorithm: &self.parsed.signature_algorithm,
+            signature: self.parsed.signature_value.as_ref(),
         }
-
-        Some(Self { der, signed, is_version_3, serial, issuer, not_before, not_after, subject, key, extensions })
     }
 
-    /// The object identifier of its signature's algorithm.
-    pub fn signature_algorithm(&self) -> Option<&'a [u8]> {
-        Reader(self.signed.algorithm).take(IDENTIFIER)
+    pub fn key(&self) -> &SubjectPublicKeyInfo<'_> {
+        self.parsed.public_key()
     }
 
-    pub(super) fn is_own_issuer(&self) -> bool {
+    /// Whether its key has made `signature` for `message`.
+    pub fn verifies(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
+        is_algorithm(&self.key().algorithm, &algorithm.public_key_alg_id())
+            && algorithm.verify_signature(self.key().subject_public_key.as_ref(), message, signature).is_ok()
+    }
+
+    pub fn is_own_issuer(&self) -> bool {
         self.issuer == self.subject
     }
 
-    /// Whether its key may be used in one of these ways.
-    pub(super) fn allows(&self, usages: u8) -> bool {
-        self.extensions.key_usage.is_none_or(|allowed| allowed & usages != 0)
+    /// Whether its key may be used in this way. A certificate without a key usage allows every way.
+    pub fn allows(&self, usage: fn(&KeyUsage) -> bool) -> bool {
+        self.extensions.key_usage.as_ref().is_none_or(usage)
     }
 
     /// The first common name of its subject.
-    pub(super) fn common_name(&self) -> Option<&'a [u8]> {
-        let mut parts = Reader(self.subject);
-        while let Some(mut attributes) = parts.take(SET).map(Reader) {
-            while let Some(mut attribute) = attributes.sequence() {
-                if attribute.take(IDENTIFIER)? == COMMON_NAME {
-                    return Some(attribute.element()?.content);
-                }
-            }
-        }
-        None
+    pub fn common_name(&self) -> Option<&'a [u8]> {
+        Some(self.parsed.subject.iter_common_name().next()?.attr_value().data)
     }
 
     /// Its common name in quotes, for errors.
-    pub(super) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         format!("{:?}", String::from_utf8_lossy(self.common_name().unwrap_or_default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leasehold_harness::Certificates;
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject;
+
+    fn self_signed(key: &str) -> Vec<u8> {
+        CertificateDer::from_pem_file(Certificates::self_signed(key).files().cert).unwrap().to_vec()
+    }
+
+    #[test]
+    fn a_signature_of_each_supported_kind_is_verified_with_the_signers_key_only() {
+        let stranger = self_signed("-newkey ed25519");
+        let stranger = Certificate::parse(&stranger).unwrap();
+        for key in [
+            "-newkey ed25519",
+            "-newkey ec -pkeyopt ec_paramgen_curve:P-256",
+            "-newkey ec -pkeyopt ec_paramgen_curve:P-384 -sha384",
+            "-newkey rsa:2048",
+            "-newkey rsa:2048 -sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest",
+        ] {
+            let der = self_signed(key);
+            let own = Certificate::parse(&der).unwrap();
+            assert!(own.signed().is_signed_by(&own) && !own.signed().is_signed_by(&stranger), "{key}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_with_a_malformed_limit_is_malformed() {
+        for name in ["keyUsage", "extendedKeyUsage", "nsCertType", "nameConstraints"] {
+            let der = self_signed(&format!("-newkey ed25519 -addext {name}=DER:0500"));
+            assert!(Certificate::parse(&der).is_none(), "{name}");
+        }
+        assert!(Certificate::parse(&self_signed("-newkey ed25519 -addext issuerAltName=DER:0500")).is_some());
     }
 }
