@@ -11,7 +11,8 @@ const BOOLEANS: [[&str; 6]; 2] = [["false", "no", "off", "0", "f", "n"], ["true"
 ///
 /// As an exception, `text` is not trimmed if it names an existing file. That file may hold data, and the trimmed name
 /// would refer to another file.
-pub(crate) fn trimmed(text: &str) -> &str {
+#[must_use]
+pub fn trimmed(text: &str) -> &str {
     let inner = text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
     let path = text.strip_prefix("sqlite://").or_else(|| text.strip_prefix("sqlite:")).unwrap_or(text);
     if inner != text && Path::new(path).exists() { text } else { inner }
@@ -83,12 +84,12 @@ pub fn quotes_advice(text: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Configuration, Default, ExecutorConfig, GatewayConfig, Kind, ManagerConfig, load_with_security};
+    use crate::{Configuration, Default, ExecutorConfig, GatewayConfig, Kind, ManagerConfig, load};
 
     fn check_every_key<T: Configuration>() {
         for key in T::keys() {
             let load = |text: &str| {
-                let loaded = load_with_security::<T>(&crate::tests::env(&[(&key.variable(), text)]));
+                let loaded = load::<T>(&crate::tests::env(&[(&key.variable(), text)]));
                 loaded.map(|it| it.render_show()).map_err(|error| error.to_string())
             };
             let plain = if let Default::Text(text) = key.default { text } else { "" };
@@ -127,7 +128,7 @@ mod tests {
         assert_eq!(short_duration("2M").unwrap_err(), "M means months: write 2m for minutes");
 
         let variables = crate::tests::env(&[("LEASEHOLD__OPLOG__ARCHIVE__AFTER_AGE", "2M")]);
-        assert!(load_with_security::<ExecutorConfig>(&variables).is_ok());
+        assert!(load::<ExecutorConfig>(&variables).is_ok());
     }
 
     #[test]

@@ -290,7 +290,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -377,7 +377,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: executor
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","serve"]
           env:
@@ -469,7 +469,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:

@@ -279,7 +279,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -370,7 +370,7 @@ spec:
         whenUnsatisfiable: DoNotSchedule
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:

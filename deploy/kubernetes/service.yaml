@@ -231,7 +231,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -320,7 +320,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:

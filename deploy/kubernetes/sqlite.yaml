@@ -316,7 +316,7 @@ spec:
         whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: gateway
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","route"]
           env:
@@ -403,7 +403,7 @@ spec:
       terminationGracePeriodSeconds: 95
       containers:
         - name: executor
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-executor","serve"]
           env:
@@ -497,7 +497,7 @@ spec:
       terminationGracePeriodSeconds: 15
       containers:
         - name: manager
-          image: localhost/leasehold:0.1.7
+          image: localhost/leasehold:0.2.0
           imagePullPolicy: IfNotPresent
           command: ["shard-manager","serve"]
           env:
