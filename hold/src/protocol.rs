@@ -12,8 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) const VERSION: u32 = 1;
-/// The features that the answer to a `hello` lists. An older holder would silently ignore the lines of a feature that
-/// it lacks, so a client checks this list.
+/// The release of this holder.
+pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
+/// The packages of 0.1.7 use only the features that the answer to their `hello` lists.
 pub(crate) const FEATURES: &[&str] = &[
     "entries",
     "calls",
@@ -225,9 +226,10 @@ pub(crate) fn shortened(mut complaint: String) -> String {
 pub(crate) enum Reply {
     Hello {
         version: u32,
+        release: &'static str,
         holder: String,
         grace_ms: u64,
-        /// Whether this holder answers [`Claim::resume`].
+        /// The packages of 0.1.7 send [`Claim::resume`] only if this is set.
         resumes: bool,
         features: &'static [&'static str],
         /// Whether the file that the application has asked for is there.

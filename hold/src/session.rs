@@ -11,7 +11,7 @@ use crate::listener::{Greeted, Listener};
 use crate::membership::Membership;
 use crate::objects::Objects;
 use crate::options::Options;
-use crate::protocol::{Answer, Claim, FEATURES, Locate, Numbered, Reply, Request, Status, VERSION, millis};
+use crate::protocol::{Answer, Claim, FEATURES, Locate, Numbered, RELEASE, Reply, Request, Status, VERSION, millis};
 use crate::relay::{Callback, Relay};
 use crate::reservations::Reservations;
 use crate::watch::Watch;
@@ -244,6 +244,7 @@ impl<'a> Session<'a> {
     fn hello(&self) -> Reply {
         Reply::Hello {
             version: VERSION,
+            release: RELEASE,
             holder: self.id.clone(),
             grace_ms: millis(self.grace),
             resumes: true,

@@ -4,7 +4,7 @@ use crate::calls::{Asks, refusal};
 use crate::listener::Greeted;
 use crate::objects::protocol::{MAX_LINE, Request, parse};
 use crate::options::worker_client;
-use crate::protocol::{FEATURES, Reply, VERSION};
+use crate::protocol::{FEATURES, RELEASE, Reply, VERSION};
 use leasehold_objects_storage::Error;
 
 /// Serves one worker until its connection ends.
@@ -18,6 +18,7 @@ pub(crate) async fn serve(greeted: Greeted) {
     let holder = uuid::Uuid::new_v4().to_string();
     let mut is_open = connection.send(Reply::Hello {
         version: VERSION,
+        release: RELEASE,
         holder,
         grace_ms: 0,
         resumes: false,

@@ -96,13 +96,8 @@ async fn operate(
         Operation::RestartTasks => (format!("each running task of {name}"), "retried"),
     };
 
-    let found = match (owners.operate(id.clone(), operation, namespace.ask.timeout).await, operation) {
-        (Err(Error::UnknownMethod(_)), Operation::RetryMessage(_)) => {
-            let why = format!("its owner is older than 0.1.5; retry the whole object with `{}`", name.retry_command());
-            return Err(Failure::new(Exit::Failed, format!("{what} is not {done}: {why}")));
-        }
-        (answer, _) => answer.map_err(|error| failure(&what, done, &error))?,
-    };
+    let answer = owners.operate(id.clone(), operation, namespace.ask.timeout).await;
+    let found = answer.map_err(|error| failure(&what, done, &error))?;
 
     let text = match (found, operation) {
         (true, _) => format!("{what} is {done}"),

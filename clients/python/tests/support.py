@@ -10,6 +10,7 @@ import pytest
 
 PATIENCE_S = 30
 MAX_LINE_BYTES = 4 * 2**20
+GREETING = {"type": "hello", "version": 1, "release": "0.2.0", "holder": "first", "grace_ms": 60_000}
 
 
 async def until(condition):
@@ -81,7 +82,7 @@ class ScriptedHolder:
     def read(self, line):
         self.lines.append(line)
         if line["type"] == "hello":
-            greeting = {"type": "hello", "version": 1, "holder": self.name, "grace_ms": 60_000}
+            greeting = GREETING | {"holder": self.name}
             self.send(self.greetings.pop(0) if self.greetings else greeting)
         elif line["type"] == "claim" and not self.answers:
             self.say()
@@ -97,7 +98,7 @@ class ScriptedHolder:
     def say(self, **fields):
         self.answers += 1
         answer = {"type": "shards", "answer": self.answers, "to": self.sent("claim")[-1]["line"], "valid_ms": 600_000}
-        self.send(answer | {"shard_count": 16, "writer": "w", "ready": True} | fields)
+        self.send(answer | {"member": "m", "shard_count": 16, "writer": "w", "ready": True} | fields)
 
     async def claim(self, **fields):
         """Waits for a claim that has seen the last answer, and has these fields. `None` stands for an absent one."""

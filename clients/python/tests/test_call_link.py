@@ -15,12 +15,11 @@ RUN = {"type": "run", "kind": "room", "key": "a", "epoch": 7, "method": "note", 
 
 
 @asynccontextmanager
-async def connected(features=("entries", "calls", "messages", "follow"), kind=rooms):
+async def connected(kind=rooms):
     """The holder's side of the second connection, and the shards."""
     begun.clear()
     async with asyncio.timeout(PATIENCE_S), scripted() as holder:
         second = holder.objects
-        second.greetings = [{"type": "hello", "holder": "first"} | ({"features": features} if features else {})] * 2
         async with join(holder, store="sqlite:x.db", store_timeout=2 * PATIENCE_S, kinds=[kind]) as shards:
             try:
                 holder.say(own=dict.fromkeys(range(16), 7))
@@ -39,27 +38,6 @@ def client_of(shards):
         raise AssertionError("the application got the request")
 
     return httpx2.AsyncClient(transport=httpx2.ASGITransport(ShardMiddleware(app, shards)))
-
-
-async def m11_an_old_sidecar_is_sent_nothing_that_it_would_ignore():
-    async with connected(features=None) as (second, shards), client_of(shards) as client:
-        room = rooms.at("a")
-        for request in (note.call("a", "hi"), room.read(), room.map("m").page(), anext(room.log("l").follow())):
-            with raises(NotRun, "UNSUPPORTED", "upgrade shard-executor"):
-                await request
-        assert (await client.post(PATH, headers={"Leasehold-Proof": "p"})).status_code == 404
-        loading = asyncio.create_task(answer(second, "load", 1, type="object", version=1, json="[]"))
-        for change, feature in [
-            (lambda turn: turn.log("l").append(1), "entries"),
-            (lambda turn: turn.send(note, "b", 1, after=MINUTE), "messages"),
-            (lambda turn: turn.cancel("x"), "messages"),
-        ]:
-            with raises(ObjectError, "UNSUPPORTED", feature):
-                async with rooms.open("a") as turn:
-                    turn.state.append("lost")
-                    change(turn)
-        await loading
-        assert (await rooms.read("a"), [line["type"] for line in second.lines]) == ([], ["hello", "load"])
 
 
 async def m2_a_broken_connection_makes_a_call_unknown_repeats_a_read_and_drops_waiting_runs():

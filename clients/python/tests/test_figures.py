@@ -51,7 +51,7 @@ def v8_an_error_on_purpose_or_a_cancel_is_no_failure_of_a_block(error, rejected,
 
 
 async def v8_blocks_are_reported_together_with_a_few_errors():
-    async with connected(features=("figures",)) as (_, second):
+    async with connected() as (_, second):
         # These blocks do not wait, so no report comes between them.
         for number in range(20):
             with suppress(KeyError):
@@ -63,14 +63,6 @@ async def v8_blocks_are_reported_together_with_a_few_errors():
         assert (ends["step"], ends["succeeded"], ends["failed"]) == ("open", 3, 17)
         assert [it["error"] for it in ends["errors"]] == [f"KeyError: {number}" for number in range(3, 8)]
         assert "raise KeyError(number)" in ends["errors"][0]["traceback"]
-
-
-async def v8_a_holder_without_the_feature_gets_no_figures():
-    async with connected() as (_, second):
-        async with counters.open("a"):
-            pass
-        await asyncio.sleep(10 * figures.REPORT_S)
-        assert not second.sent("figures")
 
 
 async def v8_a_new_connection_is_told_of_all_instances_and_of_none_that_have_gone(monkeypatch):

@@ -8,7 +8,7 @@ from leasehold import Kind, Live
 from leasehold.testkit import LiveClient
 from live_boards import is_quiet, rest_of
 from support import PATIENCE_S, join, scripted, until
-from test_stalls import HELLO, OWN, asked, decide, stall  # noqa: F401 - `stall` is a fixture
+from test_stalls import OWN, asked, decide, stall  # noqa: F401 - `stall` is a fixture
 
 
 class Counter(Live):
@@ -35,8 +35,6 @@ async def connected(is_stored=True):
     kind = Kind("counter", initial=lambda: 0 if is_stored else 5)
     row = {"version": 3, "json": "5"} if is_stored else {"version": 0}
     async with asyncio.timeout(PATIENCE_S), scripted() as holder:
-        holder.greetings = [HELLO | {"resumes": True}]
-        holder.objects.greetings = [{"type": "hello", "holder": "first", "features": ["operations"]}]
         async with join(holder, store="sqlite:x.db", store_timeout=3600, kinds=[kind]) as shards:
             try:
                 counters = kind.live(Counter)
@@ -73,7 +71,7 @@ async def n2_after_a_stall_nothing_leaves_until_the_holder_has_kept_the_shard(st
 @pytest.mark.parametrize(
     ("is_stored", "fields", "row", "code"),
     [
-        (True, {}, {"type": "object", "version": 0}, 4410),
+        (True, {"deletes": True}, {"type": "object", "version": 0}, 4410),
         (True, {}, {"type": "object", "version": 4, "json": "5"}, None),
         (True, {}, {"type": "error", "code": "OUTCOME_UNKNOWN", "message": "no answer"}, 1012),
         (False, {"deletes": True}, {"type": "object", "version": 0}, 4410),

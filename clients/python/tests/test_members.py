@@ -62,13 +62,6 @@ async def a_process_that_has_not_joined_is_no_member():
         assert (answer.status_code, answer.headers["leasehold-shard"]) == (503, "none")
 
 
-async def with_an_older_holder_everything_is_admitted_and_nothing_is_marked():
-    seen = []
-    async with joined() as (_, shards), calling(application(shards, seen), lifespan="off") as client:
-        answer = await client.get("/", headers={MEMBER: "a"})
-    assert (answer.status_code, answer.headers.get(MEMBER), seen) == (200, None, [None])
-
-
 async def a_gateway_hears_a_refusal_soon_whatever_the_patience():
     async with TestShards(Recorder(), 1) as test:
         app = ShardMiddleware(FastAPI(), test.shards, key_from_path("/*/{key}"), patience=3600)

@@ -21,11 +21,10 @@ def add(counter: leasehold.Turn[int]) -> int:
 
 
 @asynccontextmanager
-async def connected(state="5", features=("calls", "operations")):
+async def connected(state="5"):
     """The holder, and its side of the second connection. Unless `state` is `None`, the counter `a` is loaded."""
     async with asyncio.timeout(PATIENCE_S), scripted() as holder:
         second = holder.objects
-        second.greetings = [{"type": "hello", "holder": "first", "features": features}] * 2
         async with join(holder, store="sqlite:x.db", store_timeout=600, kinds=[counters]) as shards:
             try:
                 holder.say(own={"0": 7}, shard_count=1)
@@ -174,9 +173,3 @@ async def u9_only_the_longest_turns_are_reported(soon, monkeypatch):
         assert [turn["key"] for turn in await report(second)] == ["c", "a"]
         for number in (1, 2, 3):
             await answer(second, "commit", number, type="committed", version=1)
-
-
-async def u9_an_older_holder_is_told_of_no_turns(soon):
-    async with connected(features=["calls"]) as (_, second), counters.open("a"):
-        await asyncio.sleep(3 * long_turns.LONG_S)
-        assert not second.sent("long_turns")

@@ -15,7 +15,7 @@ from leasehold.testkit import TestShards
 from rooms import opened, raises
 from support import forever, until
 from test_call_link import answer, connected
-from test_task_link import ATTEMPT, OLDER
+from test_task_link import ATTEMPT
 
 
 @dataclass
@@ -211,22 +211,9 @@ def j13_a_bad_option_is_refused_at_the_start(options):
         TestShards(kinds=[kind])
 
 
-async def j13_a_holder_without_outputs_gets_none_and_the_error_says_why(caplog):
-    jobs = Jobs()
-    async with connected((*OLDER, "tasks"), jobs.kind) as (holder, _):
-        loading = asyncio.create_task(answer(holder, "load", 1, type="object", version=0))
-        with raises(ObjectError, "UNSUPPORTED", "'outputs'"):
-            await jobs.start()
-        with raises(NotRun, "UNSUPPORTED", "'outputs'"):
-            await jobs.output()
-        await loading
-        assert [line["type"] for line in holder.lines] == ["hello", "load"]
-        assert "the task job.work cannot run here" in caplog.text
-
-
 async def j13_a_broken_connection_ends_an_emit_that_waits():
     jobs = Jobs()
-    async with connected((*OLDER, "tasks", "outputs"), jobs.kind) as (holder, _):
+    async with connected(jobs.kind) as (holder, _):
         assert (await holder.request("task"))["keep_output_ms"] == 3_600_000
         holder.send(ATTEMPT)
         emitting = asyncio.create_task(emit_all(await jobs.attempts.get(), range(1000)))

@@ -39,7 +39,8 @@ async def validity_counts_from_before_the_claim_was_sent():
         assert handler.events == [] and not shards.ready
 
 
-async def an_answer_does_not_revive_a_shard_that_ran_out_while_the_loop_was_blocked(monkeypatch):
+async def an_answer_does_not_revive_a_shard_that_has_run_out_without_a_stall(monkeypatch):
+    monkeypatch.setattr("leasehold._core.stall.LATE_S", 3600)
     handler = Recorder()
     async with joined(handler) as (holder, shards):
         holder.say(own={"3": 7})

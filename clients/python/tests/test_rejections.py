@@ -269,15 +269,6 @@ def m16_a_subclass_may_have_its_own_field_too_large():
     assert HasFields(None, "the parcel", "no").too_large == "the parcel"
 
 
-def m16_a_refusal_that_release_0_1_6_has_pickled_keeps_its_data():
-    class Released:
-        def __reduce__(self):
-            return Rejected, ("no", "NO"), {"_data": {"left": 2}, "_received": None}
-
-    error = pickle.loads(pickle.dumps(Released()))
-    assert error.data == json.loads(error.body)["data"] == {"left": 2}
-
-
 def m16_a_response_whose_data_cannot_be_encoded_is_logged(caplog):
     body = json.loads(Rejected("no", code="NO", data=object()).body)
     assert (body["code"], "data" in body) == ("NO", False)

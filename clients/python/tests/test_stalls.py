@@ -10,7 +10,6 @@ from leasehold._core import clock
 from leasehold.asgi import ShardMiddleware
 from support import Recorder, forever, join, scripted, until
 
-HELLO = {"type": "hello", "version": 1, "holder": "first", "grace_ms": 60_000}
 OWN = {"0": 7}
 ASSIGNED, LOST = ("assigned", 0, 7), ("lost", 0, Lost.LEASE_ENDED)
 
@@ -28,9 +27,8 @@ def stall(monkeypatch):
 
 
 @asynccontextmanager
-async def serving(*, resumes=True, **options):
+async def serving(**options):
     async with scripted() as holder:
-        holder.greetings = [HELLO | {"resumes": resumes}]
         async with join(holder, Recorder(), **options) as shards:
             try:
                 await holder.claim()
@@ -109,14 +107,6 @@ async def a_holder_that_does_not_answer_in_time_costs_the_shard(stall, monkeypat
             await shards.handler.leases[0].guard(forever())
         await holder.claim(have={}, resume=None)
         assert shards.handler.events == [ASSIGNED, LOST]
-
-
-async def an_older_holder_is_not_asked(stall):
-    async with serving(resumes=False) as (holder, shards):
-        stall()
-        await holder.claim(have={})
-        assert shards.handler.events == [ASSIGNED, LOST]
-        assert not any("resume" in claim for claim in holder.sent("claim"))
 
 
 async def a_deadline_that_passes_without_a_stall_is_a_loss_at_once(monkeypatch):

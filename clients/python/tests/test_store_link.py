@@ -165,12 +165,3 @@ async def k13_a_drop_in_the_leases_answer_empties_the_cache_once_and_repeats_a_l
         holder.say(own=dict.fromkeys(range(16), 7), drop=1)
         await holder.claim()
         assert await counters.read("b") == 2
-
-
-async def strict_idempotency_is_sent_only_if_set_and_needs_the_holders_feature():
-    async with joined(strict_idempotency=False) as (holder, _):
-        assert "strict_idempotency" not in holder.lines[0]["options"]
-    async with scripted() as holder:
-        with pytest.raises(leasehold.InvalidOption, match="lacks the feature"):
-            await join(holder, strict_idempotency=True).__aenter__()
-        assert holder.lines[0]["options"]["strict_idempotency"] is True

@@ -104,8 +104,6 @@ async def the_strict_option_covers_a_kind_that_is_declared_after_joining():
 
 async def the_holder_is_told_only_of_strict_idempotency():
     async with scripted() as holder:
-        greeting = {"type": "hello", "version": 1, "holder": "first", "grace_ms": 60_000}
-        holder.greetings.append(greeting | {"features": ["strict_idempotency"]})
         async with join(holder, strict=True):
             holder.lets_go = True
     options = holder.sent("hello")[0]["options"]

@@ -14,7 +14,6 @@ from rooms import MINUTE, note, raises
 from support import forever, joined, until
 from test_call_link import answer, connected
 
-OLDER = ("entries", "calls", "messages", "follow")
 TASK = {"kind": "job", "key": "a", "task": "work", "args": "[]", "id": "9"}
 ATTEMPT = TASK | {"type": "attempt", "attempt": 1, "count": 1}
 STOP = {"type": "stop_attempt", "attempt": 1, "why": "timeout"}
@@ -50,9 +49,9 @@ class Jobs:
 
 
 @asynccontextmanager
-async def serving(body=forever, features=(*OLDER, "tasks")):
+async def serving(body=forever):
     jobs = Jobs(body)
-    async with connected(features, jobs.kind) as (jobs.holder, shards):
+    async with connected(jobs.kind) as (jobs.holder, shards):
         jobs.store = shards._objects.store
         yield jobs
     await until(lambda: not jobs.store.attempts.running)
@@ -70,34 +69,19 @@ async def each_connection_hears_of_each_task_also_of_a_late_one():
         assert [line["task"] for line in jobs.holder.sent("task")] == ["work", "late"] * 2
 
 
-async def j7_an_older_holder_gets_no_task_and_the_error_says_why(caplog):
-    async with serving(features=OLDER) as jobs:
-        loading = asyncio.create_task(answer(jobs.holder, "load", 1, type="object", version=0))
-        for name in (None, "named"):
-            with raises(ObjectError, "UNSUPPORTED", "'tasks'; upgrade shard-executor"):
-                async with jobs.kind.open("a") as job:
-                    jobs.work.start(job, name=name)
-        with raises(NotRun, "UNSUPPORTED", "'keys'"):
-            await jobs.kind.keys()
-        await loading
-        assert [line["type"] for line in jobs.holder.lines] == ["hello", "load"]
-        assert "the tasks of job cannot run here" in caplog.text
-
-
-@pytest.mark.parametrize(("features", "cancels"), [(OLDER, None), ((*OLDER, "tasks"), ["a"])])
-async def j7_only_a_holder_with_tasks_gets_the_cancel_of_a_name_that_is_set_again(features, cancels):
+async def j7_the_holder_gets_the_cancel_of_a_name_that_is_set_again():
     async def set_again():
         async with jobs.kind.open("a") as job:
             job.cancel("a")
             for name in "ab":
                 job.send(jobs.done, "a", "", after=MINUTE, name=name)
 
-    async with serving(features=features) as jobs:
+    async with serving() as jobs:
         turn = asyncio.create_task(set_again())
         await answer(jobs.holder, "load", 1, type="object", version=1, json="0")
         await answer(jobs.holder, "commit", 1, type="committed", version=1)
         await turn
-        assert jobs.holder.sent("commit")[0].get("cancels") == cancels
+        assert jobs.holder.sent("commit")[0]["cancels"] == ["a"]
 
 
 async def j2_the_signal_cancels_once_and_the_answer_waits_for_the_clean_up(caplog):

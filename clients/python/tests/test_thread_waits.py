@@ -10,9 +10,8 @@ from leasehold._core.clock import now
 from leasehold._objects.owner import stopwatches
 from support import PATIENCE_S, until
 from test_call_link import answer
-from test_task_link import ATTEMPT, OLDER, serving
+from test_task_link import ATTEMPT, serving
 
-FEATURES = (*OLDER, "tasks", "outputs", "stopwatches")
 LONG_S = 10_000
 
 
@@ -71,21 +70,21 @@ def without_context(function, *arguments):
 
 
 async def j12_the_own_time_of_a_thread_counts(pass_long_time):
-    async with serving(features=FEATURES) as jobs:
+    async with serving() as jobs:
         await begin(jobs, lambda _: pass_long_time())
         assert await seconds_used(jobs) > LONG_S / 2
 
 
 @pytest.mark.parametrize("run", [directly, without_context])
 async def j12_emit_blocking_pauses_the_timeout(slow_loop, run):
-    async with serving(features=FEATURES) as jobs:
+    async with serving() as jobs:
         await begin(jobs, lambda task: run(task.emit_blocking, "word"))
         assert await seconds_used(jobs) < LONG_S / 2
 
 
 @pytest.mark.parametrize("run", [directly, without_context])
 async def j12_call_blocking_of_a_task_pauses_the_timeout(slow_loop, run):
-    async with serving(features=FEATURES) as jobs:
+    async with serving() as jobs:
         await begin(jobs, lambda task: run(task.call_blocking, jobs.done, ""))
         await answer(jobs.holder, "attempt_call", 1, type="outcome", outcome='{"result":null}')
         assert await seconds_used(jobs) < LONG_S / 2
@@ -97,14 +96,14 @@ async def j12_call_blocking_of_a_task_pauses_the_timeout(slow_loop, run):
     ids=["blocking", "on_its_own_loop"],
 )
 async def j12_a_call_from_a_thread_to_another_object_pauses_the_timeout(slow_loop, call):
-    async with serving(features=FEATURES) as jobs:
+    async with serving() as jobs:
         await begin(jobs, lambda _: call(jobs.done))
         await answer(jobs.holder, "call", 1, type="outcome", outcome='{"result":null}')
         assert await seconds_used(jobs) < LONG_S / 2
 
 
 async def j12_the_timeout_pauses_while_the_result_of_a_thread_waits_for_the_loop(pass_long_time):
-    async with serving(features=FEATURES) as jobs:
+    async with serving() as jobs:
         thread = await begin(jobs, lambda _: None)
 
         # The event loop is blocked from before the thread's end until long after it.

@@ -14,7 +14,7 @@ from leasehold._core.watch.sampler import _no_collection
 from support import PATIENCE_S, ScriptedHolder, join, scripted, until
 
 BLOCKER = Path(__file__).with_name("blocker.py")
-GREETING = {"type": "hello", "version": 1, "holder": "first", "grace_ms": 0, "running_file": True}
+GREETING = {"type": "hello", "version": 1, "release": "0.2.0", "holder": "first", "grace_ms": 0, "running_file": True}
 RUN = {"type": "run", "run": 1, "kind": "room", "key": "a", "epoch": 7, "args": "[]"}
 EDIT, EDIT_SLOWLY = RUN | {"method": "edit"}, RUN | {"method": "edit_slowly"}
 

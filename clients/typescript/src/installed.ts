@@ -1,6 +1,6 @@
 /** Finds the native parts of the installed package, also from a bundle, which cannot contain them. */
 
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { machine } from "node:os";
 import { resolve } from "node:path";
@@ -40,6 +40,14 @@ export function packagedBinary(name: string): string | undefined {
 
 export function installAdvice(): string {
   return `Install the package ${binaryPackages()[0]} from the same release as leasehold, if it has one`;
+}
+
+/** Such as `leasehold 0.2.0`. A bundle that runs without the installed package does not know its release. */
+export function nameThisPackage(): string {
+  const manifest = resolve(installed, "../../package.json");
+  if (!existsSync(manifest)) return "this package";
+  const { name, version } = JSON.parse(readFileSync(manifest, "utf8"));
+  return name === "leasehold" ? `${name} ${version}` : "this package";
 }
 
 /**

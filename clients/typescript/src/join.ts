@@ -5,7 +5,7 @@ import { bootClock } from "./core/clock.js";
 import { describe, LeaseholdError } from "./core/errors.js";
 import { Link } from "./core/link.js";
 import { reserveAmongWorkers } from "./core/workers.js";
-import { installAdvice, packagedBinary } from "./installed.js";
+import { installAdvice, nameThisPackage, packagedBinary } from "./installed.js";
 import { definitionsIn } from "./objects/definitions/kind.js";
 import { inUserTerms, type JoinOptions, joinOptions } from "./options.js";
 import { pretending } from "./pretending.js";
@@ -56,7 +56,7 @@ export async function join<State>(first?: unknown, second?: unknown): Promise<Sh
       reserved.push(await reserveAmongWorkers(`name: "${name}"`, member, options.joinTimeoutMs));
     }
 
-    const installation = { packagedBinary, installAdvice };
+    const installation = { packagedBinary, installAdvice, nameThisPackage };
     const running = new Link(member, { options, wire, inUserTerms, installation, watch, secondConnection })
       .run()
       .catch((error) => logger.error(`leasehold: could not clean up after the holder: ${describe(error)}`));

@@ -272,8 +272,6 @@ export function joinOptions<S>(first: unknown, second: unknown): Resolved<JoinOp
     ...own,
   };
   if (wire.store) wire.strict_idempotency ??= given.strict;
-  // An older holder does not know this option, so send it only if it is on.
-  if (!wire.strict_idempotency) delete wire.strict_idempotency;
 
   if (!wire.address && !wire.name) throw invalid("address: expected host:port, or a name if there are no callers");
   if (options.kinds?.length && !wire.store) throw invalid('store: kinds need this option, such as "sqlite:objects.db"');

@@ -134,6 +134,7 @@ export class TestShards<State = undefined> {
     this.shards = shards;
 
     member.shardCount = shardCount;
+    member.stall.holderAnswers = false;
     member.requests.connect((line) => this.#receive(line));
     member.receive({ type: "hello", holder: "test", grace_ms: graceMs });
     this.#answer();

@@ -6,11 +6,12 @@
 import { randomUUID } from "node:crypto";
 import { ChildHolder } from "./core/child.js";
 import { describe, LeaseholdError } from "./core/errors.js";
+import { checkRelease } from "./core/release.js";
 import type { Logger } from "./core/service.js";
 import { MAX_SILENCE_MS, Silence } from "./core/silence.js";
 import { Changes, Deferred } from "./core/waiting.js";
 import type { Failure } from "./core/wire.js";
-import { installAdvice, packagedBinary } from "./installed.js";
+import { installAdvice, nameThisPackage, packagedBinary } from "./installed.js";
 import { Channel, type Endpoint } from "./objects/channel.js";
 import type { Store } from "./objects/store.js";
 import type { Answer } from "./objects/wire.js";
@@ -26,7 +27,7 @@ export class WorkerLink {
   readonly #logger: Logger;
   readonly #hello: object;
   readonly #helloWithinMs: number;
-  readonly #holder = new ChildHolder({ packagedBinary, installAdvice });
+  readonly #holder = new ChildHolder({ packagedBinary, installAdvice, nameThisPackage });
   readonly #wakeUp = new Changes();
   /** Resolves to `undefined` when the first holder has answered, or to the error if the start has failed. */
   readonly #started = new Deferred<Error | undefined>();
@@ -90,8 +91,9 @@ export class WorkerLink {
     if (this.#store.closed) return undefined;
 
     const endpoint: Endpoint = {
-      connect: (write, features) => {
-        this.#store.connect(write, features);
+      checkGreeting: (greeting) => checkRelease(greeting, nameThisPackage),
+      connect: (write) => {
+        this.#store.connect(write);
         this.#hasConnected = true;
         this.#lastProblem = undefined;
         this.#pauseMs = FIRST_PAUSE_MS;

@@ -94,11 +94,11 @@ test("N3: a model may keep a turn's state, and change it during a reload or late
 });
 
 test("N1, case 110: an operator's delete closes with 4410", async (t) => {
-  const { kind, send, expect } = await scripted(t, ["entries", "operations"]);
+  const { kind, send, expect } = await scripted(t);
   const [rooms, codes] = [kind.live(), [] as number[]];
   rooms.accept("a", { send() {}, close: (code) => codes.push(code) });
   await rooms.use("a", () => {});
-  send({ type: "operation", run: 1, kind: "counter", key: "a", epoch: 7 });
+  send({ type: "operation", run: 1, kind: "counter", key: "a", epoch: 7, deletes: true });
   await expect("operate", { type: "object", version: 0 });
   assert.equal(await until(() => codes[0]), 4410);
 });
@@ -106,7 +106,7 @@ test("N1, case 110: an operator's delete closes with 4410", async (t) => {
 for (const deletes of [true, undefined]) {
   const what = deletes ? "delete closes with 4410" : "other command closes nobody";
   test(`N1, case 110: on an object that was never stored, an operator's ${what}`, async (t) => {
-    const { kind, send, expect } = await scripted(t, ["entries", "operations"]);
+    const { kind, send, expect } = await scripted(t);
     const rooms = kind.live();
     const codes: number[] = [];
     rooms.accept("new", { send() {}, close: (code) => codes.push(code) });

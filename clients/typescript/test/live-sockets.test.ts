@@ -494,13 +494,12 @@ for (const goesOn of [true, false]) {
   test(`N2: after a stall, output and arrivals wait for the holder; the shard ${goesOn ? "stays" : "is lost"}`, async (t) => {
     const { kind, rooms } = defineRoom({ load: () => ({ all: [], unsaved: [] }) });
     const holder = await new ScriptedHolder().listen(t);
-    holder.greeting.resumes = true;
     await holder.join({ store: "sqlite:unused", storeTimeoutMs: LONG_MS, logger: recorder().logger, kinds: [kind] });
     await holder.answer({ own: { 0: 7 } });
     await holder.line("claim", ({ loading }) => loading.length === 0);
     const take = () => until(() => holder.objects.lines.shift());
     const reply = (line: object) => holder.send(line, holder.objects.socket);
-    await take().then(() => reply({ ...holder.greeting, features: ["entries"] }));
+    await take().then(() => reply(holder.greeting));
 
     const heard: unknown[] = [];
     const connect = () =>

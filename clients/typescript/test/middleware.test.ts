@@ -32,7 +32,7 @@ test("the probe is answered before a key is read, and its connection stays open"
   assert.deepEqual([status, headers["leasehold-member"], sockets.length], [204, lease.writer, 1]);
 });
 
-test("the member id is none before joining, follows the holder, and is absent with an older one", async (t) => {
+test("the member id is none before joining, and then follows the holder", async (t) => {
   const [holder, { server, call }] = [await new ScriptedHolder().listen(t), await listening(t)];
   const { handler, logger } = recorder();
   const joining = join("m:1", { name: "a", socket: holder.path, handler, logger });
@@ -40,7 +40,7 @@ test("the member id is none before joining, follows the holder, and is absent wi
   const ask = () => call("/", meantFor("a")).then(({ status, headers }) => [status, headers["leasehold-member"]]);
   assert.deepEqual(await ask(), [421, "none"]);
   assertRefused(await call("/?key=k"), "SHARDING_NOT_READY", "none");
-  for (const member of ["a", "b", undefined]) {
+  for (const member of ["a", "b"]) {
     await holder.answer({ member });
     assert.deepEqual(await ask(), [member === "b" ? 421 : 200, member]);
   }

@@ -7,6 +7,7 @@ import { LONG_MS, ScriptedHolder, until } from "./support.js";
 
 test("a report of used time is sent even when so much is unsent that requests are refused", async (t) => {
   const holder = await new ScriptedHolder().listen(t);
+  holder.ignored.clear();
   let connected: Write | undefined;
   const connect = (write: Write): void => {
     connected = write;

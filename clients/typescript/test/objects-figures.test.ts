@@ -10,7 +10,7 @@ const withFields = (fields: object) => Object.assign(new Error("as ordered"), fi
 
 test("V8: blocks are reported together, and an error on purpose or a cancel is no failure", async (t) => {
   const tick = mockIntervals(t);
-  const { kind, expect, silent } = await scripted(t, ["figures"]);
+  const { kind, expect, silent } = await scripted(t, "figures");
   const failures = [
     new TypeError("no title"),
     withFields({ status: 503 }),
@@ -39,14 +39,6 @@ test("V8: blocks are reported together, and an error on purpose or a cancel is n
   assert.deepEqual([errors.length, errors[0].key, errors[0].error], [5, "a", "TypeError: no title"]);
   assert.match(errors[0].traceback, /objects-figures\.test/);
 
-  tick(1000);
-  await silent();
-});
-
-test("V8: a holder without the feature gets no figures", async (t) => {
-  const tick = mockIntervals(t);
-  const { kind, silent } = await scripted(t);
-  await kind.open("a", () => {});
   tick(1000);
   await silent();
 });

@@ -47,7 +47,7 @@ test("J11: a kind without migrate is unchanged, and one that is not declared is 
 });
 
 test("J11: keys names a bad option, and is asked again on the next connection", async (t) => {
-  const { kind, expect, holder, greet } = await scripted(t, ["keys"]);
+  const { kind, expect, holder, greet } = await scripted(t);
   for (const limit of [0, 1001, 1.5]) await assert.rejects(kind.keys({ limit }), { name: "NotRun", message: /^limit/ });
   await assert.rejects(kind.keys({ after: "a\0" }), /after: it has a NUL/);
   await assert.rejects(kind.keys({ timeoutMs: 0 }), /timeoutMs: 0/);

@@ -7,14 +7,13 @@ import { COMMITTED, failure, result, scripted } from "./scripted-runs.js";
 import { turns } from "./serving.js";
 import { LONG_MS, mockIntervals } from "./support.js";
 
-const FEATURES = ["entries", "calls", "messages", "follow", "operations"];
 const ADDRESS = { kind: "counter", key: "a", epoch: 7 };
 const ABSENT = { type: "object", version: 0 };
 const DONE = result(null);
 const operation = (run: number, more: object = {}) => ({ type: "operation", run, ...ADDRESS, ...more });
 
 test("U9: an operation takes the key's turn in order, and shares no commit", async (t) => {
-  const { send, expect, run, ran, silent } = await scripted(t, FEATURES);
+  const { send, expect, run, ran, silent } = await scripted(t);
   send(run(1, "add", [1]), operation(2), run(3, "add", [2]));
   assert.equal((await expect("commit", COMMITTED)).runs.length, 1);
   await ran(1);
@@ -28,7 +27,7 @@ test("U9: an operation takes the key's turn in order, and shares no commit", asy
 });
 
 test("U9: reads and watchers get the row that an operation leaves", async (t) => {
-  const { kind, send, expect, ran } = await scripted(t, FEATURES);
+  const { kind, send, expect, ran } = await scripted(t);
   const states = kind.watch("a");
   await states.next();
   send(operation(1));
@@ -38,7 +37,7 @@ test("U9: reads and watchers get the row that an operation leaves", async (t) =>
 });
 
 test("U9: an operation loads and decodes nothing, and needs no declared kind", async (t) => {
-  const { send, expect, ran } = await scripted(t, FEATURES);
+  const { send, expect, ran } = await scripted(t);
   for (const [run, more] of [{ key: "b" }, { kind: "retired" }].entries()) {
     send(operation(run, more));
     await expect("operate", { type: "object", version: 1, json: "not JSON" });
@@ -47,7 +46,7 @@ test("U9: an operation loads and decodes nothing, and needs no declared kind", a
 });
 
 test("U9: after any error of an operation, the row is loaded again", async (t) => {
-  const { kind, send, expect, ran } = await scripted(t, FEATURES);
+  const { kind, send, expect, ran } = await scripted(t);
   for (const [run, code] of ["STORE_UNAVAILABLE", "OUTCOME_UNKNOWN"].entries()) {
     send(operation(run));
     await expect("operate", failure(code));
@@ -57,7 +56,7 @@ test("U9: after any error of an operation, the row is loaded again", async (t) =
 });
 
 test("U9: an operation that has not begun is refused as a run is", async (t) => {
-  const { kind, holder, send, ran, run } = await scripted(t, FEATURES);
+  const { kind, holder, send, ran, run } = await scripted(t);
   send(operation(1, { epoch: 6 }));
   assert.deepEqual(await ran(1), { 1: "NOT_MINE" });
   const { finish } = await occupy(kind, "a");
@@ -71,7 +70,7 @@ test("U9: an operation that has not begun is refused as a run is", async (t) => 
 });
 
 test("U9: an operation that has begun holds the hand-over, and cannot be withdrawn", async (t) => {
-  const { holder, send, expect, ran, silent } = await scripted(t, FEATURES);
+  const { holder, send, expect, ran, silent } = await scripted(t);
   send(operation(1));
   const { line } = await expect("operate");
   send({ type: "withdraw", run: 1 });
@@ -84,7 +83,7 @@ test("U9: an operation that has begun holds the hand-over, and cannot be withdra
 });
 
 test("U9: a waiting operation ends with its connection", async (t) => {
-  const { kind, holder, send, greet, silent } = await scripted(t, FEATURES);
+  const { kind, holder, send, greet, silent } = await scripted(t);
   const { finish, done } = await occupy(kind, "a");
   send(operation(1));
   await turns();
@@ -96,9 +95,9 @@ test("U9: a waiting operation ends with its connection", async (t) => {
   await silent();
 });
 
-async function timed(t: TestContext, features = FEATURES) {
+async function timed(t: TestContext) {
   const tick = mockIntervals(t);
-  const kit = await scripted(t, features);
+  const kit = await scripted(t, "long_turns");
   let at = Math.ceil(performance.now());
   kit.now.mock.mockImplementation(() => at);
   const pass = (ms: number): void => {
@@ -146,12 +145,4 @@ test("U9: only the 32 longest turns are reported, with their exact epochs", asyn
   const keys = (await expect("long_turns")).turns.map(({ key }: { key: string }) => Number(key));
   assert.deepEqual(keys, [...Array(32).keys()]);
   assert.match(holder.text, /"turns":\[\{[^}]*"epoch":9007199254740993,/);
-});
-
-test("U9: a holder without the feature is not told of long turns", async (t) => {
-  const { kind, silent, pass } = await timed(t, ["entries", "calls", "messages", "follow"]);
-  const { finish } = await occupy(kind, "a");
-  pass(2000);
-  await silent();
-  finish();
 });

@@ -6,12 +6,11 @@ import { AttemptEnded, type OutputTask } from "leasehold";
 import { COMMITTED, failure, scripted } from "./scripted-runs.js";
 import { collect, gate, until } from "./support.js";
 
-const OLDER = ["entries", "calls", "messages", "follow", "tasks"];
 const WINDOW = "x".repeat(256 * 1024);
 
 /** With one attempt, which runs until `finish`. */
 async function emitting(t: TestContext) {
-  const kit = await scripted(t, [...OLDER, "outputs"]);
+  const kit = await scripted(t);
   const { opened, open: finish } = gate();
   const begun: OutputTask[] = [];
   const work = kit.kind.task("work", { output: true }, (task) => {
@@ -88,16 +87,4 @@ test("J13: readers share a long poll, but neither their first read nor an end th
   await silent();
   const [next] = await Promise.all([slow.next(), expect("follow", page("2-y", 0, { type: "restart", attempt: 2 }))]);
   assert.deepEqual(next.value, { type: "restart", cursor: "2-y", attempt: 2 });
-});
-
-test("M11: a holder without outputs gets no task, start or read that has one", async (t) => {
-  const { kind, logs, silent } = await scripted(t, OLDER);
-  const work = kind.task("work", { output: true }, () => {});
-  await assert.rejects(
-    kind.open("a", (turn) => work.start(turn)),
-    { code: "UNSUPPORTED" },
-  );
-  await assert.rejects(work.openOutput("a", { id: "9" }), { code: "UNSUPPORTED" });
-  await silent();
-  assert.match(logs.join(), /lacks the feature "outputs"/);
 });

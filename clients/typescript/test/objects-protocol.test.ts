@@ -209,14 +209,3 @@ test("K13: a drop in the lease's answer empties the cache once, and outdates the
   await holder.answer({ own: { 0: 7 }, drop: 2 });
   await load();
 });
-
-test("M11: strictIdempotency is sent only if it is set, and then needs the holder's feature", async (t) => {
-  const { holder } = await scripted(t, { strictIdempotency: false });
-  assert.doesNotMatch(holder.text, /strict_idempotency/);
-  const options = { name: "b", strictIdempotency: true, logger: recorder().logger };
-  const [older, newer] = [await new ScriptedHolder().listen(t), await new ScriptedHolder().listen(t)];
-  await assert.rejects(join("m:1", { ...options, socket: older.path }), { code: "UNSUPPORTED" });
-  newer.greeting.features = ["strict_idempotency"];
-  await newer.join(options);
-  assert.equal((await newer.line("hello")).options.strict_idempotency, true);
-});

@@ -162,13 +162,6 @@ test("M16: a subclass keeps its own fields, and only the constructor's data is s
   }
 });
 
-test("M16: a rejection from a copy of release 0.1.6 sends its data, and one of 0.1.5 does not send a field", async () => {
-  const marks = { [Symbol.for("leasehold.Rejected")]: true, code: "NO" };
-  const ofOlderCopy = (fields: object) => Object.assign(new Error("no"), marks, fields);
-  assert.equal((await receivedFor(ofOlderCopy({ data: 1, plainData: 1 }))).data, 1);
-  assert.equal((await receivedFor(ofOlderCopy({ data: 1 }))).data, undefined);
-});
-
 test("M16: another release's data that does not fit, or has a long integer, still arrives as Rejected", async (t) => {
   const { kind, expect } = await scripted(t);
   const take = kind.method("take", { refusal: Shortfall }, () => {});

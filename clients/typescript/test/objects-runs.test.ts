@@ -146,19 +146,6 @@ test("M7: all followers of a log ask once, ask again after a passing error, and 
   );
 });
 
-test("M11: what an older holder would ignore is refused, and not sent", async (t) => {
-  const { kind, add, silent } = await scripted(t, []);
-  const attempts = [
-    add.call("a", 1),
-    kind.at("a").read(),
-    kind.open("a", (turn) => turn.log("sums").append(1)),
-    kind.open("a", (turn) => turn.log("sums").page()),
-    kind.open("a", (turn) => turn.send(add, "b", 1)),
-  ];
-  await Promise.all(attempts.map((attempt) => assert.rejects(attempt, { code: "UNSUPPORTED" })));
-  await silent();
-});
-
 async function served(t: TestContext) {
   const [kit, http] = [await scripted(t), await listening(t)];
   new ShardMiddleware(kit.shards, { key: ({ url }) => (url === "/free" ? undefined : "a") }).attach(http.server);

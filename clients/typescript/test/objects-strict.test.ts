@@ -77,7 +77,6 @@ test("join with strict asks the holder for strict idempotency, unless that is of
   ];
   for (const [options, expected] of cases) {
     const holder = await new ScriptedHolder().listen(t);
-    holder.greeting.features = ["strict_idempotency"];
     await holder.join({ ...options, strict: true, logger: recorder().logger });
     const sent = (await holder.line("hello")).options;
     assert.deepEqual([sent.strict_idempotency, sent.strict], [expected, undefined]);

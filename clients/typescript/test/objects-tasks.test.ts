@@ -22,7 +22,7 @@ import { gate, LONG_MS, until } from "./support.js";
 
 /** With the task `work`, whose `then` takes a string. */
 async function working(t: TestContext, body: (task: Task) => unknown) {
-  const kit = await scripted(t, ["entries", "calls", "messages", "tasks"]);
+  const kit = await scripted(t);
   const then = kit.kind.method("done", { args: [z.string()] }, () => {});
   const begun: Task[] = [];
   const work = kit.kind.task("work", { args: [z.number().optional()], then }, (task) => {
@@ -142,19 +142,6 @@ test("J1, J3: a start is a timer to the turn's object, and an earlier cancel sta
   const { sends, cancels } = await expect("commit", COMMITTED);
   assert.deepEqual(sends, [{ kind: "counter", key: "a", method: "work", args: "[1]", task: true, name: "y" }]);
   assert.deepEqual(cancels, ["y", "x"]);
-});
-
-test("J7: a holder without the features gets no task, no keys, and each name once", async (t) => {
-  const { kind, add, expect, silent, logs } = await scripted(t);
-  const work = kind.task("work", forEver);
-  const starting = kind.open("a", (turn) => work.start(turn));
-  await assert.rejects(starting, { code: "UNSUPPORTED", message: /"tasks"; upgrade shard-executor/ });
-  await assert.rejects(kind.keys(), { code: "UNSUPPORTED", message: /"keys"/ });
-  await silent();
-  assert.match(logs.join(), /counter: its tasks do not run here/);
-  const setAgain = (turn: Turn<number>) => [turn.cancel("x"), turn.schedule({ afterMs: 1, name: "x" }, add, "a", 1)];
-  const [{ sends, cancels }] = await Promise.all([expect("commit", COMMITTED), kind.open("a", setAgain)]);
-  assert.deepEqual([sends.length, cancels], [1, []]);
 });
 
 test("J2: an attempt calls under its number, and not once its function has returned", async (t) => {

@@ -54,7 +54,7 @@ test("a fresh answer does not revive a lease that ended during a pause", async (
   t.mock.method(performance, "now", () => now() + LONG_MS);
   shards.unfit("to send a claim");
   await holder.line("claim", ({ unfit }) => unfit);
-  assert.deepEqual((await holder.answer({ own: { 0: 7 } })).fenced, { 0: 7 });
+  assert.deepEqual((await holder.answer({ own: { 0: 7 }, resumed: [] })).fenced, { 0: 7 });
   assert.deepEqual(events, ["assigned 0@7", "lost 0@7 LEASE_ENDED"]);
 });
 

@@ -7,11 +7,14 @@ import { z } from "zod";
 import { turns } from "./serving.js";
 import { LONG_MS, recorder, ScriptedHolder, until } from "./support.js";
 
+type Ended = { run: number; outcome: string };
+
 export const COMMITTED = { type: "committed", version: 5 };
 export const failure = (code: string) => ({ type: "error", code, message: "as scripted" });
 export const result = (value: unknown): string => JSON.stringify({ result: value });
 
-export async function scripted(t: TestContext, features = ["entries", "calls", "messages", "follow"]) {
+/** @param report A type of line that the test expects, and that is otherwise ignored. */
+export async function scripted(t: TestContext, report?: "figures" | "long_turns") {
   const kind = new Kind("counter", { initial: () => 0 });
   const add = kind.method("add", { result: z.number() }, (turn, amount: number) => {
     turn.state += amount;
@@ -22,30 +25,40 @@ export async function scripted(t: TestContext, features = ["entries", "calls", "
   kind.method("peek", (turn) => turn.state);
   kind.method("peekLater", async (turn) => turn.state);
   const holder = await new ScriptedHolder().listen(t);
+  if (report) holder.ignored.delete(report);
   const { logger, logs } = recorder();
   const options = { store: "sqlite:unused", storeTimeoutMs: LONG_MS, logger, kinds: [kind] };
   const shards = await holder.join(options);
   await holder.answer({ own: { 0: 7 } });
-  const send = (...lines: object[]) =>
+  /** The runs of each commit, by its line. */
+  const runsOfCommits = new Map<unknown, Ended[]>();
+  /** The runs that have ended at their commit, and that `ran` has not returned yet. */
+  const committed: Ended[] = [];
+  const send = (...lines: Record<string, unknown>[]) => {
+    for (const { type, to } of lines) if (type === "committed") committed.push(...(runsOfCommits.get(to) ?? []));
     holder.objects.socket?.write(lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
+  };
   const expect = async (type: string, answer?: object) => {
     const line = await until(() => holder.objects.lines.shift());
     assert.equal(line.type, type, JSON.stringify(line));
+    if (type === "commit") runsOfCommits.set(line.line, line.runs ?? []);
     if (answer) send({ ...answer, to: line.line });
     return line;
   };
-  const greet = () => expect("hello", { ...holder.greeting, features });
+  const greet = () => expect("hello", holder.greeting);
   const { runs, operations } = await greet();
   assert.deepEqual([runs, operations], [true, true]);
-  if (features.includes("figures")) await expect("figures");
+  if (report === "figures") await expect("figures");
   await Promise.all([kind.read("a"), expect("load", { type: "object", version: 4, json: "0", logs: { sums: 10 } })]);
   const run = (run: number, method: string, args: unknown[] = [], more: object = {}) => {
     return { type: "run", run, kind: "counter", key: "a", epoch: 7, method, args: JSON.stringify(args), ...more };
   };
-  /** The next `ran` lines, by run. */
+  /** How the next `count` runs have ended: at a commit, or with a `ran` line. */
   const ran = async (count: number) => {
-    const verdicts: Record<number, string> = {};
-    for (let left = count; left > 0; left--) {
+    const verdicts: Record<number, string | undefined> = {};
+    for (const { run, outcome } of committed.splice(0)) verdicts[run] = outcome;
+    await turns();
+    while (Object.keys(verdicts).length < count) {
       const { run, outcome, code } = await expect("ran");
       verdicts[run] = outcome ?? code;
     }

@@ -14,10 +14,9 @@ import { gate, LONG_MS, recorder, ScriptedHolder, until } from "./support.js";
 const OWN = { own: { 0: 7 } };
 const [ASSIGNED, LOST] = ["assigned 0@7", "lost 0@7 LEASE_ENDED"];
 
-async function serving(t: TestContext, { resumes = true, store = undefined as string | undefined } = {}) {
+async function serving(t: TestContext, { store = undefined as string | undefined } = {}) {
   const { handler, logger, events } = recorder();
   const holder = await new ScriptedHolder().listen(t);
-  holder.greeting.resumes = resumes;
   const shards = await holder.join({ handler, logger, ...(store && { store }) });
   await holder.answer(OWN);
   const lease = (await until(() => shards.held()[0])) as Lease;
@@ -121,13 +120,6 @@ test("U12: a holder that does not answer an overdue claim only delays a step", a
 
   t.mock.timers.tick(1000);
   await until(() => second.hasRun);
-});
-
-test("an older holder is not asked", async (t) => {
-  const { holder, events, stall } = await serving(t, { resumes: false });
-  stall();
-  await until(() => events.includes(LOST));
-  assert.doesNotMatch(holder.text, /resume/);
 });
 
 for (const why of ["has a task", "was seen as over"]) {

@@ -88,10 +88,12 @@ export class ScriptedHolder {
   readonly lines: Line[] = [];
   /** The lines as they were sent. */
   text = "";
-  greeting: Line = { type: "hello", version: 1, holder: "first", grace_ms: LONG_MS };
+  greeting: Line = { type: "hello", version: 1, release: "0.2.0", holder: "first", grace_ms: LONG_MS };
   socket: Socket | undefined;
   /** The second connection. The test answers its `hello` too. */
   readonly objects: { socket?: Socket; lines: Line[] } = { lines: [] };
+  /** The types of lines that are left out of `objects.lines`. Timers send them, so they may come at any time. */
+  readonly ignored = new Set(["figures", "long_turns", "time_used"]);
   answers = 0;
 
   async listen(t: TestContext): Promise<this> {
@@ -105,6 +107,7 @@ export class ScriptedHolder {
           this.socket = socket;
           this.send(this.greeting);
         }
+        if (this.ignored.has(line.type)) return;
         (socket === this.objects.socket ? this.objects : this).lines.push(line);
       });
     });

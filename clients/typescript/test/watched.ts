@@ -11,7 +11,6 @@ import { ScriptedHolder, until } from "./support.js";
 export const SERVICE = fileURLToPath(new URL("watched-service.js", import.meta.url));
 const FILE_BYTES = 32 * 1024;
 const SAMPLE_AT = 8192;
-const FEATURES = ["entries", "calls", "messages", "tasks", "figures"];
 const ANSWERS: Record<string, object> = {
   load: { type: "object", version: 1, json: "0", alarm: 5 },
   commit: { type: "committed", version: 2 },
@@ -51,6 +50,7 @@ export async function watched(t: TestContext, fault: string, setup: Setup = {}) 
   const path = `${holder.path}.running`;
   const descriptor = openSync(file === "missing" ? `${path}.other` : path, "w+");
   writeSync(descriptor, Buffer.alloc(FILE_BYTES));
+  holder.ignored.delete("figures");
   holder.greeting.running_file = file !== "unknown" || undefined;
 
   const child = spawn(process.execPath, [...flags, program, holder.path, fault]);
@@ -75,7 +75,7 @@ export async function watched(t: TestContext, fault: string, setup: Setup = {}) 
       const { type, line } = JSON.parse(text);
       if (ANSWERS[type]) send({ ...ANSWERS[type], to: line });
     });
-  send({ ...holder.greeting, features: FEATURES });
+  send(holder.greeting);
   const line = (type: string) => until(() => holder.objects.lines.find((line) => line.type === type));
   await line("task");
 

@@ -11,7 +11,6 @@ async function overdue(t: TestContext) {
   const { logger, logs } = recorder();
   const kind = new Kind("counter", { initial: () => 0 });
   const holder = await new ScriptedHolder().listen(t);
-  holder.greeting.features = ["follow"];
   const pass = mockIntervals(t);
   await holder.worker(t, () => connect("m:1", { kinds: [kind], secretFile: "unused", logger }));
   pass(60_000);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long the application has to confirm, in [`SpeakingTime`]. A client of 0.1.2 never does.
+/// How long the application has to confirm, in [`SpeakingTime`]. A client need not confirm.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// A gap between two claims adds at most this much to `SpeakingTime`. A longer gap means that the application stalled.
 const LONGEST_GAP: Duration = Duration::from_secs(1);

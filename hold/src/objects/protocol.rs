@@ -33,7 +33,7 @@ pub(crate) enum Request {
         epoch: u64,
         /// Set if the alarm has failed. Its text is empty if the client gives no reason.
         error: Option<ErrorReport>,
-        /// Whether the callback ran to its end. `None` from a client of version 0.1.2, which does not report this.
+        /// Whether the callback ran to its end. A client may leave that out.
         finished: Option<bool>,
     },
     /// Confirms the `drop_cache` with this number.

@@ -8,7 +8,7 @@ use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
 use tokio::sync::mpsc;
 
-/// The optional features that the application supports, according to its `hello`. A client of 0.1.2 supports none.
+/// The optional features that the application supports, according to its `hello`.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Takes {
     runs: bool,

@@ -273,7 +273,7 @@ impl Server {
             Request::Unknown => Ok(()),
             Request::AlarmDone { id, epoch, error, finished } => {
                 if let Some(due) = self.alarms.unanswered.remove(&(id, epoch)) {
-                    // An older client does not report whether the callback finished. Assume that it did, unless the
+                    // If the client does not say whether the callback finished, assume that it did, unless the
                     // lease is ending, because a hand-over may then have cut it off.
                     let is_finished = finished.unwrap_or_else(|| due.lease.ending().now_or_never().is_none());
                     tokio::spawn(due.end(if is_finished { Ending::Finished } else { Ending::Unfinished }, error));

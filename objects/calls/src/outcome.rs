@@ -5,8 +5,7 @@ use leasehold_objects_storage::Error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The code with which a method is rejected if it requires its object and finds none. This is a rejection, and not a
-/// variant of its own, so that callers of 0.1.3 can read it.
+/// The code with which a method is rejected if it requires its object and finds none.
 pub const NOT_FOUND_CODE: &str = "LEASEHOLD_NOT_FOUND";
 
 /// How a method, or the function of a task, has ended.
@@ -21,7 +20,7 @@ pub enum Outcome<R> {
         code: String,
         /// The reason, for people to read.
         message: String,
-        /// The reason, as a value for programs to read. Callers up to 0.1.5 ignore it.
+        /// The reason, as a value for programs to read.
         #[serde(skip_serializing_if = "Option::is_none")]
         data: Option<R>,
     },

@@ -39,24 +39,22 @@ pub(crate) struct Request {
     /// How long the caller waits for the answer to this attempt.
     pub within_ms: u64,
     /// The deadline of a call, in Unix milliseconds. Unlike `within_ms`, it counts the time for which the request has
-    /// waited on its way. Callers before 0.1.7 do not give it, nor does one whose clock may be behind the owner's.
+    /// waited on its way. A caller whose clock may be behind the owner's does not give it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub begin_by: Option<i64>,
     pub kind: Arc<str>,
     pub key: Arc<str>,
     pub wants: Wants,
-    /// How many successors a delivery may consume too. Owners before 0.1.4 take none.
+    /// How many successors a delivery may consume too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successors: Option<u32>,
-    /// For a delivery: the shard that has the message's row. Senders before 0.1.4 do not give it, and do not support
-    /// partitions.
+    /// For a delivery: the shard that has the message's row.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sender_shard: Option<u32>,
     /// Set if the caller is a task. The owner then measures the method's time, and keeps it under this random number.
-    /// Owners before 0.1.5 do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<u64>,
-    /// Whether the sender of a delivery can read [`Answer::Failed`]. Those before 0.1.5 cannot.
+    /// Set in each delivery. An owner of 0.1.7 gives [`Answer::Failed`] only then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_evidence: bool,
 }
@@ -73,13 +71,12 @@ pub(crate) enum Wants {
         is_repeat: bool,
         /// Whether the caller holds a shard. See [`Call::holds`](crate::Call::holds).
         holds: bool,
-        /// See [`Call::is_background`](crate::Call::is_background). Callers before 0.1.7 do not say.
+        /// See [`Call::is_background`](crate::Call::is_background).
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_background: bool,
         trace: Option<Arc<str>>,
     },
-    /// A call by an attempt of a task. The attempt is not a field of `Call`, because an owner of 0.1.3 would ignore
-    /// that field, and run the call without checking that the attempt is still the current one.
+    /// A call by an attempt of a task. The owner runs it only if that attempt is still the current one.
     AttemptCall {
         attempt: AttemptId,
         method: Arc<str>,
@@ -109,16 +106,15 @@ pub(crate) enum Wants {
     Turn,
     /// Asks for the statistics of each method. The request's object only selects an executor.
     Statistics,
-    /// Asks how each subject has ended lately. The request's object only selects an executor. Owners before 0.1.6 do
-    /// not know it.
+    /// Asks how each subject has ended lately. The request's object only selects an executor.
     Ends,
     /// Asks for the last errors of a subject. Otherwise it is like `Ends`.
     LastErrors(SubjectName),
-    /// Asks for the live objects of the executor that the request's object selects. Owners before 0.1.7 do not know it.
+    /// Asks for the live objects of the executor that the request's object selects.
     LiveSummary,
-    /// Asks for the object's connections, and why its last instance has ended. Owners before 0.1.7 do not know it.
+    /// Asks for the object's connections, and why its last instance has ended.
     LiveStatus,
-    /// Lists live objects of the executor that the request's object selects. Owners before 0.1.8 do not know it.
+    /// Lists live objects of the executor that the request's object selects. Owners of 0.1.7 do not know it.
     Rooms(RoomSelection),
     /// An operator's retry of a method of the kind, or of its alarms if `method` is `None`. The request's key only
     /// selects an executor.
@@ -129,10 +125,7 @@ pub(crate) enum Wants {
     },
 }
 
-/// A [`Subject`] in the form of 0.1.6, which knows only methods and tasks.
-///
-/// The other sorts travel as methods, with a prefix that no method's name can have. So a page of 0.1.6 shows their
-/// failures too, and an owner of 0.1.6 does not mistake the step `save` for a method of that name.
+/// A [`Subject`] as it travels. Blocks and live steps travel as methods, with a prefix that no method's name can have.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SubjectName {
     is_task: bool,
@@ -212,7 +205,7 @@ pub enum Operation {
     DropAlarm,
     /// Removes the message, timer or task with this id, which the object has sent.
     DropMessage(i64),
-    /// Runs the failing message, timer or task with this id now. Owners before 0.1.5 do not know it.
+    /// Runs the failing message, timer or task with this id now.
     RetryMessage(i64),
     /// Replaces the running attempts of its tasks. That uses no try.
     RestartTasks,
@@ -240,7 +233,7 @@ pub enum Query {
     State {
         /// The [tag](State::tag) of an earlier answer. If it is given, the owner waits a while for the state to change.
         seen: Option<String>,
-        /// Whether the owner may answer from its memory. Owners before 0.1.4 always read the database.
+        /// Whether the owner may answer from its memory.
         #[serde(default)]
         cached: bool,
     },
@@ -277,7 +270,7 @@ pub struct Follow {
 pub struct OutputRead {
     /// The task. If it is given by name and there is a cursor, the cursor's task is read instead.
     pub task: WhichTask,
-    /// The name of the reader's definition. `None` reads the output of any. Owners before 0.1.6 ignore it.
+    /// The name of the reader's definition. `None` reads the output of any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Arc<str>>,
     /// What the reader has seen. `None`: it begins with the latest attempt.

@@ -1,7 +1,7 @@
 //! Refusals that carry a value: what a method returns, and what its caller gets.
 //!
 //! A refusal is an ordinary error type that serde can encode. Its text becomes the rejection's message, and its name
-//! the code. So a caller that does not know the type, such as one of an older release, still gets those two.
+//! the code. So a caller that does not know the type, such as an older release of the service, still gets those two.
 
 use super::MethodError;
 use crate::error::too_large;

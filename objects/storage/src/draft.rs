@@ -37,7 +37,7 @@ impl From<TaskId> for String {
 pub struct NewOutput {
     /// The task's id.
     pub id: TaskId,
-    /// The name of its definition. Clients of 0.1.5 do not give it.
+    /// The name of its definition. A client may leave it out.
     pub task: Option<Arc<str>>,
     /// The name under which it is started.
     pub name: Option<Arc<str>>,

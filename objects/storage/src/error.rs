@@ -115,7 +115,7 @@ impl Error {
             "STORE_UNAVAILABLE" => Self::StoreUnavailable(why),
             "OUTCOME_UNKNOWN" => Self::OutcomeUnknown(why),
             "INVALID_FIELD" => Self::InvalidField(why),
-            "INVALID_STATE" | "UNSUPPORTED" => Self::InvalidState(why),
+            "INVALID_STATE" => Self::InvalidState(why),
             "BACKLOG_FULL" => Self::BacklogFull(why),
             "UNKNOWN_METHOD" => Self::UnknownMethod(why),
             "INVALID_ARGUMENT" => Self::InvalidArgument(why),

@@ -79,8 +79,6 @@ def join(
 
         told = {name: value for name, value in checked.items() if name not in PACKAGE_OPTIONS}
         told["grace_ms"] = holders_grace_ms(checked, flushes=member.service.has("on_revoked"))
-        if not told.get("strict_idempotency"):
-            told.pop("strict_idempotency", None)  # An older holder does not know it.
 
         second = StoreLink(store) if "store" in checked else None
         return Link(member, told, sidecar=checked.get("socket"), second=second, rename_options=in_our_names)

@@ -12,7 +12,7 @@ import os
 import socket
 import threading
 import uuid
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from contextvars import Context
 from typing import Any, NoReturn, Self, Unpack
 
@@ -125,9 +125,9 @@ class Session:
         await asyncio.wait(self._tasks)
         await self._process.stop()
 
-    def connected(self, write: Callable[[bytes], None], features: Collection[str]) -> None:
+    def connected(self, write: Callable[[bytes], None]) -> None:
         self._process.heard()
-        self._channel.connect(write, features)
+        self._channel.connect(write)
         if not self._greeted.done():
             self._greeted.set_result(None)
 

@@ -242,8 +242,7 @@ class ShardMiddleware:
         """
         membership = self._executor.membership
         meant = {value.decode("latin-1") for name, value in scope.get("headers", ()) if name == MEMBER_HEADER}
-        # An older holder does not report this process's id. Once the process has joined, any id is then accepted.
-        if meant != {membership.id} and (membership.id is not None or not membership.has_joined):
+        if meant != {membership.id}:
             body = problem_body(421, "WRONG_MEMBER", "the request is meant for another member", {})
             await reply.answer(421, PROBLEM_HEADERS | {"leasehold-member": membership.id or "none"}, body)
         elif scope.get("method") == "GET" and scope["path"] in (PROBE_PATH, scope.get("root_path", "") + PROBE_PATH):

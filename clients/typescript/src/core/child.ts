@@ -22,6 +22,8 @@ export interface Installation {
   packagedBinary(name: string): string | undefined;
   /** What to tell a user whose installation lacks the binaries. */
   installAdvice(): string;
+  /** The package's name and release, for messages. */
+  nameThisPackage(): string;
 }
 
 /** The open descriptor of each `.alive` file, by the path of its identity file. */

@@ -14,8 +14,8 @@ export const NOT_JOINED = "none";
 
 /** This executor's place in the cluster. */
 export interface Membership<S = unknown, L = unknown> {
-  /** The id by which gateways name this executor, or `NOT_JOINED`. It is `undefined` with a holder before 0.1.2. */
-  readonly id: string | undefined;
+  /** The id by which gateways name this executor, or `NOT_JOINED`. */
+  readonly id: string;
   /** How long a hand-over may take. */
   readonly graceMs: number;
   /** Where to report problems. */

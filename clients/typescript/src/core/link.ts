@@ -11,6 +11,7 @@ import { Connection, HELLO_WITHIN_MS } from "./connection.js";
 import { describe, LeaseholdError } from "./errors.js";
 import type { SecondConnection } from "./interface.js";
 import type { Member } from "./member.js";
+import { checkRelease } from "./release.js";
 import { MAX_SILENCE_MS, Silence } from "./silence.js";
 import { LATE_MS } from "./stall.js";
 import { Changes, MAX_DELAY_MS } from "./waiting.js";
@@ -62,6 +63,7 @@ export class Link<S, L> {
   readonly #options: LinkSetup["options"];
   readonly #inUserTerms: (message: string) => string;
   readonly #wire: Record<string, unknown>;
+  readonly #installation: Installation;
   readonly #holder: ChildHolder | { socket: string };
   readonly #application = randomUUID();
   readonly #second: SecondConnection | undefined;
@@ -90,6 +92,7 @@ export class Link<S, L> {
     this.#inUserTerms = inUserTerms;
     this.#wire = wire;
     this.#watch = watch;
+    this.#installation = installation;
     const { socket } = options;
     this.#holder = socket === undefined ? new ChildHolder(installation, wire.identity_file) : { socket };
     this.#second = secondConnection?.(this.#holder.socket, this.#application);
@@ -148,12 +151,7 @@ export class Link<S, L> {
     }
 
     if (message.type === "hello") {
-      if (this.#wire.strict_idempotency && !message.features?.includes("strict_idempotency")) {
-        throw new LeaseholdError(
-          "UNSUPPORTED",
-          "strictIdempotency: the holder lacks this feature; upgrade shard-executor",
-        );
-      }
+      checkRelease(message, this.#installation.nameThisPackage);
       if (message.holder !== this.#greeter) this.#onNewHolder(message);
       this.#left = false;
       this.#member.requests.connect((line) => connection.write(line));

@@ -58,8 +58,8 @@ export class Member<S, L> {
   lastRequests: Promise<unknown> | undefined;
   /** Fulfilled, with the error if there is one, when the membership has ended for good. */
   readonly ended = new Deferred<LeaseholdError | undefined>();
-  /** The id by which gateways name this executor. It is `undefined` with a holder before 0.1.2. */
-  id: string | undefined = NOT_JOINED;
+  /** The id by which gateways name this executor. */
+  id: string = NOT_JOINED;
   shardCount = 0;
   holderReady = false;
   settled = false;
@@ -193,7 +193,7 @@ export class Member<S, L> {
     this.heartbeat.endWait();
   }
 
-  #greet({ holder, grace_ms: graceMs, resumes = false }: Hello): void {
+  #greet({ holder, grace_ms: graceMs }: Hello): void {
     // A new holder knows nothing of the shards and reservations that the earlier one granted.
     if (holder !== this.#holder) {
       this.#loseShards();
@@ -204,7 +204,6 @@ export class Member<S, L> {
       this.#sent = [];
     }
     this.table.graceMs = graceMs;
-    this.stall.holderAnswers = resumes;
     this.claim();
   }
 
@@ -224,7 +223,7 @@ export class Member<S, L> {
     this.#renewedAt = sent.at;
     this.#seen = answer.answer;
     this.shardCount ||= answer.shard_count ?? 0;
-    this.id = answer.member ?? (answer.shard_count ? undefined : NOT_JOINED);
+    this.id = answer.member ?? NOT_JOINED;
     this.holderReady = answer.ready ?? false;
     this.settled ||= answer.settled ?? false;
 

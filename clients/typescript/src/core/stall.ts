@@ -30,8 +30,8 @@ export function limitWait(giveUp: () => void): NodeJS.Timeout {
 }
 
 export class Stall implements StallWait {
-  /** Whether the holder can be asked which shards this process may keep. Holders before 0.1.3 cannot. */
-  holderAnswers = false;
+  /** Whether the holder can be asked which shards this process may keep. The testkit's cannot. */
+  holderAnswers = true;
   /** Whether the holder's answer is awaited. Meanwhile the lease counts as not valid. */
   asking = false;
   /** When the timer that watches the deadline is due. */

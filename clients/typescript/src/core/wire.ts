@@ -19,7 +19,8 @@ export interface Hello {
   type: "hello";
   holder: string;
   grace_ms: number;
-  resumes?: boolean;
+  /** A holder of 0.1.7 does not name its release. */
+  release?: string;
   features?: string[];
   /** Whether the holder has made the file in which it reads what this process runs. */
   running_file?: boolean;

@@ -43,8 +43,8 @@ export interface KeyedEntry<S, L> {
 
 /** The executor as it was when a request arrived. */
 export interface Receiver {
-  /** The executor's id. It is `undefined` if the holder is too old to report it. */
-  readonly memberId: string | undefined;
+  /** The executor's id. */
+  readonly memberId: string;
   readonly graceMs: number;
   readonly logger: Logger;
 }

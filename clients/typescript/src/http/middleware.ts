@@ -237,9 +237,9 @@ export class Middleware<S, L> {
  * Answers a gateway's probe, or a request that is meant for another member, as happens when an address is reused. It
  * returns nothing for any other request.
  */
-function checkMember(request: IncomingMessage, { member: meant }: GatewayHeaders, id?: string): Problem | undefined {
+function checkMember(request: IncomingMessage, { member: meant }: GatewayHeaders, id: string): Problem | undefined {
   if (meant === undefined) return undefined;
-  if (id === NOT_JOINED || (id !== undefined && id !== meant)) {
+  if (id === NOT_JOINED || id !== meant) {
     return problem(421, "WRONG_MEMBER", "the request is meant for another member than the one at this address");
   }
   return request.method === "GET" && request.url === PROBE_PATH ? { status: 204, headers: {}, body: "" } : undefined;

@@ -102,7 +102,7 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
     for (const name of response.getHeaderNames()) {
       if (CORS_HEADER.test(name)) headers[name] = String(response.getHeader(name));
     }
-    if (this.receiver.memberId !== undefined) headers[MEMBER_HEADER] = this.receiver.memberId;
+    headers[MEMBER_HEADER] = this.receiver.memberId;
     return rawResponse({ ...unknown, headers });
   }
 
@@ -150,9 +150,7 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
   }
 
   #setMemberHeader(): void {
-    const { memberId } = this.receiver;
-    if (memberId === undefined) this.#response.removeHeader(MEMBER_HEADER);
-    else this.#response.setHeader(MEMBER_HEADER, memberId);
+    this.#response.setHeader(MEMBER_HEADER, this.receiver.memberId);
   }
 
   #send({ status, headers, body }: Problem): void {

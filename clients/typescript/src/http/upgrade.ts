@@ -110,7 +110,7 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
     const { memberId } = this.receiver;
     const length = response.indexOf("\r\n\r\n");
     if (length < 0) return response;
-    const mark = memberId === undefined ? "" : `\r\n${MEMBER_HEADER}: ${memberId}`;
+    const mark = `\r\n${MEMBER_HEADER}: ${memberId}`;
     return response.slice(0, length).replace(headerPattern(MEMBER_HEADER), "") + mark + response.slice(length);
   }
 

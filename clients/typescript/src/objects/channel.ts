@@ -6,9 +6,9 @@
 
 import { Connection } from "../core/connection.js";
 import { LeaseholdError } from "../core/errors.js";
-import { encode, VERSION } from "../core/wire.js";
+import { encode, type Hello, VERSION } from "../core/wire.js";
 import type { Write } from "./store.js";
-import type { Feature, Greeting, Incoming, Outgoing } from "./wire.js";
+import type { Incoming, Outgoing } from "./wire.js";
 
 const MAX_LINE_BYTES = 32 * 1024 * 1024;
 const MAX_UNSENT_LENGTH = 256 * 1024 * 1024;
@@ -30,8 +30,10 @@ const NOTICES = new Set<Outgoing["type"]>([
 
 /** This process's end of the connection. */
 export interface Endpoint {
-  connect(write: Write, features: readonly Feature[]): void;
-  receive(line: Exclude<Incoming, Greeting>): void;
+  /** Throws if the holder must not be used. */
+  checkGreeting?(greeting: Hello): void;
+  connect(write: Write): void;
+  receive(line: Exclude<Incoming, Hello>): void;
 }
 
 export class Channel {
@@ -48,7 +50,8 @@ export class Channel {
       if (line.type === "error" && line.to === undefined) throw new LeaseholdError(line.code, line.message);
       if (line.type === "hello") {
         clearTimeout(helloTimer);
-        endpoint.connect((outgoing) => this.#write(outgoing), line.features ?? []);
+        endpoint.checkGreeting?.(line);
+        endpoint.connect((outgoing) => this.#write(outgoing));
       } else {
         endpoint.receive(line);
       }

@@ -32,7 +32,6 @@ const RESPONSES = {
   INVALID_RESULT: [500, "the method has run, but its result is not accepted"],
   METHOD_ERROR: [500, "the method failed"],
   BAD_SECRET: [500, "the owner has another secret"],
-  UNSUPPORTED: [500, "the holder is too old"],
   UNKNOWN_METHOD: [501, "the owner has no such method"],
   STORE_UNAVAILABLE: [503, "the database is unavailable"],
   UNREACHABLE: [503, "no owner of the object was reached in time"],
@@ -219,16 +218,6 @@ export class Rejected extends ObjectError {
     return this.#plainData;
   }
 
-  /** @internal A copy of release 0.1.6 reads the data under this name. A subclass may have a field of that name. */
-  get plainData(): unknown {
-    return this.#plainData;
-  }
-
-  /** @internal */
-  set plainData(value: unknown) {
-    shadow(this, "plainData", value);
-  }
-
   /** The HTTP status: 422, or 500 if `data` is not JSON. */
   override get status(): number {
     return "fault" in this.#dataToSend() ? RESPONSES.INVALID_STATE[0] : super.status;
@@ -259,8 +248,7 @@ export class Rejected extends ObjectError {
 
 /** @internal The data that `error` sends, before any schema has decoded it. `error` may come from another copy. */
 export function plainDataOf(error: Rejected): unknown {
-  const isOfOlderCopy = !Reflect.has(error, PLAIN_DATA);
-  return isOfOlderCopy ? error.plainData : error[PLAIN_DATA];
+  return error[PLAIN_DATA];
 }
 
 /** Gives `error` an ordinary field in place of the accessor that it inherits. */

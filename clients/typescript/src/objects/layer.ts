@@ -7,11 +7,12 @@
 import { describe, LeaseholdError } from "../core/errors.js";
 import type { Membership } from "../core/interface.js";
 import type { Watch } from "../core/watch/watch.js";
+import type { Hello } from "../core/wire.js";
 import { Caller } from "./caller/caller.js";
 import type { Endpoint } from "./channel.js";
 import type { KindOptions } from "./definitions/api.js";
 import { KindDefinition, type TaskFunction } from "./definitions/definition.js";
-import { hasCode, OutcomeUnknown } from "./errors.js";
+import { OutcomeUnknown } from "./errors.js";
 import { Alarms } from "./owner/alarms.js";
 import type { Cache } from "./owner/cache.js";
 import { type ObjectsSetup, OwnerContext } from "./owner/context.js";
@@ -23,7 +24,7 @@ import { RunIntake } from "./owner/run-intake.js";
 import type { Stopwatches } from "./owner/stopwatches.js";
 import { Tasks } from "./owner/tasks.js";
 import type { Store, Write } from "./store.js";
-import type { Feature, Greeting, Incoming } from "./wire.js";
+import type { Incoming } from "./wire.js";
 
 export class ObjectsLayer implements Endpoint {
   readonly store: Store;
@@ -90,20 +91,23 @@ export class ObjectsLayer implements Endpoint {
     try {
       return await this.store.ask({ type: "serve", proof, body });
     } catch (error) {
-      if (hasCode(error, "UNSUPPORTED")) return { status: 501, body: describe(error) };
       return { status: error instanceof OutcomeUnknown ? 504 : 503, body: describe(error) };
     }
   }
 
-  connect(write: Write, features: readonly Feature[]): void {
+  connect(write: Write, { isTestkit = false } = {}): void {
     // A new holder numbers its orders to drop the cache from the start.
     this.#dropped = 0;
     this.#context.holds.replace([]);
-    this.store.connect(write, features);
+    this.store.connect(write);
+    this.#runs.endsAtCommit = !isTestkit;
     this.#alarms.onConnected();
     this.#tasks.onConnected();
-    if (features.includes("operations")) this.#longTurns.start();
-    if (features.includes("figures")) this.#context.figures.start();
+
+    // The testkit shows no reports, and a test with fake timers should not find these running.
+    if (isTestkit) return;
+    this.#longTurns.start();
+    this.#context.figures.start();
   }
 
   disconnect(): void {
@@ -136,7 +140,7 @@ export class ObjectsLayer implements Endpoint {
     this.cache.dropRows();
   }
 
-  receive(line: Exclude<Incoming, Greeting>): void {
+  receive(line: Exclude<Incoming, Hello>): void {
     switch (line.type) {
       case "run":
         this.#runs.onRun(line);

@@ -19,7 +19,7 @@ import {
   ObjectError,
   OutcomeUnknown,
 } from "./errors.js";
-import type { Answer, Answers, Emit, Feature, Notice, Outgoing, Question } from "./wire.js";
+import type { Answer, Answers, Emit, Notice, Outgoing, Question } from "./wire.js";
 
 /** How much longer than a request's timeout the holder may take to answer. */
 const ANSWER_MARGIN_MS = 2000;
@@ -64,7 +64,6 @@ export class Store {
   readonly #reconnected = new Changes();
   #waiting = 0;
   #write: Write | undefined;
-  #features: readonly Feature[] = [];
   #line = 0;
   /**
    * Deadlines are counted in timer runs, not in time. So a blocked event loop does not make a request overdue before
@@ -82,13 +81,8 @@ export class Store {
     return this.#write !== undefined;
   }
 
-  has(feature: Feature): boolean {
-    return this.#features.includes(feature);
-  }
-
-  connect(write: Write, features: readonly Feature[]): void {
+  connect(write: Write): void {
     this.#write = write;
-    this.#features = features;
     this.#reconnected.notify();
   }
 
@@ -172,8 +166,6 @@ export class Store {
 
   #send(question: Question, line: number): void {
     if (!this.#write) throw new ObjectError("STORE_UNAVAILABLE", "the holder cannot be reached");
-    const missing = featuresFor(question).find((feature) => !this.#features.includes(feature));
-    if (missing) throw new NotRun("UNSUPPORTED", `the holder lacks the feature "${missing}"; upgrade shard-executor`);
 
     const isLocal = "epoch" in question;
     const max = isLocal || question.type === "attempt_call" ? MAX_UNDER_WAY : MAX_UNDER_WAY_FOR_CALLS;
@@ -207,28 +199,6 @@ export class Store {
     clearInterval(this.#timer);
     this.#timer = undefined;
   }
-}
-
-/**
- * The features that the holder needs for `question`. An older holder would silently ignore fields that it does not
- * know.
- */
-function featuresFor(question: Question): Feature[] {
-  const { type } = question;
-  if (type === "load" || type === "result") return [];
-  if (type === "operate") return ["operations"];
-  if (type === "entries") return ["entries"];
-  if (type === "call" || type === "serve") return ["calls"];
-  if (type === "attempt_call") return ["tasks"];
-  if (type === "keys") return ["keys"];
-  if (type === "emit" || "output" in question) return ["outputs"];
-  if (type !== "commit") return ["follow"];
-
-  const features: Feature[] = question.entries ? ["entries"] : [];
-  if (question.sends || question.cancels) features.push("messages");
-  if (question.sends?.some(({ task }) => task)) features.push("tasks");
-  if (question.outputs) features.push("outputs");
-  return features;
 }
 
 function isPoll(question: Question): boolean {

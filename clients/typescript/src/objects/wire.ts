@@ -10,21 +10,6 @@ export const WOULD_MIGRATE_METHOD = "#would_migrate";
 /** The code of the rejection that says that an object does not exist. */
 export const NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND";
 
-/** What a holder can do beyond rows and alarms. */
-export type Feature =
-  | "entries"
-  | "calls"
-  | "messages"
-  | "follow"
-  | "operations"
-  | "ends_at_commit"
-  | "tasks"
-  | "keys"
-  | "stopwatches"
-  | "outputs"
-  | "figures";
-export type Greeting = Omit<Hello, "features"> & { features?: Feature[] };
-
 export interface Address {
   kind: string;
   key: string;
@@ -300,7 +285,7 @@ export type DueAlarm = { type: "alarm"; alarm: number } & Address;
 export type DropCache = { type: "drop_cache"; drop: number };
 export type HeldWork = { kind: string; key: string; work: Work };
 export type Incoming =
-  | Greeting
+  | Hello
   | Answer
   | DueAlarm
   | DropCache

@@ -71,7 +71,7 @@ export class TestHolder {
       unscoped(() => setImmediate(() => (line.type === "emit" ? this.#emit(line, line.line) : this.#receive(line))));
       return true;
     };
-    objects.connect(write, ["entries", "calls", "messages", "follow", "tasks", "keys", "outputs"]);
+    objects.connect(write, { isTestkit: true });
   }
 
   /**

@@ -6,7 +6,7 @@
 
 use super::Shared;
 use super::post::{Destination, Part};
-use crate::wire::{Answer, Query, Request, Response, Wants};
+use crate::wire::{Answer, Request, Response, Wants};
 use futures::FutureExt;
 use leasehold_gateway::direct::{Course, KeptConnection, Reuse};
 use leasehold_gateway::retry::{Call, Deadline, Repeat, Target, Unanswered};
@@ -113,7 +113,6 @@ impl<'a> Attempts<'a> {
                 let late = if ended.out_of_time { format!("not served within {timeout:?}: ") } else { String::new() };
                 Error::Unreachable(format!("{kind} {key:?}: {late}{cause}"))
             }
-            Some(Error::UnknownMethod(why)) if self.waits_for_newer_owner() => Error::Unreachable(why),
             Some(refusal) => refusal,
         }
     }
@@ -134,13 +133,6 @@ impl<'a> Attempts<'a> {
     /// repeated only once, like any other call.
     const fn may_crash_owners(&self) -> bool {
         self.breaks > 1 && matches!(self.request.wants, Wants::AttemptCall { .. })
-    }
-
-    /// Whether the request should wait for an owner of a newer release, if the present owner is too old to understand
-    /// it. Such a request is repeated instead of failing.
-    fn waits_for_newer_owner(&self) -> bool {
-        matches!(self.request.wants, Wants::Emit(_) | Wants::Query(Query::Output(_)))
-            || matches!(&self.request.wants, Wants::Query(query) if query.waits())
     }
 
     /// Makes one attempt. The outer error means that no answer came. The inner error is the owner's refusal.
@@ -204,7 +196,7 @@ impl<'a> Attempts<'a> {
                 Err(lost) => Err(Outcome::Unknown(lost.words().unwrap_or_else(|| "no answer came".to_owned()))),
             }
         };
-        let Response { with, answers, .. } = match (&to, &mut self.course) {
+        let Response { with, .. } = match (&to, &mut self.course) {
             (Destination::Executor(chosen), Some(course)) => {
                 let response = course.attempt((chosen, deadline), &part.is_sent, exchange).boxed().await;
                 if response.is_err()
@@ -220,12 +212,7 @@ impl<'a> Attempts<'a> {
                 .ok_or_else(|| Outcome::Unknown("no answer came".to_owned()))??,
         };
 
-        // An owner of 0.1.3 cannot read a task's call. That call then waits for an owner that can.
-        let must_wait = answers.is_none() && matches!(request.wants, Wants::AttemptCall { .. });
-        Ok(match with.map_err(|refusal| Error::from_code(&refusal.code, refusal.message)) {
-            Err(Error::UnknownMethod(why)) if must_wait => Err(Error::Unreachable(why)),
-            answer => answer,
-        })
+        Ok(with.map_err(|refusal| Error::from_code(&refusal.code, refusal.message)))
     }
 }
 
@@ -339,7 +326,6 @@ impl Call for Attempts<'_> {
             Some(Error::BadSecret(_)) => {
                 self.proof_refused_at.get_or_insert_with(Instant::now).elapsed() < SECRET_PATIENCE
             }
-            Some(Error::UnknownMethod(_)) => self.waits_for_newer_owner(),
             // If an earlier attempt may have run, keep asking: only an owner that looks the id up can say how it ended.
             Some(Error::StoreUnavailable(_) | Error::Overloaded(_)) => self.may_have_run,
             Some(_) => false,

@@ -264,7 +264,7 @@ impl Client {
     }
 
     /// Asks each owner in `table` which of the JSON `states` its `migrate` for `kind` would change.
-    /// An owner of 0.1.4 or earlier cannot tell, and gives `None`.
+    /// An owner that lacks the kind gives `None`.
     ///
     /// # Errors
     /// An owner has not answered, or its `migrate` has failed.
@@ -287,8 +287,7 @@ impl Client {
         try_join_all(key_of_each_owner(table).into_values().map(&ask)).await
     }
 
-    /// Asks each owner in `table` for the statistics of its methods. An owner of 0.1.4 or earlier gives
-    /// [`Error::UnknownMethod`].
+    /// Asks each owner in `table` for the statistics of its methods.
     pub async fn method_statistics(
         &self,
         table: &RoutingTable,
@@ -298,8 +297,7 @@ impl Client {
         self.ask_each_owner(table, Wants::Statistics, timeout, read).await
     }
 
-    /// Asks each owner in `table` how the user's code has ended there in the last ten minutes. An owner of 0.1.5 or
-    /// earlier gives [`Error::UnknownMethod`].
+    /// Asks each owner in `table` how the user's code has ended there in the last ten minutes.
     pub async fn recent_ends(
         &self,
         table: &RoutingTable,
@@ -312,8 +310,7 @@ impl Client {
         self.ask_each_owner(table, Wants::Ends, timeout, read).await
     }
 
-    /// Asks each owner in `table` for its last errors of `subject`. An owner of 0.1.5 or earlier gives
-    /// [`Error::UnknownMethod`].
+    /// Asks each owner in `table` for its last errors of `subject`.
     pub async fn last_errors(
         &self,
         table: &RoutingTable,
@@ -324,8 +321,8 @@ impl Client {
         self.ask_each_owner(table, Wants::LastErrors(subject.into()), timeout, read).await
     }
 
-    /// Asks each owner in `table` for its live objects. An owner that reports neither those nor its blocks, such as one
-    /// of 0.1.6, gives [`Error::UnknownMethod`].
+    /// Asks each owner in `table` for its live objects. An owner that reports neither those nor its blocks gives
+    /// [`Error::UnknownMethod`].
     pub async fn live_summaries(
         &self,
         table: &RoutingTable,
@@ -335,7 +332,7 @@ impl Client {
         self.ask_each_owner(table, Wants::LiveSummary, timeout, read).await
     }
 
-    /// Asks each owner in `table` for the selected ones of its live objects. An owner of 0.1.7 or earlier gives
+    /// Asks each owner in `table` for the selected ones of its live objects. An owner of 0.1.7 gives
     /// [`Error::UnknownMethod`].
     pub async fn rooms(
         &self,

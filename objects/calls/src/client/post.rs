@@ -176,7 +176,7 @@ async fn read(response: http::Response<Body>, ids: &[&str]) -> Result<Vec<Respon
 
 fn not_served(status: StatusCode) -> Error {
     Error::UnknownMethod(format!(
-        "the owner serves no calls, and answered {status}: it needs the middleware of Leasehold 0.1.3 or later, \
+        "the owner serves no calls, and answered {status}: it needs the middleware of Leasehold, \
          and POST {CALL_PATH} must reach that"
     ))
 }

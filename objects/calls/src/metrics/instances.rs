@@ -79,7 +79,7 @@ pub struct LiveStatus {
     pub counts: LiveCounts,
     /// Why its last instance has ended, if that is known.
     pub last_end: Option<InstanceEnd>,
-    /// The owner knows of no end before this time. `None` if the kind has no live objects. Owners before 0.1.8 do not
+    /// The owner knows of no end before this time. `None` if the kind has no live objects. Owners of 0.1.7 do not
     /// say.
     #[serde(default)]
     pub known_since_ms: Option<i64>,
@@ -142,7 +142,7 @@ impl LiveSummary {
 
 #[derive(Default)]
 struct Known {
-    /// `None` until the connected application has reported. A package of 0.1.6 or earlier never does.
+    /// `None` until the connected application has reported. A client need not report.
     counts: Option<BTreeMap<ObjectId, LiveCounts>>,
     /// The kinds that have live objects.
     kinds: BTreeSet<Arc<str>>,
@@ -246,7 +246,6 @@ fn bounded(end: &InstanceEnd, at_ms: i64) -> InstanceEnd {
     }
 }
 
-/// An owner of an older release answers with the same code.
 fn unreported() -> Error {
     Error::UnknownMethod("the owner's application does not report its live objects".to_owned())
 }

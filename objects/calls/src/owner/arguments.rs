@@ -2,7 +2,7 @@
 //! request.
 //!
 //! The first call stores a hash of its arguments, and each later call compares its own. The hash has a row of its own
-//! beside the outcome, because release 0.1.3 must still be able to read the outcome.
+//! beside the outcome.
 
 use super::Run;
 use leasehold_objects_storage::{Error, Routine, Storage, error, lock};

@@ -28,11 +28,9 @@ pub(super) const MAX_SUCCESSORS_AT_ONCE: usize = 4096;
 /// What a sender asks for.
 pub(super) struct Delivery {
     pub id: MessageId,
-    pub sender_shard: Option<u32>,
+    pub sender_shard: u32,
     /// The most successors that may be consumed with the message.
     pub offered: u32,
-    /// Whether the sender can read [`Answer::Failed`].
-    pub takes_evidence: bool,
 }
 
 /// A message that may run. `mark` is its crash mark, if it needs one: a stored note that the run has begun, so that a
@@ -125,16 +123,7 @@ impl Owner {
         delivery: Delivery,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let Delivery { id, sender_shard, offered, takes_evidence } = delivery;
-        let sender_shard = match sender_shard {
-            Some(shard) => shard,
-            // Without partitions, the row is found under any shard.
-            None if !self.storage.has_partitions() => 0,
-            None => {
-                let why = "the database has partitions, so senders need 0.1.4 or later";
-                return Err(Error::InvalidField(why.to_owned()));
-            }
-        };
+        let Delivery { id, sender_shard, offered } = delivery;
         let _twin = self.twins.enter(&object, &format!("message:{id}").into(), deadline).await?;
 
         // The run is opened before the message is read. If the message is a timer and a commit cancels it after the
@@ -171,7 +160,7 @@ impl Owner {
         };
         if let Some(failure) = failure {
             tokio::join!(first.unmark(&lease, ending), unmark_all(&lease, successors));
-            return self.failed(failure, takes_evidence);
+            return self.failed(failure);
         }
 
         if let Some(mark) = first.mark {
@@ -214,12 +203,8 @@ impl Owner {
     /// The answer for a message that stays stored. `failure` is the method's own error (`Ok`), or the refusal of its
     /// turn (`Err`). A refusal that is the message's fault is reported like the method's error. Other refusals are
     /// passed on.
-    fn failed(&self, failure: Result<ErrorReport, Error>, takes_evidence: bool) -> Result<Answer, Error> {
+    fn failed(&self, failure: Result<ErrorReport, Error>) -> Result<Answer, Error> {
         use Error::{BacklogFull, InvalidArgument, InvalidField, InvalidState};
-        if !takes_evidence {
-            return Err(InvalidState(failure?.summary()));
-        }
-
         let report = match failure {
             Err(InvalidState(why) | InvalidField(why) | InvalidArgument(why) | BacklogFull(why)) => {
                 ErrorReport::plain(&why)

@@ -177,7 +177,7 @@ impl Owner {
         within: Duration,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let Request { id, expires, begin_by, wants, successors, sender_shard, timing, takes_evidence, .. } = request;
+        let Request { id, expires, begin_by, wants, successors, sender_shard, timing, .. } = request;
         let owner = Arc::clone(self);
 
         match wants {
@@ -195,7 +195,10 @@ impl Owner {
                 self.detached(async move { owner.call(run, timing, outcome_id, None, deadline).await }.boxed()).await
             }
             Wants::Delivery(id) => {
-                let delivery = Delivery { id, sender_shard, offered: successors.unwrap_or(0), takes_evidence };
+                let Some(sender_shard) = sender_shard else {
+                    return Err(Error::InvalidField("sender_shard: a delivery needs it".to_owned()));
+                };
+                let delivery = Delivery { id, sender_shard, offered: successors.unwrap_or(0) };
                 owner.deliver_within(lease, object, delivery, within).await
             }
 

@@ -13,7 +13,7 @@
 //! | When | Then |
 //! | --- | --- |
 //! | a write of the record has no answer | It is repeated. It applies once. |
-//! | the database is away, or the owner is of 0.1.3 | Calls and the end wait, and the timeout stands still. |
+//! | the database is away | Calls and the end wait, and the timeout stands still. |
 //! | the function fails or times out in an outage | The outage may be the cause, so it uses no try. |
 //! | no owner answers a heartbeat | The attempt reads its record, to learn whether it is still the current one. |
 //! | the application hangs | Heartbeats pause, so the owner counts a crash. |

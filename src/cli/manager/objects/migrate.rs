@@ -81,11 +81,10 @@ impl Report {
             Ok(true) => self.migrated += 1,
             Ok(false) => self.unchanged += 1,
             Err(Error::UnknownMethod(why)) => {
-                let advice = "it must declare the kind, and be newer than 0.1.3";
                 let why = line(&why, MAX_REASON);
                 return Err(Failure::new(
                     Exit::Failed,
-                    format!("the owner of {what} cannot migrate: {advice} ({why})"),
+                    format!("the owner of {what} cannot migrate: it must declare the kind ({why})"),
                 ));
             }
             Err(error @ Error::BadSecret(_)) => return Err(change::failure(&what, "migrated", &error)),

@@ -20,6 +20,7 @@ from .errors import InvalidOption, LeaseholdError
 from .interface import HolderAddress, SecondConnection
 from .member import Member
 from .process import HolderProcess
+from .release import check_release
 from .tasks import start_task
 from .watch.sampler import Sampler
 
@@ -241,8 +242,8 @@ class Link:
             greeting = await self._read(reader)
             while greeting["type"] != "hello":
                 greeting = await self._read(reader)
-        if self._options.get("strict_idempotency") and "strict_idempotency" not in greeting.get("features", ()):
-            raise InvalidOption("the holder lacks the feature 'strict_idempotency'; upgrade shard-executor")
+        check_release(greeting)
+
         if greeting["holder"] != member.holder:
             self._stop_showing()
             if greeting.get("running_file"):

@@ -178,7 +178,6 @@ class Member:
 
         flushes = self.service.has("on_revoked")
         self.grace, self.reserve = grace_and_reserve(hello["grace_ms"], self._options, flushes=flushes)
-        self.stall.holder_answers = bool(hello.get("resumes"))
 
         self.ledger.send_settlements()
         self._send_claim()

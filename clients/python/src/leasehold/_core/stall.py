@@ -33,8 +33,8 @@ class Stall:
     def __init__(self, member: Member, give_up: Callable[[], None]) -> None:
         self._member = member
         self._give_up = give_up
-        # Whether the holder can be asked to resume shards after a stall. Older versions cannot.
-        self.holder_answers = False
+        # Whether the holder can be asked to resume shards after a stall. The testkit's cannot.
+        self.holder_answers = True
         # Whether the answer is awaited. Meanwhile the deadline stays in the past, so no call is admitted.
         self.asking = False
         # When the timer that watches the deadline is due.

@@ -11,7 +11,7 @@ import itertools
 import json
 import logging
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from .._core.channel import Message, failure
@@ -47,8 +47,6 @@ class Pending:
     # The shard for which the request uses the database. It is `None` for a request to an object's owner.
     assignment: HeldShard | None
     size: int
-    # The feature that the holder must have, if any.
-    needs: str
     deadline: float
     resent: bool = False
 
@@ -67,7 +65,6 @@ class StoreChannel:
         self._defer_after_stall = defer_after_stall
         self._has_ended = has_ended
         self.write: Callable[[bytes], None] | None = None
-        self.features: Collection[str] = ()
         self._lines = itertools.count(1)
         self._unsent: deque[Pending] = deque()
         self._sent: dict[int, Pending] = {}
@@ -86,14 +83,13 @@ class StoreChannel:
         assignment: HeldShard | None = None,
         *,
         size: int = 0,
-        needs: str = "",
         timeout: float | None = None,
     ) -> Pending:
         """Queues a request. `on_answer` is called once, and never before this returns.
 
         Every failure is an answer of the type `error`.
         """
-        pending = Pending(message, on_answer, assignment, size, needs, now() + (timeout or self.timeout))
+        pending = Pending(message, on_answer, assignment, size, now() + (timeout or self.timeout))
         self._count(pending, 1)
 
         if self._open_requests > MAX_OPEN_REQUESTS and assignment is not None:
@@ -155,9 +151,8 @@ class StoreChannel:
             level = logging.DEBUG if is_usual else logging.WARNING
             log.log(level, "the holder refused a line that nobody waits for: %s", message["message"])
 
-    def connect(self, write: Callable[[bytes], None], features: Collection[str]) -> None:
+    def connect(self, write: Callable[[bytes], None]) -> None:
         self.write = write
-        self.features = features
 
         # The holder counts a call's time from its arrival, and would otherwise begin it after its caller has given up.
         for pending in self._unsent:
@@ -206,9 +201,7 @@ class StoreChannel:
         self._unnumbered.clear()
         while self._unsent:
             pending = self._unsent.popleft()
-            if pending.needs and pending.needs not in self.features:
-                self._finish(pending, failure("UNSUPPORTED", lacks_feature(pending.needs)))
-            elif not self._refuse_if_late(pending):
+            if not self._refuse_if_late(pending):
                 line = pending.message["line"] = next(self._lines)
                 self._sent[line] = pending
                 lines.append(_encode(pending.message))
@@ -259,10 +252,6 @@ class StoreChannel:
             self._count(pending, -1)
             if answer is not None:
                 on_answer(answer)
-
-
-def lacks_feature(name: str) -> str:
-    return f"the holder lacks the feature {name!r}; upgrade shard-executor"
 
 
 def _unavailable(pending: Pending) -> str:

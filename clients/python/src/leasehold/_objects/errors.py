@@ -176,14 +176,6 @@ class Rejected(ObjectError):
         self.args, self.code = (self.message, code), str(code)
         self._leasehold_data = data
 
-    def __setstate__(self, state: dict[str, Any] | None, /) -> None:
-        super().__setstate__(state)
-
-        # Release 0.1.6 has pickled the data under these names.
-        if type(self) is Rejected and state and "_received" in state:
-            self._leasehold_data = state.get("_data")
-            self._leasehold_received = state["_received"]
-
     @property
     def body(self) -> bytes:
         """The body of the HTTP response, as `application/problem+json`."""

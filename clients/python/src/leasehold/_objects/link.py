@@ -7,12 +7,13 @@ same kind of connection for its calls.
 import asyncio
 import logging
 import socket
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Protocol
 
 from .._core.channel import Message, encode
 from .._core.errors import LeaseholdError
 from .._core.interface import HolderAddress
+from .._core.release import check_release
 from .channel import MAX_OPEN_BYTES
 from .owner.store import Store
 from .values.json import from_json
@@ -34,7 +35,7 @@ MAX_PAUSE_S = 0.25
 class Receiver(Protocol):
     """The user of a connection: the objects of an executor, or a worker."""
 
-    def connected(self, write: Callable[[bytes], None], features: Collection[str]) -> None: ...
+    def connected(self, write: Callable[[bytes], None]) -> None: ...
     def receive(self, message: Message) -> None: ...
     def disconnected(self) -> None: ...
 
@@ -140,10 +141,11 @@ class Connection(asyncio.BufferedProtocol):
         if self.greeted:
             self._receiver.receive(message)
         elif message["type"] == "hello":
+            check_release(message)
             if self._holder not in (None, message["holder"]):
                 raise LeaseholdError("SHARDING_NOT_READY", "another holder has answered")
             self.greeted = True
-            self._receiver.connected(self._write, message.get("features", ()))
+            self._receiver.connected(self._write)
 
     def _write(self, lines: bytes) -> None:
         if self._transport.get_write_buffer_size() > MAX_UNSENT_BYTES:

@@ -16,8 +16,6 @@ from .runner import Runner
 from .tables import Tables, name_in
 from .tasks import Tasks
 
-FEATURES = ("entries", "calls", "messages", "follow", "tasks", "keys", "outputs")
-
 
 class PretendStore(Tables):
     """The simulated database. Its rows, messages, tasks and clock outlive memberships."""
@@ -47,7 +45,7 @@ class PretendStore(Tables):
         self.outbox.connect(runner)
         self.tasks.connect(runner, self._calls)
         store.unix_ms = lambda: self.unix_ms
-        store.connected(write, FEATURES)
+        store.connected(write, reports=False)
 
     def disconnect(self) -> None:
         if self._runner is not None:
@@ -95,6 +93,8 @@ class PretendStore(Tables):
                 self.tasks.emit(line)
             case "attempt_done":
                 self.tasks.done(line)
+            case "time_used":
+                pass  # Here the timeouts of tasks go by the clock that the test moves.
             case "call":
                 self._calls.receive(line)
             case "ran":

@@ -82,6 +82,7 @@ class PretendHolder:
         return self
 
     async def run(self) -> None:
+        self._member.stall.holder_answers = False
         self._member.connected({"holder": "test", "grace_ms": self._grace_ms}, self._read)
         self.database.connect(self._member, self._store)
 

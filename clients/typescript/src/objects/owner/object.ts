@@ -12,14 +12,13 @@ import { type Encoded, type Encoding, stateIn } from "../values/encoding.js";
 import type { Address, Answers, Change, EntriesQuery, LocalQuestion, OperationLine } from "../wire.js";
 import type { Access } from "./access.js";
 import type { ShardObjects } from "./shard.js";
-import { type LogNumbers, type Writes, withEachNameOnce } from "./writes.js";
+import type { LogNumbers, Writes } from "./writes.js";
 
 /** An object as it is stored. For an object that is not stored, `state` is `undefined`. */
 export interface Row {
   readonly version: WireInteger;
   /**
    * After a restore of the database, a version number may be used again. The stamp tells those two versions apart.
-   * Older holders send no stamp.
    */
   readonly stamp: string | undefined;
   readonly state: Encoded | undefined;
@@ -178,7 +177,7 @@ export class CachedObject {
    */
   async commit(change: Change, next: Row): Promise<void> {
     const { kind, key, epoch } = this.address;
-    const { cache, store } = this.shard.context;
+    const { cache } = this.shard.context;
     const { drops } = cache;
 
     this.#isCommitting = true;
@@ -190,7 +189,7 @@ export class CachedObject {
         epoch,
         version: next.version,
         base: next.stamp,
-        ...(store.has("tasks") ? change : withEachNameOnce(change)),
+        ...change,
       });
 
       // If the cache was dropped meanwhile, the answer may be from before the database went back. Do not keep it then.
@@ -210,7 +209,6 @@ export class CachedObject {
   async operate({ run, deletes }: OperationLine): Promise<void> {
     const { cache } = this.shard.context;
     const { drops } = cache;
-    const wasStored = this.row?.state !== undefined;
 
     this.#isCommitting = true;
     try {
@@ -218,9 +216,7 @@ export class CachedObject {
       if (drops === cache.drops) this.#adopt(answer);
       else this.#set(undefined);
 
-      // An older holder does not say that the command is a delete. But no other command removes the row.
-      const isDeleted = deletes || (wasStored && !this.row?.state);
-      if (isDeleted) this.observer?.onCommit({ writes: undefined, changesState: false, deletes: true });
+      if (deletes) this.observer?.onCommit({ writes: undefined, changesState: false, deletes: true });
     } catch (error) {
       this.#set(undefined);
       throw error;

@@ -25,6 +25,8 @@ import { Operation } from "./operation.js";
 import { refusalFor } from "./verdicts.js";
 
 export class RunIntake {
+  /** Whether the holder ends a run at its commit. The testkit waits for the line `ran` instead. */
+  endsAtCommit = true;
   readonly #context: OwnerContext;
   readonly #kinds = new Map<string, { definition: KindDefinition; kind: LocalKind<unknown> }>();
   /** The unanswered runs and operations of this connection. */
@@ -84,8 +86,8 @@ export class RunIntake {
     if (this.#open.get(id) !== run) return;
     this.#open.take(id);
 
-    // A holder with the feature `ends_at_commit` has taken the outcome from the commit, and expects no `ran` line.
-    if (run instanceof MethodRun && run.isCommitted && this.#context.store.has("ends_at_commit")) return;
+    // The holder has taken the outcome from the commit, and expects no `ran` line.
+    if (run instanceof MethodRun && run.isCommitted && this.endsAtCommit) return;
     const elapsedUs = run instanceof MethodRun ? run.elapsedUs : undefined;
     this.#context.store.tell({ type: "ran", run: id, elapsed_us: elapsedUs, ...verdict });
   };

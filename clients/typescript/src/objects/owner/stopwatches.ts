@@ -105,6 +105,6 @@ export class Stopwatches {
       const list = stopwatch.attempt ? line.attempt_ms : line.run_ms;
       list.push([number, ms]);
     }
-    if (line.attempt_ms.length + line.run_ms.length > 0 && this.#store.has("stopwatches")) this.#store.tell(line);
+    if (line.attempt_ms.length + line.run_ms.length > 0) this.#store.tell(line);
   }
 }

@@ -40,11 +40,11 @@ export class Tasks {
       throw new LeaseholdError("INVALID_OPTION", message);
     }
     this.#served.set(`${task.kind.name} ${task.name}`, { task, kind });
-    if (this.#context.store.connected) this.#announce({ task, kind });
+    this.#context.store.tell(task.line);
   }
 
   onConnected(): void {
-    for (const served of this.#served.values()) this.#announce(served);
+    for (const { task } of this.#served.values()) this.#context.store.tell(task.line);
   }
 
   /** Stops all attempts. The next connection knows none of them, so no answer is sent for them. */
@@ -80,15 +80,6 @@ export class Tasks {
     if (this.#open.get(line.attempt) !== attempt) return;
     this.#open.delete(line.attempt);
     store.tell({ ...done, ...verdict });
-  }
-
-  #announce({ task, kind }: Served): void {
-    const { store } = this.#context;
-    const feature = task.line.keep_output_ms ? "outputs" : "tasks";
-    const which = feature === "outputs" ? "its tasks with an output" : "its tasks";
-    const warning = `${which} do not run here, because the holder lacks the feature "${feature}"; upgrade shard-executor`;
-    if (store.has(feature)) store.tell(task.line);
-    else kind.encoding.warnings.once([feature], warning);
   }
 
   /**

@@ -263,16 +263,6 @@ export function partName(collection: Collection, name: string): string {
   return `${collection} ${name}`;
 }
 
-/**
- * Drops the cancellation of each name that the change also sets. A holder without the feature `tasks` refuses a commit
- * that both cancels and sets a name.
- */
-export function withEachNameOnce(change: Change): Change {
-  if (!change.cancels || !change.sends) return change;
-  const names = new Set(change.sends.map(({ name }) => name));
-  return { ...change, cancels: change.cancels.filter((name) => !names.has(name)) };
-}
-
 /** Whether `send` is stored as a timer, as a task also is. */
 function isTimer({ at, task }: Send): boolean {
   return at !== undefined || task === true;

@@ -31,17 +31,6 @@ DEFAULT_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0
 # How long the owner may hold a request back until there is something new.
 LONG_POLL_S = 20.0
 LONGEST_SERVE_MS = round(MAX_TIMEOUT_S + LONG_POLL_S) * 1000
-# The feature of the holder that each request needs.
-NEEDS = {
-    "call": "calls",
-    "serve": "calls",
-    "read": "follow",
-    "page": "follow",
-    "follow": "follow",
-    "keys": "keys",
-    "attempt_call": "tasks",
-    "emit": "outputs",
-}
 
 # A function that sends a line in place of `Requests.exchange`. It runs on the process's event loop.
 Exchange = Callable[[Message], Coroutine[Any, Any, Message]]
@@ -186,7 +175,6 @@ class Requests:
             line,
             on_answer,
             size=len(line.get("args") or line.get("body") or ""),
-            needs="outputs" if "output" in line else NEEDS[line["type"]],
             timeout=line.get("timeout_ms", math.inf) / 1000 + (LONG_POLL_S if waits else 0),
         )
 
@@ -209,7 +197,7 @@ class Requests:
         answer = await self.exchange({"type": "serve", "proof": proof, "body": body, "timeout_ms": LONGEST_SERVE_MS})
         if answer["type"] != "error":
             return answer["status"], answer["body"]
-        return {"OUTCOME_UNKNOWN": 504, "UNSUPPORTED": 404}.get(answer["code"], 503), ""
+        return (504 if answer["code"] == "OUTCOME_UNKNOWN" else 503), ""
 
 
 def checked(answer: Message) -> Message:

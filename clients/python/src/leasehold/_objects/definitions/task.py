@@ -97,9 +97,6 @@ class TaskOptions:
 class TaskDefinition(Generic[*Arguments]):
     """A task of a kind. `Kind.task` makes it. Start it in a turn."""
 
-    # The feature that the holder must have.
-    _needs = "tasks"
-
     def __init__(self, kind: Definition, name: str, function: Callable[..., Any], options: TaskOptions) -> None:
         self._kind = kind
         self._options = options

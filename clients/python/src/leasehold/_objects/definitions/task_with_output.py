@@ -25,8 +25,6 @@ V = TypeVar("V")
 class TaskWithOutput(TaskDefinition[*Arguments], Generic[V, *Arguments]):
     """A task whose items have the type `V`. `Kind.task` makes it if it is given `output`."""
 
-    _needs = "outputs"
-
     def __init__(
         self,
         kind: Definition,

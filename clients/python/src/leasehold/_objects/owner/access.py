@@ -33,7 +33,7 @@ log = logging.getLogger("leasehold")
 LONG_TURN_S = 10
 # A commit that failed with one of these codes has changed nothing. After any other failure, the row may differ from the
 # cached state.
-ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID_STATE", "BACKLOG_FULL", "UNSUPPORTED")
+ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID_STATE", "BACKLOG_FULL")
 DATABASE_IS_AWAY = ("STORE_UNAVAILABLE", "OUTCOME_UNKNOWN")
 # When a request fails because the database is unavailable, queued turns that have waited for this fraction of
 # `store_timeout` fail too. The fraction is below 1, to include the turns that arrived just after the request was sent.
@@ -294,10 +294,8 @@ class Access:
         if answer["type"] == "error":
             self.cached.drop_row()
         else:
-            was_stored = self.cached.data is not None
             self._take_row(answer)
-            # An older holder does not say that the command is a delete. But no other command removes the row.
-            if deletes or (was_stored and self.cached.data is None):
+            if deletes:
                 self.announce(Change(calls_delete=True))
         for listener in self.cached.listeners:
             listener.wake()
@@ -325,7 +323,7 @@ class Access:
             if not outcome.done():
                 outcome.set_result(answer)
 
-        self._ask("entries", fields, answered, needs="entries")
+        self._ask("entries", fields, answered)
         with held_back():
             answer = await outcome
         if answer["type"] == "error":
@@ -347,10 +345,10 @@ class Access:
         line["version"] = version
         if stamp is not None:
             line["base"] = stamp
-        size = change.add_fields(line, knows_tasks="tasks" in self.store.channel.features)
+        size = change.add_fields(line)
 
         self.cached.begin_commit()
-        self.store.channel.ask(line, self._committed, self.assignment, size=size, needs=change.needs())
+        self.store.channel.ask(line, self._committed, self.assignment, size=size)
         answer = await outcome
         if answer["type"] == "error":
             raise self._error(answer)
@@ -414,13 +412,13 @@ class Access:
     def _note_outage(self, answer: Message) -> None:
         self.cached.failed_at = now() if answer.get("code") in DATABASE_IS_AWAY else 0.0
 
-    def _ask(self, request: str, fields: Message, on_answer: Callable[[Message], None], needs: str = "") -> None:
+    def _ask(self, request: str, fields: Message, on_answer: Callable[[Message], None]) -> None:
         def answered(answer: Message) -> None:
             self._note_outage(answer)
             on_answer(answer)
             self.store.cache.unpin(self.cached)
 
-        self.store.channel.ask(self._line(request) | fields, answered, self.assignment, needs=needs)
+        self.store.channel.ask(self._line(request) | fields, answered, self.assignment)
 
     def _error(self, answer: Message) -> ObjectError:
         why = self.store.rename_options(answer["message"])

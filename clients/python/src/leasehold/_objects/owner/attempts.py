@@ -19,7 +19,6 @@ from ..._core.caller import without_caller
 from ..._core.channel import Message
 from ..._core.tasks import start_task
 from ..caller.task import Task
-from ..channel import lacks_feature
 from ..errors import AttemptEnded, ObjectError, Rejected
 from ..scheduler import Job
 from ..tracing import attempt_span
@@ -62,15 +61,8 @@ class Attempts:
                 self.announce(definition)
 
     def announce(self, definition: TaskDefinition[*tuple[Any, ...]]) -> None:
-        """Tells the holder that this process can run the task, or logs that the holder is too old for it."""
-        features = self._store.channel.features
-        if definition._needs in features:
-            self._store.channel.tell(definition._announcement)
-        elif "tasks" in features:
-            if definition._kind.rules.is_first_warning(definition._needs, definition.name):
-                log.error("the task %s cannot run here: %s", definition, lacks_feature(definition._needs))
-        elif definition._kind.rules.is_first_warning("tasks"):
-            log.error("the tasks of %s cannot run here: %s", definition._kind.name, lacks_feature("tasks"))
+        """Tells the holder that this process can run the task."""
+        self._store.channel.tell(definition._announcement)
 
     def disconnected(self) -> None:
         for number in self._open:

@@ -85,7 +85,7 @@ class Cached:
         self.size = 0
         self.pins = 0
         # An opaque value from the holder. After a restore of the database, a version number may be used again, and the
-        # stamp tells those two versions apart. An older holder gives none.
+        # stamp tells those two versions apart.
         self.stamp: str | None = None
 
         # How many turns have assigned to the alarm, or may have.

@@ -89,17 +89,7 @@ class Change:
             return NO_LOGS
         return {**logs, **self.draft.logs} if self.draft and self.draft.logs else logs
 
-    def needs(self) -> str:
-        """The feature that the holder must have."""
-        if not self.draft:
-            return ""
-        if self.draft.outputs:
-            return "outputs"
-        if self.draft.starts_task():
-            return "tasks"
-        return "messages" if self.draft.sends or self.draft.timers else "entries"
-
-    def add_fields(self, commit: Message, *, knows_tasks: bool) -> int:
+    def add_fields(self, commit: Message) -> int:
         """Adds the change to the line `commit`, and returns roughly how many bytes that adds."""
         size = len(self.data or "") + len(self.result)
         if self.deletes:
@@ -115,7 +105,7 @@ class Change:
             commit["result"] = self.result
 
         if self.draft:
-            self.draft.add_fields(commit, knows_tasks=knows_tasks)
+            self.draft.add_fields(commit)
             size += self.draft.bytes
         if self.runs:
             commit["runs"] = self.runs

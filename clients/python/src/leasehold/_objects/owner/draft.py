@@ -58,9 +58,6 @@ class Draft:
         """Whether the draft has something that belongs to the object's row: an entry, an output, a timer or a task."""
         return bool(self.entries or self.outputs) or any(self.timers.values()) or any(map(is_timer, self.sends))
 
-    def starts_task(self) -> bool:
-        return any(send and "task" in send for send in (*self.sends, *self.timers.values()))
-
     def change(self, of: Collection, position: Position, text: str | None) -> None:
         """Puts the entry `text`, or deletes the entry if `text` is `None`."""
         known = self.entries.get(of, {})
@@ -116,12 +113,8 @@ class Draft:
         self.outputs = []
         self.sends = [send for send in self.sends if not is_timer(send)]
 
-    def add_fields(self, commit: Message, *, knows_tasks: bool) -> None:
-        """Adds the draft to the line `commit`.
-
-        A name may have been cancelled and then set again. The line lists it as both only if `knows_tasks` is set,
-        because a holder without tasks refuses that.
-        """
+    def add_fields(self, commit: Message) -> None:
+        """Adds the draft to the line `commit`. A name that was cancelled and then set again is listed as both."""
         if self.entries:
             commit["entries"] = [
                 {form: name, "last": self.logs[name] if form == "log" else 0, "changes": list(changes.items())}
@@ -132,8 +125,7 @@ class Draft:
         if self.outputs:
             commit["outputs"] = self.outputs
 
-        also_cancelled = self.cancelled if knows_tasks else ()
-        if cancels := [name for name, timer in self.timers.items() if timer is None or name in also_cancelled]:
+        if cancels := [name for name, timer in self.timers.items() if timer is None or name in self.cancelled]:
             commit["cancels"] = cancels
 
     def _count_sends(self) -> int:

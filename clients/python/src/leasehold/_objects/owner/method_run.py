@@ -40,7 +40,7 @@ log = logging.getLogger("leasehold")
 
 # An `ObjectError` with one of these codes comes from Leasehold's checks of the turn, not from the method's own logic.
 # It becomes a refusal.
-REFUSALS = ("INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED", "UNSUPPORTED")
+REFUSALS = ("INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED")
 # An error with one of these codes is temporary, so it becomes a refusal. The holder knows these codes.
 RETRY_CODES = ("BACKLOG_FULL", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE")
 

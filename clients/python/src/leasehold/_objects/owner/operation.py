@@ -75,6 +75,6 @@ class Operation:
         self._assignment.begin_work()
         if self._access is not None:
             self._access.cached.begin_commit()
-        self._store.channel.ask(line, answered, self._assignment, needs="operations")
+        self._store.channel.ask(line, answered, self._assignment)
         answer = await outcome
         return ObjectError(answer["code"], answer["message"]) if answer["type"] == "error" else None

@@ -82,5 +82,5 @@ class Stopwatches:
         for (field, number), stopwatch in stopwatches.items():
             if ms := stopwatch.take_ms():
                 times.setdefault(field, []).append((number, ms))
-        if times and "stopwatches" in self._channel.features:
+        if times:
             self._channel.tell({"type": "time_used", **times})

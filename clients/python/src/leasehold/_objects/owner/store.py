@@ -5,7 +5,7 @@ live instances.
 """
 
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from ..._core.caller import current, noted
@@ -79,15 +79,15 @@ class Store:
         # The clock of alarms and timers. The testkit replaces it.
         self.unix_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
 
-    def connected(self, write: Callable[[bytes], None], features: Collection[str] = ()) -> None:
-        self.channel.connect(write, features)
+    def connected(self, write: Callable[[bytes], None], *, reports: bool = True) -> None:
+        """With `reports`, the holder is told of long turns, blocks and live objects. The testkit has no use for that."""
+        self.channel.connect(write)
         self.holds.replace([])
         for kind in list(self.kinds.values()):
             self.alarms.subscribe(kind)
         self.attempts.connected()
-        if "operations" in features:
+        if reports:
             self.long_turns.start()
-        if "figures" in features:
             self.figures.start()
 
     def disconnected(self) -> None:

@@ -1,0 +1,24 @@
+"""Refuses a holder that is too old for this package. Such a holder would silently ignore lines that it does not know."""
+
+from importlib import metadata
+
+from .channel import Message
+from .errors import LeaseholdError
+
+
+def check_release(greeting: Message) -> None:
+    """Raises unless `greeting` is the `hello` of a holder of 0.1.7 or later."""
+    # 0.1.7 does not name its release. It is the first with the feature `figures`.
+    if "release" in greeting or "figures" in greeting.get("features", ()):
+        return
+
+    why = f"the holder is of release 0.1.6 or earlier, and {_this_package()} needs 0.1.7 or later"
+    raise LeaseholdError("UNSUPPORTED_VERSION", f"{why}; upgrade shard-executor")
+
+
+def _this_package() -> str:
+    try:
+        return f"leasehold {metadata.version('leasehold')}"
+    except metadata.PackageNotFoundError:
+        # It is imported from its sources, or from a frozen application.
+        return "this package"
