@@ -6,6 +6,7 @@ export NO_INSTALL=1
 readonly NOT_INSTALLED=69 cargo=${CARGO:-cargo}
 
 $cargo nextest --version >/dev/null 2>&1 || { echo "missing: cargo-nextest; \`make setup\` installs that" >&2 && exit $NOT_INSTALLED; }
+scripts/error_texts.py
 scripts/run.sh step lint-rust
 left_out=()
 for package in python node; do

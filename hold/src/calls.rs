@@ -106,7 +106,7 @@ async fn answer(client: &Client, ask: Ask) -> Result<Answer, Error> {
 
 fn reply(to: u64, answer: Answer) -> Reply {
     match answer {
-        Answer::Outcome(outcome) => Reply::Outcome { to, outcome },
+        Answer::Outcome(outcome) => Reply::outcome(to, outcome),
         Answer::State(state) => Reply::State { to, state },
         Answer::Entries(entries) => Reply::Entries { to, entries },
         Answer::Appended(appended) => Reply::Appended { to, appended },
@@ -129,7 +129,8 @@ fn reply(to: u64, answer: Answer) -> Reply {
 }
 
 pub(crate) fn refusal(to: u64, error: &Error) -> Reply {
-    Reply::refusal(to, error.code(), error.to_string())
+    let message = error.to_string();
+    Reply::Error { to: Some(to), code: error.code(), message, retry_after_ms: None, facts: error.into() }
 }
 
 /// Queues a reply for a connection that may have ended. Returns whether the reply was queued.

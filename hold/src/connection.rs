@@ -5,6 +5,7 @@
 
 use crate::protocol::{self, MAX_LINE, Reply, Request};
 use crate::reservations;
+use leasehold_objects_storage::error::Facts;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
@@ -96,7 +97,7 @@ impl Connection {
     pub(crate) async fn refuse(self, code: &'static str, message: String) {
         let Self { mut reader, replies, writer, .. } = self;
         // If it cannot be sent, the application sees only the end of the connection.
-        drop(replies.try_send(Reply::Error { to: None, code, message, retry_after_ms: None }));
+        drop(replies.try_send(Reply::Error { to: None, code, message, retry_after_ms: None, facts: Facts::default() }));
         drop(replies);
 
         // Dropping the writing half tells the application that nothing more comes.

@@ -3,8 +3,9 @@
 //! The application numbers its requests in `line`, and a reply names that number in `to`. The requests for objects are
 //! in `objects::protocol`.
 
-use leasehold_objects_calls::{Appended, State, StopReason};
+use leasehold_objects_calls::{Appended, State, StopReason, is_too_large_outcome};
 use leasehold_objects_storage::entries::{Listing, Logs};
+use leasehold_objects_storage::error::Facts;
 use leasehold_objects_storage::strikes::KeyWork;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -301,6 +302,9 @@ pub(crate) enum Reply {
     Outcome {
         to: u64,
         outcome: Arc<str>,
+        /// Whether the method has failed because something was too large.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        too_large: bool,
     },
     State {
         to: u64,
@@ -355,6 +359,8 @@ pub(crate) enum Reply {
         message: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         retry_after_ms: Option<u64>,
+        #[serde(flatten)]
+        facts: Facts,
     },
 }
 
@@ -378,7 +384,13 @@ impl Reply {
 
     /// The refusal of the request `to`.
     pub(crate) fn refusal(to: u64, code: &'static str, message: impl Into<String>) -> Self {
-        Self::Error { to: Some(to), code, message: message.into(), retry_after_ms: None }
+        Self::Error { to: Some(to), code, message: message.into(), retry_after_ms: None, facts: Facts::default() }
+    }
+
+    /// The answer to the call `to`, whose method has ended.
+    pub(crate) fn outcome(to: u64, outcome: Arc<str>) -> Self {
+        let too_large = is_too_large_outcome(&outcome);
+        Self::Outcome { to, outcome, too_large }
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::protocol::{Claim, Reply, Reserve, Settle, millis};
 use leasehold_actors::quotas::QuotasExt;
 use leasehold_model::quota::Limit;
+use leasehold_objects_storage::error::Facts;
 use leasehold_shards::{QuotaError, Quotas, Reservation};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,7 +60,8 @@ impl Reservations {
                 (Some(_), Err(error)) => {
                     let code = error.code();
                     let retry_after_ms = error.retry_after().map(millis);
-                    return Reply::Error { to: Some(line), code, message: error.to_string(), retry_after_ms };
+                    let message = error.to_string();
+                    return Reply::Error { to: Some(line), code, message, retry_after_ms, facts: Facts::default() };
                 }
                 // The application no longer waits for it.
                 (None, Ok(reservation)) => reservation.cancel(),

@@ -20,6 +20,7 @@ use futures::FutureExt;
 use futures::future::OptionFuture;
 use leasehold_actors::extension::{BuilderExt, Failure, ShardsExt};
 use leasehold_model::ShardId;
+use leasehold_objects_storage::error::Facts;
 use leasehold_objects_storage::strikes::Culprit;
 use leasehold_rpc::platform::Platform;
 use leasehold_shards::{NotMine, Shards};
@@ -572,5 +573,6 @@ fn not_joined(line: u64) -> Reply {
         code: "SHARDING_NOT_READY",
         message: NOT_JOINED.to_owned(),
         retry_after_ms: Some(millis(LONGEST_BEAT)),
+        facts: Facts::default(),
     }
 }

@@ -1,13 +1,15 @@
 """Calls on the second connection and at the reserved path, against a holder whose lines the test writes."""
 
 import asyncio
+import json
 from contextlib import asynccontextmanager
 
 import httpx2
+import pytest
 from carts import idle, started
-from leasehold import NotRun, ObjectError, OutcomeUnknown
+from leasehold import ObjectError, OutcomeUnknown
 from leasehold.asgi import ShardMiddleware
-from rooms import MINUTE, begun, note, raises, rooms
+from rooms import begun, note, raises, rooms
 from support import PATIENCE_S, join, scripted, until
 
 PATH = "http://test/.well-known/leasehold-call"
@@ -108,3 +110,38 @@ async def b4_the_time_that_a_call_has_waited_for_a_connection_counts_towards_its
         calling = asyncio.create_task(note.call("b", "hi", timeout=600))
         assert (await second.request("call"))["timeout_ms"] < 600_000
         calling.cancel()
+
+
+async def the_fields_of_an_error_decide_what_it_says_and_its_text_does_not():
+    held = "room: its method note has stopped processes, and is held; try again later"
+    marked = json.dumps({"error": {"name": "Full", "message": "no room [TOO_LARGE]"}})
+    plain = json.dumps({"error": {"name": "Full", "message": "no room"}})
+    cases = [
+        ({"type": "error", "code": "OVERLOADED", "message": "not now", "held": True}, (True, False)),
+        ({"type": "error", "code": "OVERLOADED", "message": held}, (False, False)),
+        ({"type": "error", "code": "INVALID_STATE", "message": "no room", "too_large": True}, (False, True)),
+        ({"type": "error", "code": "INVALID_STATE", "message": "no room [TOO_LARGE]"}, (False, False)),
+        ({"type": "outcome", "outcome": plain, "too_large": True}, (False, True)),
+        ({"type": "outcome", "outcome": marked}, (False, False)),
+    ]
+    async with connected() as (second, _):
+        for number, (line, expected) in enumerate(cases, 1):
+            answering = asyncio.create_task(answer(second, "call", number, **line))
+            with pytest.raises(ObjectError) as raised:
+                await note.call("a", "hi")
+            await answering
+            assert (b"is held" in raised.value.body, raised.value.too_large) == expected, line
+
+
+async def the_holders_error_about_a_commit_keeps_its_text_and_its_fields():
+    async def change():
+        async with rooms.open("a") as room:
+            room.state.append("hi")
+
+    async with connected() as (second, _):
+        turn = asyncio.create_task(change())
+        await answer(second, "load", 1, type="object", version=1, json="[]")
+        await answer(second, "commit", 1, type="error", code="INVALID_STATE", message="no room", too_large=True)
+        with pytest.raises(ObjectError) as raised:
+            await turn
+    assert (raised.value.message, raised.value.too_large) == ("no room", True)

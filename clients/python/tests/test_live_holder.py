@@ -34,19 +34,22 @@ async def connected(is_stored=True):
     """The holder, and a client of a counter that is at 5."""
     kind = Kind("counter", initial=lambda: 0 if is_stored else 5)
     row = {"version": 3, "json": "5"} if is_stored else {"version": 0}
-    async with asyncio.timeout(PATIENCE_S), scripted() as holder:
-        async with join(holder, store="sqlite:x.db", store_timeout=3600, kinds=[kind]) as shards:
-            try:
-                counters = kind.live(Counter)
-                holder.say(own=OWN, shard_count=1)
-                await until(shards.held)
-                client = LiveClient(lambda socket: counters.accept("a", socket, None), PATIENCE_S)
-                client.send("read")
-                await answer(holder.objects, "load", type="object", **row)
-                assert await client.receive() == "5"
-                yield holder, client
-            finally:
-                holder.lets_go = True
+    async with (
+        asyncio.timeout(PATIENCE_S),
+        scripted() as holder,
+        join(holder, store="sqlite:x.db", store_timeout=3600, kinds=[kind]) as shards,
+    ):
+        try:
+            counters = kind.live(Counter)
+            holder.say(own=OWN, shard_count=1)
+            await until(shards.held)
+            client = LiveClient(lambda socket: counters.accept("a", socket, None), PATIENCE_S)
+            client.send("read")
+            await answer(holder.objects, "load", type="object", **row)
+            assert await client.receive() == "5"
+            yield holder, client
+        finally:
+            holder.lets_go = True
 
 
 @pytest.mark.parametrize("goes_on", [True, False])

@@ -14,7 +14,7 @@ from leasehold.asgi import ShardMiddleware
 from leasehold.testkit import TestShards
 from rooms import opened, raises
 from support import forever, until
-from test_call_link import answer, connected
+from test_call_link import connected
 from test_task_link import ATTEMPT
 
 

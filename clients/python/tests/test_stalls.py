@@ -28,15 +28,14 @@ def stall(monkeypatch):
 
 @asynccontextmanager
 async def serving(**options):
-    async with scripted() as holder:
-        async with join(holder, Recorder(), **options) as shards:
-            try:
-                await holder.claim()
-                holder.say(own=OWN, shard_count=1)
-                await holder.claim(have=OWN, loading=None)
-                yield holder, shards
-            finally:
-                holder.lets_go = True
+    async with scripted() as holder, join(holder, Recorder(), **options) as shards:
+        try:
+            await holder.claim()
+            holder.say(own=OWN, shard_count=1)
+            await holder.claim(have=OWN, loading=None)
+            yield holder, shards
+        finally:
+            holder.lets_go = True
 
 
 async def asked(holder):

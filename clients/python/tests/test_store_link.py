@@ -5,11 +5,10 @@ import json
 import os
 from contextlib import asynccontextmanager
 
-import leasehold
 import pytest
 from carts import fails, started
 from leasehold._objects import channel as store_channel
-from support import PATIENCE_S, forever, join, joined, scripted, until
+from support import PATIENCE_S, forever, joined, until
 
 
 @asynccontextmanager

@@ -103,9 +103,8 @@ async def the_strict_option_covers_a_kind_that_is_declared_after_joining():
 
 
 async def the_holder_is_told_only_of_strict_idempotency():
-    async with scripted() as holder:
-        async with join(holder, strict=True):
-            holder.lets_go = True
+    async with scripted() as holder, join(holder, strict=True):
+        holder.lets_go = True
     options = holder.sent("hello")[0]["options"]
     assert (options["strict_idempotency"], "strict" in options) == (True, False)
 

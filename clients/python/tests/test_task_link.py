@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import pytest
 from carts import idle, started
-from leasehold import AttemptEnded, Kind, NotRun, ObjectError, Rejected
+from leasehold import AttemptEnded, Kind, ObjectError, Rejected
 from leasehold._objects import channel
 from rooms import MINUTE, note, raises
 from support import forever, joined, until

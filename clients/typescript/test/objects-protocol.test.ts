@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { type JoinOptions, join, type KindOptions, NotMine, OutcomeUnknown } from "leasehold";
+import { type JoinOptions, type KindOptions, NotMine, OutcomeUnknown } from "leasehold";
 import { add, type Counter, slowTurn } from "./objects.js";
 import { turns } from "./serving.js";
 import { gate, LONG_MS, recorder, ScriptedHolder, until } from "./support.js";

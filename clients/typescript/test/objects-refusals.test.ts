@@ -5,6 +5,7 @@ import { test } from "node:test";
 import { Kind, type MethodOptions, type ObjectError, Rejected, type TaskFailure, type Turn } from "leasehold";
 import type { TestOptions } from "leasehold/testkit";
 import { z } from "zod";
+import { Holds } from "#internal/objects/owner/holds";
 import { running } from "./chat.js";
 import { scripted } from "./scripted-runs.js";
 import { collect } from "./support.js";
@@ -255,4 +256,32 @@ test("M16: a message that is cut for its length still says too large", async () 
   });
   const { message, tooLarge } = await errorOf(run.call("a"));
   assert.deepEqual([message.length, tooLarge], [2000, true]);
+});
+
+test("the fields of an error decide what it says, and its text does not", async (t) => {
+  const { add, expect } = await scripted(t);
+  const failure = (code: string, message: string, fields = {}) => ({ type: "error", code, message, ...fields });
+  const thrown = (message: string) => ({ type: "outcome", outcome: JSON.stringify({ error: { name: "E", message } }) });
+  const cases: [line: object, expected: object][] = [
+    [failure("OVERLOADED", "not now", { held: true }), { isHeld: true }],
+    [failure("OVERLOADED", "its method add has stopped processes, and is held; try again later"), {}],
+    [failure("INVALID_STATE", "no room", { too_large: true }), { tooLarge: true }],
+    [failure("INVALID_STATE", "no room [TOO_LARGE]"), {}],
+    [{ ...thrown("no room"), too_large: true }, { tooLarge: true }],
+    [thrown("no room [TOO_LARGE]"), {}],
+    [failure("INVALID_FIELD", "it is empty", { field: "key" }), { field: "key" }],
+    [failure("INVALID_FIELD", "key: it is empty"), {}],
+  ];
+  for (const [line, expected] of cases) {
+    const [{ body, tooLarge }] = await Promise.all([errorOf(add.call("a", 1)), expect("call", line)]);
+    const { detail, field } = JSON.parse(body);
+    const found = { isHeld: detail.includes("is held"), tooLarge, field };
+    assert.deepEqual(found, { isHeld: false, tooLarge: false, field: undefined, ...expected }, JSON.stringify(line));
+  }
+});
+
+test("C10: the response for a held block names the hold, and not a crowd", () => {
+  const holds = new Holds();
+  holds.replace([{ kind: "room", key: "a", work: "open" }]);
+  assert.throws(() => holds.check({ kind: "room", key: "a", epoch: 7 }, "open"), { body: /is held/ });
 });

@@ -13,7 +13,6 @@ import {
   Rejected,
   type Task,
   type TaskFailure,
-  type Turn,
 } from "leasehold";
 import { TestShards } from "leasehold/testkit";
 import { z } from "zod";

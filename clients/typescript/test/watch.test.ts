@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { test } from "node:test";
-import { ObjectError } from "leasehold";
 import { recorder, ScriptedHolder, until } from "./support.js";
 import { named, ROOM, watched } from "./watched.js";
 
@@ -101,12 +100,6 @@ test("C10: held blocks and instances are refused until they are freed, and count
   await until(() => /"open"[^}]*"rejected":1/.test(figures()));
   assert.doesNotMatch(figures(), /"failed":[1-9]|"cause":"failed"/);
   assert.deepEqual(errors, []);
-});
-
-test("C10: the response for held work names the hold, and not a crowd", () => {
-  const refusal = 'room "a": its method edit has stopped processes, and is held; try again later';
-  assert.match(new ObjectError("OVERLOADED", refusal).body, /is held/);
-  assert.match(new ObjectError("OVERLOADED", "1024 turns wait").body, /too much work waits/);
 });
 
 for (const place of ["alarm", "task"]) {

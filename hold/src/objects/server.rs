@@ -252,7 +252,7 @@ impl Server {
                 let replies = self.replies();
                 self.asks.spawn(async move {
                     let reply = match calls.tasks().call(attempt, method, args, trace).await {
-                        Ok(outcome) => Reply::Outcome { to, outcome },
+                        Ok(outcome) => Reply::outcome(to, outcome),
                         Err(error) => refusal(to, &error),
                     };
                     send(replies.as_ref(), reply);

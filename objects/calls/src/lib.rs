@@ -36,7 +36,7 @@ pub use metrics::{
     BLOCK_STEP, EndCounts, Figures, InstanceChange, InstanceEnd, LastError, LiveCounts, LiveStatus, LiveSummary,
     MethodStatistics, Room, RoomSelection, Sort, StepEnds, StepError, Subject,
 };
-pub use outcome::{NOT_FOUND_CODE, Outcome};
+pub use outcome::{NOT_FOUND_CODE, Outcome, is_too_large_outcome};
 pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
 pub use secret::{SecretSource, stored_secret};
 pub use split::refuse_other_store;

@@ -2,7 +2,7 @@
 //! get the stored outcome.
 
 use leasehold_objects_storage::Error;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 /// The code with which a method is rejected if it requires its object and finds none.
@@ -57,6 +57,21 @@ impl<R> Outcome<R> {
             Self::Error { name, message, .. } => Err(Error::MethodError { name, message }),
         }
     }
+}
+
+/// Whether `text` begins as the outcome of a method that has returned. A result may be large, so it is not parsed.
+pub(crate) fn is_plain_result(text: &str) -> bool {
+    text.starts_with(r#"{"result":"#)
+}
+
+/// Whether `text` is the outcome of a method that has failed because something was [too large](Error::is_too_large).
+#[must_use]
+pub fn is_too_large_outcome(text: &str) -> bool {
+    if is_plain_result(text) {
+        return false;
+    }
+    let Ok(outcome) = serde_json::from_str::<Outcome<IgnoredAny>>(text) else { return false };
+    outcome.into_result().is_err_and(|error| error.is_too_large())
 }
 
 /// Reads the result of `#migrate` or `#would_migrate`, the two built-in methods of every kind, from the text of its

@@ -25,6 +25,7 @@ impl<L: Live> LiveObject<L> {
 
 fn read_error(error: axum::Error) -> ReadError {
     // Only the text tells. The type inside is tungstenite's, whose version changes between compatible versions of axum.
+    // Not our text: it is tungstenite's.
     if error.to_string().contains("Message too long") { ReadError::TooLarge } else { ReadError::Other }
 }
 

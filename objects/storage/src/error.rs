@@ -1,14 +1,19 @@
 //! Why a call failed, and the HTTP response that says so.
+//!
+//! The variants of [`Error`], stored outcomes and the answers of 0.1.7 have only a code and a text. So a few [`Facts`]
+//! are parts of that text. This file is the only one that reads them from it.
 
 use http::{HeaderValue, Response, StatusCode, header};
 use leasehold_persistence::objects::ObjectId;
 use leasehold_rpc::problem::{response as problem_response, unknown as unknown_response};
 use leasehold_shards::{Lease, NotMine};
+use serde::Serialize;
 use std::fmt::Display;
 
-/// Ends the text of each error about a value that is beyond a limit. It is a part of the text, because the released
-/// variants and older processes carry only a code and a text.
+/// Ends the text of each error about a value that is beyond a limit.
 const TOO_LARGE_MARK: &str = " [TOO_LARGE]";
+/// Ends the text of each refusal of held work.
+const HELD_MARK: &str = "has stopped processes, and is held; try again later";
 
 /// Why a call failed. Nothing was stored, unless it is [`OutcomeUnknown`](Self::OutcomeUnknown) or
 /// [`InvalidResult`](Self::InvalidResult).
@@ -177,6 +182,43 @@ impl Error {
             Self::CursorLost(CursorLoss::LogRewound, _) => ("LOG_REWOUND", StatusCode::GONE),
         }
     }
+}
+
+/// What a program may need to know of an error beyond its code. The holder sends these as fields.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct Facts {
+    /// See [`Error::is_too_large`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub too_large: bool,
+    /// Whether the work was refused because it has stopped processes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
+    /// The name of the field that is wrong.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub field: Option<String>,
+}
+
+impl From<&Error> for Facts {
+    fn from(error: &Error) -> Self {
+        Self {
+            too_large: error.is_too_large(),
+            held: matches!(error, Error::Overloaded(why) if why.ends_with(HELD_MARK)),
+            field: wrong_field(error).map(str::to_owned),
+        }
+    }
+}
+
+/// The text of an error about one field begins with that field's name and a colon.
+fn wrong_field(error: &Error) -> Option<&str> {
+    let (Error::InvalidField(why) | Error::InvalidState(why)) = error else { return None };
+    let (start, _) = why.split_once(": ")?;
+    let is_name = !start.is_empty() && start.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+    is_name.then_some(start)
+}
+
+/// The refusal of work that is [held](Facts::held).
+pub(crate) fn held(work: impl Display) -> Error {
+    Error::Overloaded(format!("{work} {HELD_MARK}"))
 }
 
 /// The text of an error that concerns one object.

@@ -37,8 +37,10 @@ export function State({ item }) {
   return html`${state === 'running' && item.failing && html`<${Badge} state="failing" />${' '}`}<${Badge} state=${state} />`;
 }
 
-// Leaves out the problems of failing tasks, timers and messages, which the page shows from the database already.
-export const otherProblems = (problems) => (problems ?? []).filter((it) => !/^(task|timer|message) fail/.test(it.what));
+// The sorts of problems that the page shows from the database already.
+const STORED_SORTS = new Set(['task failed', 'task failing', 'timer failing', 'message failing']);
+
+export const otherProblems = (problems) => (problems ?? []).filter((it) => !STORED_SORTS.has(it.what));
 
 // One group for each method or task, with its counts by state.
 export function groupsOf({ counts }) {

@@ -3,12 +3,14 @@
 import itertools
 import json
 import socket
+import tomllib
 from typing import Any
 
 import pytest
 
 from system.objects.cluster import HOUR_MS, MIB, SHARDS, Cluster, Row, now_ms
 from testbed.clusters.local import LONG
+from testbed.paths import ROOT
 from testbed.waiting import PATIENCE, wait_for
 
 pytestmark = pytest.mark.only("python")  # The language plays no part.
@@ -117,6 +119,41 @@ def test_a_bad_value_fails_only_its_request(client: Client) -> None:
     assert objects.ask(client.commit(version=2**63 - 1))["code"] in ("VERSION_CONFLICT", *invalid)
     assert client.cluster.sql("SELECT key FROM objects UNION SELECT key FROM results") == []
     assert objects.ask(client.commit())["version"] == 1
+
+
+@pytest.mark.only("sqlite")
+def test_the_hello_names_the_release_and_still_has_what_the_packages_of_0_1_7_read(client: Client) -> None:
+    release = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    for hello in (client.claims.hello, client.connect().hello):
+        assert (hello["release"], hello["resumes"]) == (release, True)
+        assert {"calls", "tasks", "figures"} <= set(hello["features"])
+
+
+@pytest.mark.only("sqlite")
+def test_an_error_and_an_outcome_say_in_fields_what_is_wrong(client: Client) -> None:
+    objects = client.connect(runs=True)
+
+    def facts(answer: Line) -> Line:
+        return {name: answer[name] for name in ("too_large", "held", "field") if name in answer}
+
+    def call(**end: object) -> Line:
+        run = objects.ask(client.line("call", epoch=..., method="add", args="[]", timeout_ms=int(1000 * LONG)))
+        return objects.ask({"type": "ran", "run": run["run"], **end})
+
+    def failed(message: str) -> str:
+        return json.dumps({"error": {"name": "Full", "message": message}})
+
+    assert facts(objects.ask(client.commit(key=""))) == {"field": "key"}
+    assert facts(objects.ask(client.commit(version=5))) == {}
+    large = objects.ask(client.commit(json=json.dumps("x" * 4 * MIB)))
+    assert facts(large) == {"too_large": True} and large["message"].endswith(" [TOO_LARGE]")
+
+    assert facts(call(outcome=failed("no room [TOO_LARGE]"))) == {"too_large": True}
+    assert facts(call(outcome=failed("a bug"))) == {}
+    assert facts(call(outcome='{"result":"no room [TOO_LARGE]"}')) == {}
+    held = "its method add has stopped processes, and is held; try again later"
+    assert facts(call(code="OVERLOADED", message=held)) == {"held": True}
+    assert facts(call(code="OVERLOADED", message="too many wait")) == {}
 
 
 @pytest.mark.only("sqlite")

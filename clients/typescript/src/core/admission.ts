@@ -50,7 +50,7 @@ export class Admission<S, L> implements Membership<S, L> {
     this.#notMine = notMine;
   }
 
-  get id(): string | undefined {
+  get id(): string {
     return this.#member.id;
   }
 

@@ -124,26 +124,26 @@ export function shareWithCopies(classes: Record<string, { prototype: object }>):
 shareWithCopies({ LeaseholdError, QuotaError, LeaseOver, Fenced });
 
 /**
- * Ends the message of each error about a value that is beyond a limit. Only an error's code and message travel between
- * processes, and those errors share their codes with others. So add text to such a message only at its beginning.
+ * @internal Ends the message of each error about a value that is beyond a limit. A stored outcome has only its message,
+ * so the holder reads the mark there, and so do callers of 0.1.7. Add text to such a message only at its beginning.
  */
-const TOO_LARGE_MARK = " [TOO_LARGE]";
+export const TOO_LARGE_MARK = " [TOO_LARGE]";
 
 /** @internal */
 export function markTooLarge(message: string): string {
   return message + TOO_LARGE_MARK;
 }
 
-/** @internal */
-export function saysTooLarge(message: string): boolean {
-  return message.endsWith(TOO_LARGE_MARK);
-}
+/** @internal A value is beyond its limit. An `ObjectError` with this cause has `tooLarge`. */
+export class ValueTooLarge extends RangeError {}
 
-/** @internal Cuts a message to `maxLength`. One that says "too large" still does afterwards. */
+/** A long message keeps this much of its end, which has the root cause and the mark of what is too large. */
+const KEPT_END_LENGTH = 100;
+
+/** @internal Cuts a message to `maxLength`. */
 export function cutMessage(message: string, maxLength: number): string {
   if (message.length <= maxLength) return message;
-  if (!saysTooLarge(message)) return message.slice(0, maxLength);
-  return markTooLarge(message.slice(0, maxLength - TOO_LARGE_MARK.length));
+  return `${message.slice(0, maxLength - KEPT_END_LENGTH - 1)}…${message.slice(-KEPT_END_LENGTH)}`.toWellFormed();
 }
 
 const MAX_REASON_LENGTH = 500;

@@ -53,6 +53,9 @@ export interface Failure {
   code: string;
   message: string;
   retry_after_ms?: number;
+  too_large?: boolean;
+  held?: boolean;
+  field?: string;
 }
 
 export interface Location {

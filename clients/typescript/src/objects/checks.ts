@@ -5,7 +5,7 @@ import { LeaseholdError } from "../core/errors.js";
 import type { CallOptions, KindOptions, OpenOptions } from "./definitions/api.js";
 import type { MethodSettings, TaskSettings } from "./definitions/definition.js";
 import type { TimerOptions } from "./definitions/turn.js";
-import { asNotRun, ObjectError } from "./errors.js";
+import { asNotRun, invalidField } from "./errors.js";
 import { isStorableTime } from "./values/encoding.js";
 import { isSchema } from "./values/schema.js";
 
@@ -25,12 +25,12 @@ export function checkKey(field: keyof typeof MAX_BYTES, key: unknown): string {
   const fault = keyFault(key, MAX_BYTES[field]);
   if (!fault) return key as string;
   const expected = `a string of 1 to ${MAX_BYTES[field]} bytes in UTF-8, without NUL`;
-  throw new ObjectError("INVALID_FIELD", `${field}: ${fault}; expected ${expected}`);
+  throw invalidField(field, `${fault}; expected ${expected}`);
 }
 
 export function checkName(field: "log" | "map" | "method", name: unknown): string {
   if (typeof name === "string" && NAME.test(name)) return name;
-  throw new ObjectError("INVALID_FIELD", `${field}: ${inspect(name)} is not accepted; expected ${A_NAME}`);
+  throw invalidField(field, `${inspect(name)} is not accepted; expected ${A_NAME}`);
 }
 
 function keyFault(key: unknown, maxBytes: number): string | undefined {
@@ -91,7 +91,7 @@ export function timerTime(when: TimerOptions, now: number): number {
   const time = typeof afterMs === "number" ? Math.ceil(now + afterMs) : Number.NaN;
   if (at === undefined && isStorableTime(time)) return time;
   const expected = "either at, a Date, or afterMs, a number, for a time in the years 1970 to 9999";
-  throw new ObjectError("INVALID_FIELD", `when: ${inspect(when)} is not accepted; expected ${expected}`);
+  throw invalidField("when", `${inspect(when)} is not accepted; expected ${expected}`);
 }
 
 /** Like `timerTime`, for a task. It returns nothing if `when` has no time, because a task needs none. */

@@ -2,16 +2,13 @@
 
 import type { ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
-import { describe, LeaseholdError, saysTooLarge, shareWithCopies } from "../core/errors.js";
+import { describe, LeaseholdError, shareWithCopies, ValueTooLarge } from "../core/errors.js";
 import { currentScope } from "../core/scope.js";
 import { ERROR_HEADER, FAILURE } from "../responses/failure.js";
 import { outcomeUnknown, type Problem, problem, refuseUpgrade, respond } from "../responses/problem.js";
 import { toJsonWithBytes } from "./values/json.js";
 
 const RETRY_AFTER_MS = 1000;
-/** A message about bad input begins with the name of its field. */
-const FIELD =
-  /^(key|idempotencyKey|state|result|alarm|entry|log|map|method|number|after|before|limit|last|name|when|task|id|output)(?=:)/;
 
 /**
  * The HTTP status of each code, and the text for callers. An error's own message may quote the database's address or a
@@ -49,8 +46,20 @@ const ALL_RESPONSES = {
   ATTEMPT_ENDED: [409, "the task's attempt is over"],
 } as const;
 
-/** @internal Ends the message of each refusal of held work, also the holder's. Its code is `OVERLOADED`. */
-export const HELD_MARK = "has stopped processes, and is held; try again later";
+/** @internal Ends the message and the detail of each refusal of held work. Its code is `OVERLOADED`. */
+export const IS_HELD = "has stopped processes, and is held; try again later";
+
+/** @internal What the package knows of an error beyond its code. */
+export interface Facts {
+  readonly tooLarge?: boolean;
+  /** Whether the work was refused because it has stopped processes. */
+  readonly held?: boolean;
+  /** The name of the field that is wrong. */
+  readonly field?: string;
+}
+
+/** All copies of the package read an error's facts under this key, which no field of a subclass can have. */
+const FACTS = Symbol.for("leasehold.ObjectError.facts");
 
 /** @internal */
 export type Reason = keyof typeof ALL_RESPONSES;
@@ -72,11 +81,24 @@ export class ObjectError extends LeaseholdError {
   declare readonly code: ObjectErrorCode;
   /** With `INVALID_STATE`: the kind and the key, such as `cart "alice"`. */
   declare object?: string;
+  #facts: Facts;
 
   /** @param options.cause The error that led to this one. */
   constructor(code: ObjectErrorCode, message: string, options?: { cause: unknown }) {
     super(code, message, [429, 503].includes(RESPONSES[code]?.[0]) ? RETRY_AFTER_MS : undefined);
     if (options) this.cause = options.cause;
+    this.#facts = { tooLarge: isTooLarge(options?.cause) };
+  }
+
+  /** @internal */
+  get [FACTS](): Facts {
+    return this.#facts;
+  }
+
+  /** @internal Adds to the facts of this error, and returns it. */
+  withFacts(facts: Facts): this {
+    this.#facts = { ...this.#facts, ...facts };
+    return this;
   }
 
   /**
@@ -84,7 +106,7 @@ export class ObjectError extends LeaseholdError {
    * beyond its limits of changes, messages or bytes. It is also set if that happened in the method, in another process.
    */
   get tooLarge(): boolean {
-    return saysTooLarge(this.message);
+    return this.#facts.tooLarge ?? false;
   }
 
   /** @internal A subclass may have a field of this name, so the package itself does not read it. */
@@ -126,9 +148,8 @@ export class ObjectError extends LeaseholdError {
     const [status, general] = ALL_RESPONSES[code];
     if (status === 504) return outcomeUnknown(general);
 
-    const isHeld = code === "OVERLOADED" && message.endsWith(HELD_MARK);
-    const detail = isHeld ? `this work of the key ${HELD_MARK}` : general;
-    const field = FIELD.exec(message)?.[0];
+    const { held, field } = this.#facts;
+    const detail = held ? `this work of the key ${IS_HELD}` : general;
     const response = problem(status, code, status === 400 ? message : detail, { field, retry_after_ms: retryAfterMs });
     if (retryAfterMs) response.headers["retry-after"] = String(retryAfterMs / 1000);
     return response;
@@ -331,7 +352,18 @@ export function noted(error: unknown): unknown {
 /** @internal Turns the error for a bad key or name into a `NotRun`, since such a call or read was never sent. */
 export function asNotRun(error: unknown): unknown {
   const isBadField = error instanceof ObjectError && error.reason === "INVALID_FIELD" && !(error instanceof NotRun);
-  return isBadField ? new NotRun("INVALID_FIELD", error.message) : error;
+  return isBadField ? new NotRun("INVALID_FIELD", error.message).withFacts(error[FACTS]) : error;
+}
+
+/** @internal The error for a wrong `field`. Its message begins with that name. */
+export function invalidField(field: string, why: string, type = ObjectError): ObjectError {
+  return new type("INVALID_FIELD", `${field}: ${why}`).withFacts({ field });
+}
+
+/** @internal Unlike `tooLarge`, this never reads the field of a user's subclass. */
+export function isTooLarge(error: unknown): boolean {
+  // An error from a copy of 0.1.7 has no facts.
+  return error instanceof ValueTooLarge || (error instanceof ObjectError && error[FACTS]?.tooLarge === true);
 }
 
 /** @internal */

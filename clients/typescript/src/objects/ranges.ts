@@ -4,7 +4,7 @@ import { inspect } from "node:util";
 import { checkKey, checkOptionNames } from "./checks.js";
 import type { KeysOptions } from "./definitions/api.js";
 import type { EntriesOptions, PageOptions, RangeOptions } from "./definitions/turn.js";
-import { ObjectError } from "./errors.js";
+import { invalidField } from "./errors.js";
 import { MAX_ENTRY_CHANGES } from "./owner/writes.js";
 import type { Collection, Keys, Position, Range } from "./wire.js";
 
@@ -18,10 +18,7 @@ export function checkPosition(collection: Collection, position: unknown): void {
 export function checkWhole(field: string, value: unknown, min: number, max = Number.MAX_SAFE_INTEGER): void {
   if (Number.isInteger(value) && Number(value) >= min && Number(value) <= max) return;
   const range = max === Number.MAX_SAFE_INTEGER ? `${min} or more` : `${min} to ${max}`;
-  throw new ObjectError(
-    "INVALID_FIELD",
-    `${field}: ${inspect(value)} is not accepted; expected a whole number, ${range}`,
-  );
+  throw invalidField(field, `${inspect(value)} is not accepted; expected a whole number, ${range}`);
 }
 
 export function oneEntry(collection: Collection, name: string, only: Position): Range {

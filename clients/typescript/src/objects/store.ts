@@ -214,10 +214,16 @@ function isReading(type: Question["type"]): boolean {
 }
 
 /** The error to throw when the holder has failed a request of this `type`. */
-function errorIn({ code, message }: Failure, type: Question["type"]): ObjectError {
+function errorIn(failure: Failure, type: Question["type"]): ObjectError {
+  const { too_large: tooLarge, held, field } = failure;
+  return errorOfCode(failure, type).withFacts({ tooLarge, held, field });
+}
+
+function errorOfCode(failure: Failure, type: Question["type"]): ObjectError {
+  const { code, message } = failure;
   if (isCursorLoss(code)) return new CursorLost(code, message);
   if (type === "follow" && code === "NOT_FOUND") return new NotFound(message);
-  if (type === "attempt_call" && code !== "ATTEMPT_ENDED") return errorIn({ type: "error", code, message }, "call");
+  if (type === "attempt_call" && code !== "ATTEMPT_ENDED") return errorOfCode(failure, "call");
   if (code === "OUTCOME_UNKNOWN" || !isObjectErrorCode(code)) return unanswered(type, message);
   return type === "call" || isReading(type) ? new NotRun(code, message) : new ObjectError(code, message);
 }

@@ -231,7 +231,7 @@ export interface Answers {
   result: { type: "result"; to: number; result?: string };
   commit: { type: "committed"; to: number; version: WireInteger; stamp?: string };
   entries: { type: "entries"; to: number; entries: EntryChange[] };
-  call: { type: "outcome"; to: number; outcome: string };
+  call: { type: "outcome"; to: number; outcome: string; too_large?: boolean };
   attempt_call: Answers["call"];
   emit: { type: "emitted"; to: number };
   keys: { type: "keys"; to: number; keys: string[] };

@@ -6,7 +6,7 @@
  */
 
 import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
-import { LeaseholdError } from "../core/errors.js";
+import { LeaseholdError, TOO_LARGE_MARK } from "../core/errors.js";
 import type { HeldShard } from "../core/interface.js";
 import { unscoped } from "../core/scope.js";
 import { Changes } from "../core/waiting.js";
@@ -216,8 +216,9 @@ export class TestHolder {
   async #answerCall(call: Promise<Verdict>, to: number): Promise<void> {
     const verdict = await call;
     if (this.#objects.store.closed) return;
-    if ("outcome" in verdict) this.#objects.receive({ type: "outcome", to, outcome: verdict.outcome });
-    else this.#objects.receive({ type: "error", to, code: verdict.code, message: verdict.message });
+    const answer = { to, too_large: isMarkedTooLarge(verdict) };
+    if ("outcome" in verdict) this.#objects.receive({ ...answer, type: "outcome", outcome: verdict.outcome });
+    else this.#objects.receive({ ...answer, type: "error", code: verdict.code, message: verdict.message });
   }
 
   async #read(line: Reading, to: number): Promise<void> {
@@ -289,4 +290,10 @@ export class TestHolder {
     this.wake();
     return version;
   }
+}
+
+/** Reads the mark of what is too large, as the real holder does. */
+function isMarkedTooLarge(verdict: Verdict): boolean {
+  const message: string = "outcome" in verdict ? (JSON.parse(verdict.outcome).error?.message ?? "") : verdict.message;
+  return message.endsWith(TOO_LARGE_MARK);
 }

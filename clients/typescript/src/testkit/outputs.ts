@@ -84,9 +84,9 @@ export function answerOutputReader(
   }
 
   const [, position, life, id] = /^(\d+)-(\d+)-([1-9]\d*)$/.exec(line.cursor) ?? [];
-  if (id === undefined) return fail("INVALID_FIELD", "after: it is not a cursor of an output");
+  if (id === undefined) return { ...fail("INVALID_FIELD", "after: it is not a cursor of an output"), field: "after" };
   if ("id" in line.output && line.output.id !== id) {
-    return fail("INVALID_FIELD", "after: it is a cursor of another task");
+    return { ...fail("INVALID_FIELD", "after: it is a cursor of another task"), field: "after" };
   }
   if (row?.life !== Number(life)) return fail("OBJECT_DELETED", "the cursor's object was deleted");
 

@@ -38,7 +38,7 @@ function answerFollower(line: FollowLog, row: Row | undefined, to: number): Answ
     after = oldest ? Number(oldest[0]) - 1 : last;
   } else {
     const [, number, life] = /^(\d+)-(\d+)(?:-0)?$/.exec(cursor) ?? [];
-    if (life === undefined) return fail("INVALID_FIELD", "after: it is not a cursor");
+    if (life === undefined) return { ...fail("INVALID_FIELD", "after: it is not a cursor"), field: "after" };
     after = Number(number);
     if (life !== "0" && Number(life) !== row?.life) return fail("OBJECT_DELETED", "the cursor's object was deleted");
     if (after > last) return fail("LOG_REWOUND", `the log ends at ${last}, before the cursor`);

@@ -143,8 +143,7 @@ impl MethodMetrics {
 }
 
 fn label_of_outcome(text: &str) -> &'static str {
-    // A result may be large, so it is recognised without parsing it.
-    if text.starts_with(r#"{"result":"#) {
+    if crate::outcome::is_plain_result(text) {
         return "succeeded";
     }
     match serde_json::from_str::<Outcome<IgnoredAny>>(text) {

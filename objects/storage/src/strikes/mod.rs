@@ -113,7 +113,7 @@ impl Storage {
         }
 
         let KeyWork { kind, key, .. } = work;
-        Err(Error::Overloaded(format!("{kind} {key:?}: {work} has stopped processes, and is held; try again later")))
+        Err(crate::error::held(format!("{kind} {key:?}: {work}")))
     }
 
     /// Waits until the strikes were read for the shard of `lease`, or that has failed.

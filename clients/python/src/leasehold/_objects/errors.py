@@ -3,6 +3,7 @@
 import logging
 from typing import TYPE_CHECKING, Any
 
+from .._core.channel import Message
 from .._core.responses import PROBLEM_HEADERS, ErrorWithResponse, problem_body
 from .shadowable import Shadowable
 from .values.binary import from_json_with_bytes, tagged, to_json_with_bytes
@@ -38,20 +39,16 @@ RESPONSES = {
 NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND"
 LOST_CURSOR = ("OBJECT_DELETED", "LOG_TRIMMED", "LOG_REWOUND")
 OTHER_RESPONSE = (500, "the object cannot be served; see the service's log")
-# Ends the message of each error about a value or a turn that is beyond its limit. Only an error's code and message
-# travel between processes, and the codes are shared with other causes. So add text before such a message, never after.
+# Ends the message of each error about a value or a turn that is beyond its limit. A stored outcome has only its message,
+# so the holder reads the mark there, and so do callers of 0.1.7. Add text before such a message, never after.
 TOO_LARGE_MARK = " [TOO_LARGE]"
-# Ends the message of each refusal of held work, also the holder's. Its code is `OVERLOADED`.
-HELD_MARK = "has stopped processes, and is held; try again later"
-HELD_DETAIL = f"this work of the key {HELD_MARK}"
+# Ends the message and the detail of each refusal of held work. Its code is `OVERLOADED`.
+IS_HELD = "has stopped processes, and is held; try again later"
+HELD_DETAIL = f"this work of the key {IS_HELD}"
 
 
 def mark_too_large(message: str) -> str:
     return message + TOO_LARGE_MARK
-
-
-def is_marked_too_large(message: str) -> bool:
-    return message.endswith(TOO_LARGE_MARK)
 
 
 class ObjectError(ErrorWithResponse):
@@ -67,19 +64,22 @@ class ObjectError(ErrorWithResponse):
     many changes, sends or bytes. It is not set for a key or a name.
     """
     if not TYPE_CHECKING:
-        too_large = Shadowable(lambda error: is_marked_too_large(error.message))
+        too_large = Shadowable(lambda error: error._leasehold_too_large)
+    # The prefix keeps this name apart from the private fields of a subclass.
+    _leasehold_too_large = False
 
-    def __init__(self, code: str, message: str, detail: str | None = None) -> None:
+    def __init__(self, code: str, message: str, detail: str | None = None, *, too_large: bool = False) -> None:
         """Makes an error with the HTTP response for `code`.
 
         Args:
             message: For the log.
             detail: For the HTTP response, which otherwise explains only the code.
+            too_large: Whether the cause is a size limit.
         """
         super().__init__(code, message)
         self._status, general = RESPONSES.get(code, OTHER_RESPONSE)
-        is_held = code == "OVERLOADED" and message.endswith(HELD_MARK)
-        self._detail = detail or (HELD_DETAIL if is_held else general)
+        self._detail = detail or general
+        self._leasehold_too_large = too_large
 
     @property
     def status(self) -> int:
@@ -124,8 +124,8 @@ class AttemptEnded(ObjectError):
 class MethodError(ObjectError):
     """A method raised an exception, and stored nothing. The owner's log has the traceback."""
 
-    def __init__(self, name: str, message: str) -> None:
-        super().__init__("METHOD_ERROR", message)
+    def __init__(self, name: str, message: str, *, too_large: bool = False) -> None:
+        super().__init__("METHOD_ERROR", message, too_large=too_large)
         self.args = (name, message)
         """The constructor's arguments, which `pickle` needs to rebuild the error."""
         self.name = name
@@ -202,8 +202,14 @@ class CursorLost(ObjectError):
     """A follower cannot go on from its cursor. `code` is `OBJECT_DELETED`, `LOG_TRIMMED` or `LOG_REWOUND`."""
 
 
-def remote_error(code: str, message: str) -> ObjectError:
+def is_too_large(error: BaseException) -> bool:
+    return isinstance(error, ObjectError) and error._leasehold_too_large
+
+
+def remote_error(answer: Message) -> ObjectError:
     """The error to raise for the holder's answer to a call, or to a read from any process."""
+    code = answer["code"]
+    message = answer["message"]
     if code == "OUTCOME_UNKNOWN":
         return OutcomeUnknown(code, message)
     if code == "ATTEMPT_ENDED":
@@ -212,12 +218,14 @@ def remote_error(code: str, message: str) -> ObjectError:
         return NotFound(code, message, "the output does not exist")
     if code in LOST_CURSOR:
         return CursorLost(code, message)
+    if answer.get("held"):
+        return NotRun(code, message, HELD_DETAIL)
     detail = message if code in ("INVALID_ARGUMENT", "INVALID_FIELD") else None
-    return NotRun(code, message, detail)
+    return NotRun(code, message, detail, too_large=answer.get("too_large", False))
 
 
-def object_error(code: str, message: str) -> ObjectError:
+def object_error(code: str, message: str, *, too_large: bool = False) -> ObjectError:
     """An error of the class that `code` calls for."""
     if code == "OUTCOME_UNKNOWN":
         return OutcomeUnknown(code, message)
-    return ObjectError(code, message)
+    return ObjectError(code, message, too_large=too_large)

@@ -75,7 +75,8 @@ class Named:
             decode = partial(self.values.decode, parse=self._parse)
             return bounded(converted(rules.carry, key, value, text, unknown, decode))
         except BadValue as error:
-            raise self.invalid(f"{position!r:.64}]{error.path} cannot be encoded: {error}") from error
+            why = f"{position!r:.64}]{error.path} cannot be encoded: {error}"
+            raise self.invalid(why, too_large=error.too_large) from error
 
     def decode(self, position: Position, text: str) -> Any:
         try:
@@ -89,10 +90,10 @@ class Named:
         except BadValue as error:
             raise self.invalid(f"{position!r:.64}]{error.path} cannot be decoded: {error}") from error
 
-    def invalid(self, rest: str) -> ObjectError:
+    def invalid(self, rest: str, *, too_large: bool = False) -> ObjectError:
         """The error for a bad entry. `rest` continues the message after `name[`, so it begins with the position."""
         detail = "an entry of the object is too large or invalid; see the service's log"
-        return ObjectError("INVALID_STATE", f"{self.owner}: {self.form} {self.name}[{rest}", detail)
+        return ObjectError("INVALID_STATE", f"{self.owner}: {self.form} {self.name}[{rest}", detail, too_large=too_large)
 
 
 def rest_of_range(fields: Message, last: Position) -> Message:

@@ -13,6 +13,7 @@ from decimal import Decimal
 
 from .._core.assignment import Assignment
 from .._core.channel import Message, failure
+from .._objects.errors import TOO_LARGE_MARK
 from .runner import RETRY_CODES, Runner, not_served
 from .tables import Name, Tables, name_in
 
@@ -26,6 +27,16 @@ MARGIN_STEP_S = 0.01
 OUTAGES = ("OUTCOME_UNKNOWN", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE")
 OUTAGE_PAUSE_S = 0.05
 ATTEMPT_ENDED = ("ATTEMPT_ENDED", "the attempt has ended, or its task was cancelled or replaced")
+
+
+def _outcome_answer(outcome: str) -> Message:
+    error = json.loads(outcome).get("error")
+    return {"type": "outcome", "outcome": outcome, "too_large": error is not None and _is_marked(error["message"])}
+
+
+def _is_marked(message: str) -> bool:
+    """Reads the mark of what is too large, as the real holder does."""
+    return message.endswith(TOO_LARGE_MARK)
 
 
 def _json_value(text: str) -> object:
@@ -135,7 +146,7 @@ class PretendCall:
             if method not in calls.warned:
                 calls.warned.add(method)
                 log.warning("%s, so the call gets the first outcome. strict_idempotency refuses such calls", why)
-        self._answer({"type": "outcome", "outcome": outcome})
+        self._answer(_outcome_answer(outcome))
 
     def is_wanted(self) -> bool:
         return not self._attempt_has_ended
@@ -153,7 +164,7 @@ class PretendCall:
             self._calls.running.remove(self._id)
 
         if "outcome" in line:
-            self._answer({"type": "outcome", "outcome": line["outcome"]})
+            self._answer(_outcome_answer(line["outcome"]))
         elif self._attempt_has_ended:
             self._answer(failure(*ATTEMPT_ENDED))
         elif self._of_attempt is not None and line["code"] in OUTAGES:
@@ -189,7 +200,8 @@ class PretendCall:
             self._fail("OUTCOME_UNKNOWN", "the method was still running at the call's deadline")
 
     def _fail(self, code: str, why: str) -> None:
-        self._answer(failure("OUTCOME_UNKNOWN" if self._may_have_run else code, why))
+        answer = failure("OUTCOME_UNKNOWN" if self._may_have_run else code, why)
+        self._answer(answer | {"too_large": _is_marked(why)})
 
     def _answer(self, answer: Message) -> None:
         self.cancel_timer()

@@ -147,7 +147,9 @@ export function resultOf(
     throw new ObjectError("INVALID_RESULT", message, { cause });
   }
 
-  if ("error" in outcome) throw new MethodError(outcome.error.name, outcome.error.message);
+  if ("error" in outcome) {
+    throw new MethodError(outcome.error.name, outcome.error.message).withFacts({ tooLarge: answer.too_large });
+  }
   throw errorFor(outcome.rejected, method);
 }
 

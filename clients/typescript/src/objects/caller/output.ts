@@ -4,7 +4,7 @@ import { noteCaller } from "../../core/scope.js";
 import { callOptionsIn, checkKey, checkOptionNames, checkSignal } from "../checks.js";
 import type { TaskFunction } from "../definitions/definition.js";
 import type { OutputEvent, OutputOptions } from "../definitions/output.js";
-import { NotRun } from "../errors.js";
+import { invalidField, NotRun } from "../errors.js";
 import type { FollowedEntry, FollowOutput } from "../wire.js";
 import { DEFAULT_TIMEOUT_MS } from "./caller.js";
 import type { Subscription } from "./feed.js";
@@ -36,10 +36,10 @@ export function outputSubscription(
 
 function outputIn({ id, name }: OutputOptions): FollowOutput["output"] {
   if ((id === undefined) === (name === undefined))
-    throw new NotRun("INVALID_FIELD", "output: expected either id or name");
+    throw invalidField("output", "expected either id or name", NotRun);
   if (name !== undefined) return { name: checkKey("name", name) };
   if (typeof id === "string" && /^[1-9]\d{0,18}$/.test(id) && BigInt(id) < 2n ** 63n) return { id };
-  throw new NotRun("INVALID_FIELD", "id: it is not a task's id; expected the string that start has returned");
+  throw invalidField("id", "it is not a task's id; expected the string that start has returned", NotRun);
 }
 
 /** Decodes an entry of an output. An item has a number above 0. Any other entry is a restart or the end. */

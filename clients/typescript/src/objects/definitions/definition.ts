@@ -6,10 +6,10 @@
  */
 
 import { types } from "node:util";
-import { describe, LeaseholdError, markTooLarge } from "../../core/errors.js";
+import { describe, LeaseholdError, markTooLarge, ValueTooLarge } from "../../core/errors.js";
 import type { Caller } from "../caller/caller.js";
 import { checkKind, checkMethod, checkTask, refuse } from "../checks.js";
-import { NotRun, ObjectError } from "../errors.js";
+import { invalidField, NotRun, ObjectError } from "../errors.js";
 import type { LiveDefinition } from "../live/definition.js";
 import type { LocalKind } from "../owner/local.js";
 import { parseWithBytes } from "../values/bytes.js";
@@ -269,7 +269,7 @@ export class TaskFunction extends Signature {
 
   checkHasOutput(): void {
     if (this.line.keep_output_ms) return;
-    throw new NotRun("INVALID_FIELD", `output: the task ${this.fullName} has none; define it with the option output`);
+    throw invalidField("output", `the task ${this.fullName} has none; define it with the option output`, NotRun);
   }
 
   encodeItem(value: unknown, defaults: LossPolicy): string {
@@ -295,7 +295,8 @@ export class TaskFunction extends Signature {
       // `slice` removes the brackets of the list of arguments.
       return this.#then?.encodeArguments([value ?? null], defaults).slice(1, -1) ?? "null";
     } catch (cause) {
-      throw new ObjectError("INVALID_STATE", `result: it cannot be sent to ${describe(cause)}`, { cause });
+      const message = `result: it cannot be sent to ${describe(cause)}`;
+      throw new ObjectError("INVALID_STATE", message, { cause }).withFacts({ field: "result" });
     }
   }
 
@@ -317,7 +318,7 @@ export function encodeArguments(method: string, args: readonly unknown[]): strin
     const text = `[${given.map((value, at) => toJsonWithBytes(`argument ${at + 1}`, value)).join(",")}]`;
     const size = Buffer.byteLength(text);
     if (size <= MAX_ARGUMENT_BYTES) return text;
-    throw new RangeError(markTooLarge(`the arguments have ${size} bytes; expected at most ${MAX_ARGUMENT_BYTES}`));
+    throw new ValueTooLarge(markTooLarge(`the arguments have ${size} bytes; expected at most ${MAX_ARGUMENT_BYTES}`));
   } catch (cause) {
     throw invalidArgument(method, cause);
   }

@@ -95,8 +95,9 @@ export class Document {
     if (!refusal || this.isUseBlamed) return;
 
     this.isUseBlamed = true;
-    const message = refusal instanceof RangeError ? markTooLarge(refusal.message) : refusal.message;
-    throw new ObjectError("INVALID_STATE", message);
+    const tooLarge = refusal instanceof RangeError;
+    const message = tooLarge ? markTooLarge(refusal.message) : refusal.message;
+    throw new ObjectError("INVALID_STATE", message).withFacts({ tooLarge });
   }
 
   #snapshot(): Uint8Array | undefined {

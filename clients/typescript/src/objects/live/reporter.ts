@@ -5,10 +5,10 @@
  */
 
 import { inspect } from "node:util";
-import { describe, saysTooLarge } from "../../core/errors.js";
+import { describe } from "../../core/errors.js";
 import type { Logger } from "../../core/service.js";
-import { ObjectError } from "../errors.js";
-import { SPLIT_ADVICE } from "../owner/writes.js";
+import { isTooLarge, ObjectError } from "../errors.js";
+import { TurnTooLarge } from "../owner/writes.js";
 import { type Close, FAILED, isFailure, SILENT, TOO_FAST, TOO_LARGE, TOO_SLOW, UNSAVABLE } from "./closing.js";
 import type { HandlerName } from "./handler-run.js";
 import type { LiveRecord } from "./record.js";
@@ -149,9 +149,9 @@ export class Reporter {
 }
 
 function textOf({ error, close }: Failure): string {
-  if (close === UNSAVABLE && error instanceof ObjectError && saysTooLarge(error.message)) {
+  if (close === UNSAVABLE && error instanceof ObjectError && isTooLarge(error)) {
     // The error's own advice is for other turns. A save cannot be split.
-    return `${error.message.replace(SPLIT_ADVICE, "")}; ${SAVE_ADVICE}`;
+    return `${error instanceof TurnTooLarge ? error.withoutAdvice : error.message}; ${SAVE_ADVICE}`;
   }
   return close === FAILED || close === UNSAVABLE ? inspect(error) : describe(error);
 }

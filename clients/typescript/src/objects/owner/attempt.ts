@@ -15,7 +15,7 @@ import type { TaskFunction } from "../definitions/definition.js";
 import { Method } from "../definitions/method.js";
 import type { OutputTask } from "../definitions/output.js";
 import type { Task } from "../definitions/task.js";
-import { AttemptEnded, NotRun, noted, Rejected } from "../errors.js";
+import { AttemptEnded, invalidField, noted, NotRun, Rejected } from "../errors.js";
 import { type RunTrace, traceAttempt, traceCall } from "../traces.js";
 import type { AttemptLine, Verdict } from "../wire.js";
 import { Emitter } from "./emitter.js";
@@ -172,7 +172,7 @@ function checkOwnMethod(method: Method, kind: string): void {
   if (!(method instanceof Method)) throw new TypeError("method: expected what kind.method returns");
   const { fullName } = method.definition;
   if (method.kind !== kind) {
-    throw new NotRun("INVALID_FIELD", `method: ${fullName} is not of the task's kind "${kind}"; use its own call`);
+    throw invalidField("method", `${fullName} is not of the task's kind "${kind}"; use its own call`, NotRun);
   }
-  if (method.hasOptions) throw new NotRun("INVALID_FIELD", `method: ${fullName} has options; task.call takes none`);
+  if (method.hasOptions) throw invalidField("method", `${fullName} has options; task.call takes none`, NotRun);
 }

@@ -11,7 +11,7 @@ import type { Turn } from "../definitions/api.js";
 import type { Signature, TaskFunction } from "../definitions/definition.js";
 import { Method } from "../definitions/method.js";
 import type { AnyEntries, Entries, Log, TimerOptions } from "../definitions/turn.js";
-import { ObjectError } from "../errors.js";
+import { invalidField, ObjectError } from "../errors.js";
 import { currentTraceparent } from "../traces.js";
 import { type Encoded, type Encoding, encodeAlarm, encodeValue, isSame } from "../values/encoding.js";
 import { EntryValues } from "../values/entry-values.js";
@@ -139,7 +139,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     const { kind } = this.#access.object.address;
     if (task.kind.name !== kind) {
       const advice = "send a message to a method that starts it";
-      throw new ObjectError("INVALID_FIELD", `task: ${task.fullName} is not of this turn's kind "${kind}"; ${advice}`);
+      throw invalidField("task", `${task.fullName} is not of this turn's kind "${kind}"; ${advice}`);
     }
 
     this.checkKept("task");
@@ -185,10 +185,8 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   checkKept(what: string): void {
     if (!this.#deleted || this.#closed) return;
     const advice = "to begin anew, send a message to this key";
-    throw new ObjectError(
-      "INVALID_STATE",
-      `${what}: it would be lost, because this turn has called delete(); ${advice}`,
-    );
+    const message = `${what}: it would be lost, because this turn has called delete(); ${advice}`;
+    throw new ObjectError("INVALID_STATE", message).withFacts({ field: what });
   }
 
   valuesOf(collection: Collection, name: string): EntryValues {

@@ -1,6 +1,6 @@
 /** The work that is held, because it has stopped processes (C10). The holder lists it, and itself refuses methods. */
 
-import { HELD_MARK, ObjectError } from "../errors.js";
+import { IS_HELD, ObjectError } from "../errors.js";
 import type { Address, HeldWork } from "../wire.js";
 
 const WORDS = { open: "its block of open", live: "its live instance" };
@@ -18,6 +18,7 @@ export class Holds {
   /** Throws if `work` is held. The list is current only once the object's row is loaded. */
   check({ kind, key }: Address, work: keyof typeof WORDS): void {
     if (this.#held.size === 0 || !this.#held.has(`${work} ${kind} ${key}`)) return;
-    throw new Held("OVERLOADED", `${kind} ${JSON.stringify(key)}: ${WORDS[work]} ${HELD_MARK}`);
+    const message = `${kind} ${JSON.stringify(key)}: ${WORDS[work]} ${IS_HELD}`;
+    throw new Held("OVERLOADED", message).withFacts({ held: true });
   }
 }

@@ -96,7 +96,8 @@ export class Writes {
   append(name: string, text: string): number {
     const number = (this.#logs?.get(name) ?? 0) + 1;
     if (number === 1 && (this.#logs?.size ?? 0) >= MAX_LOGS) {
-      throw new ObjectError("INVALID_STATE", `log: "${name}" is one too many; an object has at most ${MAX_LOGS} logs`);
+      const message = `log: "${name}" is one too many; an object has at most ${MAX_LOGS} logs`;
+      throw new ObjectError("INVALID_STATE", message).withFacts({ field: "log" });
     }
 
     this.change("log", name, number, text);
@@ -240,9 +241,7 @@ export class Writes {
 
   #check(more: Amount): void {
     const limit = this.#exceededLimit(more);
-    if (!limit) return;
-    const message = `a turn may have at most ${limit}${SPLIT_ADVICE}`;
-    throw new ObjectError("INVALID_STATE", markTooLarge(message));
+    if (limit) throw new TurnTooLarge(`a turn may have at most ${limit}`);
   }
 
   /** Describes the limit that this much more would exceed, if there is one. */
@@ -253,8 +252,21 @@ export class Writes {
   }
 }
 
-/** Ends the message of a turn that exceeds a limit. */
-export const SPLIT_ADVICE = "; do the rest in another turn";
+/** A turn exceeds a limit. */
+export class TurnTooLarge extends ObjectError {
+  readonly #rule: string;
+
+  constructor(rule: string) {
+    super("INVALID_STATE", markTooLarge(`${rule}; do the rest in another turn`));
+    this.#rule = rule;
+    this.withFacts({ tooLarge: true });
+  }
+
+  /** The message for work that cannot be split into several turns. */
+  get withoutAdvice(): string {
+    return markTooLarge(this.#rule);
+  }
+}
 
 const COLLECTIONS = ["log", "map"] as const;
 

@@ -67,5 +67,6 @@ export function checkPart(entry: unknown, number: number): Part {
 }
 
 function damaged(number: number): ObjectError {
-  return new ObjectError("INVALID_STATE", `log: entry ${number} of "${UPDATES_LOG}" holds no updates; restore it`);
+  const message = `log: entry ${number} of "${UPDATES_LOG}" holds no updates; restore it`;
+  return new ObjectError("INVALID_STATE", message).withFacts({ field: "log" });
 }

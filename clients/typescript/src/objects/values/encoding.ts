@@ -6,7 +6,7 @@
  */
 
 import { inspect, types } from "node:util";
-import { describe, markTooLarge } from "../../core/errors.js";
+import { describe, markTooLarge, ValueTooLarge } from "../../core/errors.js";
 import type { Codec, KindOptions } from "../definitions/api.js";
 import { ObjectError } from "../errors.js";
 import type { WireState } from "../wire.js";
@@ -89,7 +89,7 @@ export class ValueEncoding<T = unknown> {
       if (!types.isUint8Array(value)) return encoded("json", toJson("encode(state)", value));
       return encoded("bytes", toBase64(value));
     } catch (cause) {
-      throw invalid(`${this.#name}: it cannot be ${this.#name === "state" ? "encoded" : "stored"}`, cause);
+      throw invalid(this.#name, `it cannot be ${this.#name === "state" ? "encoded" : "stored"}`, cause);
     }
   }
 
@@ -102,7 +102,7 @@ export class ValueEncoding<T = unknown> {
       if (this.#parse) return this.#parse(value);
       return this.#codec ? this.#codec.decode(value) : (value as T);
     } catch (cause) {
-      throw invalid(`${this.#name}: it cannot be decoded`, cause);
+      throw invalid(this.#name, "it cannot be decoded", cause);
     }
   }
 
@@ -154,7 +154,7 @@ export class ValueEncoding<T = unknown> {
       if (this.#migrateOnce(next) !== next) throw new TypeError("migrate must leave its own result as it is");
       return next;
     } catch (cause) {
-      throw invalid("state: its migration cannot be stored", cause);
+      throw invalid("state", "its migration cannot be stored", cause);
     }
   }
 
@@ -165,7 +165,7 @@ export class ValueEncoding<T = unknown> {
 
   #checkSize({ size }: Encoded): void {
     const max = this.#name === "state" ? MAX_STATE_BYTES : MAX_VALUE_BYTES;
-    if (size > max) throw invalid(`${this.#name}: ${tooManyBytes(size, max)}`);
+    if (size > max) throw invalid(this.#name, tooManyBytes(size, max)).withFacts({ tooLarge: true });
   }
 
   /**
@@ -183,7 +183,7 @@ export class ValueEncoding<T = unknown> {
     try {
       checkReadBack(this.#root, this.#migrated(known.text), read, this.#policy);
     } catch (cause) {
-      throw invalid(`${this.#name}: it cannot be stored`, cause);
+      throw invalid(this.#name, "it cannot be stored", cause);
     }
   }
 
@@ -198,7 +198,7 @@ export class ValueEncoding<T = unknown> {
     const why = "its record was replaced or cannot be recognised; change records in place, or copy them by a spread";
     const loss = `a field that this code does not know (${paths.join(", ")}): ${why}`;
 
-    if (this.#strict) throw invalid(`${this.#name}: it would lose ${loss}`);
+    if (this.#strict) throw invalid(this.#name, `it would lose ${loss}`);
     const topics = due.map(([topic]) => topic);
     this.warnings.once(topics, `a turn drops ${loss}. The option strict refuses such turns`, key);
   }
@@ -294,10 +294,10 @@ export function encodeValue(name: ValueName, value: unknown): string {
   try {
     const text = toJsonWithBytes(name, value);
     const size = Buffer.byteLength(text);
-    if (size > max) throw new RangeError(tooManyBytes(size, max));
+    if (size > max) throw new ValueTooLarge(tooManyBytes(size, max));
     return text;
   } catch (cause) {
-    throw invalid(`${name}: it cannot be stored`, cause);
+    throw invalid(name, "it cannot be stored", cause);
   }
 }
 
@@ -305,7 +305,7 @@ export function decodeResult(text: string): unknown {
   try {
     return fromJsonWithBytes(text);
   } catch (cause) {
-    throw invalid("result: it cannot be decoded", cause);
+    throw invalid("result", "it cannot be decoded", cause);
   }
 }
 
@@ -316,7 +316,7 @@ export function isStorableTime(ms: number): boolean {
 export function encodeAlarm(alarm: Date | null): number | null {
   if (alarm === null) return null;
   if (types.isDate(alarm) && isStorableTime(alarm.getTime())) return alarm.getTime();
-  throw invalid(`alarm: ${inspect(alarm)} is not accepted; expected null, or a Date in the years 1970 to 9999`);
+  throw invalid("alarm", `${inspect(alarm)} is not accepted; expected null, or a Date in the years 1970 to 9999`);
 }
 
 export function encoded(format: Encoded["format"], text: string, stable = false): Encoded {
@@ -327,7 +327,8 @@ function tooManyBytes(size: number, max: number): string {
   return markTooLarge(`it has ${size} bytes; expected at most ${max}`);
 }
 
-function invalid(message: string, cause?: unknown): ObjectError {
-  if (cause === undefined) return new ObjectError("INVALID_STATE", message);
-  return new ObjectError("INVALID_STATE", `${message}: ${describe(cause)}`, { cause });
+function invalid(field: string, why: string, cause?: unknown): ObjectError {
+  const message = `${field}: ${why}`;
+  if (cause === undefined) return new ObjectError("INVALID_STATE", message).withFacts({ field });
+  return new ObjectError("INVALID_STATE", `${message}: ${describe(cause)}`, { cause }).withFacts({ field });
 }

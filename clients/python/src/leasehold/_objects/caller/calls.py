@@ -27,7 +27,7 @@ def method_line(kind: str, key: str, method: str, arguments: list[str]) -> Messa
     try:
         return {"kind": kind, "key": key, "method": method, "args": bounded(f"[{','.join(arguments)}]")}
     except BadValue as error:
-        raise bad_argument(f"{kind}.{method}: arguments: {error}") from error
+        raise bad_argument(f"{kind}.{method}: arguments: {error}", too_large=error.too_large) from error
 
 
 def check_argument(field: str, key: object, limit: int) -> None:
@@ -50,8 +50,8 @@ def _not_run(error: ObjectError) -> NotRun:
     return noted(NotRun(error.code, error.message, error.message))
 
 
-def bad_argument(why: str) -> NotRun:
-    return noted(NotRun("INVALID_ARGUMENT", why, why))
+def bad_argument(why: str, *, too_large: bool = False) -> NotRun:
+    return noted(NotRun("INVALID_ARGUMENT", why, why, too_large=too_large))
 
 
 class Call:
@@ -94,7 +94,8 @@ class Call:
         if "rejected" in outcome:
             raise noted(self._rejection(outcome["rejected"]))
         if "error" in outcome:
-            raise noted(MethodError(outcome["error"]["name"], outcome["error"]["message"]))
+            failed = outcome["error"]
+            raise noted(MethodError(failed["name"], failed["message"], too_large=answer.get("too_large", False)))
 
         try:
             return self._results.from_plain(outcome["result"])

@@ -174,7 +174,8 @@ class RemoteObject(Generic[T]):
             try:
                 texts.append(bounded_json(argument))
             except BadValue as error:
-                raise bad_argument(f"{self._kind.name}.{method}: arguments[{index}]{error.path}: {error}") from error
+                why = f"{self._kind.name}.{method}: arguments[{index}]{error.path}: {error}"
+                raise bad_argument(why, too_large=error.too_large) from error
         line = method_line(self._kind.name, self._key, method, texts)
         return Call(self._requests(), line, results=values_of(Any), refusals=values_of(Any))
 

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ..._core.caller import current, noted
-from ..._core.channel import Message
+from ..._core.channel import Message, failure
 from ..._core.clock import now
 from ..._core.stopwatch import current_stopwatch, held_back
 from ..channel import ANSWER_MARGIN_S, WRITES, StoreChannel
@@ -142,7 +142,7 @@ class Requests:
             except (TimeoutError, CancelledError):
                 answer.cancel()
                 code = "OUTCOME_UNKNOWN" if line["type"] in WRITES else "UNREACHABLE"
-                raise noted(remote_error(code, "the event loop is blocked or has stopped")) from None
+                raise noted(remote_error(failure(code, "the event loop is blocked or has stopped"))) from None
 
     def check_loop(self) -> None:
         self._check_open()
@@ -202,5 +202,5 @@ class Requests:
 
 def checked(answer: Message) -> Message:
     if answer["type"] == "error":
-        raise noted(remote_error(answer["code"], answer["message"]))
+        raise noted(remote_error(answer))
     return answer

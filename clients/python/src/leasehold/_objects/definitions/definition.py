@@ -227,19 +227,19 @@ class Definition:
 
     def _check_size(self, key: str, field: str, data: Encoded, limit: int) -> None:
         if (size := size_of(data)) > limit:
-            raise self.invalid(key, field, mark_too_large(f" has {size} bytes; the limit is {limit}"))
+            raise self.invalid(key, field, mark_too_large(f" has {size} bytes; the limit is {limit}"), too_large=True)
 
     def _failed(self, key: str, field: str, verb: str, error: BaseException) -> ObjectError:
         """The error for a codec that has failed. It raises an `error` that is no failure."""
         if not is_failure(error):
             raise error
         if isinstance(error, BadValue):
-            return self.invalid(key, field, f"{error.path} cannot be {verb}: {error}")
+            return self.invalid(key, field, f"{error.path} cannot be {verb}: {error}", too_large=error.too_large)
         return self.invalid(key, field, f" cannot be {verb}: {type(error).__name__}: {error}")
 
-    def invalid(self, key: str, field: str, rest: str) -> ObjectError:
+    def invalid(self, key: str, field: str, rest: str, *, too_large: bool = False) -> ObjectError:
         detail = f"the object's {field} is too large or invalid; see the service's log"
-        return ObjectError("INVALID_STATE", f"{self.name} {key!r}: {field}{rest}", detail)
+        return ObjectError("INVALID_STATE", f"{self.name} {key!r}: {field}{rest}", detail, too_large=too_large)
 
 
 def _find_codec(initial: Callable[[], object]) -> Codec[Any] | None:

@@ -121,13 +121,15 @@ class Signature:
         try:
             return values.encode(result, self._kind.rules, key, f"{self._name}()")
         except BadValue as error:
-            raise self._kind.invalid(key, "result", f"{error.path} of {self} cannot be encoded: {error}") from error
+            why = f"{error.path} of {self} cannot be encoded: {error}"
+            raise self._kind.invalid(key, "result", why, too_large=error.too_large) from error
 
     def encode_refusal(self, key: str, data: object) -> str:
         try:
             return self.refusal.encode(data, self._kind.rules, key, f"{self._name}(refusal)")
         except BadValue as error:
-            raise self._kind.invalid(key, "refusal", f"{error.path} of {self} cannot be encoded: {error}") from error
+            why = f"{error.path} of {self} cannot be encoded: {error}"
+            raise self._kind.invalid(key, "refusal", why, too_large=error.too_large) from error
 
     def _converted(self, convert: Callable[[Values, object, str], Any], arguments: Any) -> list[Any]:
         names = self._names
@@ -141,7 +143,7 @@ class Signature:
             try:
                 results.append(convert(values, argument, name))
             except BadValue as error:
-                raise bad_argument(f"{self}: {name}{error.path}: {error}") from error
+                raise bad_argument(f"{self}: {name}{error.path}: {error}", too_large=error.too_large) from error
         return results
 
     def __str__(self) -> str:

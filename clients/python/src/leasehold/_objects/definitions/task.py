@@ -179,7 +179,8 @@ class TaskDefinition(Generic[*Arguments]):
         try:
             then._signature.arguments(key, bounded(f"[{text}]"), is_stored=False)
         except (BadValue, NotRun) as error:
-            raise self._kind.invalid(key, "result", f" of {self} does not fit its `then`: {error}") from error
+            why = f" of {self} does not fit its `then`: {error}"
+            raise self._kind.invalid(key, "result", why, too_large=error.too_large) from error
         return text
 
     if not TYPE_CHECKING:  # These are hidden from type checkers, so that they report such calls too.

@@ -78,8 +78,9 @@ class Document:
             return
 
         self.is_use_blamed = True
-        message = mark_too_large(str(refusal)) if isinstance(refusal, ValueError) else str(refusal)
-        raise ObjectError("INVALID_STATE", message)
+        if isinstance(refusal, ValueError):
+            raise ObjectError("INVALID_STATE", mark_too_large(str(refusal)), too_large=True)
+        raise ObjectError("INVALID_STATE", str(refusal))
 
     def _take_snapshot(self) -> bytes | None:
         instance = self._instance

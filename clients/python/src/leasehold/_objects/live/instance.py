@@ -25,7 +25,7 @@ from ..._core.interface import HeldShard
 from ..._core.scope import Changes
 from ..._core.tasks import start_task
 from ..._core.watch.work import Work, current_work
-from ..errors import MethodError
+from ..errors import MethodError, is_too_large
 from ..owner.access import Access
 from ..values.binary import BYTES, from_json_with_bytes
 from ..values.json import size_of
@@ -209,7 +209,7 @@ class Instance:
 
         self.count_failure()
         if self.stage is Stage.LOADING:
-            self.end(FAILED, MethodError(type(error).__name__, str(error)))
+            self.end(FAILED, MethodError(type(error).__name__, str(error), too_large=is_too_large(error)))
         else:
             self.stop(FAILED)
 

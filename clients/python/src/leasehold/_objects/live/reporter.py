@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from ..._core.clock import now
 from ..._core.errors import LeaseholdError
 from ..definitions.definition import Definition
-from ..errors import ObjectError, is_marked_too_large
+from ..errors import ObjectError, is_too_large
 from .closing import MOVED, NOT_ROUTED, TOO_LARGE, TOO_SLOW, UNAVAILABLE, Close, is_refusal
 
 log = logging.getLogger("leasehold")
@@ -44,7 +44,7 @@ class Reporter:
 
         if close is UNAVAILABLE and isinstance(error, LeaseholdError):
             self._log(logging.WARNING, step, key, f"{step} failed with {error.code}: {error}")
-        elif step == "save" and isinstance(error, ObjectError) and is_marked_too_large(error.message):
+        elif step == "save" and isinstance(error, ObjectError) and is_too_large(error):
             self._log(logging.ERROR, step, key, f"save failed: {error.message}; {SAVE_ADVICE}")
         else:
             self._log(logging.ERROR, step, key, f"{step} failed", error)

@@ -422,8 +422,10 @@ class Access:
 
     def _error(self, answer: Message) -> ObjectError:
         why = self.store.rename_options(answer["message"])
-        names_object = why.startswith(f'{self.cached.kind.name} "')
-        return object_error(answer["code"], why if names_object else f"{self.cached}: {why}")
+        # The holder names the object in its errors about it. An answer without `to` was made in this process.
+        if "to" not in answer:
+            why = f"{self.cached}: {why}"
+        return object_error(answer["code"], why, too_large=answer.get("too_large", False))
 
     def _read_error(self, answer: Message) -> Exception:
         return ShardLeft() if answer["code"] == "TURN_CANCELLED" else self._error(answer)

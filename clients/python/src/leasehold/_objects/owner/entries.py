@@ -158,7 +158,7 @@ class Entries(Generic[P, V]):
         try:
             self._block.open_draft().change(self._of, position, text)
         except OverflowError as error:
-            raise self._named.invalid(f"{position!r:.64}]: {error}") from None
+            raise self._named.invalid(f"{position!r:.64}]: {error}", too_large=True) from None
         if text is None and self._block.origins is not None:
             self._block.origins.note_change((self._of, position), None)
 

@@ -3,7 +3,7 @@
 from typing import Literal
 
 from ..._core.channel import Message
-from ..errors import HELD_MARK, ObjectError
+from ..errors import HELD_DETAIL, IS_HELD, ObjectError
 
 DESCRIPTIONS = {"open": "its block of open", "live": "its live instance"}
 
@@ -24,4 +24,4 @@ class Holds:
         """The error for work that is held. Ask once the object is loaded: the holder's list is current only then."""
         if (kind, key, sort) not in self._held:
             return None
-        return WorkHeld("OVERLOADED", f"{kind} {key!r}: {DESCRIPTIONS[sort]} {HELD_MARK}")
+        return WorkHeld("OVERLOADED", f"{kind} {key!r}: {DESCRIPTIONS[sort]} {IS_HELD}", HELD_DETAIL)

@@ -23,7 +23,7 @@ from ..._core.clock import now
 from ..._core.errors import LeaseholdError, LeaseOver, QuotaError
 from ..._core.not_mine import NotMine
 from ..._core.watch.work import Work, watch_steps
-from ..errors import NOT_FOUND_CODE, NotRun, ObjectError, Rejected
+from ..errors import NOT_FOUND_CODE, NotRun, ObjectError, Rejected, is_too_large
 from ..tracing import RunTrace
 from .block import Base, Block, TurnAccess
 from .change import Change
@@ -247,7 +247,7 @@ def _refusal_for(error: BaseException) -> ObjectError | None:
     if not isinstance(error, LeaseholdError) or isinstance(error, Rejected):
         return None
     if error.code in RETRY_CODES or (type(error) is ObjectError and error.code in REFUSALS):
-        return ObjectError(error.code, error.message)
+        return ObjectError(error.code, error.message, too_large=is_too_large(error))
     if isinstance(error, NotMine | LeaseOver) or error.code == "SHARDING_NOT_READY":
         return ObjectError("UNREACHABLE", error.message)
     if isinstance(error, QuotaError) and error.retry_after is not None:

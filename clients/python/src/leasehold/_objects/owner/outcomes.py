@@ -4,10 +4,12 @@ import json
 from collections.abc import Callable
 
 from ..._core.channel import Message
-from ..errors import TOO_LARGE_MARK, ObjectError, Rejected, is_marked_too_large, mark_too_large
+from ..errors import ObjectError, Rejected
 from .evidence import text_of, well_formed
 
 MAX_ERROR_CHARS = 2000
+# A long message keeps this much of its end, which has the root cause and the mark of what is too large.
+KEPT_END_CHARS = 100
 
 
 def result_outcome(text: str) -> str:
@@ -35,6 +37,6 @@ def refusal_fields(refusal: ObjectError) -> Message:
 
 
 def _shortened(text: str) -> str:
-    if len(text) > MAX_ERROR_CHARS and is_marked_too_large(text):
-        text = mark_too_large(text[: MAX_ERROR_CHARS - len(TOO_LARGE_MARK)])
-    return well_formed(text[:MAX_ERROR_CHARS])
+    if len(text) > MAX_ERROR_CHARS:
+        text = f"{text[: MAX_ERROR_CHARS - KEPT_END_CHARS - 1]}…{text[-KEPT_END_CHARS:]}"
+    return well_formed(text)

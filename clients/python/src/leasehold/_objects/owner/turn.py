@@ -193,7 +193,7 @@ class Turn(Generic[T]):
         try:
             block.open_draft().send(send, keep_output_ms)
         except OverflowError as error:
-            raise cached.kind.invalid(cached.key, "send", f": {error}") from None
+            raise cached.kind.invalid(cached.key, "send", f": {error}", too_large=True) from None
 
     def publish(self, event: object, /) -> None:
         """Gives `event` to this object's live instance, if and only if this turn commits.
@@ -211,9 +211,10 @@ class Turn(Generic[T]):
         try:
             draft.publish(values_of(hint).encode(event, cached.kind.rules, cached.key, "publish(event)"))
         except BadValue as error:
-            raise cached.kind.invalid(cached.key, "event", f"{error.path} cannot be encoded: {error}") from error
+            why = f"{error.path} cannot be encoded: {error}"
+            raise cached.kind.invalid(cached.key, "event", why, too_large=error.too_large) from error
         except OverflowError as error:
-            raise cached.kind.invalid(cached.key, "event", f": {error}") from None
+            raise cached.kind.invalid(cached.key, "event", f": {error}", too_large=True) from None
 
     def cancel(self, name: str) -> None:
         """Cancels this object's timer or task of that name, if it has one. That also stops a task's `then`."""
@@ -228,7 +229,7 @@ class Turn(Generic[T]):
         try:
             draft.set_timer(name, None)
         except OverflowError as error:
-            raise cached.kind.invalid(cached.key, "cancel", f": {error}") from None
+            raise cached.kind.invalid(cached.key, "cancel", f": {error}", too_large=True) from None
 
 
 def begin_turn(block: Block) -> Turn[Any]:

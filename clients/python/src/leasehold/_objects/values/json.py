@@ -20,10 +20,15 @@ class BadValue(ValueError):
     """A part of a value cannot be converted. Each container around it adds its step to the path."""
 
     path = ""
+    too_large = False
 
     def within(self, step: str) -> "BadValue":
         self.path = step + self.path
         return self
+
+
+class ValueTooLarge(BadValue):
+    too_large = True
 
 
 def to_json(value: object) -> str:

@@ -11,7 +11,7 @@ from .binary import escapes_to_marks, from_json_with_bytes, tagged, to_json_with
 from .codec import codec_for
 from .constraints import with_field
 from .hints import has_extras, resolved
-from .json import BadValue, from_json, size_of
+from .json import BadValue, ValueTooLarge, from_json, size_of
 from .outline import Node, unknown_fields
 from .read_back import SCALARS
 from .rules import Rules
@@ -102,7 +102,7 @@ def bounded_json(plain: object, limit: int = MAX_VALUE_BYTES) -> str:
 
 def bounded(text: str, limit: int = MAX_VALUE_BYTES) -> str:
     if (size := size_of(text)) > limit:
-        raise BadValue(mark_too_large(f"it has {size} bytes; the limit is {limit}"))
+        raise ValueTooLarge(mark_too_large(f"it has {size} bytes; the limit is {limit}"))
     return text
 
 
