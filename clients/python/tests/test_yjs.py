@@ -6,6 +6,7 @@ import threading
 import weakref
 
 import pycrdt
+import pytest
 from leasehold import Kind
 from leasehold._yjs.history import History
 from leasehold.testkit import TestShards
@@ -51,6 +52,28 @@ async def the_applications_copy_catches_up_after_small_and_large_changes():
             await import_update(editors, "a", update_with("x" * size))
             length += size
             assert await editors.use("a", text_of) == "x" * length
+
+
+async def an_edit_inside_a_character_is_refused_and_leaves_no_trace_in_the_applications_copy():
+    def insert(index):
+        def edit(editor):
+            with editor.open() as doc:
+                doc.get("text", type=pycrdt.Text).insert(index, "_")
+
+        return edit
+
+    notes = Kind("note", initial=dict)
+    editors = notes.live(YjsDocument)
+    async with TestShards(kinds=[notes]) as test:
+        await test.assign_all()
+        await import_update(editors, "a", update_with("éb"))
+        with pytest.raises(ExceptionGroup) as raised:
+            await editors.use("a", insert(1))
+        assert raised.group_contains(ValueError, match="UTF-8 bytes")
+
+        assert await editors.use("a", text_of) == "éb"
+        await editors.use("a", insert(2))
+        assert await editors.use("a", text_of) == "é_b"
 
 
 async def a_large_update_is_loaded_and_exported_off_the_event_loop(monkeypatch):

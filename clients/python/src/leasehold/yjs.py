@@ -48,7 +48,7 @@ class YjsDocument(LiveDocument[V]):
         return True
 
     def may_write(self, user: V, /) -> bool | Awaitable[bool]:
-        """Whether `user` may change the document. It is asked for each update, and may be `async`. Default: all may.
+        """Whether `user` may change the document. It is asked for each edit, and may be `async`. Default: all may.
 
         If not, an insertion closes the socket with 4403. A deletion is dropped, and answered with "permission denied".
         """
@@ -57,10 +57,14 @@ class YjsDocument(LiveDocument[V]):
     def open(self) -> AbstractContextManager[pycrdt.Doc[Any]]:
         """Gives the document, for a `with` block. The block's edits are stored and sent to the clients.
 
-        Keep neither the document nor its parts beyond the block. Raises `ValueError` if pycrdt cannot read the document.
+        Keep neither the document nor its parts beyond the block. pycrdt counts a text in UTF-8 bytes, and an edit at an
+        index inside a character may raise.
         """
         room = self._yjs_room
-        return room.view.open(lambda edit: room.add_whole(read_checked(edit)))
+        return room.view.open(room.add_own_edit)
+
+    def event(self, event: object, /) -> None:
+        """A turn has published `event`. By default nothing is sent, because `y-websocket` cannot read it."""
 
     def apply(self, update: bytes, /) -> None:
         """Takes a stored update during the load. Use `import_update` for a new one."""
@@ -106,7 +110,7 @@ async def import_update(editors: LiveObjects[YjsDocument[Any]], key: str, update
     with refusing_malformed("the update"):
         checked = await on_thread_if_large(read_checked, bytes(update))
 
-    await editors.use(key, lambda document: document._yjs_room.add_whole(checked))
+    await editors.use(key, lambda document: document._yjs_room.add_import(checked))
 
 
 async def export_document(kind: Kind[Any], key: str) -> bytes:

@@ -33,9 +33,9 @@ export function writeMessage(header: keyof typeof HEADERS, body: Uint8Array): Ui
 
 /** Throws unless a client may send `data`. */
 export function readMessage(data: LiveData): Message {
-  if (typeof data === "string") throw new TypeError("it is text");
+  if (typeof data === "string") throw new RangeError("it is text");
   const header = FROM_CLIENTS.find((name) => HEADERS[name].every((byte, at) => data[at] === byte));
-  if (!header) throw new TypeError("its header is unknown");
+  if (!header) throw new RangeError("its header is unknown");
 
   const decoder = decoding.createDecoder(data.subarray(HEADERS[header].length));
   const body = header === "presenceQuery" ? new Uint8Array() : decoding.readVarUint8Array(decoder);
@@ -54,7 +54,9 @@ export function refusingMalformed<R>(subject: string, read: () => R): R {
   try {
     return read();
   } catch (error) {
-    const message = `${subject} is not valid in Yjs's encoding V1: ${(error as Error).message}`;
+    // Yjs's own errors speak of its internals.
+    const detail = error instanceof RangeError ? `: ${error.message}` : "";
+    const message = `${subject} is not valid in Yjs's encoding V1, so it is damaged or in V2${detail}`;
     throw new Rejected(message, { code: "INVALID_UPDATE" });
   }
 }

@@ -57,7 +57,10 @@ export class Room {
     }
 
     const update = refusingMalformed("the message", () => readUpdate(message.body));
-    if (isAnswer) this.#peers.set(connection, { owesUpdates: false, mayGreet: false });
+    if (isAnswer) {
+      this.#peers.set(connection, { owesUpdates: false, mayGreet: false });
+      if (!inserts(this.#doc, update) && this.#isKnown(update)) return;
+    }
 
     if (await mayWrite(connection.value, connection.live.key)) this.#edit(connection, update, isAnswer);
     else this.#refuseEdit(connection, update);
@@ -94,7 +97,10 @@ export class Room {
     if (inserts(this.#doc, update)) throw new Rejected(READ_ONLY);
 
     // Yjs deletes needless formatting and replaced values by itself, so a deletion does not cost the connection.
-    const isKnown = Y.snapshotContainsUpdate(Y.snapshot(this.#doc), update.bytes);
-    if (!isKnown) reader.send(writeMessage("denied", Buffer.from(READ_ONLY)));
+    if (!this.#isKnown(update)) reader.send(writeMessage("denied", Buffer.from(READ_ONLY)));
+  }
+
+  #isKnown(update: Update): boolean {
+    return Y.snapshotContainsUpdate(Y.snapshot(this.#doc), update.bytes);
   }
 }

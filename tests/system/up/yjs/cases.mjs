@@ -110,6 +110,26 @@ noteTest("values come back from a snapshot and an export as they were written", 
   assert.deepEqual(contentOf(docOf(await note.export())), contentOf(doc));
 });
 
+noteTest("the application reads and edits a document with values that only Yjs can read", async (note) => {
+  const ann = await note.tab();
+  const deep = JSON.parse(`${"[".repeat(150)}${"]".repeat(150)}`);
+  ann.text.insert(0, "ab", { comment: "😀😀".slice(0, 3), number: 2 ** 63, deep });
+  ann.doc.getArray("hooks").push([new Y.XmlHook("h")]);
+  await (await note.tab()).awaitText("ab");
+
+  await note.post("append", "c");
+  await ann.awaitText("abc");
+  assert.deepEqual(ann.closes, []);
+});
+
+noteTest("an event sends nothing to stock clients", async (note) => {
+  const ann = await note.tab();
+  await note.post("publish", "");
+  await note.post("append", "after");
+  await ann.awaitText("after");
+  assert.deepEqual(ann.closes, []);
+});
+
 noteTest("a document shrinks as in Yjs when its nested parts are deleted", async (note) => {
   const { doc, updates } = author();
   const list = doc.getArray("list");

@@ -34,6 +34,7 @@ const actions = {
   export: (key) => exportDocument(notes, key),
   store: (key, body) => editors.use(key, (_, live) => live.store(body)),
   append: (key, body) => editors.use(key, (doc) => append(doc.getText("text"), body.toString())),
+  publish: (key) => notes.open(key, (note) => note.publish({ a: 1 })),
   saved: async (key) => JSON.stringify(await notes.at(key).read()),
   live: (key) => JSON.stringify(liveKeys.has(key)),
 };

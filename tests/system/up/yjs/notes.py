@@ -5,6 +5,7 @@ POST …/import          imports the body. A refusal is a 422 with its code.
 GET …/export           the document as one update
 POST …/store           stores the body as it is, as the general API would
 POST …/append          the application appends the body to the text
+POST …/publish         a turn publishes an event
 GET …/saved            the text that `save` has seen last
 GET …/live             whether the key has an instance
 """
@@ -61,6 +62,9 @@ async def change(key: str, action: str, request: Request):
         await import_update(editors, key, body)
     elif action == "store":
         await editors.use(key, lambda editor: editor.store(body))
+    elif action == "publish":
+        async with notes.open(key) as note:
+            note.publish({"a": 1})
     else:
         await editors.use(key, lambda editor: editor.append(body.decode()))
 

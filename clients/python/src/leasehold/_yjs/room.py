@@ -65,6 +65,8 @@ class Room:
         if is_answer:
             peer.owes_updates = False
             peer.may_greet = False
+            if self.history.fit(update).change.is_empty:
+                return
 
         if await _is_allowed(may_write, connection):
             self._edit(connection, update, is_answer=is_answer)
@@ -102,8 +104,14 @@ class Room:
         if change.deletes:
             reader.send(write_message(Header.DENIED, READ_ONLY.encode()))
 
-    def add_whole(self, update: Update) -> None:
-        """Takes an import, or an edit of the application."""
+    def add_own_edit(self, edit: bytes) -> None:
+        """Takes an edit that the application has made in the view."""
+        try:
+            self.add_import(read_checked(edit))
+        except (Rejected, ValueError) as error:
+            raise ValueError("the edit is dropped: an index is inside a character; pycrdt counts UTF-8 bytes") from error
+
+    def add_import(self, update: Update) -> None:
         fit = self.history.fit(update)
         if not fit.is_whole:
             message = "the update builds on others that the document lacks; import those first"
@@ -139,4 +147,5 @@ def refusing_malformed(subject: str) -> Iterator[None]:
     try:
         yield
     except ValueError as error:
-        raise Rejected(f"{subject} is not valid in Yjs's encoding V1: {error}", code="INVALID_UPDATE") from error
+        message = f"{subject} is not valid in Yjs's encoding V1, so it is damaged or in V2: {error}"
+        raise Rejected(message, code="INVALID_UPDATE") from error

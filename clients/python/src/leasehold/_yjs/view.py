@@ -9,6 +9,7 @@ from typing import Any
 import pycrdt
 
 from .history import History
+from .readable import readable_by_pycrdt
 
 # A document that has fallen behind by more bytes of updates is dropped.
 MAX_UNSEEN_BYTES = 256 * 1024
@@ -42,8 +43,16 @@ class View:
     @contextmanager
     def open(self, on_edit: Callable[[bytes], None]) -> Iterator[pycrdt.Doc[Any]]:
         doc = self._catch_up()
+        def pass_on(event: pycrdt.TransactionEvent) -> None:
+            try:
+                on_edit(event.update)
+            except Exception:
+                # The document has an edit that the history has refused.
+                self.drop()
+                raise
+
         # An observer keeps its document in memory for ever, unless it is removed.
-        subscription = doc.observe(lambda event: on_edit(event.update))
+        subscription = doc.observe(pass_on)
         try:
             yield doc
         finally:
@@ -62,6 +71,9 @@ class View:
             self._cut_pairs = self._history.cut_pairs
 
         for update in updates:
-            doc.apply_update(update)
+            try:
+                doc.apply_update(update)
+            except ValueError:
+                doc.apply_update(readable_by_pycrdt(update))
         self._doc = doc
         return doc
