@@ -81,10 +81,9 @@ fn cells(at_ms: i64, transfer: &Transfer) -> [String; 7] {
 /// Prints each move that happens after the status `first` was taken. Also prints the cluster's one-sentence summary
 /// whenever that changes. It keeps trying while no manager answers.
 pub(super) async fn watch(manager: &impl Manager, first: ClusterStatus, json: bool) -> Result<Exit, Failure> {
-    let sentence_of = |report: ClusterStatus| report.summary.map(|summary| summary.sentence);
+    let sentence_of = |report: ClusterStatus| report.summary.map(|summary| summary.sentence).unwrap_or_default();
     let mut query = Query { after: first.revision, ..Query::default() };
-    let too_old = || Failure::new(Exit::Failed, "this manager is too old for `watch`: upgrade it");
-    let mut sentence = sentence_of(first).ok_or_else(too_old)?;
+    let mut sentence = sentence_of(first);
     let mut shown = String::new();
 
     loop {
@@ -103,7 +102,7 @@ pub(super) async fn watch(manager: &impl Manager, first: ClusterStatus, json: bo
                 for entry in &entries {
                     print_entry(entry, json)?;
                 }
-                sentence_of(report).ok_or_else(too_old)?
+                sentence_of(report)
             }
             Err(error) => format!("The cluster's state is unknown: {error}."),
         };

@@ -132,7 +132,7 @@ class Unprintable(Exception):
 @pytest.mark.parametrize(
     ("error", "outcome"),
     [
-        (ValueError("\ud800" * 3000), {"error": {"name": "ValueError", "message": "?" * 2000}}),
+        (ValueError("\ud800" * 3000), {"error": {"name": "ValueError", "message": "?" * 1899 + "…" + "?" * 100}}),
         (asyncio.CancelledError(), {"error": {"name": "CancelledError", "message": ""}}),
         (Unprintable(), {"error": {"name": "Unprintable", "message": "its __str__ raised ValueError"}}),
         (ExceptionGroup("", [Rejected("no", "NO")]), {"rejected": {"code": "NO", "message": "no"}}),

@@ -71,7 +71,7 @@ test("M2, M9: an unchanged run is committed only to keep its outcome or consume 
   await ran(2);
   send(run(3, "fail", [], { keep: true }));
   assert.equal((await expect("commit", COMMITTED)).runs[0].run, 3);
-  await ran(1);
+  await expect("ran");
   send(run(4, "add", [-1], { message: true }), run(5, "peek", [], { message: true }));
   const { runs, json, entries } = await expect("commit");
   assert.deepEqual([runs.map(({ run }: { run: number }) => run), json, entries], [[4, 5], undefined, undefined]);

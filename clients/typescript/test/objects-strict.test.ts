@@ -70,9 +70,9 @@ test("strict refuses a turn that would lose an unknown field, unless the kind sa
 
 test("join with strict asks the holder for strict idempotency, unless that is off or there is no store", async (t) => {
   const store = "sqlite:unused";
-  const cases: [JoinOptions<string>, true | undefined][] = [
+  const cases: [JoinOptions<string>, boolean | undefined][] = [
     [{ name: "a", store }, true],
-    [{ name: "b", store, strictIdempotency: false }, undefined],
+    [{ name: "b", store, strictIdempotency: false }, false],
     [{ name: "c" }, undefined],
   ];
   for (const [options, expected] of cases) {

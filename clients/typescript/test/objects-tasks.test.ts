@@ -5,15 +5,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import { type TestContext, test } from "node:test";
 import { setImmediate as nextIteration } from "node:timers/promises";
-import {
-  AttemptEnded,
-  Kind,
-  ObjectError,
-  type OutputTask,
-  Rejected,
-  type Task,
-  type TaskFailure,
-} from "leasehold";
+import { AttemptEnded, Kind, ObjectError, type OutputTask, Rejected, type Task, type TaskFailure } from "leasehold";
 import { TestShards } from "leasehold/testkit";
 import { z } from "zod";
 import { COMMITTED, failure, result, scripted } from "./scripted-runs.js";

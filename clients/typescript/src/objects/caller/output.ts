@@ -35,8 +35,7 @@ export function outputSubscription(
 }
 
 function outputIn({ id, name }: OutputOptions): FollowOutput["output"] {
-  if ((id === undefined) === (name === undefined))
-    throw invalidField("output", "expected either id or name", NotRun);
+  if ((id === undefined) === (name === undefined)) throw invalidField("output", "expected either id or name", NotRun);
   if (name !== undefined) return { name: checkKey("name", name) };
   if (typeof id === "string" && /^[1-9]\d{0,18}$/.test(id) && BigInt(id) < 2n ** 63n) return { id };
   throw invalidField("id", "it is not a task's id; expected the string that start has returned", NotRun);

@@ -15,7 +15,7 @@ import type { TaskFunction } from "../definitions/definition.js";
 import { Method } from "../definitions/method.js";
 import type { OutputTask } from "../definitions/output.js";
 import type { Task } from "../definitions/task.js";
-import { AttemptEnded, invalidField, noted, NotRun, Rejected } from "../errors.js";
+import { AttemptEnded, invalidField, NotRun, noted, Rejected } from "../errors.js";
 import { type RunTrace, traceAttempt, traceCall } from "../traces.js";
 import type { AttemptLine, Verdict } from "../wire.js";
 import { Emitter } from "./emitter.js";
