@@ -58,7 +58,7 @@ pub(super) async fn recover(
                 // The permit is held until the agent is open. The semaphore is never closed, so this is no error.
                 let _place = place;
                 let opened = host.send(Open { agent: agent.clone(), held }).await;
-                let opened = opened.unwrap_or_else(|lost| Err(CallError::Unreachable(lost.to_string())));
+                let opened = opened.unwrap_or_else(|lost| Err(CallError::unreachable(lost)));
                 progress.note(&agent, held, opened, around);
             }
         })

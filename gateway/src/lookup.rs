@@ -29,7 +29,7 @@ pub fn at_manager(manager: impl Manager + Clone) -> axum::Router {
 pub(crate) fn at_gateway(router: crate::router::Router) -> axum::Router {
     routes(move || {
         let table = router.routing().map(|(routing, _)| routing);
-        let missing = || CallError::Unreachable(router.not_ready().unwrap_or("no routing table yet").to_owned());
+        let missing = || CallError::unreachable(router.not_ready().unwrap_or("no routing table yet"));
         std::future::ready(table.ok_or_else(missing))
     })
 }
@@ -53,7 +53,7 @@ where
 /// The JSON answer for `key`: its shard, that shard's state, and its owner if it has one.
 fn locate(Routing { table, members, .. }: &Routing, key: &str) -> Result<Value, CallError> {
     let count = u32::try_from(table.routes.len()).ok().and_then(|count| ShardCount::new(count).ok());
-    let count = count.ok_or_else(|| CallError::Unreachable("the routing table has no shards".to_owned()))?;
+    let count = count.ok_or_else(|| CallError::unreachable("the routing table has no shards"))?;
     let shard = shard_of_key(key, count);
 
     let state = match table.routes[shard.index()] {

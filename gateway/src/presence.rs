@@ -33,7 +33,7 @@ pub(crate) fn at_gateway(router: Router) -> axum::Router {
             tokio::time::timeout(PATIENCE, router.refreshed()).await.ok();
         }
 
-        let missing = || CallError::Unreachable(router.not_ready().unwrap_or("no routing table yet").to_owned());
+        let missing = || CallError::unreachable(router.not_ready().unwrap_or("no routing table yet"));
         let (routing, age) = router.routing().ok_or_else(missing)?;
         Ok((routing.presence(name, age), age))
     })

@@ -101,12 +101,13 @@ impl Problem {
             }
             CallError::Refused(Refusal::BadCredential(_)) => return Self::failed(&gateway_refused()),
             CallError::Refused(refusal) => return Self::refused(refusal),
-            CallError::Unreachable(why) | CallError::Unknown(why) => why,
+            CallError::Unreachable(why) => why.to_string(),
+            CallError::Unknown(why) => why.clone(),
         };
 
         let status = StatusCode::from_u16(http_status_of(error)).expect("the contract names HTTP statuses");
         let mut problem = Self::new(status, error.reason(), error.to_string());
-        problem.details.insert("why".into(), why.as_str().into());
+        problem.details.insert("why".into(), why.into());
         problem.retry_after = retry_after_secs(error).map(Duration::from_secs);
         problem
     }

@@ -50,7 +50,7 @@ fn owner() -> Owner {
 impl leasehold_rpc::manager::Manager for Manager {
     async fn routing(&self) -> Result<Routing, CallError> {
         if !self.answers {
-            return Err(CallError::Unreachable("away".into()));
+            return Err(CallError::unreachable("away"));
         }
         let routes = vec![Route::Owned(0, ShardEpoch::new(4).unwrap())];
         let (manager, revision) = (ManagerId::from_u128(1), Revision(1));
@@ -461,7 +461,7 @@ async fn a_gateway_is_ready_once_it_has_a_table_and_metrics_count_calls() {
     encode(&mut metrics, &registry).unwrap();
     assert!(metrics.contains("leasehold_router_calls_total{outcome=\"replayed\"} 1"), "{metrics}");
 
-    let dial = |_: &Address| Err(CallError::Unreachable("nobody".into()));
+    let dial = |_: &Address| Err(CallError::unreachable("nobody"));
     let manager = Arc::new(Manager::default());
     let router = Router::new(only(Arc::clone(&manager)), Arc::new(dial), RouterSettings::default());
     let alone = Scene::of(router, manager, Arc::default());

@@ -305,26 +305,50 @@ pub enum CallError {
     Refused(#[from] Refusal),
     /// The call never left this process: nothing was done.
     #[error("not reached: {0}")]
-    Unreachable(String),
+    Unreachable(NotReached),
     /// The call may or may not have taken effect. The caller must find out, and not assume either.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }
 
-/// How the text of [`CallError::certificate_refused`] begins.
-const CERTIFICATE_REFUSED: &str = "CERTIFICATE_REFUSED: ";
+/// Why a call never left this process.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
+#[error("{}{why}", if *barrier == Barrier::Certificate { "CERTIFICATE_REFUSED: " } else { "" })]
+pub struct NotReached {
+    /// What has stopped it.
+    pub barrier: Barrier,
+    /// The details, for people.
+    pub why: String,
+}
+
+/// What keeps a call from its peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Barrier {
+    /// There is no connection to the peer. That may pass by itself.
+    Connection,
+    /// One side refused the other's certificate. Trying again helps only after a certificate was replaced.
+    Certificate,
+    /// The next hop refused a gateway's own credentials.
+    GatewayCredentials,
+}
 
 impl CallError {
-    /// No connection was made, because one side refused the other's certificate.
+    /// There is no connection to the peer.
     #[must_use]
-    pub fn certificate_refused(why: impl std::fmt::Display) -> Self {
-        Self::Unreachable(format!("{CERTIFICATE_REFUSED}{why}"))
+    pub fn unreachable(why: impl std::fmt::Display) -> Self {
+        Self::stopped_by(Barrier::Connection, why)
     }
 
-    /// Whether [`Self::certificate_refused`] made it. Trying again helps only after a certificate was replaced.
+    /// `barrier` has kept the call from its peer.
     #[must_use]
-    pub fn is_certificate_refused(&self) -> bool {
-        matches!(self, Self::Unreachable(why) if why.starts_with(CERTIFICATE_REFUSED))
+    pub fn stopped_by(barrier: Barrier, why: impl std::fmt::Display) -> Self {
+        Self::Unreachable(NotReached { barrier, why: why.to_string() })
+    }
+
+    /// Whether [`Barrier::Certificate`] has stopped the call.
+    #[must_use]
+    pub const fn is_certificate_refused(&self) -> bool {
+        matches!(self, Self::Unreachable(NotReached { barrier: Barrier::Certificate, .. }))
     }
 
     /// The machine-readable reason, spelled the same on the wire, in metrics and in `docs/errors.md`.

@@ -235,7 +235,7 @@ fn what_was_refused_is_shown_shortened_and_with_its_path() {
 fn every_call_error_has_the_reason_that_the_wire_and_the_metrics_spell() {
     let errors = [
         (CallError::Refused(Refusal::Superseded), "SUPERSEDED"),
-        (CallError::Unreachable("refused".to_owned()), "UNREACHABLE"),
+        (CallError::unreachable("refused"), "UNREACHABLE"),
         (CallError::Unknown("reset".to_owned()), "OUTCOME_UNKNOWN"),
     ];
     for (error, reason) in errors {

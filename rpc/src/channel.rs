@@ -294,7 +294,7 @@ impl Dialer {
 pub async fn open_http1(dialer: &Dialer, address: &Address) -> Result<http1::Connection, CallError> {
     let within = dialer.settings.connect_timeout;
     let connect = async { http1::Connection::start(dialer.connect_http1(address, within).await?).await };
-    connect.await.map_err(|error| CallError::Unreachable(status::with_causes(error.to_string(), &error)))
+    connect.await.map_err(|error| status::not_connected(&error))
 }
 
 /// A connection to one peer, which is made again when it breaks. Cheap to clone; clones share the connection.
@@ -326,8 +326,11 @@ impl Channel {
             let unsent = status::causes(&error).next().is_some_and(|cause| {
                 cause.is::<tonic::ConnectError>() || cause.downcast_ref().is_some_and(hyper::Error::is_canceled)
             });
-            let why = status::with_causes(error.to_string(), &error);
-            if unsent { CallError::Unreachable(why) } else { CallError::Unknown(why) }
+            if unsent {
+                status::not_connected(&error)
+            } else {
+                CallError::Unknown(status::with_causes(error.to_string(), &error))
+            }
         })
     }
 }

@@ -102,7 +102,7 @@ impl Connection {
 
         let mut response = self.0.try_send_request(request).await.map_err(|mut failed| {
             // hyper gives the request back only if it has sent none of it.
-            let outcome = if failed.take_message().is_some() { CallError::Unreachable } else { CallError::Unknown };
+            let outcome = if failed.take_message().is_some() { CallError::unreachable } else { CallError::Unknown };
             outcome(crate::status::with_causes(failed.error().to_string(), failed.error()))
         })?;
         response.headers_mut().remove(UPGRADE);

@@ -13,7 +13,7 @@ use crate::security::Denied;
 use crate::security::client::CertificateRefused;
 use crate::tunnel::Rejection;
 use leasehold_model::InvalidValue;
-use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::error::{Barrier, CallError, Refusal};
 use leasehold_model::refusal::Credential;
 pub use leasehold_model::refusal::{OUTCOME_UNKNOWN, UNREACHABLE};
 use std::error::Error;
@@ -69,7 +69,7 @@ pub const fn code(refusal: &Refusal) -> Code {
 pub fn status(error: &CallError) -> Status {
     match error {
         CallError::Refused(refusal) => refused(refusal),
-        CallError::Unreachable(why) => plain(Code::Unavailable, UNREACHABLE, why, Some(RETRY_UNREACHABLE)),
+        CallError::Unreachable(why) => plain(Code::Unavailable, UNREACHABLE, &why.to_string(), Some(RETRY_UNREACHABLE)),
         CallError::Unknown(why) => plain(Code::Unknown, OUTCOME_UNKNOWN, why, None),
     }
 }
@@ -119,7 +119,7 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
         let why = || info.metadata.get("why").cloned().unwrap_or_default();
         return match info.reason.as_str() {
             OUTCOME_UNKNOWN => CallError::Unknown(why()),
-            UNREACHABLE => CallError::Unreachable(why()),
+            UNREACHABLE => CallError::unreachable(why()),
             reason => details::refusal(reason, &info.metadata).map_or_else(
                 || CallError::Unknown(format!("refused with {reason}, which this build does not understand")),
                 CallError::Refused,
@@ -130,13 +130,13 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
     if !sent {
         let wrapped = || causes(status).filter_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref());
         if let Some(refused) = wrapped().find(|cause| cause.is::<CertificateRefused>()) {
-            return CallError::certificate_refused(refused);
+            return CallError::stopped_by(Barrier::Certificate, refused);
         }
         // A gateway that was to carry the connection may have refused the credentials.
         if let Some(&Rejection::Denied(denied)) = wrapped().find_map(|cause| cause.downcast_ref()) {
             return denied.into();
         }
-        return CallError::Unreachable(chain(status));
+        return CallError::unreachable(chain(status));
     }
 
     // Our own `UNKNOWN_METHOD` has details, and was handled above. A bare UNIMPLEMENTED may also be a proxy's HTTP 404,
@@ -161,6 +161,16 @@ pub fn call_error(status: &Status, sent: bool) -> CallError {
 fn chain(status: &Status) -> String {
     let text = if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() };
     with_causes(text, status)
+}
+
+/// The error for a connection that could not be made.
+pub(crate) fn not_connected(error: &(dyn Error + 'static)) -> CallError {
+    let mut wrapped =
+        causes(error).chain([error]).filter_map(|cause| cause.downcast_ref::<std::io::Error>()?.get_ref());
+    match wrapped.find(|cause| cause.is::<CertificateRefused>()) {
+        Some(refused) => CallError::stopped_by(Barrier::Certificate, refused),
+        None => CallError::unreachable(with_causes(error.to_string(), error)),
+    }
 }
 
 /// The first few errors in the chain of sources of `error`.

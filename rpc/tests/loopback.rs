@@ -4,7 +4,7 @@ use crate::support::*;
 use futures::StreamExt;
 use futures::TryStreamExt;
 use leasehold_model::agents::AgentQuery;
-use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::error::{CallError, NotReached, Refusal};
 use leasehold_model::message::PushAnswer;
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail, ExecutorStatus};
@@ -132,7 +132,7 @@ async fn refused_unreachable_and_unknown_are_told_apart_by_the_peers_own_words()
     for error in [
         CallError::Refused(Refusal::WrongOwner { shard: ShardId(3), owner: Some(owner()), revision: Revision(42) }),
         CallError::Refused(Refusal::EpochFenced { held: ShardEpoch::owned(6).unwrap(), recorded: ShardEpoch::MAX }),
-        CallError::Unreachable("the owner does not listen".to_owned()),
+        CallError::unreachable("the owner does not listen"),
         CallError::Unknown("the owner does not answer".to_owned()),
     ] {
         let served = gateway(&Fake::failing(error.clone()), Limits::default()).await;
@@ -145,7 +145,7 @@ async fn a_port_where_nobody_listens_is_unreachable_and_says_why() {
     let (listener, address) = listener().await;
     drop(listener);
     let error = ManagerClient::new(Dialer::tcp().dial(&address)).renew(renewal()).await.unwrap_err();
-    let CallError::Unreachable(why) = &error else { panic!("{error:?}") };
+    let CallError::Unreachable(NotReached { why, .. }) = &error else { panic!("{error:?}") };
     assert!(why.to_lowercase().contains("refused"), "{why}");
 }
 

@@ -72,7 +72,7 @@ fn apply_update(member: &Member, managers: &Managers, update: &Update) -> Result
     match update {
         Update::Table(routing) if routing.table.cluster != member.identity.cluster => {
             managers.pass_over();
-            Err(CallError::Unreachable(format!("a manager of cluster {} answered", routing.table.cluster)))
+            Err(CallError::unreachable(format!("a manager of cluster {} answered", routing.table.cluster)))
         }
         Update::Table(routing) => {
             member.set_routing(routing.clone());

@@ -241,7 +241,7 @@ mod tests {
     fn every_kind_of_error_has_the_exit_code_that_scripts_expect() {
         let shard = leasehold_model::ShardId(3);
         let table: [(CallError, u8); 8] = [
-            (CallError::Unreachable("refused".into()), 69),
+            (CallError::unreachable("refused"), 69),
             (CallError::Unknown("timed out".into()), 75),
             (Refusal::ShardUnassigned { shard, why: "nobody".into() }.into(), 75),
             (Refusal::BadCredential(Credential::AdminToken).into(), 77),

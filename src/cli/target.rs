@@ -13,7 +13,7 @@ use leasehold_gateway::router::{
     self, ExecutorDialer, MayHaveRun, Request, Router, RouterError, RouterSettings, deleted, set_may_have_run,
 };
 use leasehold_model::agents::DeletionAnswer;
-use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::error::{Barrier, CallError, Refusal};
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{Address, AgentId};
 use leasehold_rpc::batching::BatchingClient;
@@ -279,8 +279,7 @@ fn router_failure(error: RouterError) -> CallFailure {
     let answered = error.attempts().tried.iter().any(|tried| {
         tried.executor.is_some() && tried.answers.keys().any(|reason| !matches!(*reason, "UNREACHABLE" | "TIMED_OUT"))
     });
-    let last = error.attempts().last_heard.clone();
-    let certificate_refused = last.is_some_and(|(_, why)| CallError::Unreachable(why).is_certificate_refused());
+    let certificate_refused = error.attempts().last_barrier == Some(Barrier::Certificate);
     let exit = match &error {
         _ if error.attempts().may_have_run => Exit::TryAgain,
         RouterError::Refused { refusal, .. } => super::exit_for(refusal),
@@ -486,7 +485,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_gateway_that_restarts_is_retried_under_one_key() {
-        let errors = vec![CallError::Unknown("reset".into()), CallError::Unreachable("refused".into())];
+        let errors = vec![CallError::Unknown("reset".into()), CallError::unreachable("refused")];
         let (through, keys) = through(errors, None);
         through.send(Request::invoke(call()), WITHIN, &MayHaveRun::default()).await.unwrap();
         let keys = keys.lock().unwrap();
@@ -541,7 +540,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_call_that_reached_nobody_has_surely_not_run_and_one_without_an_answer_may_have() {
-        let down = || CallError::Unreachable("refused".into());
+        let down = || CallError::unreachable("refused");
         for (errors, may_have_run) in [
             (vec![down(); 1_000], false),
             ([vec![down(); 1_000], vec![CallError::Unknown("reset".into())]].concat(), true),

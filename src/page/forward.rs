@@ -74,7 +74,8 @@ pub(super) async fn events(page: &Page, leader: &Address, request: &Parts) -> Re
 
     let why = match answer.await {
         Ok(answer) => return answer.map(cut_when_silent),
-        Err(CallError::Unreachable(why) | CallError::Unknown(why)) => why,
+        Err(CallError::Unreachable(why)) => why.to_string(),
+        Err(CallError::Unknown(why)) => why,
         Err(CallError::Refused(refusal)) => refusal.to_string(),
     };
     let reason = format!("This manager is a standby, and has no answer from the leader {leader}: {why}.");
@@ -95,7 +96,7 @@ pub(super) fn cut_when_silent(body: Body) -> Body {
 
 async fn locate(page: &Page, leader: &Address, deadline: Instant) -> Result<Address, CallError> {
     let address = timeout_at(deadline, page.source.http_address(leader)).await.ok().flatten();
-    address.ok_or_else(|| CallError::Unreachable("the store did not name the leader's HTTP port".to_owned()))
+    address.ok_or_else(|| CallError::unreachable("the store did not name the leader's HTTP port"))
 }
 
 fn late(address: &Address) -> CallError {
@@ -115,7 +116,7 @@ pub(super) async fn exchange(
     onward: Builder,
     deadline: Instant,
 ) -> Result<Response, CallError> {
-    let invalid = |error| CallError::Unreachable(format!("the request cannot be passed on: {error}"));
+    let invalid = |error| CallError::unreachable(format!("the request cannot be passed on: {error}"));
     let onward = onward.body(()).map_err(invalid)?;
     let answer = timeout_at(deadline, dialer.send_http1(address, onward)).await.map_err(|_| late(address))??;
 
@@ -143,7 +144,7 @@ fn onward(page: &Page, address: &Address, request: &Parts) -> Builder {
     let mut onward = readdressed(address, request);
     let admin = TokenKind::Admin;
     if let Some(token) = admin.find(&request.headers).filter(|token| page.security.accepts(admin, token)) {
-        // A leader of an earlier release reads only this header.
+        // Every leader reads the token from this header, whichever one the caller has used.
         onward = onward.header(header::AUTHORIZATION, [b"Bearer ", token].concat());
     }
     onward.header(ORIGIN, Peer::of(&request.extensions).to_string())

@@ -25,13 +25,13 @@ impl ProvenWitnesses {
         if self.listed.contains(witness) {
             return Ok(());
         }
-        let live = self.roster.live_managers().await.map_err(|error| CallError::Unreachable(error.to_string()))?;
+        let live = self.roster.live_managers().await.map_err(CallError::unreachable)?;
         if live.contains(witness) {
             return Ok(());
         }
 
         let why = "it is not asked, because it is neither in --peers nor seen to use this database";
-        Err(CallError::Unreachable(why.to_owned()))
+        Err(CallError::unreachable(why))
     }
 }
 

@@ -73,7 +73,7 @@ pub struct Idle;
 #[async_trait]
 impl Invoker for Idle {
     async fn invoke(&self, _: Invocation, _: Duration) -> std::result::Result<InvocationAnswer, CallError> {
-        Err(CallError::Unreachable("executors of the benchmark run nothing".to_owned()))
+        Err(CallError::unreachable("executors of the benchmark run nothing"))
     }
 }
 
@@ -85,7 +85,7 @@ impl ExecutorApi for Obedient {
     }
 
     async fn inspect(&self) -> std::result::Result<Inspection, CallError> {
-        Err(CallError::Unreachable("executors of the benchmark are not dialled".to_owned()))
+        Err(CallError::unreachable("executors of the benchmark are not dialled"))
     }
 }
 

@@ -93,7 +93,7 @@ impl ExecutorApi for Noting {
     }
 
     async fn inspect(&self) -> std::result::Result<Inspection, CallError> {
-        Err(CallError::Unreachable("executors of the benchmark say nothing".to_owned()))
+        Err(CallError::unreachable("executors of the benchmark say nothing"))
     }
 }
 

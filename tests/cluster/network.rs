@@ -163,12 +163,12 @@ impl Network {
             Some(Seat::Leads(handle)) => Ok(handle),
             Some(Seat::StandsBy(leader)) => Err(Refusal::NotLeader { leader: leader.map(seat_address) }.into()),
             Some(Seat::BlackHole) => std::future::pending().await,
-            None => Err(CallError::Unreachable("the manager is down".to_owned())),
+            None => Err(CallError::unreachable("the manager is down")),
         }
     }
 
     fn executor(&self, address: &Address) -> Result<(String, Arc<ExecutorFront>), CallError> {
-        let down = || CallError::Unreachable(format!("nobody at {address}"));
+        let down = || CallError::unreachable(format!("nobody at {address}"));
         self.0.lock().unwrap().executors.get(address).cloned().ok_or_else(down)
     }
 

@@ -77,11 +77,7 @@ struct GatedLink {
 
 impl GatedLink {
     fn while_leading(&self) -> Result<&dyn ExecutorApi, CallError> {
-        if self.gate.is_open() {
-            Ok(&*self.executor)
-        } else {
-            Err(CallError::Unreachable("the leadership is over".to_owned()))
-        }
+        if self.gate.is_open() { Ok(&*self.executor) } else { Err(CallError::unreachable("the leadership is over")) }
     }
 }
 

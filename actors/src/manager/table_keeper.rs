@@ -122,7 +122,7 @@ impl TableKeeper {
         while let Some(routing) = tables.next().await.transpose()? {
             if routing.table.cluster != self.cluster {
                 managers.pass_over();
-                return Err(CallError::Unreachable(format!("a manager of cluster {} answered", routing.table.cluster)));
+                return Err(CallError::unreachable(format!("a manager of cluster {} answered", routing.table.cluster)));
             }
 
             self.keep(routing, Duration::ZERO);

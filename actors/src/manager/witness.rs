@@ -101,7 +101,7 @@ impl Witness {
         work: impl FnOnce(&mut witness::Witness, Tick) -> Result<T, Refusal>,
     ) -> Result<T, CallError> {
         let mut core = self.core.lock().unwrap_or_else(abort_or_recover);
-        let core = core.as_mut().ok_or_else(|| CallError::Unreachable("this manager is stopping".to_owned()))?;
+        let core = core.as_mut().ok_or_else(|| CallError::unreachable("this manager is stopping"))?;
         Ok(work(core, self.clock.now())?)
     }
 }

@@ -150,7 +150,7 @@ impl ScriptedManager {
         };
         match &conduct {
             Conduct::Deaf => pending().await,
-            Conduct::Down => return Err(CallError::Unreachable("connection refused".to_owned())),
+            Conduct::Down => return Err(CallError::unreachable("connection refused")),
             Conduct::Panic => panic!("put in on purpose"),
             Conduct::Grant | Conduct::LoseAnswers | Conduct::Refuse(_) => tokio::time::sleep(takes).await,
         }

@@ -176,7 +176,7 @@ impl ExecutorApi for Scripted {
             Pushes::Prompt => {}
             Pushes::AnswerAfter(span) => sleep(span).await,
             Pushes::LoseAnswer => return Err(CallError::Unknown("the answer was lost".to_owned())),
-            Pushes::Drop => return Err(CallError::Unreachable("refused".to_owned())),
+            Pushes::Drop => return Err(CallError::unreachable("refused")),
             Pushes::Silent => std::future::pending().await,
             Pushes::Panic => panic!("a push that kills its session"),
         }
@@ -223,10 +223,10 @@ struct Nobody;
 #[async_trait]
 impl ExecutorApi for Nobody {
     async fn assign(&self, _: Push) -> Result<PushAnswer, CallError> {
-        Err(CallError::Unreachable("nobody there".to_owned()))
+        Err(CallError::unreachable("nobody there"))
     }
     async fn inspect(&self) -> Result<Inspection, CallError> {
-        Err(CallError::Unreachable("nobody there".to_owned()))
+        Err(CallError::unreachable("nobody there"))
     }
 }
 

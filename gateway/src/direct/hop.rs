@@ -162,7 +162,7 @@ impl Hops {
     fn check_relayed_answer(&self, owner: &Owner, response: Response<Body>) -> Result<Response<Body>, CallError> {
         let Owner { name, address, .. } = owner;
         match response.headers().get(FAILURE).and_then(|reason| reason.to_str().ok()) {
-            Some(UNREACHABLE) => Err(CallError::Unreachable(format!("{name} has no tunnel at gateway {address}"))),
+            Some(UNREACHABLE) => Err(CallError::unreachable(format!("{name} has no tunnel at gateway {address}"))),
             Some(OUTCOME_UNKNOWN) => Err(CallError::Unknown(format!("gateway {address} got no answer from {name}"))),
             Some(reason) if response.status() == StatusCode::UNAUTHORIZED && !self.is_callers_fault(reason) => {
                 // If this gateway is a member, the request is tried again: the other gateway's routing table may not
@@ -188,8 +188,7 @@ impl Hops {
         mut request: Request<Body>,
     ) -> Result<Response<Body>, CallError> {
         let link = self.router.tunnels().and_then(|tunnels| tunnels.get(executor));
-        let link =
-            link.ok_or_else(|| CallError::Unreachable("the executor has no tunnel at this gateway".to_owned()))?;
+        let link = link.ok_or_else(|| CallError::unreachable("the executor has no tunnel at this gateway"))?;
         rename(request.headers_mut(), "leasehold-executor", "leasehold-member");
         self.send_down(link, request).await
     }

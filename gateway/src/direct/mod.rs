@@ -74,7 +74,7 @@ impl Direct {
     /// Outside a tokio runtime.
     #[must_use]
     pub fn new(cluster: ClusterName, managers: Managers, gateways: Dialer, services: Dialer) -> Self {
-        let no_agents = |_: &Address| Err(CallError::Unreachable("this process calls no agents".to_owned()));
+        let no_agents = |_: &Address| Err(CallError::unreachable("this process calls no agents"));
         let settings = RouterSettings { cluster: Some(cluster), ..RouterSettings::default() };
         let router = Router::new(managers, Arc::new(no_agents), settings);
         let callers = gateways.security().clone();
@@ -104,7 +104,7 @@ impl Direct {
         let response = answer?;
 
         if response.headers().contains_key(FAILURE) {
-            return Err(Outcome::Unreachable(format!(
+            return Err(Outcome::unreachable(format!(
                 "the gateway of {} answered {}",
                 to.owner.name,
                 response.status()
@@ -112,7 +112,7 @@ impl Direct {
         }
         if verdict::of(&response, to, None) == Some(verdict::Verdict::Stranger) {
             let Owner { name, address, .. } = &to.owner;
-            return Err(Outcome::Unreachable(format!("another process than {name} answers at {address}")));
+            return Err(Outcome::unreachable(format!("another process than {name} answers at {address}")));
         }
         Ok(response)
     }
@@ -148,7 +148,7 @@ impl Course<'_> {
         let router = &self.direct.router;
         let Some(owners) = self.owners() else {
             let why = router.not_ready().unwrap_or("this process has no routing table yet");
-            return (Target::default(), Err(Outcome::Unreachable(why.to_owned())));
+            return (Target::default(), Err(Outcome::unreachable(why)));
         };
 
         let shard = owners.shard_of(self.key);
@@ -187,7 +187,7 @@ impl Course<'_> {
             ended = deadline.limit(exchange) => ended,
             () = to.failed() => None,
             false = self.rerouted().map(|()| was_sent()) => {
-                Some(Err(Outcome::Unreachable(format!("{name} lost the shard before it was reached"))))
+                Some(Err(Outcome::unreachable(format!("{name} lost the shard before it was reached"))))
             }
         };
         if let Some(ended) = ended {
@@ -200,7 +200,7 @@ impl Course<'_> {
         } else {
             format!("{name} did not answer within {:?}", deadline.within())
         };
-        Err(if was_sent() { Outcome::Unknown(why) } else { Outcome::Unreachable(why) })
+        Err(if was_sent() { Outcome::Unknown(why) } else { Outcome::unreachable(why) })
     }
 
     /// Whether the table names no executor at all.

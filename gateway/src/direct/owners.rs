@@ -81,7 +81,7 @@ impl Owners {
 
         let is_avoided = failed.is_some_and(|(id, at)| id == owner.executor && at.elapsed() < AVOID_FAILED);
         if is_avoided || host.has_failed_since(revision) {
-            return Err(CallError::Unreachable(format!("{} has lapsed or crashed", owner.name)));
+            return Err(CallError::unreachable(format!("{} has lapsed or crashed", owner.name)));
         }
         Ok(Destination { owner: owner.clone(), has_tunnel: self.has_tunnel(owner), host, revision })
     }
@@ -103,7 +103,7 @@ impl Owners {
         // The sample may have missed the few shards that have an owner.
         best.or_else(|| self.count.shards().find_map(serving)).ok_or_else(|| {
             let advice = if self.direct { "see `shard-manager status`" } else { "route.forward is off" };
-            CallError::Unreachable(format!("no service that this gateway reaches has a shard; {advice}"))
+            CallError::unreachable(format!("no service that this gateway reaches has a shard; {advice}"))
         })
     }
 }

@@ -8,7 +8,7 @@
 use super::hop::Destination;
 use crate::reachability::{describe, probe_connection};
 use crate::router::Host;
-use leasehold_model::error::CallError;
+use leasehold_model::error::{CallError, NotReached};
 use leasehold_model::host_verdict::{Outcome, PROBE_TIMEOUT, ROUND};
 use leasehold_model::message::Owner;
 use leasehold_model::reachability::Finding;
@@ -21,7 +21,9 @@ use tokio::time::{sleep, timeout};
 /// Opens a connection to the executor's address, without a probe.
 pub(super) async fn open(dialer: &Dialer, Owner { name, address, .. }: &Owner) -> Result<Connection, CallError> {
     open_http1(dialer, address).await.map_err(|error| match error {
-        CallError::Unreachable(why) => CallError::Unreachable(format!("{name} at {address}: {why}")),
+        CallError::Unreachable(NotReached { barrier, why }) => {
+            CallError::stopped_by(barrier, format!("{name} at {address}: {why}"))
+        }
         CallError::Refused(_) | CallError::Unknown(_) => error,
     })
 }
@@ -51,7 +53,7 @@ pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Co
             }
         }
         None if host.identifies() || outcome == Outcome::Other => {
-            return Err(CallError::Unreachable(describe(outcome, owner)));
+            return Err(CallError::unreachable(describe(outcome, owner)));
         }
         Some(Finding::Answered | Finding::Skipped) | None => {
             // A server that takes one connection at a time must be free for the next probe.
@@ -79,7 +81,7 @@ async fn vet(Destination { owner, host, .. }: &Destination) -> Result<(), CallEr
     if timeout(ROUND, host.vetted.wait()).await.is_err() {
         host.vetted.set(()).ok();
     }
-    if host.identifies() { Err(CallError::Unreachable(describe(Outcome::Other, owner))) } else { Ok(()) }
+    if host.identifies() { Err(CallError::unreachable(describe(Outcome::Other, owner))) } else { Ok(()) }
 }
 
 /// Call this when an ordinary answer carries the host's id, which shows that the host has the middleware. If no probe

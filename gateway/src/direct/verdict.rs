@@ -61,9 +61,9 @@ impl Verdict {
     /// gateway's caller may read it.
     pub(crate) async fn explain(self, response: Response<Body>, shard: Option<ShardId>) -> Outcome {
         match self {
-            Self::Stranger => Outcome::Unreachable("another process answers at the executor's address".to_owned()),
+            Self::Stranger => Outcome::unreachable("another process answers at the executor's address"),
             Self::Refused(shard) => Outcome::Refused(refusal(response.into_body(), shard).await),
-            Self::NoShard => Outcome::Unreachable("the executor serves no shard for a new key".to_owned()),
+            Self::NoShard => Outcome::unreachable("the executor serves no shard for a new key"),
             Self::Unknown => Outcome::Unknown(
                 "the executor lost the shard while the request ran, or a call or commit of its handler has an unknown \
                  outcome; see the executor's log"

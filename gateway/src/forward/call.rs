@@ -13,10 +13,10 @@ use crate::direct::owners::Owners;
 use crate::direct::verdict::{self, Verdict};
 use crate::http::IDEMPOTENCY_KEY;
 use crate::retry::{Call, Deadline, Repeat, Target};
+use crate::router::Attempts;
 use crate::router::policy::Outcome;
-use crate::router::{Attempts, gateway_refused};
 use axum::http::{Method, Response, StatusCode};
-use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::error::{Barrier, CallError, Refusal};
 use leasehold_model::host_verdict::FailedCall;
 use leasehold_model::message::Owner;
 use leasehold_model::{ExecutorId, ShardId};
@@ -31,9 +31,6 @@ use tokio::time::Instant;
 /// How often executors without a shard may refuse a request that has no key. After that, the request is sent without
 /// `Expect`, so that they accept it. See `note_refusal_for_no_shard`.
 const REFUSALS_FOR_NO_SHARD: u32 = 2;
-/// A substring of every error about a refused certificate, whichever side has refused. Such an error must be recognized
-/// by its text, because it arrives here only as a string.
-const ABOUT_A_CERTIFICATE: &str = "'s certificate";
 
 pub(super) struct Forwarded<'a> {
     forwarder: &'a Forwarder,
@@ -120,14 +117,15 @@ impl<'a> Forwarded<'a> {
     fn conceal(&mut self, error: CallError) -> CallError {
         let (cause, concealed) = match error {
             CallError::Refused(_) => return error,
-            // In this case and the next, the caller still learns that credentials or a certificate were refused.
-            // docs/errors.md promises that, so that an operator knows what to change.
-            CallError::Unreachable(_) if error == gateway_refused() => return error,
-            CallError::Unreachable(cause) if cause.contains(ABOUT_A_CERTIFICATE) => {
-                (cause, CallError::certificate_refused("the gateway's log says which certificate, and why"))
-            }
+            // The caller still learns that credentials or a certificate were refused. docs/errors.md promises that, so
+            // that an operator knows what to change.
             CallError::Unreachable(cause) => {
-                (cause, CallError::Unreachable("no connection to the executor".to_owned()))
+                let why = match cause.barrier {
+                    Barrier::GatewayCredentials => return CallError::Unreachable(cause),
+                    Barrier::Certificate => "the gateway's log says which certificate, and why",
+                    Barrier::Connection => "no connection to the executor",
+                };
+                (cause.why, CallError::stopped_by(cause.barrier, why))
             }
             CallError::Unknown(cause) => (cause, CallError::Unknown("the connection to the executor broke".to_owned())),
         };
@@ -149,7 +147,7 @@ impl<'a> Forwarded<'a> {
             biased;
             way = open => way,
             () = async { Box::pin(self.rerouted()).await } => {
-                Err(CallError::Unreachable(format!("{} lost the shard before it was reached", to.owner.name)))
+                Err(CallError::unreachable(format!("{} lost the shard before it was reached", to.owner.name)))
             }
         }
     }
@@ -186,7 +184,7 @@ impl<'a> Forwarded<'a> {
             let within = if sent { self.answer_deadline.within() } else { deadline.within() };
             format!("the executor did not answer within {within:?}")
         };
-        if sent { Outcome::Unknown(why) } else { Outcome::Unreachable(why) }
+        if sent { Outcome::Unknown(why) } else { Outcome::unreachable(why) }
     }
 
     /// Counts a refusal by an executor that has no shard, and stops provoking such refusals after a few.
@@ -222,7 +220,7 @@ impl<'a> Forwarded<'a> {
             (None, Some(shard)) => host.note_failed_call(FailedCall::TimedOut(shard, began.elapsed())),
             // A broken tunnel needs no report, because the leader knows of it already.
             _ if to.has_tunnel => {}
-            (Some(Err(CallError::Unreachable(why))), _) => host.note_failed_call(FailedCall::NotConnected(why)),
+            (Some(Err(CallError::Unreachable(why))), _) => host.note_failed_call(FailedCall::NotConnected(&why.why)),
             (Some(Err(CallError::Unknown(why))), Some(shard)) => host.note_failed_call(FailedCall::Broken(shard, why)),
             (Some(Err(_)) | None, _) => {}
         }
@@ -244,7 +242,7 @@ impl Call for Forwarded<'_> {
     fn locate(&mut self) -> (Target, Result<Destination, Outcome>) {
         let Some(owners) = self.owners() else {
             let why = self.forwarder.router.not_ready().unwrap_or("the gateway has no routing table yet");
-            return (Target::default(), Err(Outcome::Unreachable(why.to_owned())));
+            return (Target::default(), Err(Outcome::unreachable(why)));
         };
 
         self.shard = self.key.map(|key| owners.shard_of(key));
@@ -273,11 +271,11 @@ impl Call for Forwarded<'_> {
             None => return Err(self.cut_off(&to, deadline, sent)),
         };
         if response.status() == StatusCode::EXPECTATION_FAILED && self.request.stop_expecting() {
-            return Err(Outcome::Unreachable("the service does not know `Expect: 100-continue`".to_owned()));
+            return Err(Outcome::unreachable("the service does not know `Expect: 100-continue`"));
         }
         // Another gateway's refusal must not hide that an earlier attempt may have run.
         if self.may_have_run && Forwarder::is_own_error(&response) {
-            return Err(Outcome::Unreachable(format!("the executor's gateway answered {}", response.status())));
+            return Err(Outcome::unreachable(format!("the executor's gateway answered {}", response.status())));
         }
 
         let Some(verdict) = verdict::of(&response, &to, self.shard) else { return Ok((response, to)) };

@@ -86,7 +86,7 @@ impl Prober {
             Ok(outcome) => (outcome, describe(outcome, owner)),
             // A host whose tunnel is full is busy, and not unreachable.
             Err(CallError::Refused(refusal)) => (Outcome::Present, refusal.to_string()),
-            Err(CallError::Unreachable(why)) => (Outcome::Failed, why),
+            Err(CallError::Unreachable(why)) => (Outcome::Failed, why.to_string()),
             Err(CallError::Unknown(why)) => (Outcome::Slow, why),
         }
     }
@@ -103,7 +103,7 @@ async fn in_time<T>(
 async fn probe_at_address(dialer: &Dialer, owner: &Owner) -> Result<Outcome, CallError> {
     let deadline = Instant::now() + PROBE_TIMEOUT;
     // The dialer's own limit does not cover the look-up of a name.
-    let too_late = |_| CallError::Unreachable(format!("no connection within {PROBE_TIMEOUT:?}"));
+    let too_late = |_| CallError::unreachable(format!("no connection within {PROBE_TIMEOUT:?}"));
     let mut connection = timeout_at(deadline, open_http1(dialer, &owner.address)).await.map_err(too_late)??;
     let answer = probe_connection(&mut connection, &owner.address, owner.executor);
     Ok(timeout_at(deadline, answer).await.unwrap_or(Outcome::Slow))
@@ -116,7 +116,7 @@ async fn probe_at_address(dialer: &Dialer, owner: &Owner) -> Result<Outcome, Cal
 pub async fn probe_service(dialer: &Dialer, owner: &Owner) -> Result<(), CallError> {
     match probe_at_address(dialer, owner).await? {
         Outcome::Reached | Outcome::Present | Outcome::Unmarked | Outcome::Unavailable => Ok(()),
-        outcome @ (Outcome::Other | Outcome::Failed) => Err(CallError::Unreachable(describe(outcome, owner))),
+        outcome @ (Outcome::Other | Outcome::Failed) => Err(CallError::unreachable(describe(outcome, owner))),
         outcome @ (Outcome::TurnedAway | Outcome::Slow) => Err(CallError::Unknown(describe(outcome, owner))),
     }
 }

@@ -102,7 +102,7 @@ impl Call for LeaderCall<'_> {
     }
 
     fn locate(&mut self) -> (Target, Result<(), Outcome>) {
-        let stopping = || Outcome::Unreachable("this gateway is stopping; repeat the request at another".to_owned());
+        let stopping = || Outcome::unreachable("this gateway is stopping; repeat the request at another");
         (Target::default(), if self.is_stopped() { Err(stopping()) } else { Ok(()) })
     }
 

@@ -100,7 +100,7 @@ impl Unanswered {
             Outcome::Unreachable(why) => CallError::Unreachable(why),
             Outcome::Unknown(why) => CallError::Unknown(why),
             Outcome::TimedOut | Outcome::Moved => CallError::Unknown(self.attempts.to_string()),
-            Outcome::NoOwner | Outcome::NoTable => CallError::Unreachable(self.attempts.to_string()),
+            Outcome::NoOwner | Outcome::NoTable => CallError::unreachable(&self.attempts),
         }
     }
 

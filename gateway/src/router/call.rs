@@ -207,7 +207,7 @@ impl Call for AgentCall<'_> {
                 host.note_heard();
             }
             Ok(Err(CallError::Unreachable(why))) => {
-                self.router.tables.hosts.get(asked).note_failed_call(FailedCall::NotConnected(why));
+                self.router.tables.hosts.get(asked).note_failed_call(FailedCall::NotConnected(&why.why));
             }
             Ok(Err(CallError::Unknown(_))) | Err(_) => {}
         }

@@ -95,7 +95,7 @@ impl Connections {
         let relayed = gateway.relayed(owner.executor, tunnels.map(|tunnels| &tunnels.credential));
         match request.send(&*relayed.unwrap_or(gateway), within).await {
             // The other gateway's table may not list this one as a member yet, so the call is worth repeating.
-            Err(CallError::Refused(Refusal::BadCredential(_))) if tunnels.is_some() => Err(CallError::Unreachable(
+            Err(CallError::Refused(Refusal::BadCredential(_))) if tunnels.is_some() => Err(CallError::unreachable(
                 format!("gateway {} does not accept this gateway's credentials", owner.address),
             )),
             answer => answer,
@@ -144,7 +144,7 @@ mod tests {
     #[async_trait]
     impl Invoker for Nobody {
         async fn invoke(&self, _: Invocation, _: Duration) -> Result<InvocationAnswer, CallError> {
-            Err(CallError::Unreachable("nobody".into()))
+            Err(CallError::unreachable("nobody"))
         }
     }
 

@@ -4,7 +4,7 @@
 //! who was tried, what each answered, and whether the call may have run.
 
 use super::policy::Outcome;
-use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::error::{Barrier, CallError, Refusal};
 use leasehold_model::message::Owner;
 use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN, UNREACHABLE};
 use leasehold_model::{Address, AgentId, ShardId};
@@ -50,6 +50,9 @@ pub struct Attempts {
     /// The reason and the error text of the last attempt that had such a text. A time-out, for example, has none.
     #[serde(skip)]
     pub last_heard: Option<(&'static str, String)>,
+    /// What has stopped that attempt, if it never left this process.
+    #[serde(skip)]
+    pub last_barrier: Option<Barrier>,
 }
 
 impl Attempts {
@@ -67,6 +70,7 @@ impl Attempts {
         }
         if let Some(words) = outcome.words() {
             self.last_heard = Some((outcome.reason(), words.chars().take(HEARD_MOST).collect()));
+            self.last_barrier = if let Outcome::Unreachable(why) = outcome { Some(why.barrier) } else { None };
         }
 
         let tried = self.entry(owner);
@@ -214,10 +218,10 @@ impl RouterError {
 /// The error for a caller when the next hop refuses the gateway's own credentials. It is not `BadCredential`, because
 /// the caller's credentials are in order.
 pub(crate) fn gateway_refused() -> CallError {
-    CallError::Unreachable(
+    CallError::stopped_by(
+        Barrier::GatewayCredentials,
         "the next hop refuses this gateway: check its cluster.join_token_file and tls.cert_file. To reach an executor \
-         behind a tunnel, it also needs a tunnels.address or the other gateways' route.token_file"
-            .to_owned(),
+         behind a tunnel, it also needs a tunnels.address or the other gateways' route.token_file",
     )
 }
 
@@ -243,12 +247,12 @@ impl From<RouterError> for CallError {
                 Self::Refused(refusal)
             }
             RouterError::DeadlineExceeded { attempts: Attempts { last_heard: Some((UNREACHABLE, _)), .. }, .. } => {
-                Self::Unreachable(text)
+                Self::unreachable(text)
             }
             RouterError::DeadlineExceeded { shard: Some(shard), .. } => {
                 Self::Refused(Refusal::ShardUnassigned { shard, why: text })
             }
-            RouterError::DeadlineExceeded { shard: None, .. } => Self::Unreachable(text),
+            RouterError::DeadlineExceeded { shard: None, .. } => Self::unreachable(text),
         }
     }
 }
@@ -311,7 +315,7 @@ mod tests {
         attempts.note(Some(&owner(1)), &Outcome::Unknown("the entry may or may not be stored".into()));
         let said = deadline(attempts.clone(), None).to_string();
         assert!(said.contains("(last heard: OUTCOME_UNKNOWN, the entry may"), "{said}");
-        attempts.note(Some(&owner(1)), &Outcome::Unreachable("x".repeat(5000)));
+        attempts.note(Some(&owner(1)), &Outcome::unreachable("x".repeat(5000)));
         assert!(deadline(attempts, None).to_string().len() < 1000, "the list after it is not pushed out of an answer");
     }
 
@@ -319,7 +323,7 @@ mod tests {
     fn a_call_that_was_chased_around_keeps_a_short_list() {
         let mut attempts = Attempts::default();
         for number in 0..100 {
-            attempts.note(Some(&owner(number)), &Outcome::Unreachable(String::new()));
+            attempts.note(Some(&owner(number)), &Outcome::unreachable(String::new()));
         }
         assert_eq!(attempts.tried.len(), MAX_OWNERS_LISTED + 1);
         assert_eq!(attempts.times(), 100);

@@ -5,7 +5,7 @@
 
 use leasehold_model::ExecutorId;
 use leasehold_model::backoff::{doubled, jittered};
-use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::error::{CallError, NotReached, Refusal};
 use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN, UNREACHABLE};
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub enum Outcome {
     /// The executor refused: nothing was done.
     Refused(Refusal),
     /// The call never left this process.
-    Unreachable(String),
+    Unreachable(NotReached),
     /// The executor or the connection failed: it may have run.
     Unknown(String),
     /// The attempt's own deadline passed: it may have run.
@@ -51,6 +51,12 @@ impl From<CallError> for Outcome {
 }
 
 impl Outcome {
+    /// There is no connection to the executor.
+    #[must_use]
+    pub fn unreachable(why: impl std::fmt::Display) -> Self {
+        CallError::unreachable(why).into()
+    }
+
     /// The machine-readable reason, for metrics and for the list of what was tried.
     #[must_use]
     pub const fn reason(&self) -> &'static str {
@@ -70,7 +76,8 @@ impl Outcome {
     pub fn words(&self) -> Option<String> {
         match self {
             Self::Refused(refusal) => Some(refusal.to_string()),
-            Self::Unreachable(why) | Self::Unknown(why) => Some(why.clone()),
+            Self::Unreachable(why) => Some(why.to_string()),
+            Self::Unknown(why) => Some(why.clone()),
             Self::TimedOut | Self::Moved | Self::NoOwner | Self::NoTable => None,
         }
     }
@@ -241,7 +248,7 @@ mod tests {
         let executor = || String::from("a");
         let (again, refused) = (|wait| (true, Next::Wait(ms(wait))), (false, Next::GiveUp));
         let table = [
-            (Outcome::Unreachable(why()), again(0)),
+            (Outcome::unreachable(why()), again(0)),
             (Outcome::Unknown(why()), again(0)),
             (Outcome::TimedOut, again(0)),
             (Outcome::Moved, again(0)),

@@ -57,7 +57,7 @@ impl Executor {
         match reply {
             Reply::Answer => {}
             Reply::Refuse(refusal) => return Err(refusal.into()),
-            Reply::Unreachable => return Err(CallError::Unreachable("connection refused".into())),
+            Reply::Unreachable => return Err(CallError::unreachable("connection refused")),
             Reply::Unknown => return Err(CallError::Unknown("connection reset".into())),
             Reply::Silence => std::future::pending().await,
             Reply::Slow(ms) => sleep(Duration::from_millis(ms)).await,
@@ -119,7 +119,7 @@ impl leasehold_rpc::manager::Manager for Manager {
         sleep(self.latency).await;
         self.at_once.fetch_sub(1, Ordering::SeqCst);
         if self.away.load(Ordering::SeqCst) {
-            return Err(CallError::Unreachable("no manager".into()));
+            return Err(CallError::unreachable("no manager"));
         }
         self.leads()?;
         Ok(self.table.borrow().clone().into())
@@ -130,7 +130,7 @@ impl leasehold_rpc::manager::Manager for Manager {
     }
     async fn watch_routing(&self, _: Pace) -> Result<Updates, CallError> {
         if !self.streams || self.away.load(Ordering::SeqCst) {
-            return Err(CallError::Unreachable("no stream".into()));
+            return Err(CallError::unreachable("no stream"));
         }
         self.leads()?;
         Ok(WatchStream::new(self.table.subscribe()).map(|table| Ok(Update::Table(table.into()).into())).boxed())
@@ -199,7 +199,7 @@ impl Scene {
             self.executors.iter().map(|executor| (executor.owner.address.clone(), Arc::clone(executor))).collect();
         let dial = move |address: &Address| match by_address.get(address) {
             Some(executor) => Ok(Arc::clone(executor) as Arc<dyn Invoker>),
-            None => Err(CallError::Unreachable("no such address".into())),
+            None => Err(CallError::unreachable("no such address")),
         };
         Router::new(list(std::slice::from_ref(&self.manager)), Arc::new(dial), settings)
     }

@@ -64,7 +64,7 @@ impl Registry {
 
     /// The error for a call that finds no tunnel here. Nothing was passed on, so the call is safe to repeat.
     pub(crate) fn not_here(&self) -> CallError {
-        CallError::Unreachable(format!("the executor has no tunnel at gateway {}", self.address))
+        CallError::unreachable(format!("the executor has no tunnel at gateway {}", self.address))
     }
 
     /// Registers a tunnel, unless a newer one is registered. The returned receiver resolves once the tunnel is neither

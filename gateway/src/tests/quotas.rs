@@ -90,8 +90,7 @@ async fn a_budget_that_is_spent_for_good_has_no_retry_after() {
 
 #[tokio::test(start_paused = true)]
 async fn a_reservation_keeps_its_key_and_its_place_through_waits_and_a_failover() {
-    let failures =
-        [exhausted(1000, true).into(), CallError::Unknown("reset".into()), CallError::Unreachable("away".into())];
+    let failures = [exhausted(1000, true).into(), CallError::Unknown("reset".into()), CallError::unreachable("away")];
     let scene = with_leader(failures.into_iter().map(Err).chain([Ok(OPEN)]).collect()).await;
     let answer = scene.post(RESERVATIONS, &[], "\u{feff}{\"amount\": 1200.0, \"ttl\": \"10m\"}\r\n").await;
     assert_eq!((answer.status.as_u16(), answer.header("location")), (201, Some(&*format!("{RESERVATIONS}/{ID}"))));
@@ -107,9 +106,9 @@ async fn a_reservation_keeps_its_key_and_its_place_through_waits_and_a_failover(
 #[tokio::test(start_paused = true)]
 async fn a_reservation_that_no_leader_answers_says_whether_it_may_be_held() {
     for (first, status, held) in
-        [(CallError::Unknown("reset".into()), 504, true), (CallError::Unreachable("away".into()), 503, false)]
+        [(CallError::Unknown("reset".into()), 504, true), (CallError::unreachable("away"), 503, false)]
     {
-        let scene = with_leader(vec![Err(first), Err(CallError::Unreachable("away".into()))]).await;
+        let scene = with_leader(vec![Err(first), Err(CallError::unreachable("away"))]).await;
         let answer = scene.post(RESERVATIONS, &[], "").await;
         assert_eq!((answer.status.as_u16(), answer.problem()["may_have_run"].as_bool()), (status, Some(held)));
         assert_eq!(answer.header("idempotency-key").is_some(), held);
@@ -120,7 +119,7 @@ async fn a_reservation_that_no_leader_answers_says_whether_it_may_be_held() {
 async fn may_have_run_false_is_never_wrong_for_a_reservation() {
     let errors = [
         CallError::Unknown("reset".into()),
-        CallError::Unreachable("away".into()),
+        CallError::unreachable("away"),
         Refusal::StoreUnavailable { why: "full".into() }.into(),
         Refusal::UnknownExecutor.into(),
     ];

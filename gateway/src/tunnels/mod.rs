@@ -248,7 +248,7 @@ impl Tunnels {
         // The status is read again below, whether or not the wait timed out.
         drop(timeout_at(self.started + self.shared.settings.join_deadline, joined).await);
         let Status::Joining(error) = status.borrow().clone() else { return Ok(()) };
-        Err(error.unwrap_or_else(|| CallError::Unreachable("no manager has answered".to_owned())))
+        Err(error.unwrap_or_else(|| CallError::unreachable("no manager has answered")))
     }
 
     /// Resolves with an error message if another gateway answers at this gateway's address. This gateway must then

@@ -64,7 +64,7 @@ fn a_deregistration_is_not_repeated_when_that_cannot_help() {
     for (mut bench, error) in [
         (Bench::holding(&[]), Refusal::UnknownExecutor.into()),
         (Bench::holding(&[]), Refusal::BadCredential(Credential::LeaseKey).into()),
-        (Bench::started(), CallError::Unreachable("nobody ever answered".to_owned())),
+        (Bench::started(), CallError::unreachable("nobody ever answered")),
     ] {
         bench.step(Event::Shutdown);
         assert_eq!(exits(&fail_deregistration(&mut bench, error)).unwrap().code, 0);
@@ -325,7 +325,7 @@ fn asking_to_be_drained() -> Bench {
 #[test]
 fn a_drain_whose_first_call_fails_ends_at_once_with_an_orderly_stop() {
     let mut bench = asking_to_be_drained();
-    let effects = bench.answer(Err(CallError::Unreachable("no manager runs".to_owned())));
+    let effects = bench.answer(Err(CallError::unreachable("no manager runs")));
 
     assert_eq!(admission(&effects), [Effect::CloseShard(ShardId(1))]);
     assert_eq!(sweeps(&effects), [(shards(&[(1, 7)]), GRACE)]);
@@ -338,7 +338,7 @@ fn a_drain_that_a_manager_has_answered_outlasts_a_failed_call_and_ends_after_a_s
     assert_eq!(calls(&bench.step(Event::RenewNow)), 1);
     let asked_at = bench.now;
 
-    let effects = bench.answer(Err(CallError::Unreachable("the leader changes".to_owned())));
+    let effects = bench.answer(Err(CallError::unreachable("the leader changes")));
     assert_eq!(admission(&effects), []);
 
     let effects = bench.fire(Purpose::Leave);

@@ -403,7 +403,7 @@ fn without_a_manager_it_gives_up_after_its_patience_and_says_what_it_tried() {
     let mut bench = Bench::started();
     let started = bench.now;
     for _ in 0..10_000 {
-        bench.answer(Err(CallError::Unreachable("connection refused".to_owned())));
+        bench.answer(Err(CallError::unreachable("connection refused")));
         if bench.armed(Purpose::Call) >= bench.armed(Purpose::Patience) {
             break;
         }

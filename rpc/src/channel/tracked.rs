@@ -46,7 +46,7 @@ impl Sent {
     /// The error of a request that was not sent in time.
     pub(crate) fn too_late(&self, within: Duration) -> CallError {
         let cause = self.0.lookups.get().and_then(|it| it.unresolved()).map(|why| format!(": {why}"));
-        CallError::Unreachable(format!("no connection within {within:?}{}", cause.unwrap_or_default()))
+        CallError::unreachable(format!("no connection within {within:?}{}", cause.unwrap_or_default()))
     }
 }
 

@@ -40,7 +40,7 @@ impl Line {
                 Err(Refusal::NotLeader { leader: Some(at(leader)) }.into())
             }
             Conduct::Refuses(refusal) => Err(refusal.into()),
-            Conduct::Gone => Err(CallError::Unreachable("connection refused".into())),
+            Conduct::Gone => Err(CallError::unreachable("connection refused")),
             Conduct::Resets => Err(CallError::Unknown("connection reset".into())),
             Conduct::Silent => std::future::pending().await,
         }

@@ -44,7 +44,7 @@ impl Denied {
 impl From<Denied> for CallError {
     fn from(denied: Denied) -> Self {
         match denied {
-            Denied::Tls => Self::Unreachable(denied.to_string()),
+            Denied::Tls => Self::unreachable(denied),
             Denied::Token(TokenKind::Admin) => Refusal::BadCredential(Credential::AdminToken).into(),
             // All three are reported as `JoinToken`, because a new variant would break programs that match `Credential`
             // exhaustively.

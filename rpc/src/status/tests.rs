@@ -117,7 +117,7 @@ fn every_refusal_is_put_together_again_on_the_other_side() {
 /// Case 40
 #[test]
 fn unknown_and_unreachable_stay_what_they_are_through_a_gateway() {
-    for error in [CallError::Unknown("no answer in 3 s".to_owned()), CallError::Unreachable("refused".to_owned())] {
+    for error in [CallError::Unknown("no answer in 3 s".to_owned()), CallError::unreachable("refused")] {
         assert_eq!(call_error(&across(&status(&error)), true), error);
     }
 }
@@ -159,14 +159,14 @@ fn the_codes_are_those_of_the_contract() {
         assert_eq!((code(&refusal), http_status(&refusal)), (row.1, row.2), "{}", row.0);
     }
     assert_eq!(status(&CallError::Unknown(String::new())).code(), Code::Unknown);
-    assert_eq!(status(&CallError::Unreachable(String::new())).code(), Code::Unavailable);
+    assert_eq!(status(&CallError::unreachable(String::new())).code(), Code::Unavailable);
     assert_eq!(http_status_of(&CallError::Unknown(String::new())), 504);
-    assert_eq!(http_status_of(&CallError::Unreachable(String::new())), 503);
+    assert_eq!(http_status_of(&CallError::unreachable(String::new())), 503);
 }
 
 #[test]
 fn retry_after_is_said_with_every_429_and_503_and_with_nothing_else() {
-    let others = [CallError::Unknown(String::new()), CallError::Unreachable(String::new())];
+    let others = [CallError::Unknown(String::new()), CallError::unreachable(String::new())];
     for error in every_refusal().into_iter().map(CallError::Refused).chain(others) {
         let waits = matches!(http_status_of(&error), 429 | 503);
         assert_eq!(retry_after_secs(&error), waits.then_some(1), "{error:?}");
@@ -265,7 +265,7 @@ fn facts(error: &CallError) -> String {
 fn every_reason_has_a_section_in_docs_errors_that_states_its_codes_and_details() {
     let mut expected: Vec<(String, CallError)> = vec![
         (OUTCOME_UNKNOWN.to_owned(), CallError::Unknown(String::new())),
-        (UNREACHABLE.to_owned(), CallError::Unreachable(String::new())),
+        (UNREACHABLE.to_owned(), CallError::unreachable(String::new())),
     ];
     for refusal in every_refusal() {
         if expected.iter().all(|(reason, _)| reason != refusal.reason()) {

@@ -28,7 +28,7 @@ impl Invoker for Echo {
     }
 
     async fn delete(&self, _: AgentId, _: Duration) -> Result<DeletionAnswer, CallError> {
-        Err(CallError::Unreachable("not scripted".into()))
+        Err(CallError::unreachable("not scripted"))
     }
 }
 

@@ -187,7 +187,7 @@ impl Tunnel {
     }
 
     fn check_open(&self) -> Result<(), CallError> {
-        self.0.ended.get().map_or(Ok(()), |why| Err(CallError::Unreachable(format!("the tunnel has ended: {why}"))))
+        self.0.ended.get().map_or(Ok(()), |why| Err(CallError::unreachable(format!("the tunnel has ended: {why}"))))
     }
 
     /// Takes a place for one call.
@@ -210,7 +210,7 @@ impl Tunnel {
         if error.reason().is_none() {
             self.0.ended.set(error.to_string()).ok();
         }
-        CallError::Unreachable(format!("the tunnel did not take the call: {error}"))
+        CallError::unreachable(format!("the tunnel did not take the call: {error}"))
     }
 
     fn failed(&self, error: &h2::Error) -> CallError {

@@ -43,7 +43,7 @@ where
     let anybody = (0..).take(routes.routes.len()).map(ShardId).find_map(owner).or(routes.owners.first());
     let mut shares = BTreeMap::<_, Vec<_>>::new();
     for &shard in &wanted.shards {
-        let nobody = || (format!("shard {shard}"), CallError::Unreachable("no executor owns a shard".into()));
+        let nobody = || (format!("shard {shard}"), CallError::unreachable("no executor owns a shard"));
         let asked = owner(shard).or(anybody).ok_or_else(nobody)?;
         shares.entry((&asked.name, &asked.address, asked.executor)).or_default().push(shard);
     }

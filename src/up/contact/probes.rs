@@ -99,7 +99,7 @@ async fn run_probe(shared: &Shared, dialers: &Dialers, probe: Probe) {
         Err(CallError::Refused(Refusal::BadCredential(_))) => Outcome::Reached,
         Err(CallError::Refused(_) | CallError::Unknown(_)) => Outcome::Slow,
         Err(CallError::Unreachable(why)) => {
-            tracing::debug!(address = %probe.address, why, "a probe has failed");
+            tracing::debug!(address = %probe.address, %why, "a probe has failed");
             Outcome::Failed
         }
     };

@@ -31,7 +31,7 @@ impl Polling {
     fn ask(&self, poll: Poll, within: Duration) -> impl Future<Output = Result<PollAnswer, CallError>> + use<> {
         let witnesses = self.witnesses.clone();
         async move {
-            let witnesses = witnesses.ok_or_else(|| CallError::Unreachable("this manager runs alone".to_owned()))?;
+            let witnesses = witnesses.ok_or_else(|| CallError::unreachable("this manager runs alone"))?;
             peers::poll(witnesses.as_ref(), poll, within).await
         }
     }

@@ -121,7 +121,7 @@ struct Manager(watch::Sender<(RoutingTable, Vec<Failure>, bool)>, Arc<Mutex<Lead
 impl leasehold_rpc::manager::Manager for Manager {
     async fn routing(&self) -> Result<Routing, CallError> {
         let (table, _, leads) = self.0.borrow().clone();
-        if leads { Ok(Arc::new(table).into()) } else { Err(CallError::Unreachable("away".into())) }
+        if leads { Ok(Arc::new(table).into()) } else { Err(CallError::unreachable("away")) }
     }
 
     async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {
@@ -208,7 +208,7 @@ impl World {
         let table = RoutingTable { cluster, manager, revision: Revision(1), owners, routes };
         let (manager, hosts) =
             (Manager(watch::Sender::new((table, Vec::new(), true)), Arc::default()), Hosts::default());
-        let no_agents = |_: &Address| Err(CallError::Unreachable("no agents".into()));
+        let no_agents = |_: &Address| Err(CallError::unreachable("no agents"));
         let dialer = dialer(&hosts);
         let mut settings = Settings::default();
         change(&mut settings);

@@ -40,5 +40,5 @@ async fn an_unreachable_owner_is_not_reported_as_a_shard_without_an_owner() {
     let scene = Scene::new(true, 1);
     scene.executors[0].replies(&[Reply::Unreachable]);
     let error = CallError::from(scene.ready().await.call(call(), secs(5)).await.unwrap_err());
-    assert!(matches!(&error, CallError::Unreachable(why) if why.contains("executor-0")), "{error}");
+    assert!(matches!(&error, CallError::Unreachable(why) if why.why.contains("executor-0")), "{error}");
 }

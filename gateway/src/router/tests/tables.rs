@@ -55,7 +55,7 @@ fn in_use(router: &Router) -> Option<(ManagerId, Revision)> {
 }
 
 fn nobody() -> Arc<dyn ExecutorDialer> {
-    Arc::new(|_: &Address| Err(CallError::Unreachable("nobody".into())))
+    Arc::new(|_: &Address| Err(CallError::unreachable("nobody")))
 }
 
 #[tokio::test(start_paused = true)]

@@ -91,7 +91,7 @@ impl Manager {
 
     fn reach(&self) -> Result<(), CallError> {
         if self.state.borrow().cut_off.contains(self.host) {
-            Err(CallError::Unreachable("cut off".into()))
+            Err(CallError::unreachable("cut off"))
         } else if self.state.borrow().stands_by {
             Err(Refusal::NotLeader { leader: None }.into())
         } else {

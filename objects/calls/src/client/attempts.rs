@@ -162,7 +162,7 @@ impl<'a> Attempts<'a> {
         let key = match deadline.limit(pin!(self.client.secret.key(self.proof_refused_at.is_some()))).await {
             Some(Ok(key)) => key,
             Some(Err(error)) => return Ok(Err(error)),
-            None => return Err(Outcome::Unreachable("the secret could not be read in time".to_owned())),
+            None => return Err(Outcome::unreachable("the secret could not be read in time")),
         };
 
         let client = self.client;
@@ -267,7 +267,7 @@ impl Call for Attempts<'_> {
 
         // Only a testkit has no routing table.
         let Some(direct) = self.client.direct() else {
-            let unassigned = || Outcome::Unreachable("the test has not assigned its shard".to_owned());
+            let unassigned = || Outcome::unreachable("the test has not assigned its shard");
             let to =
                 self.client.test_network.get().map(|network| Destination::Test(Arc::clone(network), self.key.into()));
             return (Target::default(), to.map(Way::There).ok_or_else(unassigned));
@@ -300,7 +300,7 @@ impl Call for Attempts<'_> {
             let why = refusal.to_string();
             let is_unknown = matches!(refusal, Error::OutcomeUnknown(_));
             self.refusal = Some(refusal);
-            if is_unknown { Outcome::Unknown(why) } else { Outcome::Unreachable(why) }
+            if is_unknown { Outcome::Unknown(why) } else { Outcome::unreachable(why) }
         })
     }
 

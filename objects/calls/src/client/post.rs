@@ -48,7 +48,7 @@ impl Part {
 }
 
 fn given_up() -> Outcome {
-    Outcome::Unreachable("the attempt ended before it was sent".to_owned())
+    Outcome::unreachable("the attempt ended before it was sent")
 }
 
 fn body_of(parts: &[&Part]) -> Result<Bytes, Outcome> {
@@ -124,7 +124,7 @@ fn test_response(posted: Posted) -> Result<http::Response<Body>, Outcome> {
             let response = http::Response::builder().status(status).header(header::CONTENT_TYPE, CONTENT_TYPE);
             Ok(response.body(Body::new(Full::new(Bytes::from(body)))).expect("the header is ASCII"))
         }
-        Posted::NotSent => Err(Outcome::Unreachable("the test has not sent the request".to_owned())),
+        Posted::NotSent => Err(Outcome::unreachable("the test has not sent the request")),
         Posted::Unanswered => Err(Outcome::Unknown("the test has lost the answer".to_owned())),
     }
 }
@@ -140,7 +140,7 @@ async fn read(response: http::Response<Body>, ids: &[&str]) -> Result<Vec<Respon
     {
         return match status {
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS | StatusCode::MISDIRECTED_REQUEST => {
-                Err(Outcome::Unreachable(format!("the owner's server answered {status}")))
+                Err(Outcome::unreachable(format!("the owner's server answered {status}")))
             }
             StatusCode::NOT_IMPLEMENTED => unserved(),
             // A proxy or outer middleware may return such a status after it has passed the request on, so the request
@@ -166,9 +166,7 @@ async fn read(response: http::Response<Body>, ids: &[&str]) -> Result<Vec<Respon
         Ok(responses) if responses.len() == ids.len() && responses.iter().zip(ids).all(fits) => Ok(responses),
         // A catch-all route has sent the request back.
         _ if serde_json::from_slice::<Request>(&body).is_ok() => unserved(),
-        _ if status == StatusCode::SERVICE_UNAVAILABLE => {
-            Err(Outcome::Unreachable("the owner has no holder".to_owned()))
-        }
+        _ if status == StatusCode::SERVICE_UNAVAILABLE => Err(Outcome::unreachable("the owner has no holder")),
         _ if status.is_client_error() => unserved(),
         Ok(_) | Err(_) => Err(Outcome::Unknown(format!("the owner answered {status}, and did not name the call"))),
     }

@@ -134,7 +134,7 @@ async fn w12_a_failed_or_slow_first_look_up_is_reported_as_dns() {
     let client = ManagerClient::new(dialer.dial(&address.as_str().replace("peer", "other").parse().unwrap()));
     let error = client.deadline(Duration::from_millis(200)).routing().await.unwrap_err();
     let is_dns = |why: &str| why.contains("the DNS look-up of other.test has no answer yet");
-    assert!(matches!(&error, CallError::Unreachable(why) if is_dns(why)), "{error}");
+    assert!(matches!(&error, CallError::Unreachable(why) if is_dns(&why.why)), "{error}");
     // The look-up outlasts its caller, and serves the next.
     dns.hold(false);
     until(|| resolver.knows("other.test", "127.0.0.1")).await;
