@@ -98,7 +98,7 @@ fn a_host_that_takes_nothing_up_keeps_1024_calls_and_the_others_are_refused() {
         let full = Refusal::Overloaded { resource: "queue of the AgentHost".into(), used: 1024, limit: 1024 };
         assert_eq!(add().await, Err(full.clone().into()));
         assert_eq!(front.delete(agent("a"), SECOND).await, Err(full.clone().into()), "they share it");
-        let all = AgentQuery { shard: SHARD, after: None, limit: 1 };
+        let all = ShardsQuery { shards: vec![SHARD], after: None, limit: 1 };
         assert_eq!(front.list_agents(all).await, Err(full.into()), "with lists, too");
         busy.run(AgentHostEcho);
         settled().await;
@@ -145,10 +145,10 @@ fn the_front_passes_pushes_and_questions_on_and_does_not_wait_for_ever() {
             },
         };
         let answering = front(&rig, Holder::default());
-        assert_eq!(answering.assign(push()).await, Ok(PushAnswer { applied: true, claim: None }));
+        assert_eq!(answering.assign(push(), false).await, Ok(PushAnswer { applied: true, claim: None }));
         assert_eq!(answering.inspect().await.unwrap().applied, Revision(4));
         let silent = front(&rig, Holder { mute: true, ..Holder::default() });
-        assert!(matches!(silent.assign(push()).await, Err(CallError::Unknown(_))));
+        assert!(matches!(silent.assign(push(), false).await, Err(CallError::Unknown(_))));
     });
 }
 

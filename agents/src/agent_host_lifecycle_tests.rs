@@ -3,7 +3,7 @@
 use super::super::super::agent_type::{Admission, Decider, Question, Undecided};
 use super::*;
 use async_trait::async_trait;
-use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ListedAgent, MAX_PAGE};
+use leasehold_model::agents::{DeletionAnswer, ListedAgent, MAX_PAGE, ShardsQuery};
 use std::sync::LazyLock;
 use tokio::sync::Semaphore;
 
@@ -92,11 +92,10 @@ impl Rig {
     }
 
     async fn list(&self, after: Option<&str>, limit: u32) -> (Vec<(String, &'static str)>, bool) {
-        let query = AgentQuery { shard: SHARD, after: after.map(agent), limit };
-        let page =
-            self.host.send(ListAgents { query: query.into(), place: place() }).await.unwrap().unwrap().into_plain();
-        let listed = |one: ListedAgent| (one.agent.key().to_owned(), one.standing.as_str());
-        (page.agents.into_iter().map(listed).collect(), page.more)
+        let query = ShardsQuery { shards: vec![SHARD], after: after.map(agent), limit };
+        let page = self.host.send(ListAgents { query, place: place() }).await.unwrap().unwrap();
+        let listed = |(_, one): (_, ListedAgent)| (one.agent.key().to_owned(), one.standing.as_str());
+        (page.agents.into_iter().map(listed).collect(), page.finished == 0)
     }
 
     fn ask_outside(&self, key: &str) -> Running {
@@ -262,21 +261,9 @@ fn agents_are_listed_page_by_page_with_where_they_stand() {
         let listed = [("b", "suspended"), ("c", "unloaded")].map(|(key, is)| (key.to_owned(), is));
         assert_eq!(next.list(None, MAX_PAGE).await, (listed.to_vec(), false));
         next.store.script(Call::Agents, Fault::Refuse);
-        let query = AgentQuery { shard: SHARD, after: None, limit: 1 };
-        let failed = next.host.send(ListAgents { query: query.into(), place: place() }).await.unwrap();
+        let query = ShardsQuery { shards: vec![SHARD], after: None, limit: 1 };
+        let failed = next.host.send(ListAgents { query, place: place() }).await.unwrap();
         assert_eq!(failed.unwrap_err().reason(), "STORE_UNAVAILABLE");
-    });
-}
-
-#[test]
-fn the_front_lists_only_shards_that_it_holds() {
-    paused(async {
-        let rig = Rig::new();
-        let front = front(&rig, Holder::default());
-        let query = AgentQuery { shard: SHARD, after: None, limit: 1 };
-        assert_eq!(front.list_agents(query.clone()).await, Ok(AgentPage::default()));
-        rig.keeper.close(SHARD);
-        assert_eq!(front.list_agents(query).await.unwrap_err().reason(), "WRONG_OWNER");
     });
 }
 

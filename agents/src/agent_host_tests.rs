@@ -11,7 +11,7 @@ use crate::quotas::Reserver;
 use leasehold_actors::clock::{Clock, VirtualClock};
 use leasehold_actors::holder::message::{Assign, Cleared, Inspect, RenewNow, Sweep};
 use leasehold_actors::quotas::TestManager;
-use leasehold_model::agents::AgentQuery;
+use leasehold_model::agents::ShardsQuery;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::WorkId;
 use leasehold_model::message::{Inspection, Push, PushAnswer};

@@ -14,7 +14,7 @@ use futures::FutureExt;
 use late::{CallId, LateAnswers};
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::holder::message::{Assign, CurrentLife, Inspect, RenewNow};
-use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
+use leasehold_model::agents::{DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::{Admitted, Closed, Fence};
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer, Push, PushAnswer};
@@ -236,16 +236,14 @@ impl Invoker for ExecutorFront {
 
 #[async_trait]
 impl ExecutorApi for ExecutorFront {
-    async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
-        let answer = self.assign.send(Assign(push)).timeout(HOLDER_WAIT).await;
-        answer.unwrap_or_else(|error| Err(lost("LeaseHolder", &error, HOLDER_WAIT)))
-    }
-
-    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
+    async fn assign(&self, push: Push, renew_now: bool) -> Result<PushAnswer, CallError> {
+        let lost_holder = |error| lost("LeaseHolder", &error, HOLDER_WAIT);
+        let answer = self.assign.send(Assign(push)).timeout(HOLDER_WAIT).await.map_err(lost_holder)??;
         // The hint is passed on only after the `LeaseHolder` has authenticated the push.
-        let answer = self.assign(push).await?;
-        let hinted = self.renew.send(RenewNow).timeout(HOLDER_WAIT).await;
-        hinted.map(|()| answer).map_err(|error| lost("LeaseHolder", &error, HOLDER_WAIT))
+        if renew_now {
+            self.renew.send(RenewNow).timeout(HOLDER_WAIT).await.map_err(lost_holder)?;
+        }
+        Ok(answer)
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {
@@ -253,13 +251,8 @@ impl ExecutorApi for ExecutorFront {
         answer.map_err(|error| lost("LeaseHolder", &error, HOLDER_WAIT))
     }
 
-    async fn list_agents(&self, query: AgentQuery) -> Result<AgentPage, CallError> {
-        let _held = self.holds(query.shard)?;
-        self.list_agents_of(query.into()).await.map(ShardsPage::into_plain)
-    }
-
     /// The store is shared, so shards that are not held here are listed too.
-    async fn list_agents_of(&self, query: ShardsQuery) -> Result<ShardsPage, CallError> {
+    async fn list_agents(&self, query: ShardsQuery) -> Result<ShardsPage, CallError> {
         let place = self.enter()?;
         let answer = self.list.send(ListAgents { query, place }).timeout(HOLDER_WAIT).await;
         answer.unwrap_or_else(|error| Err(lost("AgentHost", &error, HOLDER_WAIT)))

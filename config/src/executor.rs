@@ -1,6 +1,5 @@
 //! Configuration of `shard-executor`.
 
-use crate::Configuration;
 use crate::archive::Archive;
 use crate::key::Key;
 use crate::keys;
@@ -8,6 +7,7 @@ use crate::kind::{self, BridgedApp, StorageUrl, show_duration};
 use crate::reader::{Read, Reader};
 use crate::sections::{Lease, Limits, Listen, Log, preset};
 use crate::show::ShownValue;
+use crate::{Configuration, Uplink, placement, uplink, uses};
 use leasehold_model::lease::Profile;
 use leasehold_model::message::Weight;
 use leasehold_model::{Address, ClusterName, ExecutorName, InvalidValue, ShardCount};
@@ -38,6 +38,12 @@ pub struct ExecutorConfig {
     pub limits: Limits,
     /// `[log]`.
     pub log: Log,
+    /// `executor.stop_drain`.
+    pub stop_drain: Duration,
+    /// `executor.via` or `executor.gateways`.
+    pub uplink: Option<Uplink>,
+    /// `agents.uses`, for `AgentTypes::with_uses`.
+    pub uses: Vec<leasehold_model::uses::QuotaUse>,
 }
 
 /// `[executor]`: this executor's name and address, and how it registers and gives up shards.
@@ -244,6 +250,9 @@ impl Read for ExecutorConfig {
             oplog,
             limits,
             log: Log::read(reader),
+            stop_drain: reader.duration(&placement::STOP_DRAIN),
+            uplink: uplink::read(reader),
+            uses: uses::read(reader),
         }
     }
 

@@ -1,6 +1,4 @@
 //! The keys that say how a gateway forwards requests.
-//!
-//! Their values are in [`crate::Loaded`], because [`crate::Route`] is public API that cannot gain a field.
 
 use crate::key::{Default, Key};
 use crate::keys::{GATEWAY_GRPC, GATEWAY_HTTP, ROUTE_DEADLINE, key};
@@ -38,12 +36,10 @@ key!(
     "off",
     "How requests with a key reach a service that has no tunnel. With off, their callers are redirected."
 );
-// This key does not hold agent types. It borrows `Kind::AgentTypes` to be treated as a list, because `Kind` is public
-// and cannot gain a variant. `Key::accepted` has the real description of its values.
 key!(
     KEY,
     "route.key",
-    Kind::AgentTypes,
+    Kind::List,
     unset "only the header Leasehold-Key" e.g. "path:/rooms/{key}",
     "Where a request has its key. The first that is present and not empty counts."
 );
@@ -93,7 +89,7 @@ key!(
 key!(
     CORS_ORIGINS,
     "route.cors_origins",
-    Kind::AgentTypes,
+    Kind::List,
     unset "none" e.g. "https://app.example.com",
     "Origins whose pages may read the gateway's own errors."
 );
@@ -107,7 +103,7 @@ key!(
 key!(
     TRUSTED_PROXIES,
     "route.trusted_proxies",
-    Kind::AgentTypes,
+    Kind::List,
     unset "none" e.g. "10.0.0.0/8",
     "Load balancers whose X-Forwarded-* headers are passed on. Those of other callers are replaced."
 );
@@ -133,19 +129,15 @@ key!(
     "For https: the name that the services' certificates must have."
 );
 
-/// Reads the forwarding keys. A binary whose `keys` lack them gets the defaults.
-pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
-    let mut settings = Settings::default();
-    if !keys.contains(&&FORWARD) {
-        return settings;
-    }
-
-    settings.scheme = reader.value(&FORWARD, |text| match text {
+/// Reads the forwarding keys.
+pub(crate) fn read(reader: &mut Reader) -> Settings {
+    let scheme = reader.value(&FORWARD, |text| match text {
         "off" => Some(None),
         "http" => Some(Some(Scheme::Http)),
         "https" => Some(Some(Scheme::Https)),
         _ => None,
     });
+    let mut settings = Settings { scheme, ..Settings::default() };
     settings.keys = list(reader, &KEY, |entry| entry.parse().ok());
     settings.distrusts_key_header = !trusts_key_header(reader);
     settings.keyless = keyless(reader);
@@ -255,7 +247,7 @@ mod tests {
 
     #[test]
     fn own_routes_move_to_a_port_beside_http_and_origins_are_read_as_browsers_write_them() {
-        let read = |other| load::<GatewayConfig>(&flags(&["route.keyless=any", other])).map(|it| it.forwarding);
+        let read = |other| load::<GatewayConfig>(&flags(&["route.keyless=any", other])).map(|it| it.config.forwarding);
         assert_eq!(read("listen.http=0.0.0.0:80").unwrap().keyless, Keyless::Any { api: ([0; 4], 7493).into() });
         assert!(read("listen.api=0.0.0.0:7491").unwrap_err().to_string().contains("its own port"));
         let origins = read("route.cors_origins=https://App.test:443/, http://localhost:5173").unwrap().cors_origins;
@@ -275,13 +267,13 @@ mod tests {
         ] {
             let loaded = load::<GatewayConfig>(&flags(settings)).unwrap();
             let warned = loaded.warnings.iter().any(|it| it.contains("route.trust_key_header"));
-            assert_eq!((loaded.forwarding.distrusts_key_header, warned), (distrusts, warns), "{settings:?}");
+            assert_eq!((loaded.config.forwarding.distrusts_key_header, warned), (distrusts, warns), "{settings:?}");
         }
     }
 
     #[test]
     fn forwarding_is_off_by_default_and_wrong_settings_are_named() {
-        let read = |settings: &[&str]| load::<GatewayConfig>(&flags(settings)).map(|loaded| loaded.forwarding);
+        let read = |settings: &[&str]| load::<GatewayConfig>(&flags(settings)).map(|loaded| loaded.config.forwarding);
         assert_eq!(read(&[]).unwrap().scheme, None);
         let keys = read(&["route.key=path:/v1/*/{key}, header:X-Tenant"]).unwrap().keys;
         assert_eq!(keys, [KeySource::Path(vec!["v1".into(), "*".into()]), KeySource::Header("x-tenant".into())]);

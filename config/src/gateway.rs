@@ -1,11 +1,11 @@
 //! Configuration of `shard-executor route`, the gateway.
 
-use crate::Configuration;
 use crate::key::Key;
 use crate::keys;
 use crate::reader::{Read, Reader};
 use crate::sections::{Limits, Listen, Log};
 use crate::show::ShownValue;
+use crate::{Configuration, Tunnels, forwarding, tunnels};
 use leasehold_model::{Address, ClusterName};
 use std::time::Duration;
 
@@ -23,6 +23,10 @@ pub struct GatewayConfig {
     pub limits: Limits,
     /// `[log]`.
     pub log: Log,
+    /// `[tunnels]`, if `tunnels.address` is set.
+    pub tunnels: Option<Tunnels>,
+    /// How requests are forwarded to services.
+    pub forwarding: leasehold_model::forwarding::Settings,
 }
 
 /// `[route]`.
@@ -51,7 +55,15 @@ impl Read for GatewayConfig {
             call_deadline: reader.duration(&keys::ROUTE_DEADLINE),
         };
         let listen = Listen::read(reader, &keys::GATEWAY_GRPC, &keys::GATEWAY_HTTP);
-        Self { cluster, route, listen, limits: Limits::read(reader), log: Log::read(reader) }
+        Self {
+            cluster,
+            route,
+            listen,
+            limits: Limits::read(reader),
+            log: Log::read(reader),
+            tunnels: tunnels::read(reader),
+            forwarding: forwarding::read(reader),
+        }
     }
 
     fn derived(&self) -> Vec<ShownValue> {

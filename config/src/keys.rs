@@ -365,7 +365,7 @@ key!(
 key!(
     ARCHIVE_EPHEMERAL,
     "oplog.archive.ephemeral",
-    Kind::AgentTypes,
+    Kind::List,
     unset "none" e.g. "session",
     "Agent types that append straight to the archive. With blobs, each append waits for blob storage."
 );

@@ -57,8 +57,8 @@ pub enum Kind {
     Region,
     /// Agent types, each with the URL of the application that implements it.
     Apps,
-    /// Names of agent types.
-    AgentTypes,
+    /// A list of texts. They are names of agent types, unless the key describes them otherwise.
+    List,
 }
 
 impl Kind {
@@ -87,7 +87,7 @@ impl Kind {
             Self::Archive => ACCEPTED_ARCHIVE.into(),
             Self::Endpoint => ACCEPTED_ENDPOINT.into(),
             Self::Region => "1 to 64 of letters, digits, '-'".into(),
-            Self::AgentTypes => "up to 64 names of agent types, each once (1 to 128 of letters, digits, `.`, `_` and `-`)".into(),
+            Self::List => "up to 64 names of agent types, each once (1 to 128 of letters, digits, `.`, `_` and `-`)".into(),
             Self::Apps => "up to 64 of TYPE=http://HOST:PORT or TYPE=https://HOST:PORT, with a path after it if need be, each TYPE once \
                  (1 to 128 of letters, digits, '.', '_', '-')"
                 .into(),
@@ -98,7 +98,7 @@ impl Kind {
     pub(crate) fn toml(&self, text: &str) -> String {
         match self {
             Self::Whole { .. } => text.to_owned(),
-            Self::Addresses | Self::Apps | Self::AgentTypes => {
+            Self::Addresses | Self::Apps | Self::List => {
                 let items: Vec<_> = text.split(',').map(|item| format!("{:?}", item.trim())).collect();
                 format!("[{}]", items.join(", "))
             }

@@ -63,11 +63,6 @@ const OF_ETCD: &[&Key] = &[
     &keys::STORE_KEY_FILE,
 ];
 
-/// Reads `leadership.check_join_tokens`. A binary whose `known` keys lack it gets `true`.
-pub(crate) fn read_check_join_tokens(reader: &mut Reader, known: &[&Key]) -> bool {
-    !known.contains(&&keys::CHECK_JOIN_TOKENS) || reader.value(&keys::CHECK_JOIN_TOKENS, kind::yes)
-}
-
 impl Leadership {
     /// Reads the keys for standbys and for etcd. Returns `None` for a manager that runs alone. Warns of each key that
     /// is set but has no effect.

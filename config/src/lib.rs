@@ -77,7 +77,6 @@ pub use uplink::Uplink;
 
 use layers::Layers;
 use leasehold_model::security::SecuritySettings;
-use leasehold_model::uses::QuotaUse;
 use reader::{Read, Reader};
 
 /// A configuration that can be loaded: [`ManagerConfig`], [`ExecutorConfig`], [`GatewayConfig`]. Only this
@@ -95,56 +94,13 @@ pub trait Configuration: Sized + Read {
 pub struct Loaded<T> {
     /// The values.
     pub config: T,
-    /// `[membership]` of a manager.
-    pub membership: leasehold_model::membership::Settings,
-    /// `rebalance.by` and `rebalance.load_warning` of a manager.
-    pub placement: leasehold_model::plan::Settings,
-    /// `[witness]` and `leadership.demotion_time` of a manager, if `witness.managers` is set.
-    pub witnesses: Option<leasehold_model::witness::Settings>,
-    /// `leadership.check_join_tokens` of a manager.
-    pub check_join_tokens: bool,
-    /// `executor.stop_drain`.
-    pub stop_drain: std::time::Duration,
-    /// `cluster.service` of a manager.
-    pub service: Option<leasehold_model::ServiceName>,
     /// The settings for TLS and tokens.
     pub security: SecuritySettings,
-    /// A gateway's `[tunnels]`, if `tunnels.address` is set.
-    pub tunnels: Option<Tunnels>,
-    /// How a gateway forwards requests to services.
-    pub forwarding: leasehold_model::forwarding::Settings,
-    /// `agents.uses`, for `AgentTypes::with_uses`.
-    pub uses: Vec<QuotaUse>,
     /// Settings that are allowed but probably not intended. Log them at the start.
     pub warnings: Vec<String>,
-    /// An executor's `executor.via` or `executor.gateways`.
-    pub uplink: Option<Uplink>,
     /// `[quota.NAME]` of a manager.
     pub quotas: leasehold_model::quota::Definitions,
     shown: Vec<ShownValue>,
-}
-
-/// Wraps `config`, and gives every other setting its default.
-impl<T> From<T> for Loaded<T> {
-    fn from(config: T) -> Self {
-        Self {
-            config,
-            membership: leasehold_model::membership::Settings::default(),
-            placement: leasehold_model::plan::Settings::default(),
-            stop_drain: placement::DEFAULT_STOP_DRAIN,
-            witnesses: None,
-            check_join_tokens: true,
-            service: None,
-            security: SecuritySettings::default(),
-            tunnels: None,
-            forwarding: leasehold_model::forwarding::Settings::default(),
-            uses: Vec::new(),
-            warnings: Vec::new(),
-            uplink: None,
-            quotas: leasehold_model::quota::Definitions::new(),
-            shown: Vec::new(),
-        }
-    }
 }
 
 impl<T> Loaded<T> {
@@ -170,17 +126,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let quotas = std::mem::take(&mut layers.quotas);
     let mut reader = Reader::new(layers);
     let config = T::read(&mut reader);
-    let membership = membership::read(&mut reader, T::keys());
-    let placement = placement::read(&mut reader, T::keys());
-    let stop_drain = placement::read_stop_drain(&mut reader, T::keys());
-    let witnesses = witness::read(&mut reader, T::keys());
-    let check_join_tokens = leadership::read_check_join_tokens(&mut reader, T::keys());
-    let service = service::read(&mut reader, T::keys());
-    let uplink = uplink::read(&mut reader, T::keys());
     let security = security::read(&mut reader, T::keys());
-    let tunnels = tunnels::read(&mut reader, T::keys());
-    let forwarding = forwarding::read(&mut reader, T::keys());
-    let uses = uses::read(&mut reader, T::keys());
 
     let Reader { mut problems, mut warnings, mut shown, .. } = reader;
     // The reader has replaced each invalid value by its default, which may itself cause a contradiction. So
@@ -195,23 +141,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     }
 
     shown.extend(config.derived());
-    Ok(Loaded {
-        config,
-        membership,
-        placement,
-        stop_drain,
-        witnesses,
-        check_join_tokens,
-        service,
-        security,
-        tunnels,
-        forwarding,
-        uses,
-        warnings,
-        uplink,
-        quotas,
-        shown,
-    })
+    Ok(Loaded { config, security, warnings, quotas, shown })
 }
 
 #[cfg(test)]

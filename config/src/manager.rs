@@ -1,6 +1,5 @@
 //! Configuration of `shard-manager`.
 
-use crate::Configuration;
 use crate::key::Key;
 use crate::keys;
 use crate::kind::{self, StorageUrl};
@@ -8,6 +7,7 @@ use crate::leadership::Leadership;
 use crate::reader::{Read, Reader};
 use crate::sections::{Lease, Limits, Listen, Log};
 use crate::show::ShownValue;
+use crate::{Configuration, membership, placement, service, witness};
 use leasehold_model::{ClusterName, ShardCount};
 use std::time::Duration;
 
@@ -32,6 +32,16 @@ pub struct ManagerConfig {
     pub limits: Limits,
     /// `[log]`.
     pub log: Log,
+    /// `[membership]`.
+    pub membership: leasehold_model::membership::Settings,
+    /// `rebalance.by` and `rebalance.load_warning`.
+    pub placement: leasehold_model::plan::Settings,
+    /// `[witness]` and `leadership.demotion_time`, if `witness.managers` is set.
+    pub witnesses: Option<leasehold_model::witness::Settings>,
+    /// `leadership.check_join_tokens`.
+    pub check_join_tokens: bool,
+    /// `cluster.service`.
+    pub service: Option<leasehold_model::ServiceName>,
 }
 
 impl ManagerConfig {
@@ -74,7 +84,22 @@ impl Read for ManagerConfig {
         let listen = Listen::read(reader, &keys::MANAGER_GRPC, &keys::MANAGER_HTTP);
         let leadership = Leadership::read(reader, &store, listen, &lease);
         let limits = Limits::read(reader);
-        Self { cluster, shard_count, lease, rebalance, store, leadership, listen, limits, log: Log::read(reader) }
+        Self {
+            cluster,
+            shard_count,
+            lease,
+            rebalance,
+            store,
+            leadership,
+            listen,
+            limits,
+            log: Log::read(reader),
+            membership: membership::read(reader),
+            placement: placement::read(reader),
+            witnesses: witness::read(reader),
+            check_join_tokens: reader.value(&keys::CHECK_JOIN_TOKENS, kind::yes),
+            service: service::read(reader),
+        }
     }
 
     fn derived(&self) -> Vec<ShownValue> {

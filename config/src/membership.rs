@@ -26,11 +26,7 @@ key!(
 );
 
 /// Reads the section. A binary whose `keys` lack it gets the defaults.
-pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
-    if !keys.contains(&&HEARTBEAT) {
-        return Settings::default();
-    }
-
+pub(crate) fn read(reader: &mut Reader) -> Settings {
     let heartbeat = reader.duration(&HEARTBEAT);
     let liveness = reader.duration(&LIVENESS);
 
@@ -48,7 +44,7 @@ mod tests {
     #[test]
     fn liveness_must_cover_three_heartbeats() {
         let with = |set: &str| load::<ManagerConfig>(&Sources { overrides: vec![set.into()], ..Sources::default() });
-        assert_eq!(with("membership.liveness=15s").unwrap().membership.liveness.as_secs(), 15);
+        assert_eq!(with("membership.liveness=15s").unwrap().config.membership.liveness.as_secs(), 15);
         let refused = with("membership.liveness=14s").unwrap_err().to_string();
         assert!(refused.contains("14s is below 3 × membership.heartbeat = 3 × 5s = 15s"), "{refused}");
     }

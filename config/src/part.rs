@@ -47,7 +47,7 @@ mod tests {
         let (first, second) = (manager.load::<ManagerConfig>(&sources), gateway.load::<GatewayConfig>(&sources));
         let (first, second) = (first.unwrap(), second.unwrap());
         assert_eq!((first.config.listen.http.port(), second.config.listen.http.port()), (9, 80));
-        assert!(second.forwarding.access_log && first.quotas.len() == 1 && second.warnings.is_empty());
+        assert!(second.config.forwarding.access_log && first.quotas.len() == 1 && second.warnings.is_empty());
         assert!(first.render_show().iter().any(|it| (&*it.value, &*it.source) == ("lan", "profile up")));
         let fast = manager.load::<ManagerConfig>(&flags(&["lease.profile=fast"])).unwrap();
         assert_eq!(fast.config.lease.times.ttl().as_ms(), 3000);

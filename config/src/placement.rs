@@ -1,6 +1,4 @@
 //! The configuration keys for moving shards between executors.
-//!
-//! Their values are in [`crate::Loaded`], because the public structs cannot gain a field.
 
 use crate::key::{Default, Key};
 use crate::keys::key;
@@ -10,8 +8,6 @@ use leasehold_model::plan::Settings;
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3600);
-/// The default of `executor.stop_drain`.
-pub(crate) const DEFAULT_STOP_DRAIN: Duration = Duration::from_secs(10);
 
 key!(
     BY,
@@ -37,17 +33,10 @@ key!(
      left. 0s closes all at once."
 );
 
-/// Reads `rebalance.by` and `rebalance.load_warning`. A binary whose `keys` lack them gets the defaults.
-pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
-    let mut settings = Settings::default();
-    if keys.contains(&&BY) {
-        settings.by = reader.value(&BY, |text| text.parse().ok());
-        settings.load_warning = reader.optional_duration(&LOAD_WARNING);
-        reader.show_unset(&LOAD_WARNING, "", "unset: one lease");
-    }
-    settings
-}
-
-pub(crate) fn read_stop_drain(reader: &mut Reader, keys: &[&Key]) -> Duration {
-    if keys.contains(&&STOP_DRAIN) { reader.duration(&STOP_DRAIN) } else { DEFAULT_STOP_DRAIN }
+/// Reads `rebalance.by` and `rebalance.load_warning`.
+pub(crate) fn read(reader: &mut Reader) -> Settings {
+    let by = reader.value(&BY, |text| text.parse().ok());
+    let load_warning = reader.optional_duration(&LOAD_WARNING);
+    reader.show_unset(&LOAD_WARNING, "", "unset: one lease");
+    Settings { by, load_warning }
 }

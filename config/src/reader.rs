@@ -113,11 +113,6 @@ impl Reader {
         self.value(key, |text| T::try_from(kind::whole(text, min, max)?).ok())
     }
 
-    pub fn optional_whole<T: TryFrom<u64>>(&mut self, key: &'static Key) -> Option<T> {
-        let (min, max) = whole_range(key);
-        self.optional(key, |text| T::try_from(kind::whole(text, min, max)?).ok())
-    }
-
     pub fn listen(&mut self, key: &'static Key) -> SocketAddr {
         self.value(key, kind::listen)
     }

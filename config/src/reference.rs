@@ -85,7 +85,7 @@ fn accepted(key: &Key) -> String {
         Kind::Listen => "IP:port".to_owned(),
         Kind::Archive => "file:///FOLDER, s3://BUCKET/PREFIX".to_owned(),
         Kind::Apps => "up to 64 of TYPE=URL".to_owned(),
-        Kind::AgentTypes if key.accepted() == key.kind.accepted() => "up to 64 names".to_owned(),
+        Kind::List if key.accepted() == key.kind.accepted() => "up to 64 names".to_owned(),
         Kind::File => "file".to_owned(),
         _ => key.accepted(),
     }

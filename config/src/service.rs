@@ -15,10 +15,7 @@ key!(
 );
 
 /// Reads the key. `None` if it is unset, or if the binary's `keys` lack it.
-pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Option<ServiceName> {
-    if !keys.contains(&&SERVICE) {
-        return None;
-    }
+pub(crate) fn read(reader: &mut Reader) -> Option<ServiceName> {
     let service = reader.optional(&SERVICE, |text| text.parse().ok());
     reader.show_unset(&SERVICE, "", "unset");
     service

@@ -39,7 +39,6 @@ key!(
 
 /// `[tunnels]` of a gateway that has `tunnels.address`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Tunnels {
     /// Where other gateways dial this one.
     pub address: Address,
@@ -52,11 +51,7 @@ pub struct Tunnels {
 }
 
 /// Reads the section if it is among `known`.
-pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Tunnels> {
-    if !known.contains(&&ADDRESS) {
-        return None;
-    }
-
+pub(crate) fn read(reader: &mut Reader) -> Option<Tunnels> {
     let address = reader.optional(&ADDRESS, |text| Address::new(text).ok());
     let listen = reader.optional(&LISTEN, kind::listen).or_else(|| listen_for(address.as_ref()?));
     let limit = reader.whole(&LIMIT);
@@ -95,7 +90,7 @@ mod tests {
 
     #[test]
     fn the_tunnel_port_follows_an_address_that_others_can_dial() {
-        let load = |flag: &str| load::<GatewayConfig>(&flags(&[flag])).map(|loaded| loaded.tunnels);
+        let load = |flag: &str| load::<GatewayConfig>(&flags(&[flag])).map(|loaded| loaded.config.tunnels);
         for (address, listen) in [("gw:7", "0.0.0.0:7"), ("localhost:7", "127.0.0.1:7"), ("[::1]:7", "[::1]:7")] {
             assert_eq!(load(&format!("tunnels.address={address}")).unwrap().unwrap().listen.to_string(), listen);
         }

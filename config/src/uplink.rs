@@ -30,7 +30,6 @@ key!(
 
 /// How an executor that nobody can dial connects to the cluster: it opens a tunnel to a gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Uplink {
     /// Where it opens its tunnel: 1 to 16 addresses.
     pub gateways: Vec<Address>,
@@ -48,11 +47,7 @@ pub(crate) fn is_set(reader: &Reader) -> bool {
 }
 
 /// Reads the keys, if they are among `known`.
-pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Uplink> {
-    if !known.contains(&&VIA) {
-        return None;
-    }
-
+pub(crate) fn read(reader: &mut Reader) -> Option<Uplink> {
     let [via, gateways] = [&VIA, &GATEWAYS].map(|key| {
         let addresses = reader.optional(key, kind::addresses);
         reader.show_unset(key, "", "unset");
@@ -85,7 +80,7 @@ mod tests {
     #[test]
     fn a_tunnel_takes_one_setting() {
         let sources = flags(&["executor.via=g1:7492,g2:7492", "listen.grpc=0.0.0.0:7480"]);
-        let uplink = load::<ExecutorConfig>(&sources).unwrap().uplink.unwrap();
+        let uplink = load::<ExecutorConfig>(&sources).unwrap().config.uplink.unwrap();
         assert_eq!((uplink.gateways.len(), uplink.via, uplink.managers_named), (2, true, false));
         let both = flags(&["executor.via=g1:7492", "executor.gateways=g2:7492"]);
         assert!(load::<ExecutorConfig>(&both).unwrap_err().to_string().contains("only one"));

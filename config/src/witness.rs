@@ -41,11 +41,7 @@ key!(
 );
 
 /// Reads the section. Returns `None` if `witness.managers` is unset, or if the binary's `keys` lack it.
-pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Option<Settings> {
-    if !keys.contains(&&MANAGERS) {
-        return None;
-    }
-
+pub(crate) fn read(reader: &mut Reader) -> Option<Settings> {
     let managers = reader.optional(&MANAGERS, kind::addresses);
     let lease = reader.duration(&LEASE);
     let ride_through = reader.duration(&RIDE_THROUGH);
@@ -135,9 +131,9 @@ mod tests {
     fn witnesses_give_leases_of_six_seconds_that_ride_through_five_minutes() {
         let loaded = with(&[]).unwrap();
         assert_eq!(loaded.warnings, [""; 0]);
-        let terms = loaded.witnesses.unwrap().terms;
+        let terms = loaded.config.witnesses.unwrap().terms;
         assert_eq!((terms.managers.majority(), terms.lease.as_ms(), terms.ride_through.as_ms()), (2, 6000, 300_000));
-        assert_eq!(with(&["witness.managers="]).unwrap().witnesses, None);
+        assert_eq!(with(&["witness.managers="]).unwrap().config.witnesses, None);
         assert!(with(&["leadership.address=B:1"]).unwrap().warnings[0].contains("B:1 is not in witness.managers"));
     }
 

@@ -16,26 +16,6 @@ pub struct DeletionAnswer {
 /// The most agents in one page of a list.
 pub const MAX_PAGE: u32 = 1000;
 
-/// Which agents are asked for (`ListAgents`).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AgentQuery {
-    /// The shard whose agents are listed.
-    pub shard: ShardId,
-    /// Lists only the ids after this one.
-    pub after: Option<AgentId>,
-    /// How many agents at most: 1 to [`MAX_PAGE`].
-    pub limit: u32,
-}
-
-/// A page of the agents of one shard, by ascending id.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct AgentPage {
-    /// The agents.
-    pub agents: Vec<ListedAgent>,
-    /// Whether there may be more after the last one.
-    pub more: bool,
-}
-
 /// Asks for the agents of several shards in one call (`ListAgents`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardsQuery {
@@ -47,12 +27,6 @@ pub struct ShardsQuery {
     pub limit: u32,
 }
 
-impl From<AgentQuery> for ShardsQuery {
-    fn from(AgentQuery { shard, after, limit }: AgentQuery) -> Self {
-        Self { shards: vec![shard], after, limit }
-    }
-}
-
 /// The answer to a [`ShardsQuery`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShardsPage {
@@ -60,20 +34,6 @@ pub struct ShardsPage {
     pub agents: Vec<(ShardId, ListedAgent)>,
     /// How many of the query's shards, from the first on, have no further agents.
     pub finished: u32,
-}
-
-impl ShardsPage {
-    /// Builds the answer from a `page` that covers only `shard`, the first shard of the query.
-    #[must_use]
-    pub fn of_first(shard: ShardId, page: AgentPage) -> Self {
-        Self { agents: page.agents.into_iter().map(|agent| (shard, agent)).collect(), finished: u32::from(!page.more) }
-    }
-
-    /// Converts to a page without the shards' numbers. Its `more` refers to the query's first shard.
-    #[must_use]
-    pub fn into_plain(self) -> AgentPage {
-        AgentPage { agents: self.agents.into_iter().map(|(_, agent)| agent).collect(), more: self.finished == 0 }
-    }
 }
 
 /// One agent of a list.

@@ -9,7 +9,7 @@
 //! Either may have changed a moment later. Two more guards cover that:
 //!
 //! - A *sweep* stops the work on shards that are no longer held. Work that was admitted earlier may still be queued
-//!   behind the sweep, in the same mailbox. It calls [`Fence::still_admits`] just before it starts, so no such work
+//!   behind the sweep, in the same mailbox. It is admitted again just before it starts, so no such work
 //!   starts after the sweep.
 //! - If a process is paused between the check and its write, storage refuses the write because of its old epoch.
 //!
@@ -84,12 +84,6 @@ impl Fence {
             0 => Err(Closed::NotHeld),
             epoch => ShardEpoch::new(epoch).map(|epoch| Admitted { shard, epoch }).map_err(|_| Closed::NotHeld),
         }
-    }
-
-    /// Whether an earlier admission would still be given at `now`.
-    #[must_use]
-    pub fn still_admits(&self, now: Tick, admitted: Admitted) -> bool {
-        self.admit(now, admitted.shard) == Ok(admitted)
     }
 
     /// Every shard that is admitted while the lease is live.
@@ -267,12 +261,12 @@ mod tests {
         let keeper = keeper();
         let fence = keeper.fence();
         let admitted = fence.admit(Tick(1), SHARD).unwrap();
-        assert!(fence.still_admits(Tick(999), admitted));
-        assert!(!fence.still_admits(Tick(1_000), admitted), "the lease ended");
+        assert_eq!(fence.admit(Tick(999), SHARD), Ok(admitted));
+        assert_ne!(fence.admit(Tick(1_000), SHARD), Ok(admitted), "the lease ended");
         keeper.open(SHARD, epoch(6));
-        assert!(!fence.still_admits(Tick(999), admitted), "the shard was away in between");
+        assert_ne!(fence.admit(Tick(999), SHARD), Ok(admitted), "the shard was away in between");
         keeper.close(SHARD);
-        assert!(!fence.still_admits(Tick(999), admitted));
+        assert_ne!(fence.admit(Tick(999), SHARD), Ok(admitted));
     }
 
     #[test]

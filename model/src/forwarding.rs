@@ -13,7 +13,6 @@ pub const ACCEPTED_KEYS: &str = "header:NAME, query:NAME, cookie:NAME, or path:/
 
 /// The settings under `route`. By default only requests with `Leasehold-Key` are forwarded, and only down tunnels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Settings {
     /// How services without a tunnel are reached. `None`: their callers are redirected.
     pub scheme: Option<Scheme>,
@@ -52,7 +51,6 @@ pub struct Settings {
 
 /// Where requests without a key go.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Keyless {
     /// To the gateway's own routes.
     #[default]
@@ -75,7 +73,6 @@ pub enum Scheme {
 
 /// A place in a request that holds its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KeySource {
     /// The header of this name, in lower case.
     Header(String),

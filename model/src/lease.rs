@@ -127,72 +127,44 @@ pub fn granter_deadline(present: Tick, granting: Tick, ttl: Ttl) -> Tick {
 
 /// The executor's copy of its lease. The default value means that there is no lease: its deadline is the clock's
 /// origin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum HolderLease {
-    /// A lease that ends.
-    Until {
-        /// The instant that the executor read before it sent the request that was granted.
-        noted: Tick,
-        /// From this instant on there is no lease.
-        deadline: Tick,
-    },
-    /// A lease without an end, for a manager and an executor in one process. Only [`HolderLease::without_expiry`] makes
-    /// one, never a grant. It is never renewed.
-    WithoutExpiry,
-}
-
-impl Default for HolderLease {
-    fn default() -> Self {
-        Self::Until { noted: Tick::ZERO, deadline: Tick::ZERO }
-    }
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub struct HolderLease {
+    /// The instant that the executor read before it sent the request that was granted.
+    noted: Tick,
+    deadline: Tick,
 }
 
 impl HolderLease {
-    /// A lease without an end, for use inside a single process only: nothing outside it could ever take the shards
-    /// back.
-    #[must_use]
-    pub const fn without_expiry() -> Self {
-        Self::WithoutExpiry
-    }
-
     /// Applies a grant of `ttl`, which answers the request sent at `noted` (R3). Returns `false` if the grant is
     /// outdated.
     ///
     /// The grant for the latest request wins, in whatever order the answers arrive, and even if it shortens the lease.
     pub fn grant(&mut self, noted: Tick, ttl: Ttl, allowance: Allowance) -> bool {
-        let Self::Until { noted: last_noted, deadline: last_deadline } = *self else { return false };
-        if noted < last_noted {
+        if noted < self.noted {
             return false;
         }
 
         let mut deadline = holder_deadline(noted, ttl, allowance);
         // Of two grants for the same instant, either could be from the newer manager. The earlier deadline is the safe
         // one.
-        if noted == last_noted && last_deadline > noted {
-            deadline = deadline.min(last_deadline);
+        if noted == self.noted && self.deadline > noted {
+            deadline = deadline.min(self.deadline);
         }
-        *self = Self::Until { noted, deadline };
+        *self = Self { noted, deadline };
         true
     }
 
     /// Moves the deadline to `until`, if that is later. Returns whether it is.
     pub fn extend(&mut self, until: Tick) -> bool {
-        match self {
-            Self::Until { deadline, .. } if *deadline < until => {
-                *deadline = until;
-                true
-            }
-            Self::Until { .. } | Self::WithoutExpiry => false,
-        }
+        let is_later = self.deadline < until;
+        self.deadline = self.deadline.max(until);
+        is_later
     }
 
-    /// From this instant on there is no lease; [`Tick::NEVER`] without expiry.
+    /// From this instant on there is no lease.
     #[must_use]
     pub const fn deadline(&self) -> Tick {
-        match self {
-            Self::Until { deadline, .. } => *deadline,
-            Self::WithoutExpiry => Tick::NEVER,
-        }
+        self.deadline
     }
 
     /// Whether work may be admitted at `now`.

@@ -84,7 +84,6 @@ impl Problem {
 
 /// The problems of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-#[non_exhaustive]
 pub struct Problems {
     /// At most [`MAX_LISTED`], each with a number that the process never uses again. A retry names that number.
     pub listed: Vec<(u64, Problem)>,
@@ -123,7 +122,6 @@ pub(crate) fn first_of_each_sort<T>(all: Vec<T>, sort: impl Fn(&T) -> Option<&St
 
 /// A problem as `status` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct ProblemStatus {
     /// Who reports it.
     pub executor: ExecutorName,
@@ -132,14 +130,6 @@ pub struct ProblemStatus {
     pub problem: Problem,
     /// Whether a retry is on its way to the executor.
     pub retrying: bool,
-}
-
-impl ProblemStatus {
-    /// The status of a `problem` that `executor` reports.
-    #[must_use]
-    pub const fn new(executor: ExecutorName, problem: Problem, retrying: bool) -> Self {
-        Self { executor, problem, retrying }
-    }
 }
 
 impl fmt::Display for ProblemStatus {

@@ -20,7 +20,6 @@ const VERSION: &str = "version";
 
 /// What a process says of itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize)]
-#[non_exhaustive]
 pub struct Program {
     /// A host's service. For a manager, the only service that it accepts.
     pub service: Option<ServiceName>,

@@ -53,21 +53,12 @@ pub fn span(ms: u64) -> String {
 
 /// The executors that run one service at one version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct ProgramStatus {
     /// What they run.
     #[serde(flatten)]
     pub program: Program,
     /// Their names, in order.
     pub executors: Vec<ExecutorName>,
-}
-
-impl ProgramStatus {
-    /// These `executors` run `program`.
-    #[must_use]
-    pub const fn new(program: Program, executors: Vec<ExecutorName>) -> Self {
-        Self { program, executors }
-    }
 }
 
 /// An executor that was removed because its lease lapsed.

@@ -129,12 +129,6 @@ impl ClusterState {
         Self { server_timeline, ..self }
     }
 
-    /// Like [`read_from_server`](Self::read_from_server), for a server whose system identifier is unknown.
-    #[must_use]
-    pub fn read_on_timeline(self, server_timeline: Option<u32>) -> Self {
-        self.read_from_server(server_timeline.map(|number| ServerTimeline { system: 0, number }))
-    }
-
     fn stored_timeline(&self) -> Option<&StoredTimeline> {
         self.records.timeline.get(&Current)
     }

@@ -118,30 +118,22 @@ pub struct Report {
     /// Whether it has loaded its share of the shards. See `Shards::settled`.
     pub settled: bool,
     /// The application's last heartbeat.
-    #[serde(default)]
     pub heartbeat: Option<Heartbeat>,
     /// Whether it has the problem [`STORE_FAILING`].
-    #[serde(default)]
     pub store_fails: bool,
     /// Whether it has the problem [`PASSWORD_REFUSED`].
-    #[serde(default)]
     pub password_refused: bool,
     /// Whether the application seems to await a call before it listens. The unit logs that, since a Rust service may
     /// have no logger.
-    #[serde(default)]
     pub calls_early: bool,
     /// Always set. Without it, a unit of 0.1.7 would restart the application instead of sending an [`Order`].
-    #[serde(default)]
     pub takes_orders: bool,
     /// Whether it has a lease.
-    #[serde(default)]
     pub has_lease: bool,
     /// Whether its last request to the leader has failed.
-    #[serde(default)]
     pub misses_leader: bool,
     /// Whether it knows which key's work blocks it, and has yet to store that. A unit that finds it hung then says so in
     /// an [`Order`], and waits a moment before the kill.
-    #[serde(default)]
     pub has_culprit: bool,
     /// Whether a key's work has got a strike for stopping this application. The unit then ends it at once, and starts
     /// it again without a pause.

@@ -19,7 +19,6 @@ pub struct Cost {
 
 /// One entry, parsed from text such as `mailer.send=openai:1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct QuotaUse {
     /// `TYPE.METHOD`. Both names may contain dots, so splitting it requires the list of agent types.
     pub target: String,

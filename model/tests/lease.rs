@@ -181,7 +181,7 @@ fn of_two_grants_the_one_noted_later_counts_and_sets_the_deadline() {
     let mut lease = HolderLease::default();
     assert!(!lease.is_live(Tick::ZERO));
     assert!(lease.grant(Tick(1_000), ttl(60_000), none));
-    assert_eq!(lease, HolderLease::Until { noted: Tick(1_000), deadline: Tick(60_000_001_000) });
+    assert_eq!(lease.deadline(), Tick(60_000_001_000));
     assert!(lease.grant(Tick(2_000), ttl(1), none), "a shorter lease than before");
     assert_eq!(lease.deadline(), Tick(1_002_000));
     assert!(!lease.grant(Tick(1_999), ttl(60_000), none), "noted earlier, answered later");
@@ -204,16 +204,6 @@ fn of_two_grants_noted_at_one_instant_the_sooner_end_holds() {
     let mut first = HolderLease::default();
     assert!(first.grant(Tick::ZERO, ttl(3), ppm(0)), "the first of a clock that has just begun");
     assert_eq!(first.deadline(), Tick(3_000_000));
-}
-
-/// R8: it exists for a single process only.
-#[test]
-fn a_lease_without_expiry_never_ends_and_is_never_renewed() {
-    let mut lease = HolderLease::without_expiry();
-    assert_eq!(lease.deadline(), Tick::NEVER);
-    assert!(lease.is_live(Tick(u64::MAX - 1)));
-    assert!(!lease.grant(Tick(u64::MAX - 1), ttl(1), Allowance::default()), "a grant does not give it an end");
-    assert_eq!(lease, HolderLease::WithoutExpiry);
 }
 
 /// Case 19: a lease longer than the machine has been up, and sums past the end of the clock.

@@ -3,7 +3,7 @@
 //! The overhead of a gRPC call, on the client and on the server, is larger than the cost of reading an agent. No call
 //! is delayed to fill a batch: a batch holds the calls that became ready in one turn of the runtime, and each answer is
 //! passed on as it arrives. A call goes alone if no other is under way, if it is large, if the executor did not answer
-//! the last one, or if the executor is too old for batches.
+//! the last one.
 
 use crate::bounds::MAX_BATCH;
 use crate::channel::Channel;

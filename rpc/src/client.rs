@@ -19,7 +19,7 @@ use crate::witness::Witnesses;
 use crate::{decode, encode, status, wire};
 use async_trait::async_trait;
 use futures::StreamExt;
-use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
+use leasehold_model::agents::{DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
@@ -344,24 +344,15 @@ impl ExecutorClient {
         self.deadline = deadline;
         self
     }
-
-    async fn push(&self, push: &Push, renew_now: bool) -> Result<PushAnswer, CallError> {
-        let mut client = self.client.clone();
-        let message = wire::AssignShardsRequest { renew_now, ..encode::push(push) };
-        let call = move |request| async move { client.assign_shards(request).await };
-        let answer = send(message, self.deadline, call).await?;
-        decode::push_answer(&answer).map_err(unusable)
-    }
 }
 
 #[async_trait]
 impl ExecutorApi for ExecutorClient {
-    async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
-        self.push(&push, false).await
-    }
-
-    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
-        self.push(&push, true).await
+    async fn assign(&self, push: Push, renew_now: bool) -> Result<PushAnswer, CallError> {
+        let mut client = self.client.clone();
+        let message = wire::AssignShardsRequest { renew_now, ..encode::push(&push) };
+        let call = move |request| async move { client.assign_shards(request).await };
+        decode::push_answer(&send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {
@@ -372,18 +363,9 @@ impl ExecutorApi for ExecutorClient {
         decode::inspection(answer).map_err(unusable)
     }
 
-    async fn list_agents(&self, query: AgentQuery) -> Result<AgentPage, CallError> {
+    async fn list_agents(&self, query: ShardsQuery) -> Result<ShardsPage, CallError> {
         let mut client = self.client.clone();
-        let message = encode::agent_query(query);
-        let call = move |request| async move { client.list_agents(self.named(request)).await };
-        let answer = send(message, self.deadline, call).await?;
-        decode::agent_page(answer).map_err(unusable)
-    }
-
-    async fn list_agents_of(&self, query: ShardsQuery) -> Result<ShardsPage, CallError> {
-        let Some(&first) = query.shards.first() else { return Ok(ShardsPage::default()) };
-        let mut client = self.client.clone();
-        let message = encode::shards_query(first, query);
+        let message = encode::shards_query(query);
         let call = move |request| async move { client.list_agents(self.named(request)).await };
         let answer = send(message, self.deadline, call).await?;
         decode::shards_page(answer).map_err(unusable)

@@ -54,8 +54,6 @@ pub mod websocket;
 mod wire;
 pub mod witness;
 
-pub use leasehold_model::backoff;
-
 #[cfg(test)]
 mod tests;
 

@@ -56,7 +56,6 @@ impl<'a> EncodedKey<'a> {
                 let found = in_path(source, uri.path())?;
                 Self::among(Some(source), std::iter::once(uri.path()[found].as_bytes()))
             }
-            _ => None,
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::support::*;
 use futures::StreamExt;
 use futures::TryStreamExt;
-use leasehold_model::agents::AgentQuery;
+use leasehold_model::agents::ShardsQuery;
 use leasehold_model::error::{CallError, NotReached, Refusal};
 use leasehold_model::message::PushAnswer;
 use leasehold_model::routing::Pace;
@@ -76,7 +76,7 @@ async fn what_an_executor_is_asked_and_answers_crosses_the_network_whole() {
     let fake = Fake::open();
     let served = executor(&fake, Limits::default()).await;
     let client = ExecutorClient::new(served.channel());
-    assert_eq!(client.assign(push()).await, Ok(PushAnswer { applied: true, claim: Some(claim()) }));
+    assert_eq!(client.assign(push(), false).await, Ok(PushAnswer { applied: true, claim: Some(claim()) }));
     assert_eq!(fake.last(), Some(Asked::Assign(push())));
     assert_eq!(client.inspect().await, Ok(inspection()));
     assert_eq!(client.invoke(invocation(), PATIENCE).await, Ok(answer()));
@@ -85,7 +85,7 @@ async fn what_an_executor_is_asked_and_answers_crosses_the_network_whole() {
     let agent = invocation().agent;
     assert_eq!(client.delete(agent.clone(), PATIENCE).await, Ok(deleted()));
     assert_eq!(fake.last(), Some(Asked::Delete(agent.clone(), PATIENCE)));
-    let query = AgentQuery { shard: ShardId(3), after: Some(agent), limit: 7 };
+    let query = ShardsQuery { shards: vec![ShardId(3)], after: Some(agent), limit: 7 };
     assert_eq!(client.list_agents(query.clone()).await, Ok(page()));
     assert_eq!(fake.last(), Some(Asked::ListAgents(query)));
 }

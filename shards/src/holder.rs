@@ -24,6 +24,7 @@ use leasehold_actors::holder::message::{Cleared, Fenced, FromHost, Recover, Swee
 use leasehold_actors::identity_file::IdentityFile;
 use leasehold_actors::lease_key::fresh_follower;
 use leasehold_actors::quotas::QuotasExt;
+use leasehold_model::backoff::Backoff;
 use leasehold_model::error::CallError;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{HostEvent, Loss, Settings};
@@ -35,7 +36,6 @@ use leasehold_model::refusal::Class;
 use leasehold_model::set::Holdings;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::{Address, ShardEpoch, ShardId, Tick};
-use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;

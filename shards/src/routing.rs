@@ -4,9 +4,9 @@
 
 use crate::member::Member;
 use futures::StreamExt;
+use leasehold_model::backoff::Backoff;
 use leasehold_model::error::CallError;
 use leasehold_model::routing::{Pace, Update};
-use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::convert::Infallible;

@@ -163,7 +163,7 @@ impl Lister {
             let ask = |address: &Address, executor| {
                 let lister = &self;
                 let client = ExecutorClient::new(self.dialer.dial(address)).of(executor);
-                async move |query| lister.in_time(client.list_agents_of(query)).await
+                async move |query| lister.in_time(client.list_agents(query)).await
             };
             match listing::list(&routes, &query, ask).await {
                 Ok(list) => return Ok(list),

@@ -336,7 +336,7 @@ fn example_request(url: &str, source: Option<&KeySource>) -> String {
         Some(KeySource::Query(name)) => format!("curl '{url}/?{name}=alice'"),
         Some(KeySource::Cookie(name)) => format!("curl -b '{name}=alice' {url}/"),
         Some(KeySource::Header(name)) => format!("curl -H '{name}: alice' {url}/alice"),
-        Some(_) | None => format!("curl {url}/alice"),
+        None => format!("curl {url}/alice"),
     }
 }
 

@@ -134,7 +134,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
             if let ConfigCommand::Check = command {
                 let loaded = options.load::<GatewayConfig>(Vec::new())?;
                 let security = Security::load(&loaded.security)?;
-                certificate::check_gateway(&security, loaded.tunnels.as_ref())?;
+                certificate::check_gateway(&security, loaded.config.tunnels.as_ref())?;
                 service_dialer(&loaded, &security)?;
             }
             config::run::<GatewayConfig>(&options, &command)

@@ -51,9 +51,9 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
 /// # Errors
 /// Exit code 78, naming the key.
 pub(super) async fn check(options: &ConfigOptions) -> Result<(), Failure> {
-    let Loaded { config, uses, security, uplink, .. } = options.load::<ExecutorConfig>(Vec::new())?;
-    certificate::check_executor(&Security::load(&security)?, &config, uplink.as_ref())?;
-    configured(AgentTypes::new(shipped()).with_uses(&uses), &config).await?;
+    let Loaded { config, security, .. } = options.load::<ExecutorConfig>(Vec::new())?;
+    certificate::check_executor(&Security::load(&security)?, &config)?;
+    configured(AgentTypes::new(shipped()).with_uses(&config.uses), &config).await?;
     if let StorageUrl::Sqlite(folder) = &config.oplog.url {
         check_can_be_folder("oplog.url", folder)?;
     }

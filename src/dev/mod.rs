@@ -148,7 +148,7 @@ impl Cluster {
             security: setup.security.clone(),
             worker,
             started,
-            keys: loaded.forwarding.keys.clone(),
+            keys: loaded.config.forwarding.keys.clone(),
         };
 
         for name in (1..=plan.executors).map(executor_name) {

@@ -3,7 +3,7 @@
 
 use crate::cli::Failure;
 use leasehold_actors::expiry::register_metric;
-use leasehold_config::{ExecutorConfig, Leadership, StandbyGrpc, Tunnels, Uplink};
+use leasehold_config::{ExecutorConfig, Leadership, StandbyGrpc, Tunnels};
 use leasehold_credentials::{File, expiry};
 use leasehold_rpc::security::{DialledBy, Security};
 use prometheus_client::registry::Registry;
@@ -33,12 +33,8 @@ pub(crate) fn check_manager(
 }
 
 /// Checks an executor's certificate. An executor behind a tunnel needs none, because nobody dials it.
-pub(crate) fn check_executor(
-    security: &Security,
-    config: &ExecutorConfig,
-    uplink: Option<&Uplink>,
-) -> Result<(), Failure> {
-    if uplink.is_some() {
+pub(crate) fn check_executor(security: &Security, config: &ExecutorConfig) -> Result<(), Failure> {
+    if config.uplink.is_some() {
         return Ok(());
     }
     let address = config.executor.resolve(with_any_port(config.listen.grpc)).ok().map(|(_, address)| address);

@@ -41,7 +41,6 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -75,9 +74,9 @@ impl ExecutorProcess {
         security: &Security,
     ) -> Result<Self, Failure> {
         let config = &loaded.config;
-        let uplink = loaded.uplink.as_ref();
-        let types = configured(types.with_uses(&loaded.uses), config).await?;
-        certificate::check_executor(security, config, uplink)?;
+        let uplink = loaded.config.uplink.as_ref();
+        let types = configured(types.with_uses(&loaded.config.uses), config).await?;
+        certificate::check_executor(security, config)?;
 
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
@@ -314,10 +313,10 @@ fn start_actors(
     types: AgentTypes,
     registry: &mut Registry,
 ) -> Result<Executor, Failure> {
-    let Loaded { config, stop_drain, .. } = loaded;
+    let config = &loaded.config;
     let ManagerLink { dialer, addresses: managers, life, mint } = link;
     let parts = ExecutorParts {
-        settings: holder_settings(config, *stop_drain, &managers),
+        settings: holder_settings(config, &managers),
         identity,
         mint: Box::new(mint),
         wrap_host: Box::new(|host| host),
@@ -339,13 +338,13 @@ fn start_actors(
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the lease holder's thread: {error}")))
 }
 
-fn holder_settings(config: &ExecutorConfig, stop_drain: Duration, managers: &[Address]) -> holder::Settings {
+fn holder_settings(config: &ExecutorConfig, managers: &[Address]) -> holder::Settings {
     let managers: Vec<String> = managers.iter().map(ToString::to_string).collect();
     holder::Settings {
         handoff_grace: config.executor.handoff_grace,
         call_deadline_floor: config.lease.times.floor(),
         registration_patience: config.executor.registration_patience,
-        stop_drain,
+        stop_drain: config.stop_drain,
         reuse_epochs: true,
         allowance: config.lease.allowance,
         managers: managers.join(", "),

@@ -93,11 +93,7 @@ impl GatewayProcess {
     /// # Errors
     /// Exit code 1 if a port is in use.
     pub async fn from_loaded(loaded: &Loaded<GatewayConfig>) -> Result<Self, Failure> {
-        Self::launch(loaded, &load_security(&loaded.security)?).await
-    }
-
-    pub(crate) async fn launch(loaded: &Loaded<GatewayConfig>, security: &Security) -> Result<Self, Failure> {
-        Self::launch_for(None, loaded, security).await
+        Self::launch_for(None, loaded, &load_security(&loaded.security)?).await
     }
 
     /// Starts a gateway. `public` is given if it runs beside an application, under `up` or `dev`.
@@ -107,7 +103,7 @@ impl GatewayProcess {
         security: &Security,
     ) -> Result<Self, Failure> {
         let config = &loaded.config;
-        let tunnels = loaded.tunnels.as_ref();
+        let tunnels = loaded.config.tunnels.as_ref();
         certificate::check_gateway(security, tunnels)?;
         let services = service_dialer(loaded, security)?;
         check_buffer_folder(loaded)?;
@@ -116,7 +112,7 @@ impl GatewayProcess {
 
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
-        let api = if let Keyless::Any { api } = loaded.forwarding.keyless { Some(api) } else { None };
+        let api = if let Keyless::Any { api } = loaded.config.forwarding.keyless { Some(api) } else { None };
         let api_listener = OptionFuture::from(api.map(|api| bind("listen.api", api))).await.transpose()?;
         let api = api_listener.as_ref().map_or(http, |(_, api)| *api);
 
@@ -147,7 +143,7 @@ impl GatewayProcess {
             dialer: dialer.clone(),
             services,
             access: of_callers.clone(),
-            settings: loaded.forwarding.clone(),
+            settings: loaded.config.forwarding.clone(),
             deadline,
             limit: config.limits.calls,
             stop: servers.shutdown().then(move |()| tokio::time::sleep(closing.websockets_after())).boxed(),
@@ -176,7 +172,7 @@ impl GatewayProcess {
 
         let routes = public.map_or(routes, |public| public.routes(router.clone()));
         let routes = Guarded::forwarding(routes, &of_callers, Arc::clone(&forwarder), cores);
-        let routes = routes.with_idle_timeout(loaded.forwarding.idle_timeout);
+        let routes = routes.with_idle_timeout(loaded.config.forwarding.idle_timeout);
         servers.serve("HTTP", crate::http::serve(http_listener, routes, places, servers.shutdown(), closing));
 
         Ok(Self { grpc, http, api, router, forwarder, dialer, servers, tunnels })
@@ -227,7 +223,7 @@ impl GatewayProcess {
 /// The dialer for services that have no tunnel, if `route.forward` is on. Over TLS it presents the gateway's
 /// certificate.
 pub(crate) fn service_dialer(loaded: &Loaded<GatewayConfig>, security: &Security) -> Result<Option<Dialer>, Failure> {
-    let forwarding = &loaded.forwarding;
+    let forwarding = &loaded.config.forwarding;
     if forwarding.scheme != Some(Scheme::Https) {
         return Ok(forwarding.scheme.map(|_| Dialer::tcp()));
     }
@@ -245,7 +241,7 @@ pub(crate) fn service_dialer(loaded: &Loaded<GatewayConfig>, security: &Security
 /// With `route.buffer_uploads`, checks that temporary files can be made. Without this check, the problem would show
 /// only at the first upload.
 fn check_buffer_folder(loaded: &Loaded<GatewayConfig>) -> Result<(), Failure> {
-    if loaded.forwarding.buffer_space_mib.is_none() {
+    if loaded.config.forwarding.buffer_space_mib.is_none() {
         return Ok(());
     }
     let Err(error) = tempfile::tempfile() else { return Ok(()) };
@@ -260,7 +256,7 @@ fn check_buffer_folder(loaded: &Loaded<GatewayConfig>) -> Result<(), Failure> {
 
 /// How long a stop waits for requests and calls. `None`: each server has its own default.
 fn stop_grace(loaded: &Loaded<GatewayConfig>) -> Option<Duration> {
-    loaded.forwarding.stop_grace.or(loaded.tunnels.as_ref().map(|tunnels| tunnels.grace))
+    loaded.config.forwarding.stop_grace.or(loaded.config.tunnels.as_ref().map(|tunnels| tunnels.grace))
 }
 
 async fn start_tunnels(

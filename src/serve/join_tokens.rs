@@ -57,7 +57,7 @@ impl TokenCheck {
         Self {
             cluster: loaded.config.cluster.clone(),
             shard_count: loaded.config.shard_count,
-            is_enforced: loaded.check_join_tokens,
+            is_enforced: loaded.config.check_join_tokens,
             address: address.clone(),
             security: security.clone(),
             elections,

@@ -69,7 +69,7 @@ fn leadership(config: &ManagerConfig) -> Result<&Leadership, Failure> {
 }
 
 fn listed_witnesses(loaded: &Loaded<ManagerConfig>) -> Vec<Address> {
-    loaded.witnesses.iter().flat_map(|it| it.terms.managers.addresses()).cloned().collect()
+    loaded.config.witnesses.iter().flat_map(|it| it.terms.managers.addresses()).cloned().collect()
 }
 
 /// Builds the context for the manager's actors.
@@ -111,11 +111,7 @@ impl ReplicaProcess {
     /// Exit code 1 if a port is in use. Exit code 78 if the store has no election, etcd refuses the credentials, or a
     /// file cannot be read.
     pub async fn from_loaded(loaded: &Loaded<ManagerConfig>) -> Result<Self, Failure> {
-        Self::launch(loaded, &load_security(&loaded.security)?).await
-    }
-
-    pub(crate) async fn launch(loaded: &Loaded<ManagerConfig>, security: &Security) -> Result<Self, Failure> {
-        Self::launch_for(None, loaded, security).await
+        Self::launch_for(None, loaded, &load_security(&loaded.security)?).await
     }
 
     pub(crate) async fn launch_for(
@@ -141,7 +137,7 @@ impl ReplicaProcess {
         let keeper = TableKeeper::new(config.cluster.clone(), address.clone(), witnesses, dialer.clone());
 
         let (elections, roster) = store
-            .elections(store_thread(&servers)?, loaded.witnesses.as_ref(), unit.as_ref(), keeper.hears_leader())
+            .elections(store_thread(&servers)?, loaded.config.witnesses.as_ref(), unit.as_ref(), keeper.hears_leader())
             .await?;
         let check = TokenCheck::new(loaded, security, &address, elections, Arc::clone(&roster));
         let (elections, checking) = check.start(servers.shutdown());

@@ -53,10 +53,10 @@ pub(crate) fn join_options(gateway: &Loaded<GatewayConfig>, cluster: &str, store
         tls_cert_file: absolute(security.cert_file),
         tls_key_file: absolute(security.key_file),
         tls_server_name: security.server_name,
-        calls_over_https: gateway.forwarding.scheme == Some(Scheme::Https),
+        calls_over_https: gateway.config.forwarding.scheme == Some(Scheme::Https),
         service_tls: ServiceTls {
-            ca_file: absolute(gateway.forwarding.ca_file.clone()),
-            server_name: gateway.forwarding.server_name.clone(),
+            ca_file: absolute(gateway.config.forwarding.ca_file.clone()),
+            server_name: gateway.config.forwarding.server_name.clone(),
         },
         executor: None,
     }

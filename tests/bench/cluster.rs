@@ -79,7 +79,7 @@ impl Invoker for Idle {
 
 #[async_trait]
 impl ExecutorApi for Obedient {
-    async fn assign(&self, push: Push) -> std::result::Result<PushAnswer, CallError> {
+    async fn assign(&self, push: Push, _: bool) -> std::result::Result<PushAnswer, CallError> {
         self.0.fetch_add(1, Ordering::Relaxed);
         Ok(applied(push))
     }

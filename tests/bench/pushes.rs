@@ -86,7 +86,7 @@ struct Noting(Arc<Times>);
 
 #[async_trait]
 impl ExecutorApi for Noting {
-    async fn assign(&self, push: Push) -> std::result::Result<PushAnswer, CallError> {
+    async fn assign(&self, push: Push, _: bool) -> std::result::Result<PushAnswer, CallError> {
         let now = Instant::now();
         lock(&self.0.pushes).entry(push.executor).or_default().push((now, push.clone()));
         Ok(applied(push))
@@ -152,7 +152,7 @@ pub async fn p99_beyond_bare() -> Result<Measured> {
     let newest = |executor| lock(&times.pushes).get(executor).and_then(|told| Some(told.last()?.1.clone()));
     // The first call of each connection dials.
     let mut last: BTreeMap<_, _> = bare.keys().filter_map(|executor| Some((*executor, newest(executor)?))).collect();
-    join_all(last.iter().map(|(executor, push)| bare[executor].assign(push.clone()))).await;
+    join_all(last.iter().map(|(executor, push)| bare[executor].assign(push.clone(), false))).await;
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         lock(&times.commits).clear();
@@ -168,7 +168,7 @@ pub async fn p99_beyond_bare() -> Result<Measured> {
         for touched in &bursts {
             lock(&times.pushes).clear();
             let began = Instant::now();
-            let call = |executor| Some(bare.get(executor)?.assign(last.get(executor)?.clone()));
+            let call = |executor| Some(bare.get(executor)?.assign(last.get(executor)?.clone(), false));
             join_all(touched.iter().filter_map(call)).await;
             theirs.extend(lock(&times.pushes).values().flatten().map(|(when, _)| when.duration_since(began)));
         }

@@ -299,14 +299,13 @@ impl ToExecutor {
 
 #[async_trait]
 impl ExecutorApi for ToExecutor {
-    async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
+    async fn assign(&self, push: Push, renew_now: bool) -> Result<PushAnswer, CallError> {
         self.network.told(push.executor, &push.set);
-        self.ask("push", move |front| async move { front.assign(push).await }).await
-    }
-
-    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
-        self.network.told(push.executor, &push.set);
-        self.ask("hint", move |front| async move { front.assign_and_renew(push).await }).await
+        self.ask(
+            if renew_now { "hint" } else { "push" },
+            move |front| async move { front.assign(push, renew_now).await },
+        )
+        .await
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {

@@ -61,7 +61,7 @@ pub trait ShardHost: Send + 'static {
     fn granted_on(&self, _timeline: Timeline) {}
 
     /// Passes on the advice that came with a grant. Called after the shards of that grant are assigned. The advice is
-    /// `None` if the manager is too old to give any.
+    /// `None` before the first grant.
     fn advise(&self, _advice: Option<&Advice>) {}
 
     /// A call to the leader failed, or witnesses had to extend the lease. The next [`advise`](Self::advise) means that a

@@ -91,7 +91,7 @@ impl ExecutorSession {
         let revision = push.set.revision;
         let answer = async move {
             let late = |_| Err(CallError::Unknown(format!("no answer within {deadline:?}")));
-            timeout(deadline, link.assign(*push)).await.unwrap_or_else(late)
+            timeout(deadline, link.assign(*push, false)).await.unwrap_or_else(late)
         };
         ctx.spawn(
             answer.into_actor(self).map(move |answer, actor, ctx| actor.answered(executor, revision, answer, ctx)),
@@ -151,7 +151,7 @@ impl ExecutorSession {
         let link = Arc::clone(&self.link);
         let deadline = self.shared.deadline;
         let executor = push.executor;
-        let answer = async move { timeout(deadline, link.assign_and_renew(*push)).await };
+        let answer = async move { timeout(deadline, link.assign(*push, true)).await };
         ctx.spawn(answer.into_actor(self).map(move |answer, actor, ctx| {
             if !matches!(answer, Ok(Ok(_))) {
                 tracing::debug!(%executor, ?answer, "a hint to renew failed");

@@ -83,12 +83,8 @@ impl GatedLink {
 
 #[async_trait]
 impl ExecutorApi for GatedLink {
-    async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
-        self.while_leading()?.assign(push).await
-    }
-
-    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
-        self.while_leading()?.assign_and_renew(push).await
+    async fn assign(&self, push: Push, renew_now: bool) -> Result<PushAnswer, CallError> {
+        self.while_leading()?.assign(push, renew_now).await
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {

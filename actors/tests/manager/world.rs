@@ -157,7 +157,7 @@ fn claim_of(set: &leasehold_model::ShardSet) -> Claim {
 
 #[async_trait]
 impl ExecutorApi for Scripted {
-    async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
+    async fn assign(&self, push: Push, _: bool) -> Result<PushAnswer, CallError> {
         assert_eq!(push.key_hash, key_hash(&self.key), "R36: a push proves itself");
         let how = {
             let mut state = self.state.lock().unwrap();
@@ -222,7 +222,7 @@ struct Nobody;
 
 #[async_trait]
 impl ExecutorApi for Nobody {
-    async fn assign(&self, _: Push) -> Result<PushAnswer, CallError> {
+    async fn assign(&self, _: Push, _: bool) -> Result<PushAnswer, CallError> {
         Err(CallError::unreachable("nobody there"))
     }
     async fn inspect(&self) -> Result<Inspection, CallError> {

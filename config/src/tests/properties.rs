@@ -29,7 +29,7 @@ fn accepted_text(kind: Kind, g: &mut Gen) -> String {
         Kind::Archive => (*g.choose(&["file:///a b/\"ü", "s3://my-bucket", "s3://b.2-c/a/b=c"]).unwrap()).to_owned(),
         Kind::Endpoint => (*g.choose(&["https://s3.example", "http://127.0.0.1:9000"]).unwrap()).to_owned(),
         Kind::Region => format!("eu-west-{}", u8::arbitrary(g)),
-        Kind::AgentTypes => format!("t{},u", u8::arbitrary(g)),
+        Kind::List => format!("t{},u", u8::arbitrary(g)),
         Kind::Apps => format!("t{}=http://127.0.0.1:{}", u8::arbitrary(g), 1 + u16::arbitrary(g) % 60_000),
     }
 }

@@ -251,23 +251,11 @@ impl Router {
     /// [`RouterError::Refused`] as soon as an executor refuses for good, and [`RouterError::DeadlineExceeded`] when the
     /// time is up. Both say who was tried, how often, and what each answered.
     pub async fn call(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, RouterError> {
-        self.call_in_doubt(invocation, within, &MayHaveRun::default()).await
+        self.call_with_key(invocation, within, &MayHaveRun::default()).await.outcome
     }
 
-    /// As [`Router::call`], for a caller that may stop waiting: `doubt` then says whether the call may have run.
-    ///
-    /// # Errors
-    /// As [`Router::call`].
-    pub async fn call_in_doubt(
-        &self,
-        invocation: Invocation,
-        within: Duration,
-        doubt: &MayHaveRun,
-    ) -> Result<InvocationAnswer, RouterError> {
-        self.call_with_key(invocation, within, doubt).await.outcome
-    }
-
-    /// As [`Router::call_in_doubt`], and also returns the idempotency key that was used.
+    /// As [`Router::call`], and also returns the idempotency key that was used. `doubt` tells a caller that stops waiting
+    /// whether the call may have run.
     pub(crate) async fn call_with_key(
         &self,
         mut invocation: Invocation,

@@ -76,8 +76,7 @@ pub(super) struct Membership {
 }
 
 /// Whether the tunnel `number` is outdated: the table has a newer tunnel of the executor, or has no record of the
-/// executor any more. A manager that is too old for tunnels sends no members at all. In that case no tunnel counts as
-/// outdated.
+/// executor any more. A table without any members is from before this gateway has joined, and outdates no tunnel.
 pub(super) fn is_outdated(members: &Members, executor: ExecutorId, number: TunnelNumber) -> bool {
     members.tunnels.get(&executor).map_or(!members.is_empty(), |record| record.number > number)
 }

@@ -236,9 +236,8 @@ impl Tunnels {
 
     /// Waits until the gateway has first joined the cluster.
     ///
-    /// It also succeeds without a join in two cases. If the manager is too old for tunnels, the gateway only routes. If
-    /// no leader answers but a manager has supplied its last routing table, the gateway uses that table and joins
-    /// later.
+    /// It also succeeds if no leader answers but a manager has supplied its last routing table. The gateway then uses
+    /// that table, and joins later.
     ///
     /// # Errors
     /// The last attempt's error, once [`Settings::join_deadline`] has passed.

@@ -39,7 +39,7 @@ pub(super) fn listed(records: &Records, state: &ClusterState) -> Vec<ProblemStat
     let first = first_of_each_sort(all, |(retrying, _, problem)| (!retrying).then_some(&problem.what));
     first
         .into_iter()
-        .map(|(retrying, name, problem)| ProblemStatus::new(name.clone(), problem.clone(), retrying))
+        .map(|(retrying, name, problem)| ProblemStatus { executor: name.clone(), problem: problem.clone(), retrying })
         .collect()
 }
 

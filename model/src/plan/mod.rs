@@ -72,7 +72,6 @@ impl std::str::FromStr for By {
 
 /// `rebalance.by` and `rebalance.load_warning`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-#[non_exhaustive]
 pub struct Settings {
     /// What is evened out.
     pub by: By,

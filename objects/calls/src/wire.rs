@@ -437,7 +437,7 @@ pub(crate) struct Response {
     /// The id of the request. `None` if the owner has not read the request, and so has run nothing.
     pub answers: Option<Arc<str>>,
     pub with: Result<Answer, Refusal>,
-    /// Whether the owner takes bundles.
+    /// Set in each response that names its request. A caller of 0.1.7 sends bundles only then.
     #[serde(default)]
     pub bundles: bool,
     /// Set in a bundle if this response is only a placeholder. The caller fetches the real one with [`Wants::Collect`]

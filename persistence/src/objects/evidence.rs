@@ -16,9 +16,6 @@ const MAX_CAUSE_BYTES: usize = 500;
 const MAX_TRACEBACK_BYTES: usize = 8192;
 const CAUSED_BY: &str = ", caused by: ";
 
-/// Older releases print this many characters of the column `error`. The summary is padded to this width, so that they
-/// print none of the JSON after it.
-const SUMMARY_WIDTH: usize = 500;
 /// Separates the summary from the other fields, which are JSON.
 const FIELDS_MARK: char = '\u{1e}';
 /// Precedes the traceback, which comes last so that SQL can leave it out.
@@ -125,7 +122,7 @@ impl Evidence {
     pub fn column(&self) -> String {
         let summary = self.report.summary();
         let fields = self.without_traceback().json();
-        let mut text = format!("{summary:SUMMARY_WIDTH$}{FIELDS_MARK}{fields}");
+        let mut text = format!("{summary}{FIELDS_MARK}{fields}");
         if let Some(traceback) = &self.report.traceback {
             text.push(TRACEBACK_MARK);
             text.push_str(traceback);
@@ -187,10 +184,10 @@ mod tests {
     }
 
     #[test]
-    fn v5_the_column_holds_any_text_and_older_releases_print_only_its_summary() {
+    fn v5_the_column_holds_any_text_and_begins_with_its_summary() {
         let report = ErrorReport::new("a\u{1e}b", &["c\u{1f}d".to_owned()], Some("e\0\nf"));
         let evidence = Evidence { at_ms: 1, process: None, attempt: 2, report };
-        assert_eq!(evidence.column()[..SUMMARY_WIDTH].trim_end(), "a b, caused by: c d");
+        assert_eq!(evidence.column().split_once(FIELDS_MARK).unwrap().0, "a b, caused by: c d");
         assert_eq!(LastFailure::from(evidence.column()).evidence, Some(evidence));
         let summary = "an older\u{1e}error".to_owned();
         assert_eq!(LastFailure::from(summary.clone()), LastFailure { summary, evidence: None });

@@ -31,7 +31,6 @@ pub const MAX_SURVEYED: u32 = 4096;
 
 /// A sort of work that an owner runs without a caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Work {
     /// The callback of an alarm.
     Alarm,

@@ -90,7 +90,7 @@ impl Durability {
 
 /// The warnings about settings that can lose commits. The session must not be set up yet.
 ///
-/// If the store's commits will not wait for the synchronous replicas, that is logged here, because the released type
+/// If the store's commits will not wait for the synchronous replicas, that is logged here, because
 /// [`Warning`] has no variant for it.
 pub(crate) async fn check(server: &Server, connection: &mut PgConnection) -> Result<Vec<Warning>, Error> {
     let found = server.bounded(Durability::of(connection)).await;

@@ -4,9 +4,7 @@ use super::{Decoded, Path, any_shard, at_most, condition, executor_id, holdings,
 use crate::bounds::{MAX_IDEMPOTENCY_KEY, MAX_METHOD, MAX_PAYLOAD};
 use crate::wire::invoke_batch_response::Outcome;
 use crate::{status, wire};
-use leasehold_model::agents::{
-    AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE, ShardsPage, ShardsQuery,
-};
+use leasehold_model::agents::{AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE, ShardsPage, ShardsQuery};
 use leasehold_model::error::CallError;
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, ExecutorName, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch};
@@ -81,23 +79,6 @@ pub(crate) fn deletion_answer(wire: wire::DeleteResponse) -> Decoded<DeletionAns
     })
 }
 
-/// `ListAgents`.
-pub(crate) fn agent_query(wire: wire::ListAgentsRequest) -> Decoded<AgentQuery> {
-    if !(1..=MAX_PAGE).contains(&wire.limit) {
-        return Err(InvalidValue::new("limit", wire.limit, format!("1 to {MAX_PAGE}")));
-    }
-    let after = wire.after.map(AgentId::new).transpose().called("after")?;
-    Ok(AgentQuery { shard: any_shard(wire.shard)?, after, limit: wire.limit })
-}
-
-/// The answer to `ListAgents`.
-pub(crate) fn agent_page(wire: wire::ListAgentsResponse) -> Decoded<AgentPage> {
-    at_most("agents", wire.agents.len(), MAX_PAGE as usize)?;
-    let listed = wire.agents.into_iter().enumerate();
-    let agents = listed.map(|(at, it)| listed_agent(it).within(&format!("agents[{at}]"))).collect::<Decoded<_>>()?;
-    Ok(AgentPage { agents, more: wire.more })
-}
-
 fn listed_agent(wire: wire::ListedAgent) -> Decoded<ListedAgent> {
     let standing = match wire::AgentStanding::try_from(wire.standing) {
         Ok(wire::AgentStanding::Working) => AgentStanding::Working,
@@ -111,25 +92,35 @@ fn listed_agent(wire: wire::ListedAgent) -> Decoded<ListedAgent> {
     Ok(ListedAgent { agent: AgentId::new(wire.agent)?, standing })
 }
 
-/// `ListAgents` for several shards.
+/// `ListAgents`. Without `shards`, it asks for `shard` alone.
 pub(crate) fn shards_query(wire: wire::ListAgentsRequest) -> Decoded<ShardsQuery> {
-    if wire.shards.first() != Some(&wire.shard) || !wire.shards.is_sorted_by(|a, b| a < b) {
+    if !(1..=MAX_PAGE).contains(&wire.limit) {
+        return Err(InvalidValue::new("limit", wire.limit, format!("1 to {MAX_PAGE}")));
+    }
+    if wire.shards.first().is_some_and(|first| *first != wire.shard) || !wire.shards.is_sorted_by(|a, b| a < b) {
         let found = format!("{} shards", wire.shards.len());
         return Err(InvalidValue::new("shards", found, "ascending, each once, beginning with `shard`"));
     }
-    let shards = wire.shards.iter().copied().map(any_shard).collect::<Decoded<_>>().called("shards")?;
-    Ok(ShardsQuery { shards, ..agent_query(wire)?.into() })
+
+    let mut shards = vec![any_shard(wire.shard)?];
+    for shard in wire.shards.into_iter().skip(1) {
+        shards.push(any_shard(shard).called("shards")?);
+    }
+    Ok(ShardsQuery { shards, after: wire.after.map(AgentId::new).transpose().called("after")?, limit: wire.limit })
 }
 
-/// The answer to `ListAgents` for several shards.
+/// The answer to `ListAgents`.
 pub(crate) fn shards_page(wire: wire::ListAgentsResponse) -> Decoded<ShardsPage> {
-    let finished = required("finished_shards", wire.finished_shards)?;
+    at_most("agents", wire.agents.len(), MAX_PAGE as usize)?;
     if wire.agent_shards.len() != wire.agents.len() {
         return Err(InvalidValue::new("agent_shards", wire.agent_shards.len(), "one for each agent"));
     }
-    let shards =
-        wire.agent_shards.iter().copied().map(any_shard).collect::<Decoded<Vec<_>>>().called("agent_shards")?;
-    Ok(ShardsPage { agents: shards.into_iter().zip(agent_page(wire)?.agents).collect(), finished })
+
+    let mut agents = Vec::new();
+    for (at, (shard, agent)) in wire.agent_shards.into_iter().zip(wire.agents).enumerate() {
+        agents.push((any_shard(shard).called("agent_shards")?, listed_agent(agent).within(&format!("agents[{at}]"))?));
+    }
+    Ok(ShardsPage { agents, finished: required("finished_shards", wire.finished_shards)? })
 }
 
 /// The answer to `Inspect`.

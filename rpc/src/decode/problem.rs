@@ -32,5 +32,9 @@ pub(super) fn problems(wire: Option<wire::Problems>) -> Decoded<Problems> {
 
 pub(super) fn status(wire: wire::ProblemStatus) -> Decoded<ProblemStatus> {
     let (_, problem) = problem(required("problem", wire.problem)?)?;
-    Ok(ProblemStatus::new(ExecutorName::new(wire.executor).called("executor")?, problem, wire.retrying))
+    Ok(ProblemStatus {
+        executor: ExecutorName::new(wire.executor).called("executor")?,
+        problem,
+        retrying: wire.retrying,
+    })
 }

@@ -65,7 +65,8 @@ fn executor(wire: wire::ExecutorStatus) -> Decoded<ExecutorStatus> {
 }
 
 fn program_status(wire: wire::ProgramStatus) -> Decoded<ProgramStatus> {
-    Ok(ProgramStatus::new(program(wire.program)?, list("executors", wire.executors, ExecutorName::new)?))
+    let executors = list("executors", wire.executors, ExecutorName::new)?;
+    Ok(ProgramStatus { program: program(wire.program)?, executors })
 }
 
 /// Decodes each entry of a list of at most [`MAX_LIST`]. An error names the entry's index.

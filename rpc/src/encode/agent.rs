@@ -3,9 +3,7 @@
 use super::{condition, holdings};
 use crate::wire::invoke_batch_response::Outcome;
 use crate::{status, wire};
-use leasehold_model::agents::{
-    AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, ShardsPage, ShardsQuery,
-};
+use leasehold_model::agents::{AgentStanding, DeletionAnswer, ListedAgent, ShardsPage, ShardsQuery};
 use leasehold_model::error::CallError;
 use leasehold_model::message::{Inspection, Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, ShardId};
@@ -64,40 +62,25 @@ pub(crate) fn deletion_answer(answer: DeletionAnswer) -> wire::DeleteResponse {
 }
 
 /// `ListAgents`.
-pub(crate) fn agent_query(query: AgentQuery) -> wire::ListAgentsRequest {
-    let AgentQuery { shard, after, limit } = query;
-    wire::ListAgentsRequest { shard: shard.0, after: after.map(String::from), limit, shards: Vec::new() }
+pub(crate) fn shards_query(ShardsQuery { shards, after, limit }: ShardsQuery) -> wire::ListAgentsRequest {
+    let shards = Vec::from_iter(shards.iter().map(|shard| shard.0));
+    let shard = shards.first().copied().unwrap_or_default();
+    wire::ListAgentsRequest { shard, after: after.map(String::from), limit, shards }
 }
 
 /// The answer to `ListAgents`.
-pub(crate) fn agent_page(page: AgentPage) -> wire::ListAgentsResponse {
-    let listed = |ListedAgent { agent, standing }| {
+pub(crate) fn shards_page(page: ShardsPage) -> wire::ListAgentsResponse {
+    let listed = |(shard, ListedAgent { agent, standing }): (ShardId, ListedAgent)| {
         let standing = match standing {
             AgentStanding::Working => wire::AgentStanding::Working,
             AgentStanding::Idle => wire::AgentStanding::Idle,
             AgentStanding::Unloaded => wire::AgentStanding::Unloaded,
             AgentStanding::Suspended => wire::AgentStanding::Suspended,
         };
-        wire::ListedAgent { agent: agent.into(), standing: standing.into() }
+        (shard.0, wire::ListedAgent { agent: agent.into(), standing: standing.into() })
     };
-    wire::ListAgentsResponse {
-        agents: page.agents.into_iter().map(listed).collect(),
-        more: page.more,
-        ..Default::default()
-    }
-}
-
-/// `ListAgents` for several shards. An executor that does not know `shards` lists `first`.
-pub(crate) fn shards_query(first: ShardId, query: ShardsQuery) -> wire::ListAgentsRequest {
-    let ShardsQuery { shards, after, limit } = query;
-    let shards = shards.iter().map(|shard| shard.0).collect();
-    wire::ListAgentsRequest { shards, ..agent_query(AgentQuery { shard: first, after, limit }) }
-}
-
-/// The answer to `ListAgents` for several shards.
-pub(crate) fn shards_page(page: ShardsPage) -> wire::ListAgentsResponse {
-    let agent_shards = page.agents.iter().map(|(shard, _)| shard.0).collect();
-    wire::ListAgentsResponse { agent_shards, finished_shards: Some(page.finished), ..agent_page(page.into_plain()) }
+    let (agent_shards, agents) = page.agents.into_iter().map(listed).unzip();
+    wire::ListAgentsResponse { agents, more: page.finished == 0, agent_shards, finished_shards: Some(page.finished) }
 }
 
 /// The answer to `Inspect`.

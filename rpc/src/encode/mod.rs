@@ -18,8 +18,7 @@ mod status;
 pub(crate) mod witness;
 
 pub(crate) use agent::{
-    agent_page, agent_query, answer, batched_call, batched_outcome, deletion, deletion_answer, inspection, invocation,
-    shards_page, shards_query,
+    answer, batched_call, batched_outcome, deletion, deletion_answer, inspection, invocation, shards_page, shards_query,
 };
 pub(crate) use cluster::{draining, explanation, routing_table, shard};
 pub(crate) use follow::{followed, host_report, subscription};

@@ -46,8 +46,7 @@ impl From<Denied> for CallError {
         match denied {
             Denied::Tls => Self::unreachable(denied),
             Denied::Token(TokenKind::Admin) => Refusal::BadCredential(Credential::AdminToken).into(),
-            // All three are reported as `JoinToken`, because a new variant would break programs that match `Credential`
-            // exhaustively.
+            // Peers of 0.1.7 know no other credential for these.
             Denied::Certificate | Denied::Token(TokenKind::Join | TokenKind::Caller) => {
                 Refusal::BadCredential(Credential::JoinToken).into()
             }

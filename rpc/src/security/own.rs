@@ -11,7 +11,6 @@ use leasehold_model::Address;
 
 /// Who connects to a process, and so verifies its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DialledBy {
     /// Callers, who may trust other authorities and use any name.
     Callers,

@@ -10,7 +10,6 @@ use serde::Serialize;
 
 /// The answer to `GetSecurityStatus`. The default means that there is nothing to report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct SecurityStatus {
     /// One sentence for each listener that other machines can use without credentials.
     pub open: Vec<String>,
@@ -22,7 +21,6 @@ pub struct SecurityStatus {
 
 /// A caller that will be refused after the transition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct InsecureCaller {
     /// Its IP address.
     pub host: String,

@@ -74,8 +74,7 @@ impl ExecutorService for Handlers {
         let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
         let renew_now = request.get_ref().renew_now;
         let push = decode::push(request.into_inner()).map_err(invalid)?;
-        let outcome = if renew_now { self.api.assign_and_renew(push) } else { self.api.assign(push) };
-        answered(outcome.await, |answer| encode::push_answer(&answer))
+        answered(self.api.assign(push, renew_now).await, |answer| encode::push_answer(&answer))
     }
 
     async fn inspect(&self, _: Request<wire::InspectRequest>) -> Result<Response<wire::InspectResponse>, Status> {
@@ -88,11 +87,7 @@ impl ExecutorService for Handlers {
         request: Request<wire::ListAgentsRequest>,
     ) -> Result<Response<wire::ListAgentsResponse>, Status> {
         let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
-        if !request.get_ref().shards.is_empty() {
-            let query = decode::shards_query(request.into_inner()).map_err(invalid)?;
-            return answered(self.api.list_agents_of(query).await, encode::shards_page);
-        }
-        let query = decode::agent_query(request.into_inner()).map_err(invalid)?;
-        answered(self.api.list_agents(query).await, encode::agent_page)
+        let query = decode::shards_query(request.into_inner()).map_err(invalid)?;
+        answered(self.api.list_agents(query).await, encode::shards_page)
     }
 }

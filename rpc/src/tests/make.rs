@@ -1,6 +1,6 @@
 //! Arbitrary model values.
 
-use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE};
+use leasehold_model::agents::{AgentStanding, DeletionAnswer, ListedAgent, MAX_PAGE, ShardsPage, ShardsQuery};
 use leasehold_model::follower_mark::kind_of;
 use leasehold_model::message::*;
 use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
@@ -344,21 +344,21 @@ impl Make for DeletionAnswer {
     }
 }
 
-impl Make for AgentQuery {
+impl Make for ShardsQuery {
     fn make(g: &mut Gen) -> Self {
         let limit = u32::arbitrary(g) % MAX_PAGE + 1;
-        Self { shard: ShardId::make(g), after: maybe(g, AgentId::make), limit }
+        Self { shards: vec![ShardId::make(g)], after: maybe(g, AgentId::make), limit }
     }
 }
 
-impl Make for AgentPage {
+impl Make for ShardsPage {
     fn make(g: &mut Gen) -> Self {
         let listed = |g: &mut Gen| {
             let standings =
                 [AgentStanding::Working, AgentStanding::Idle, AgentStanding::Unloaded, AgentStanding::Suspended];
-            ListedAgent { agent: AgentId::make(g), standing: *g.choose(&standings).unwrap() }
+            (ShardId::make(g), ListedAgent { agent: AgentId::make(g), standing: *g.choose(&standings).unwrap() })
         };
-        Self { agents: some(g, listed), more: bool::arbitrary(g) }
+        Self { agents: some(g, listed), finished: u32::arbitrary(g) }
     }
 }
 

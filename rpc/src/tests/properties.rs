@@ -3,7 +3,7 @@
 use super::golden;
 use super::make::Any;
 use crate::{decode, encode, fuzzing, wire};
-use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer};
+use leasehold_model::agents::{DeletionAnswer, ShardsPage, ShardsQuery};
 use leasehold_model::message::*;
 use leasehold_model::protocol::Grant;
 use leasehold_model::protocol::{Deregistration, Registration, Renewal};
@@ -54,10 +54,10 @@ round_trips! {
         v => encode::draining(v.0, v.1), w => decode::draining(w);
     an_inspection_arrives_as_it_was_sent: Inspection, InspectResponse,
         v => encode::inspection(v), w => decode::inspection(w);
-    a_question_for_agents_arrives_as_it_was_sent: AgentQuery, ListAgentsRequest,
-        v => encode::agent_query(v), w => decode::agent_query(w);
-    a_page_of_agents_arrives_as_it_was_sent: AgentPage, ListAgentsResponse,
-        v => encode::agent_page(v), w => decode::agent_page(w);
+    a_question_for_agents_arrives_as_it_was_sent: ShardsQuery, ListAgentsRequest,
+        v => encode::shards_query(v), w => decode::shards_query(w);
+    a_page_of_agents_arrives_as_it_was_sent: ShardsPage, ListAgentsResponse,
+        v => encode::shards_page(v), w => decode::shards_page(w);
     a_deletion_arrives_as_it_was_sent: AgentId, DeleteRequest,
         v => encode::deletion(v), w => decode::deletion(w);
     a_deletions_answer_arrives_as_it_was_sent: DeletionAnswer, DeleteResponse,

@@ -1,7 +1,7 @@
 //! One plain value of everything that is said.
 
 use leasehold_model::ClusterName;
-use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent};
+use leasehold_model::agents::{AgentStanding, DeletionAnswer, ListedAgent, ShardsPage, ShardsQuery};
 use leasehold_model::follow::ExecutorKind;
 use leasehold_model::follow::Subscription;
 use leasehold_model::holder::Life;
@@ -175,17 +175,17 @@ pub(crate) fn deletion_answer() -> DeletionAnswer {
     DeletionAnswer { shard, epoch, executor }
 }
 
-pub(crate) fn agent_query() -> AgentQuery {
-    AgentQuery { shard: ShardId(300), after: Some(invocation().agent), limit: 1000 }
+pub(crate) fn shards_query() -> ShardsQuery {
+    ShardsQuery { shards: vec![ShardId(300)], after: Some(invocation().agent), limit: 1000 }
 }
 
-pub(crate) fn agent_page() -> AgentPage {
+pub(crate) fn shards_page() -> ShardsPage {
     let standings = [AgentStanding::Working, AgentStanding::Idle, AgentStanding::Unloaded, AgentStanding::Suspended];
     let listed = |standing: AgentStanding| {
         let agent = AgentId::new(format!("counter/{}", standing.as_str())).unwrap();
-        ListedAgent { agent, standing }
+        (ShardId(300), ListedAgent { agent, standing })
     };
-    AgentPage { agents: standings.into_iter().map(listed).collect(), more: true }
+    ShardsPage { agents: standings.into_iter().map(listed).collect(), finished: 0 }
 }
 
 pub(super) fn host_report() -> HostReport {

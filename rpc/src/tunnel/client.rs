@@ -6,8 +6,8 @@
 use super::dial::{in_turn, race, step, upgrade};
 use super::service::{self, Connection, Signals};
 use super::{Hello, TUNNEL_PATH, Timing, TunnelService};
-use crate::backoff::Backoff;
 use crate::channel::Dialer;
+use leasehold_model::backoff::Backoff;
 use leasehold_model::membership::{Secret, TunnelNumber};
 use leasehold_model::{Address, ExecutorId};
 use rand::rngs::StdRng;

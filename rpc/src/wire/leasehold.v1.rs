@@ -5068,7 +5068,7 @@ pub struct ListAgentsRequest {
     /// How many at most: 1 to 1000.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
-    /// To list several shards, held here or not: all of them, ascending, beginning with `shard`. `after` is of the first.
+    /// To list several shards: all of them, ascending, beginning with `shard`. `after` is of the first.
     #[prost(uint32, repeated, tag = "50")]
     pub shards: ::prost::alloc::vec::Vec<u32>,
 }
@@ -5080,10 +5080,10 @@ pub struct ListAgentsResponse {
     /// Whether `shard` may have more agents.
     #[prost(bool, tag = "2")]
     pub more: bool,
-    /// With `shards`: the shard of each agent.
+    /// The shard of each agent.
     #[prost(uint32, repeated, tag = "50")]
     pub agent_shards: ::prost::alloc::vec::Vec<u32>,
-    /// With `shards`: how many of them have no further agents. Absent if the executor listed `shard` alone.
+    /// How many of the shards have no further agents.
     #[prost(uint32, optional, tag = "51")]
     pub finished_shards: ::core::option::Option<u32>,
 }

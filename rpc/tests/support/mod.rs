@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use futures::StreamExt;
 use leasehold_model::ClusterName;
-use leasehold_model::agents::{AgentPage, AgentQuery, AgentStanding, DeletionAnswer, ListedAgent};
+use leasehold_model::agents::{AgentStanding, DeletionAnswer, ListedAgent, ShardsPage, ShardsQuery};
 use leasehold_model::error::CallError;
 use leasehold_model::follow::ExecutorKind;
 use leasehold_model::holder::Life;
@@ -124,9 +124,9 @@ pub fn deleted() -> DeletionAnswer {
     DeletionAnswer { shard, epoch, executor }
 }
 
-pub fn page() -> AgentPage {
+pub fn page() -> ShardsPage {
     let listed = ListedAgent { agent: invocation().agent, standing: AgentStanding::Unloaded };
-    AgentPage { agents: vec![listed], more: true }
+    ShardsPage { agents: vec![(leasehold_model::ShardId(3), listed)], finished: 0 }
 }
 
 pub fn table(revision: u64) -> Arc<RoutingTable> {
@@ -179,7 +179,7 @@ pub enum Asked {
     Assign(Push),
     Invoke(Invocation, Duration),
     Delete(AgentId, Duration),
-    ListAgents(AgentQuery),
+    ListAgents(ShardsQuery),
 }
 
 /// Answers with the samples above, or with one error; each call but renewals first takes a permit of the gate.
@@ -278,7 +278,7 @@ impl Manager for Fake {
 
 #[async_trait]
 impl ExecutorApi for Fake {
-    async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
+    async fn assign(&self, push: Push, _: bool) -> Result<PushAnswer, CallError> {
         self.answer(Some(Asked::Assign(push)), PushAnswer { applied: true, claim: Some(claim()) }).await
     }
 
@@ -286,7 +286,7 @@ impl ExecutorApi for Fake {
         self.answer(None, inspection()).await
     }
 
-    async fn list_agents(&self, query: AgentQuery) -> Result<AgentPage, CallError> {
+    async fn list_agents(&self, query: ShardsQuery) -> Result<ShardsPage, CallError> {
         self.answer(Some(Asked::ListAgents(query)), page()).await
     }
 }

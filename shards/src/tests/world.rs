@@ -97,8 +97,7 @@ pub fn cluster(shards: u32, test: impl AsyncFnOnce(&World)) {
 }
 
 pub fn cluster_by(shards: u32, by: By, test: impl AsyncFnOnce(&World)) {
-    let mut placement = plan::Settings::default();
-    placement.by = by;
+    let placement = plan::Settings { by, load_warning: None };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     LocalSet::new().block_on(&runtime, async {
         let lease = Ttl::from_duration(LEASE).unwrap();

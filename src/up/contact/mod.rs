@@ -143,7 +143,7 @@ impl Contact {
         let shared = Shared {
             id,
             values: Arc::clone(&plan.values),
-            has_witnesses: plan.manager.witnesses.is_some(),
+            has_witnesses: plan.manager.config.witnesses.is_some(),
             ignores_links: plan.options.ignore_broken_links,
             state: Mutex::new(State { core, now: Tick::ZERO, advanced_at: Instant::now() }),
             mandate: watch::Sender::new(verdict.mandate),

@@ -65,8 +65,7 @@ impl Cluster {
         for command in (0..executors).map(|executor| register(executor, lease)).chain([deal]) {
             assert!(draft.apply(&command).is_ok(), "{command:?} is refused");
         }
-        let mut placement = plan::Settings::default();
-        placement.by = By::Load;
+        let placement = plan::Settings { by: By::Load, load_warning: None };
         let (program, membership) = Default::default();
         let settings =
             Settings { lease, settle: Duration::ZERO, max_moves: 128, placement, program, membership, witnesses: None };

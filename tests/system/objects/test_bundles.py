@@ -87,18 +87,6 @@ def test_m2_after_a_break_in_collecting_the_one_repeat_waits_for_another_owner(f
     assert min(pauses) >= 1
 
 
-@pytest.mark.slow
-def test_m11_an_owner_that_does_not_offer_bundles_gets_none(fresh: Cluster, front: Front) -> None:
-    def as_older(request):
-        status, content_type, text = front.forward(request)
-        return status, content_type, text.replace(',"bundles":true', "")
-
-    front.usual = as_older
-    for _ in range(4):
-        call_together(fresh)
-    assert not any(it.body.startswith(b"[") for it in front.seen)
-
-
 def test_m2_a_call_stores_one_row_beside_its_object(shared: Cluster) -> None:
     for app in (shared.owner, shared.spare):
         app.run(key := shared.key(), ["add", 1])

@@ -180,8 +180,7 @@ async fn f13_no_error_names_an_executor_or_its_address() {
 
 #[test]
 fn f13_the_logged_caller_is_the_last_address_that_no_trusted_proxy_has() {
-    let mut settings = Settings::default();
-    settings.trusted_proxies = vec!["10.0.0.0/8".parse().unwrap()];
+    let settings = Settings { trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()], ..Settings::default() };
     for (peer, lines, caller) in [
         ("192.0.2.1", &["192.0.2.7"][..], "192.0.2.1"),
         ("10.0.0.1", &[], "10.0.0.1"),

@@ -195,7 +195,7 @@ impl Invoker for Executor {
 
 #[async_trait]
 impl ExecutorApi for Executor {
-    async fn assign(&self, _: Push) -> Result<PushAnswer, CallError> {
+    async fn assign(&self, _: Push, _: bool) -> Result<PushAnswer, CallError> {
         unreachable!("no push passes a gateway")
     }
 

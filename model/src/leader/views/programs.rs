@@ -2,7 +2,6 @@
 
 use super::View;
 use super::reports::list;
-use crate::follow::ExecutorKind;
 use crate::ids::{ExecutorName, ServiceName};
 use crate::program::{AGENTS_SERVICE, Program};
 use crate::report::ProgramStatus;
@@ -17,13 +16,11 @@ impl View {
         for executor in status.executors.iter().filter(|it| !it.superseded) {
             let Some(program) = self.records.get(executor.id).and_then(|it| it.program.as_deref()) else { continue };
             programs.entry(program).or_default().push(executor.name.clone());
-            // If an executor names no service, guess it. Only agent executors are dialled or have an oplog store.
-            let has_agents = executor.kind == ExecutorKind::Dialled || executor.condition.oplog_store != 0;
-            let service = program.service.as_ref().map(ServiceName::as_str).or(has_agents.then_some(AGENTS_SERVICE));
+            let service = program.service.as_ref().map(ServiceName::as_str);
             services.entry(service).or_default().push(&executor.name);
         }
         status.notes.extend(mixed_services(services));
-        let listed = |(program, executors): (&Program, _)| ProgramStatus::new(program.clone(), executors);
+        let listed = |(program, executors): (&Program, _)| ProgramStatus { program: program.clone(), executors };
         status.programs = programs.into_iter().map(listed).collect();
         status.version = self.settings.program.version.clone();
     }

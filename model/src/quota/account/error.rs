@@ -49,7 +49,7 @@ pub enum QuotaError {
         /// The name that was asked for.
         resource: String,
     },
-    /// The manager defines no resource, or is too old to know quotas.
+    /// The manager defines no resource.
     #[error("no quota is named {resource:?}: the manager defines none, or its version has no quotas")]
     NoQuotas {
         /// The name that was asked for.

@@ -1,13 +1,11 @@
 //! Sends the requests that are made at the same moment for one owner as one HTTP request, a *bundle*. That costs the
 //! owner's application far less than an HTTP request for each.
 //!
-//! Each request keeps its own id and deadline, and is repeated separately. An owner is sent bundles only after one of
-//! its responses has announced that it supports them.
+//! Each request keeps its own id and deadline, and is repeated separately.
 
 use super::Shared;
 use super::post::{Destination, Part};
 use crate::wire::{MAX_BUNDLED, Request, Response, Wants};
-use hashlink::LruCache;
 use leasehold_gateway::direct::Reuse;
 use leasehold_gateway::router::policy::Outcome;
 use leasehold_model::ExecutorId;
@@ -23,7 +21,6 @@ const MAX_PART_BYTES: usize = 4096;
 /// A request with less time left than this is sent alone. In a bundle, the owner's refusal would wait for the other
 /// responses, and might arrive too late.
 const MIN_WITHIN_MS: u64 = 1000;
-const MAX_OWNERS: usize = 4096;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum OwnerId {
@@ -52,23 +49,9 @@ struct Bundle {
     parts: Vec<(Arc<Part>, Reply)>,
 }
 
-pub(super) struct Bundles {
-    is_supported: Mutex<LruCache<OwnerId, bool>>,
-    /// The bundles that are being filled.
-    waiting: Mutex<HashMap<Lane, Bundle>>,
-}
-
-impl Default for Bundles {
-    fn default() -> Self {
-        Self { is_supported: LruCache::new(MAX_OWNERS).into(), waiting: Mutex::default() }
-    }
-}
-
-impl Bundles {
-    pub fn note_support(&self, to: &Destination, is_supported: bool) {
-        lock(&self.is_supported).insert(to.into(), is_supported);
-    }
-}
+/// The bundles that are being filled.
+#[derive(Default)]
+pub(super) struct Bundles(Mutex<HashMap<Lane, Bundle>>);
 
 impl Shared {
     /// Adds `part`, the encoded `request`, to the next bundle for `to`. Returns its future response, or `None` if it
@@ -103,7 +86,7 @@ impl Shared {
         };
         let lane = (OwnerId::from(to), discriminant(&request.wants));
         let fits = is_quick && part.json.len() <= MAX_PART_BYTES && request.within_ms >= MIN_WITHIN_MS;
-        if !fits || lock(&self.bundles.is_supported).peek(&lane.0) != Some(&true) {
+        if !fits {
             return None;
         }
 
@@ -112,7 +95,7 @@ impl Shared {
             tokio::spawn(Arc::clone(self).send_waiting(lane.clone()));
             Bundle { to: to.clone(), key: key.clone(), parts: Vec::new() }
         };
-        let mut lanes = lock(&self.bundles.waiting);
+        let mut lanes = lock(&self.bundles.0);
         let next = lanes.entry(lane.clone()).or_insert_with_key(start);
         next.parts.push((Arc::clone(part), reply));
         if next.parts.len() == MAX_BUNDLED
@@ -127,7 +110,7 @@ impl Shared {
     async fn send_waiting(self: Arc<Self>, lane: Lane) {
         // Let the other tasks that are ready add their requests first.
         tokio::task::yield_now().await;
-        let waiting = lock(&self.bundles.waiting).remove(&lane);
+        let waiting = lock(&self.bundles.0).remove(&lane);
         if let Some(bundle) = waiting {
             self.send_bundle(bundle).await;
         }

@@ -78,7 +78,6 @@ impl Shared {
                 Ok(responses) => responses.into_iter(),
                 Err(outcome) => return vec![Err(outcome); parts.len()],
             };
-            self.bundles.note_support(to, responses.as_slice().iter().any(|it| it.bundles));
 
             // Only the parts that were sent have responses.
             let mut ends = Vec::with_capacity(parts.len());

@@ -213,14 +213,9 @@ struct HeardLink {
 
 #[async_trait]
 impl ExecutorApi for HeardLink {
-    async fn assign(&self, push: Push) -> Result<PushAnswer, CallError> {
+    async fn assign(&self, push: Push, renew_now: bool) -> Result<PushAnswer, CallError> {
         self.world.happen(Event::Told { host: self.host.clone(), to: push.executor, set: push.set.clone() });
-        self.inner.assign(push).await
-    }
-
-    async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
-        self.world.happen(Event::Told { host: self.host.clone(), to: push.executor, set: push.set.clone() });
-        self.inner.assign_and_renew(push).await
+        self.inner.assign(push, renew_now).await
     }
 
     async fn inspect(&self) -> Result<Inspection, CallError> {
