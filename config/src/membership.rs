@@ -25,7 +25,7 @@ key!(
     "How long an executor without a tunnel is shown as reconnecting. After that it is shown as gone."
 );
 
-/// Reads the section. A binary whose `keys` lack it gets the defaults.
+/// Reads the section.
 pub(crate) fn read(reader: &mut Reader) -> Settings {
     let heartbeat = reader.duration(&HEARTBEAT);
     let liveness = reader.duration(&LIVENESS);

@@ -41,6 +41,7 @@ mod quota_reservations;
 mod quotas;
 mod reachability;
 mod registration;
+mod releases;
 mod replicas;
 #[cfg(target_os = "linux")]
 mod restarts;

@@ -1,5 +1,7 @@
 use crate::world::{LEASE, Pushes, Scripted, World, local, refused, settings};
 use leasehold_model::error::Refusal;
+use leasehold_model::progress::Progress;
+use leasehold_model::protocol::Renewal;
 use leasehold_model::status::Detail;
 use leasehold_rpc::manager::Manager;
 use std::time::Duration;
@@ -57,6 +59,9 @@ async fn a_doubtful_holder_is_ruled_out_before_anybody_else_is_granted() {
             sleep(Duration::from_secs(5)).await;
         }
         w.live(&[&b], Duration::from_secs(10)).await;
+        let answer_to_roll_call = Renewal { progress: Some(Progress::default()), ..b.renewal() };
+        w.manager.renew(answer_to_roll_call).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
         assert!(!a.admits());
         assert_eq!(w.owned(&b), 8);
     })

@@ -65,16 +65,6 @@ async fn a_bad_reservation_is_refused_by_field_before_it_is_routed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reservation_with_an_unknown_outcome_at_an_executor_names_the_key_to_repeat_it_with() {
-    let scene = Scene::new().await;
-    scene.fail(CallError::Unknown("reset".into()));
-    let answer = scene.post("/v1/quotas/api/reservations", &[], "").await;
-    assert_eq!((answer.status.as_u16(), answer.problem()["may_have_run"].as_bool()), (504, Some(true)));
-    let sent = scene.executor.last.lock().unwrap().take().unwrap().idempotency_key.unwrap();
-    assert_eq!(answer.header("idempotency-key"), Some(sent.as_str()));
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_budget_that_is_spent_for_good_has_no_retry_after() {
     for (path, body, waited) in
         [(ADD, "1", false), (ADD, "1", true), (RESERVATIONS, "", false), (RESERVATIONS, "", true)]

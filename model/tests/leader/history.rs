@@ -127,11 +127,11 @@ fn the_oldest_entries_make_room() {
 fn an_entry_with_too_many_owners_is_bounded_and_counts_every_shard() {
     let mut w = World::with(300, leasehold_model::leader::Settings { settle: Duration::from_secs(1), ..settings() });
     for n in 1..=300 {
-        let mut registration = World::registration(1, &format!("e{n}"), &format!("127.0.0.1:{n}"));
-        registration.executor = executor(n);
-        w.ask_to_register(1, registration);
+        // They have just been heard, so no roll call splits the commit.
+        w.now = w.now.plus(Duration::from_millis(1));
+        w.register(n);
     }
-    wait(&mut w, 1, &[]);
+    w.pass_time(Duration::from_millis(701));
     let transfers = &entries(&w)[0].transfers;
     assert_eq!((transfers.len(), transfers.iter().map(|it| it.count).sum::<u32>()), (MAX_TRANSFERS + 1, 300));
 }

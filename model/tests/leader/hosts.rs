@@ -261,16 +261,14 @@ fn explain_says_whom_a_slow_hand_over_waited_for() {
 
 /// E11
 #[test]
-fn hosts_that_name_no_service_are_accepted_and_noted_only_beside_agents() {
+fn hosts_that_name_no_service_are_accepted_without_a_note() {
     let mut settings = settings();
     settings.program.service = "carts".parse().ok();
     let program = settings.program.clone();
     let mut w = World::with(4, settings);
-    w.ask_to_register(H1, Registration { program, ..World::registration(H1, "new", "127.0.0.1:80") });
-    w.ask_to_register(H2, World::registration(H2, "old", "127.0.0.1:81"));
+    w.ask_to_register(H1, Registration { program, ..World::registration(H1, "named", "127.0.0.1:80") });
+    w.ask_to_register(H2, World::registration(H2, "unnamed", "127.0.0.1:81"));
     let renewal = w.renew(H2);
     w.grant(renewal);
     assert_eq!(w.full_status().notes, [""; 0]);
-    w.register(3);
-    assert!(w.full_status().notes[0].starts_with("agents (e3) and library hosts (old, new)"));
 }

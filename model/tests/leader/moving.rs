@@ -85,7 +85,7 @@ fn a_lease_that_ends_frees_what_was_being_released() {
     w.renew(2);
     for _ in 0..7 {
         w.pass_time(Duration::from_secs(10));
-        w.ask_to_renew(w.renewal(2, w.up_to_date_claim(2), i64::MAX as u64));
+        w.report_served(2);
     }
     assert!(w.stored.executor(executor(1)).is_none());
     assert_eq!(w.owned(2), 8);
@@ -133,6 +133,7 @@ fn moves_on_their_way_are_limited_and_unassigned_shards_are_not() {
     while !w.releasing(1).is_empty() {
         assert!(w.releasing(1).len() <= 3);
         w.push_answered(1, w.claim_of_last_push(1));
+        w.report_served(2);
         passes += 1;
         assert!(passes < 100);
     }
@@ -175,6 +176,7 @@ fn whoever_drains_is_given_nothing_and_gives_everything_back() {
         w.renew(3);
     }
     assert_eq!((w.owned(2), w.owned(3)), (0, 9));
+    w.report_served(3);
     w.drain("e2", false);
     assert_eq!(w.releasing(3).len(), 4, "and takes its share when it stays after all");
 }
@@ -257,7 +259,8 @@ fn with_more_executors_than_even_shares_everybody_gets_one() {
     for n in 1..=600 {
         w.register(n);
     }
-    w.pass_time(Duration::from_secs(4));
+    w.pass_time(Duration::from_secs(3));
+    w.answer_prompts();
     let counts: Vec<usize> = {
         let mut by = std::collections::BTreeMap::new();
         for (_, row) in w.stored.shards() {

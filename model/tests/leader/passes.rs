@@ -32,6 +32,7 @@ fn a_lapsed_lease_is_reaped_at_its_deadline_before_anything_is_planned() {
     w.pass_time(Duration::from_nanos(1));
     assert_eq!(w.now, ends);
     assert!(w.stored.executor(executor(1)).is_none());
+    w.answer_prompts();
     let reap = w.written.iter().position(|batch| matches!(batch[..], [Command::Reap(_)])).unwrap();
     let grants =
         |batch: &Vec<Command>| batch.iter().any(|c| matches!(c, Command::Plan(plan) if !plan.grants.is_empty()));
@@ -316,6 +317,7 @@ fn a_later_registration_does_not_prolong_the_wait_of_a_cold_cluster() {
     w.register(2);
     assert_eq!(w.noted(&Note::Settling), 1);
     w.pass_time(Duration::from_secs(1));
+    w.answer_prompts();
     assert_eq!((w.owned(1), w.owned(2)), (4, 4));
 }
 

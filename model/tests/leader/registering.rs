@@ -246,6 +246,7 @@ fn a_cold_cluster_waits_so_that_the_first_executor_is_not_given_everything() {
     w.pass_time(Duration::from_millis(1499));
     assert_eq!((w.owned(1), w.owned(2), w.owned(3)), (0, 0, 0));
     w.pass_time(Duration::from_millis(2));
+    w.answer_prompts();
     assert_eq!((w.owned(1), w.owned(2), w.owned(3)), (3, 3, 3));
     let joined = w.now;
     w.register(4);

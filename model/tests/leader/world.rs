@@ -9,6 +9,7 @@ use leasehold_model::leader::{
     BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Leader, Note, Reply, RequestId, Settings,
 };
 use leasehold_model::message::{LeaseKey, Push};
+use leasehold_model::progress::Progress;
 use leasehold_model::protocol::{Ending, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::state::{ClusterState, ShardState};
@@ -258,6 +259,20 @@ impl World {
     pub fn renew(&mut self, n: u128) -> RequestId {
         let renewal = self.renewal(n, self.up_to_date_claim(n), i64::MAX as u64);
         self.ask_to_renew(renewal)
+    }
+
+    /// Each executor that was prompted renews, as one that is alive does.
+    pub fn answer_prompts(&mut self) {
+        while let Some(at) = self.other.iter().position(|effect| matches!(effect, Effect::Prompt(_))) {
+            let Effect::Prompt(push) = self.other.remove(at) else { unreachable!() };
+            self.report_served(push.executor.0.as_u128());
+        }
+    }
+
+    /// Executor `n` renews, and reports that it serves all of its shards.
+    pub fn report_served(&mut self, n: u128) {
+        let progress = Some(Progress { number: self.request().0, ..Progress::default() });
+        self.ask_to_renew(Renewal { progress, ..self.renewal(n, self.up_to_date_claim(n), i64::MAX as u64) });
     }
 
     pub fn up_to_date_claim(&self, n: u128) -> Claim {

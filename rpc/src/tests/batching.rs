@@ -51,7 +51,6 @@ impl Invoker for Echo {
 #[derive(Clone, Copy)]
 enum Batches {
     Pass,
-    Unknown,
     /// The stream fails after its first answer, with a status that looks like a refusal.
     Break,
 }
@@ -76,7 +75,6 @@ impl AgentService for Relay {
         let failure = stream::iter([Err(status::refused(&Refusal::Unheard))]);
         Ok(Response::new(match self.1 {
             Batches::Pass => answers.await?.boxed(),
-            Batches::Unknown => return Err(Status::unimplemented("")),
             Batches::Break => answers.await?.take(1).chain(failure).boxed(),
         }))
     }
@@ -167,15 +165,6 @@ async fn a_slow_call_delays_no_other_of_its_batch_and_is_cancelled_when_its_call
     }
     assert_eq!(stand.batches(), [2]);
     drop(timeout(PATIENCE / 2, stand.hanging.acquire()).await.expect("the call runs on"));
-}
-
-#[tokio::test]
-async fn an_executor_that_does_not_know_batches_gets_each_call_alone_and_is_asked_once() {
-    let stand = Stand::start(Batches::Unknown, Limits::default()).await;
-    for _ in 0..3 {
-        assert_eq!(stand.echoes(4).await, [Ok(0), Ok(1), Ok(2), Ok(3)]);
-    }
-    assert_eq!(stand.batches(), [3]);
 }
 
 #[tokio::test]

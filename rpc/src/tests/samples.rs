@@ -7,6 +7,7 @@ use leasehold_model::follow::Subscription;
 use leasehold_model::holder::Life;
 use leasehold_model::host_report::{HostReport, ShardRefusal};
 use leasehold_model::message::*;
+use leasehold_model::program::Program;
 use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::status::{ClusterStatus, ExecutorStatus};
@@ -61,14 +62,20 @@ pub(crate) fn registration() -> Registration {
         shard_count: Some(ShardCount::new(1024).unwrap()),
         zone: Some("zone-a".to_owned()),
         weight: Weight::new(200).unwrap(),
+        program: program(),
         ..Registration::new(ClusterName::new("main").unwrap(), life, name, address)
     }
+}
+
+fn program() -> Program {
+    Program::new(None, "0.1.7".parse().ok())
 }
 
 pub(crate) fn renewal() -> Renewal {
     Renewal {
         epoch_floors: vec![(ShardId(9), ShardEpoch::owned(77).unwrap())],
         condition: condition(),
+        program: program(),
         ..Renewal::new(executor(), LeaseKey([7; 32]), claim(), GrantSeq(4))
     }
 }

@@ -2411,7 +2411,7 @@ pub struct RegisterRequest {
     /// What its host cannot serve; absent means that it is fit and refuses nothing.
     #[prost(message, optional, tag = "30")]
     pub report: ::core::option::Option<HostReport>,
-    /// Its service and version. Absent: not checked.
+    /// Its service and version. A version before the last release is refused, and so is none.
     #[prost(message, optional, tag = "31")]
     pub program: ::core::option::Option<Program>,
     /// Whether it can call each witness at its own address.

@@ -159,6 +159,7 @@ async fn a_member_cannot_act_for_its_neighbour_on_any_lease_route() {
         bytes_field(6, crate::processes::free_address().as_bytes()),
         number_field(8, 1),
         bytes_field(9, &neighbours_key),
+        bytes_field(31, &bytes_field(2, env!("CARGO_PKG_VERSION").as_bytes())),
     ];
     neighbour.send(&address, "/leasehold.v1.ManagerService/Register", &registration.concat()).await.unwrap();
     log_lines(&manager, "subject", "neighbour");

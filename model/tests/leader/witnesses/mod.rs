@@ -45,7 +45,7 @@ fn request(witness: char) -> ExtensionRequest {
         lease: seconds(6),
         ride_through_left: Duration::from_secs(200),
         timeline: None,
-        serving: Vec::new(),
+        serving: vec![leasehold_model::ShardId(0)],
     }
 }
 
