@@ -125,13 +125,13 @@ fn the_oldest_entries_make_room() {
 
 #[test]
 fn an_entry_with_too_many_owners_is_bounded_and_counts_every_shard() {
-    let mut w = World::with(300, leasehold_model::leader::Settings { settle: Duration::from_secs(1), ..settings() });
+    // So short that no roll call splits the commit.
+    let settle = Duration::from_millis(500);
+    let mut w = World::with(300, leasehold_model::leader::Settings { settle, ..settings() });
     for n in 1..=300 {
-        // They have just been heard, so no roll call splits the commit.
-        w.now = w.now.plus(Duration::from_millis(1));
         w.register(n);
     }
-    w.pass_time(Duration::from_millis(701));
+    w.pass_time(settle);
     let transfers = &entries(&w)[0].transfers;
     assert_eq!((transfers.len(), transfers.iter().map(|it| it.count).sum::<u32>()), (MAX_TRANSFERS + 1, 300));
 }

@@ -129,6 +129,7 @@ fn moves_on_their_way_are_limited_and_unassigned_shards_are_not() {
     assert_eq!(w.owned(1), 64, "all in one commit");
     w.push_answered(1, w.claim_of_last_push(1));
     w.register(2);
+    w.report_served(2);
     let mut passes = 0;
     while !w.releasing(1).is_empty() {
         assert!(w.releasing(1).len() <= 3);
@@ -162,10 +163,12 @@ fn whoever_drains_is_given_nothing_and_gives_everything_back() {
         w.register(n);
         w.renew(n);
     }
+    w.report_served(3);
     for _ in 0..3 {
         for n in 1..=3 {
             w.push_answered(n, w.claim_of_last_push(n));
         }
+        w.report_served(3);
     }
     w.drain("e2", true);
     w.deregister(1);
@@ -173,12 +176,15 @@ fn whoever_drains_is_given_nothing_and_gives_everything_back() {
         w.push_answered(2, w.claim_of_last_push(2));
         w.push_answered(3, w.claim_of_last_push(3));
         w.renew(2);
-        w.renew(3);
+        w.report_served(3);
     }
     assert_eq!((w.owned(2), w.owned(3)), (0, 9));
-    w.report_served(3);
     w.drain("e2", false);
-    assert_eq!(w.releasing(3).len(), 4, "and takes its share when it stays after all");
+    for _ in 0..3 {
+        w.report_served(2);
+        w.push_answered(3, w.claim_of_last_push(3));
+    }
+    assert_eq!(w.owned(2), 4, "and takes its share when it stays after all");
 }
 
 /// Case 9: nothing new for one that does not answer; the others' shards go where they are served.

@@ -163,13 +163,13 @@ async fn a_member_cannot_act_for_its_neighbour_on_any_lease_route() {
     ];
     neighbour.send(&address, "/leasehold.v1.ManagerService/Register", &registration.concat()).await.unwrap();
     log_lines(&manager, "subject", "neighbour");
-    // Each of these requests has the executor's id, then the proof, then at most a claim or a set.
+    // Each of these requests has the executor's id, then the proof, then `crashed`, a claim or a set.
     for (kind, process, shard_count) in
         [("manager", &mut manager, vec![]), ("executor", &mut executor, number_field(3, 16))]
     {
         let set = [bytes_field(1, &[1; 16]), number_field(2, 1), shard_count].concat();
         for (route, _) in documented(kind).into_iter().filter(|(_, rule)| *rule == "lease") {
-            let set = if route.ends_with("/Deregister") { Vec::new() } else { bytes_field(3, &set) };
+            let set = if route.ends_with("/Deregister") { number_field(3, 0) } else { bytes_field(3, &set) };
             let message = [bytes_field(1, id.as_bytes()), bytes_field(2, &neighbours_key), set].concat();
             assert_eq!(neighbour.verdict(&process.address(), route, &message).await, "BAD_LEASE_KEY", "{route}");
             assert_eq!(log_lines(process, "route", route)[0]["reason"], "BAD_LEASE_KEY");
