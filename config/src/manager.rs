@@ -33,10 +33,13 @@ pub struct ManagerConfig {
     /// `[log]`.
     pub log: Log,
     /// `[membership]`.
+    #[doc(hidden)]
     pub membership: leasehold_model::membership::Settings,
     /// `rebalance.by` and `rebalance.load_warning`.
+    #[doc(hidden)]
     pub placement: leasehold_model::plan::Settings,
     /// `[witness]` and `leadership.demotion_time`, if `witness.managers` is set.
+    #[doc(hidden)]
     pub witnesses: Option<leasehold_model::witness::Settings>,
     /// `leadership.check_join_tokens`.
     pub check_join_tokens: bool,
