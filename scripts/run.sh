@@ -22,13 +22,12 @@ list_names() {
   done
 }
 
-if [[ $name == list ]]; then
+if [[ -z $name || $name == list ]]; then
   list_names
 elif declare -F "$kind-$name" >/dev/null; then
   "$kind-$name"
 else
-  [[ -z $name ]] || echo "There is no $kind named '$name'." >&2
-  echo "NAME must be one of these:" >&2
+  echo "There is no $kind named '$name'. NAME must be one of these:" >&2
   list_names >&2
   exit 64
 fi

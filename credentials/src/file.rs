@@ -89,9 +89,7 @@ impl File {
         // Malformed bytes are no error here, because comments may be in any encoding.
         let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
         if text.contains('\0') {
-            return Err(
-                self.error("is not UTF-8, or UTF-16 with a byte order mark; save it as UTF-8 text, such as PEM")
-            );
+            return Err(self.error("is not UTF-8, or UTF-16 with a byte order mark; save it as UTF-8 text"));
         }
         // Concatenated files have byte order marks in the middle.
         Ok(Content { file: self.clone(), text: text.replace('\u{feff}', "") })

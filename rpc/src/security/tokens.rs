@@ -97,7 +97,8 @@ impl Tokens {
 
     fn parse(Content { file, text }: &Content) -> Result<Self, leasehold_credentials::Error> {
         let mut tokens = Vec::new();
-        for (line, number) in text.lines().map(|line| line.trim_ascii().as_bytes()).zip(1..) {
+        let lines = text.lines().flat_map(|line| line.split('\r'));
+        for (line, number) in lines.map(|line| line.trim_ascii().as_bytes()).zip(1..) {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }

@@ -43,6 +43,16 @@ fn a_token_a_certificate_and_a_key_may_begin_with_a_byte_order_mark() {
 }
 
 #[test]
+fn the_lines_of_a_token_file_may_end_with_a_carriage_return_alone() {
+    let place = credentials::place();
+    write(&place, "join", &["# tokens\rthe-first-of-two-tokens\rthe-second-of-two-tokens\r"]);
+    write(&place, "mine", &["the-second-of-two-tokens"]);
+    let mut manager = place.manager_with(&[CERT, KEY, JOIN]);
+    let flags = ["--manager", &manager.address(), CA, "--set=cluster.join_token_file=mine"];
+    succeeded(&manager_command(&place, "executors", &flags));
+}
+
+#[test]
 fn a_file_in_utf16_is_read_only_with_a_byte_order_mark() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let read_saved = |text: &str| {
