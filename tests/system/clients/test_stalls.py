@@ -1,5 +1,6 @@
 """W13: the application is frozen past its deadline, while its holder runs and reaches no manager."""
 
+import re
 import time
 
 import pytest
@@ -19,6 +20,8 @@ def stalled_in_an_outage(world: World, lease: float, awaited: str, probe: bool =
     relay, managers = world.relay_to_manager()
     h1 = world.start("h1", {"probe": probe}, managers=managers, stall_timeout=T)
     held = h1.holds(2)
+    # Only the end of an open stream makes the holder call before its renewal is due.
+    wait_for("the stream's first set", lambda: re.search(r"leasehold_executor_pushes_total\{.*\} [1-9]", h1.ask("metrics")))
     relay.cut = True
     wait_for("the outage", lambda: "a call to the manager failed" in h1.log.read_text())
     h1.freeze()
