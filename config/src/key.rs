@@ -51,6 +51,11 @@ impl Key {
         }
     }
 
+    /// Whether an empty text is a value of this key, which switches its feature off.
+    pub(crate) fn may_be_empty(&self) -> bool {
+        matches!(self.default, Default::Unset { .. }) || *self == crate::failover::DEMOTION_TIME
+    }
+
     /// Whether this key is inside the TOML table `path`.
     #[must_use]
     pub(crate) fn is_in(&self, path: &str) -> bool {

@@ -486,7 +486,7 @@ pub(crate) static MANAGER: &[&Key] = &[
     &STANDBY_GRPC,
     &LEADERSHIP_ADDRESS,
     &CHECK_JOIN_TOKENS,
-    &crate::witness::DEMOTION_TIME,
+    &crate::failover::DEMOTION_TIME,
     &crate::witness::MANAGERS,
     &crate::witness::LEASE,
     &crate::witness::RIDE_THROUGH,

@@ -76,7 +76,7 @@ impl Layers {
 
         // Ignore an empty variable for a key that has a default, as the command does with the variables of its flags.
         // For an optional key it is kept, because it unsets a value from the file.
-        let required = Vec::from_iter(keys.iter().filter(|key| matches!(key.default, Default::Text(_))));
+        let required = Vec::from_iter(keys.iter().filter(|key| !key.may_be_empty()));
         let mut sources = sources.clone();
         sources.env.retain(|(name, value)| {
             value.to_str().map(typed::trimmed) != Some("") || !required.iter().any(|key| *name == *key.variable())

@@ -26,6 +26,7 @@ mod archive;
 mod asked;
 mod error;
 mod executor;
+mod failover;
 mod file;
 mod forwarding;
 mod gateway;

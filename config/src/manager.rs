@@ -7,7 +7,7 @@ use crate::leadership::Leadership;
 use crate::reader::{Read, Reader};
 use crate::sections::{Lease, Limits, Listen, Log};
 use crate::show::ShownValue;
-use crate::{Configuration, membership, placement, service, witness};
+use crate::{Configuration, failover, membership, placement, service, witness};
 use leasehold_model::{ClusterName, ShardCount};
 use std::time::Duration;
 
@@ -38,9 +38,11 @@ pub struct ManagerConfig {
     /// `rebalance.by` and `rebalance.load_warning`.
     #[doc(hidden)]
     pub placement: leasehold_model::plan::Settings,
-    /// `[witness]` and `leadership.demotion_time`, if `witness.managers` is set.
+    /// `[witness]`, if `witness.managers` is set.
     #[doc(hidden)]
-    pub witnesses: Option<leasehold_model::witness::Settings>,
+    pub witnesses: Option<leasehold_model::witness::Terms>,
+    /// `leadership.demotion_time`. `None` if it is empty, or if the store is not PostgreSQL.
+    pub demotion_time: Option<Duration>,
     /// `leadership.check_join_tokens`.
     pub check_join_tokens: bool,
     /// `cluster.service`.
@@ -87,6 +89,7 @@ impl Read for ManagerConfig {
         let listen = Listen::read(reader, &keys::MANAGER_GRPC, &keys::MANAGER_HTTP);
         let leadership = Leadership::read(reader, &store, listen, &lease);
         let limits = Limits::read(reader);
+        let demotion_time = failover::demotion_time(reader, &store);
         Self {
             cluster,
             shard_count,
@@ -99,7 +102,8 @@ impl Read for ManagerConfig {
             log: Log::read(reader),
             membership: membership::read(reader),
             placement: placement::read(reader),
-            witnesses: witness::read(reader),
+            witnesses: witness::read(reader, demotion_time),
+            demotion_time,
             check_join_tokens: reader.value(&keys::CHECK_JOIN_TOKENS, kind::yes),
             service: service::read(reader),
         }

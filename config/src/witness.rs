@@ -1,4 +1,4 @@
-//! `[witness]` of a manager, and `leadership.demotion_time`, which works only with witnesses.
+//! `[witness]` of a manager.
 //!
 //! A *witness* is a manager that extends the leases of executors while no leader grants any.
 
@@ -7,7 +7,7 @@ use crate::keys::{self, key};
 use crate::kind::{self, Kind, StorageUrl, show_duration};
 use crate::leadership::warn_if_set;
 use crate::reader::Reader;
-use leasehold_model::witness::{List, MAX_LEASE, Settings, Terms};
+use leasehold_model::witness::{List, MAX_LEASE, Terms};
 use leasehold_model::{Address, Ttl};
 use std::time::Duration;
 
@@ -32,32 +32,18 @@ key!(
     "5m",
     "With witnesses: how long executors serve without a leader. At least 2 x witness.lease + leadership.demotion_time."
 );
-key!(
-    DEMOTION_TIME,
-    "leadership.demotion_time",
-    Kind::Duration { min: Duration::from_millis(1), max: Duration::from_secs(3600) },
-    unset "a failover must lose no commit" e.g. "30s",
-    "PostgreSQL with asynchronous replicas: how long a former primary may go on committing. Needs witnesses."
-);
 
 /// Reads the section. Returns `None` if `witness.managers` is unset, or if the binary's `keys` lack it.
-pub(crate) fn read(reader: &mut Reader) -> Option<Settings> {
+pub(crate) fn read(reader: &mut Reader, demotion_time: Option<Duration>) -> Option<Terms> {
     let managers = reader.optional(&MANAGERS, kind::addresses);
     let lease = reader.duration(&LEASE);
     let ride_through = reader.duration(&RIDE_THROUGH);
-    let demotion_time = reader.optional_duration(&DEMOTION_TIME);
-    for key in [&MANAGERS, &DEMOTION_TIME] {
-        if let Default::Unset { then, .. } = key.default {
-            reader.show_unset(key, "", format!("unset: {then}"));
-        }
+    if let Default::Unset { then, .. } = MANAGERS.default {
+        reader.show_unset(&MANAGERS, "", format!("unset: {then}"));
     }
 
     let Some(managers) = managers else {
         warn_if_set(reader, &[&LEASE, &RIDE_THROUGH], "witness.managers is unset");
-        if demotion_time.is_some() {
-            let why = "set, but witness.managers is not: without witnesses, leases would lapse during that time";
-            reader.contradiction(&DEMOTION_TIME, why.to_owned());
-        }
         return None;
     };
 
@@ -79,16 +65,13 @@ pub(crate) fn read(reader: &mut Reader) -> Option<Settings> {
         }
     };
     let ttl = |span| Ttl::from_duration(span).expect("the keys' ranges fit");
-    let terms = Terms { managers, lease: ttl(lease), ride_through: ttl(ride_through) };
-    Some(Settings { terms, demotion_time })
+    Some(Terms { managers, lease: ttl(lease), ride_through: ttl(ride_through) })
 }
 
 /// Checks that this manager can be a witness. It must take part in an election, and keep its port open as a standby.
 fn check_election(reader: &mut Reader, managers: &[Address]) {
     let store = reader.peek(&keys::STORE_URL, kind::shared_storage);
-    if matches!(store, Some(StorageUrl::Etcd(_))) {
-        warn_if_set(reader, &[&DEMOTION_TIME], "the store is etcd");
-    } else if reader.peek(&keys::STANDBYS, kind::yes) != Some(true) {
+    if !matches!(store, Some(StorageUrl::Etcd(_))) && reader.peek(&keys::STANDBYS, kind::yes) != Some(true) {
         reader.contradiction(
             &MANAGERS,
             "set, but witnesses need etcd, or PostgreSQL with leadership.standbys".to_owned(),
@@ -131,10 +114,20 @@ mod tests {
     fn witnesses_give_leases_of_six_seconds_that_ride_through_five_minutes() {
         let loaded = with(&[]).unwrap();
         assert_eq!(loaded.warnings, [""; 0]);
-        let terms = loaded.config.witnesses.unwrap().terms;
+        let terms = loaded.config.witnesses.unwrap();
         assert_eq!((terms.managers.majority(), terms.lease.as_ms(), terms.ride_through.as_ms()), (2, 6000, 300_000));
         assert_eq!(with(&["witness.managers="]).unwrap().config.witnesses, None);
         assert!(with(&["leadership.address=B:1"]).unwrap().warnings[0].contains("B:1 is not in witness.managers"));
+    }
+
+    #[test]
+    fn a6_managers_on_postgres_have_a_demotion_time_unless_it_is_set_to_be_empty() {
+        let demotion_time = |set: &[&str]| with(set).unwrap().config.demotion_time.map(|it| it.as_secs());
+        assert_eq!(demotion_time(&["witness.managers="]), Some(30));
+        assert_eq!(demotion_time(&["witness.managers=", "leadership.standbys=false"]), Some(30));
+        assert_eq!(demotion_time(&["witness.managers=", "leadership.demotion_time=20s"]), Some(20));
+        assert_eq!(demotion_time(&["leadership.demotion_time="]), None);
+        assert_eq!(demotion_time(&["store.url=etcd://db:2379", "leadership.standbys=false"]), None);
     }
 
     #[test]
@@ -144,8 +137,7 @@ mod tests {
             (&["witness.managers=a:1,b:1,a:1"], "witness.managers", "1, 3 or 5 different"),
             (&["leadership.standbys=false"], "witness.managers", "leadership.standbys"),
             (&["leadership.standby_grpc=closed"], "leadership.standby_grpc", "set it to redirect"),
-            (&["witness.ride_through=41s", "leadership.demotion_time=30s"], "witness.ride_through", "= 42s"),
-            (&["witness.managers=", "leadership.demotion_time=30s"], "leadership.demotion_time", "without witnesses"),
+            (&["witness.ride_through=41s"], "witness.ride_through", "= 42s"),
         ] {
             let refused = with(set).unwrap_err().to_string();
             assert!(refused.contains(key) && refused.contains(why), "{refused}");

@@ -20,6 +20,7 @@ use crate::refusal::Credential;
 use crate::state::{ClusterState, Executor, Head, Shard, ShardState};
 use crate::steering::{Request, Steer};
 use crate::time::Ttl;
+use crate::timeline::switchover::Fork;
 use crate::timeline::{Era, Timeline};
 use crate::witness::WitnessedLease;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +74,8 @@ pub enum Command {
     SetTimeline(Timeline),
     /// Records that an operator has gone back to an earlier timeline.
     SetEra(Era),
+    /// Records at which revision a new timeline began.
+    SetFork(Fork),
     /// Starts or ends a drain of the executor with this name. Later lives of the name inherit the drain.
     SetDraining(ExecutorName, bool),
     /// Starts a drain that ends with this life. If the executor's name is being drained already, nothing changes.
@@ -303,6 +306,7 @@ impl Draft {
             Command::SetWitnessedLease(id, lease) => self.set_witnessed_lease(*id, lease.as_ref()),
             Command::SetTimeline(timeline) => Ok(Outcome::changed_if(self.state.store_timeline(*timeline))),
             Command::SetEra(era) => Ok(Outcome::changed_if(self.state.store_era(*era))),
+            Command::SetFork(fork) => Ok(Outcome::changed_if(self.state.store_fork(*fork))),
             Command::SetDraining(name, draining) => self.set_draining(name, *draining),
             Command::DrainLife(id) => self.drain_life(*id),
             Command::Forget(name) => self.state.forget(name, self.next),

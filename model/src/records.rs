@@ -21,6 +21,7 @@ use crate::quota::Ledger;
 use crate::reachability::Probing;
 use crate::state::ClusterState;
 use crate::steering::{Parked, Pause, Pin};
+use crate::timeline::switchover::Fork;
 use crate::timeline::{Era, StoredTimeline};
 use crate::witness::WitnessedLease;
 use serde::Serialize;
@@ -172,6 +173,7 @@ pub(crate) struct Records {
     pub(crate) witnessed_leases: Table<WitnessedLease>,
     pub(crate) timeline: Table<StoredTimeline>,
     pub(crate) era: Table<Era>,
+    pub(crate) fork: Table<Fork>,
     pub(crate) life_drains: Table<LifeDrain>,
     pub(crate) forgotten: Table<Forgotten>,
     pub(crate) probing: Table<Probing>,
@@ -194,6 +196,7 @@ impl ClusterState {
         self.records.witnessed_leases = Table::load(stored)?;
         self.records.timeline = Table::load(stored)?;
         self.records.era = Table::load(stored)?;
+        self.records.fork = Table::load(stored)?;
         self.records.life_drains = Table::load(stored)?;
         self.records.forgotten = Table::load(stored)?;
         self.records.probing = Table::load(stored)?;
@@ -229,6 +232,7 @@ impl Records {
         changes.add(&before.witnessed_leases, &self.witnessed_leases);
         changes.add(&before.timeline, &self.timeline);
         changes.add(&before.era, &self.era);
+        changes.add(&before.fork, &self.fork);
         changes.add(&before.life_drains, &self.life_drains);
         changes.add(&before.forgotten, &self.forgotten);
         changes.add(&before.probing, &self.probing);

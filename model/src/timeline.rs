@@ -8,6 +8,9 @@
 //! If the server's timeline is earlier than one on which leases were granted, the database has gone back. An operator
 //! can accept that. This begins a new *era*, which outranks all timelines of earlier eras.
 
+pub mod memory;
+pub mod switchover;
+
 use crate::ids::ShardEpoch;
 use crate::records::{Record, RecordKey};
 use crate::state::ClusterState;
@@ -18,7 +21,7 @@ use std::fmt;
 const EPOCHS_PER_TIMELINE: u64 = 1 << 32;
 
 /// The identity and the timeline that a PostgreSQL primary reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ServerTimeline {
     /// PostgreSQL's system identifier, which a primary shares with its replicas. 0 if the server refuses to say.
     pub system: u64,
@@ -26,8 +29,14 @@ pub struct ServerTimeline {
     pub number: u32,
 }
 
-/// The timeline on which a leader grants. Executors and witnesses remember it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+impl ServerTimeline {
+    pub(crate) const fn is_later_than(self, other: Self) -> bool {
+        self.system == other.system && self.number > other.number
+    }
+}
+
+/// The timeline on which a leader grants. Executors and managers remember it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Timeline {
     /// The leader's server.
     pub server: ServerTimeline,
@@ -35,7 +44,7 @@ pub struct Timeline {
     pub era: u32,
     /// Every epoch that is granted on this timeline is greater than this value.
     pub epoch_base: ShardEpoch,
-    /// Whether this timeline forbids grants on earlier timelines. True if `leadership.demotion_time` is set.
+    /// Whether this timeline forbids grants on earlier timelines. False if `leadership.demotion_time` is empty.
     pub is_binding: bool,
 }
 

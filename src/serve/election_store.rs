@@ -20,7 +20,7 @@ use crate::cli::{Exit, Failure};
 use async_trait::async_trait;
 use leasehold_config::{Leadership, ManagerConfig, StorageUrl};
 use leasehold_credentials::File;
-use leasehold_model::{ClusterName, Ttl, witness};
+use leasehold_model::{ClusterName, Ttl};
 use leasehold_persistence::cluster::Error as StoreError;
 use leasehold_persistence::election::{Elections, PostgresElections, PostgresOptions, PostgresRoster, Roster};
 use std::sync::Arc;
@@ -66,10 +66,9 @@ trait Backend: Send + Sync {
 
 /// A manager that stands for leadership.
 struct Candidate<'a> {
-    cluster: &'a ClusterName,
+    config: &'a ManagerConfig,
     /// The runtime on which the manager writes to the store while it leads.
     storing: Handle,
-    witnesses: Option<&'a witness::Settings>,
     unit: Option<&'a InUnit>,
     hears_leader: watch::Receiver<bool>,
 }
@@ -120,11 +119,10 @@ impl<'a> ElectionStore<'a> {
     pub async fn elections(
         &self,
         storing: Handle,
-        witnesses: Option<&witness::Settings>,
         unit: Option<&InUnit>,
         hears_leader: watch::Receiver<bool>,
     ) -> Result<(Arc<dyn Elections>, Arc<dyn Roster>), Failure> {
-        let candidate = Candidate { cluster: &self.config.cluster, storing, witnesses, unit, hears_leader };
+        let candidate = Candidate { config: self.config, storing, unit, hears_leader };
         self.backend.elections(candidate).await.map_err(|error| store_failure(self.config, &error))
     }
 }
@@ -148,15 +146,15 @@ impl Backend for PostgresOptions {
     }
 
     async fn elections(&self, candidate: Candidate<'_>) -> Result<(Arc<dyn Elections>, Arc<dyn Roster>), StoreError> {
-        let Candidate { cluster, storing, witnesses, unit, hears_leader } = candidate;
+        let Candidate { config, storing, unit, hears_leader } = candidate;
 
         let options = Self {
-            is_witness: witnesses.is_some(),
-            has_demotion_time: witnesses.is_some_and(|it| it.demotion_time.is_some()),
+            is_witness: config.witnesses.is_some(),
+            has_demotion_time: config.demotion_time.is_some(),
             is_unit: unit.is_some(),
             ..self.clone()
         };
-        let elections = PostgresElections::hearing(&options, cluster, storing, hears_leader)?;
+        let elections = PostgresElections::hearing(&options, &config.cluster, storing, hears_leader)?;
         let roster = match unit.and_then(|it| it.values.as_deref()) {
             Some(values) => elections.roster().sharing_session(values),
             None => elections.roster(),

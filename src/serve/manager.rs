@@ -76,6 +76,7 @@ pub(super) fn settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
             placement: loaded.config.placement,
             membership: loaded.config.membership,
             witnesses: loaded.config.witnesses.clone(),
+            demotion_time: config.demotion_time,
         },
         quotas: loaded.quotas.clone(),
         push_deadline: config.lease.times.attempt_deadline(),
@@ -162,6 +163,7 @@ impl ManagerProcess {
         let context = ManagerContext {
             proven: None,
             witnesses: None,
+            timelines: None,
             links: Arc::new(Dialed(Dialer::tcp().secured(security))),
             clock: Arc::new(GranterClock),
             metrics: ManagerMetrics::register(&mut registry),

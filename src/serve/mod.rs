@@ -14,6 +14,7 @@ pub mod manager;
 mod proven_witnesses;
 pub mod replica;
 mod servers;
+mod timeline_file;
 mod uplink;
 
 use crate::cli::{Exit, Failure};

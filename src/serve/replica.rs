@@ -10,7 +10,7 @@ use super::leader_listener::LeaderListener;
 use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
 use super::proven_witnesses::ProvenWitnesses;
 use super::servers::{Servers, told};
-use super::{bind, certificate, leader_release, limits, load_security};
+use super::{bind, certificate, leader_release, limits, load_security, timeline_file};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Closing, Guarded, Metrics, Operations};
 use crate::page::{self, Source};
@@ -19,11 +19,13 @@ use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, HostingUnit, KeptTable, LeaderStatus, ManagerContext,
-    ManagerFront, ManagerMetrics, Peers, Settings, Stage, StopElection, TableKeeper, Witness, elect_on_own_thread,
+    ManagerFront, ManagerMetrics, Peers, Settings, Stage, StopElection, TableKeeper, Timelines, Witness,
+    elect_on_own_thread,
 };
 use leasehold_config::{Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
 use leasehold_model::contact::Mandate;
+use leasehold_model::timeline::switchover::RunId;
 use leasehold_model::{Address, election};
 use leasehold_persistence::election::{ClusterValues, Roster};
 use leasehold_rpc::channel::{Dialer, KeptNames};
@@ -33,6 +35,7 @@ use leasehold_rpc::server::{Access, ManagerServer};
 use leasehold_rpc::witness::{WitnessClient, Witnesses};
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::runtime::Handle;
@@ -61,6 +64,8 @@ pub(crate) struct InUnit {
     pub mandate: watch::Receiver<Mandate>,
     /// The unit's database session, if the unit uses the same database as the managers.
     pub values: Option<Arc<ClusterValues>>,
+    /// Where the latest timeline of PostgreSQL is kept. `None` if the unit has no state folder.
+    pub timeline_file: Option<PathBuf>,
 }
 
 fn leadership(config: &ManagerConfig) -> Result<&Leadership, Failure> {
@@ -69,7 +74,7 @@ fn leadership(config: &ManagerConfig) -> Result<&Leadership, Failure> {
 }
 
 fn listed_witnesses(loaded: &Loaded<ManagerConfig>) -> Vec<Address> {
-    loaded.config.witnesses.iter().flat_map(|it| it.terms.managers.addresses()).cloned().collect()
+    loaded.config.witnesses.iter().flat_map(|it| it.managers.addresses()).cloned().collect()
 }
 
 /// Builds the context for the manager's actors.
@@ -89,11 +94,31 @@ fn manager_context(
     }
     ManagerContext {
         proven,
+        timelines: None,
         witnesses: Some(witnesses),
         links: Arc::new(Dialed(dialer.clone())),
         clock: Arc::new(GranterClock),
         metrics: ManagerMetrics::register(registry),
     }
+}
+
+/// Starts the manager's memory of timelines. `None` if the store has none, or if a failover loses no commit.
+async fn start_timelines(
+    config: &ManagerConfig,
+    address: &Address,
+    roster: &dyn Roster,
+    unit: Option<&InUnit>,
+    servers: &mut Servers,
+) -> Result<Option<Arc<Timelines>>, Failure> {
+    let (Some(notes), Some(_)) = (roster.notes(), config.demotion_time) else { return Ok(None) };
+    let timelines = Timelines::new(address.clone(), RunId(rand::random()), Arc::new(GranterClock));
+
+    if let Some(file) = unit.and_then(|it| it.timeline_file.clone()) {
+        let failed = |error| Failure::new(Exit::Failed, format!("cannot start the timeline's thread: {error}"));
+        timeline_file::keep(file, Arc::clone(&timelines)).await.map_err(failed)?;
+    }
+    servers.spawn_until_stop(Arc::clone(&timelines).exchange_notes(notes));
+    Ok(Some(timelines))
 }
 
 /// Starts a thread for the store's calls. A leader asks its store before it grants a lease, so no other work may delay
@@ -136,9 +161,9 @@ impl ReplicaProcess {
         let _witness_names = dialer.keep_names(&witnesses);
         let keeper = TableKeeper::new(config.cluster.clone(), address.clone(), witnesses, dialer.clone());
 
-        let (elections, roster) = store
-            .elections(store_thread(&servers)?, loaded.config.witnesses.as_ref(), unit.as_ref(), keeper.hears_leader())
-            .await?;
+        let (elections, roster) =
+            store.elections(store_thread(&servers)?, unit.as_ref(), keeper.hears_leader()).await?;
+        let timelines = start_timelines(config, &address, roster.as_ref(), unit.as_ref(), &mut servers).await?;
         let check = TokenCheck::new(loaded, security, &address, elections, Arc::clone(&roster));
         let (elections, checking) = check.start(servers.shutdown());
         servers.spawn(checking);
@@ -164,7 +189,7 @@ impl ReplicaProcess {
             address: address.clone(),
             clock: Arc::new(HolderClock),
             manager,
-            with: manager_context(loaded, &dialer, client, proof, &mut registry),
+            with: ManagerContext { timelines, ..manager_context(loaded, &dialer, client, proof, &mut registry) },
             stage: Stage::on_this_thread(),
             metrics: ElectionMetrics::register(&mut registry, Arc::new(HolderClock)),
         };
@@ -181,7 +206,9 @@ impl ReplicaProcess {
         // may already have it, and list this manager as a witness.
         let witness =
             Witness::start(address.clone(), Arc::new(GranterClock), leader_status.clone(), peers, &mut registry);
-        servers.spawn_until_stop(witness.clone().recover());
+        if config.demotion_time.is_some() {
+            servers.spawn_until_stop(witness.clone().recover());
+        }
         let front = ManagerFront::new(leader_status.clone()).with_roster(roster.clone()).with_witness(witness.clone());
         let front = front.with_unit(unit.as_ref().map(|it| it.host.clone()));
         let status = leader_status.clone();

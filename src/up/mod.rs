@@ -137,7 +137,8 @@ impl Unit {
 
     async fn start_manager(&mut self, security: &Security) -> Result<(), Failure> {
         let values = if self.plan.has_one_store() { Some(Arc::clone(&self.plan.values)) } else { None };
-        let in_unit = InUnit { host: self.contact.host(), mandate: self.contact.mandate(), values };
+        let timeline_file = self.plan.timeline_file();
+        let in_unit = InUnit { host: self.contact.host(), mandate: self.contact.mandate(), values, timeline_file };
         let manager = ReplicaProcess::launch_for(Some(in_unit), &self.plan.manager, security).await?;
         self.manager = Some(manager);
         Ok(())

@@ -30,8 +30,6 @@ const RECOMMENDED: [(&str, &str); 6] = [
     ("leadership.standby_grpc", "redirect"),
     ("route.check_hosts", "true"),
 ];
-/// The default of `leadership.demotion_time` with `--peers`. It equals the default `ttl` of Patroni.
-const DEMOTION_TIME: &str = "30s";
 /// The database sessions that a leading unit keeps beside those of its application.
 const OWN_SESSIONS: u16 = 3;
 /// The lower bound of the manager's `limits.connections`. The gateway and the manager share that key. An operator
@@ -76,7 +74,7 @@ pub(crate) struct Options {
     /// The 1, 3 or 5 units that are the managers and witnesses, by stable names [default: every unit is a manager]
     #[arg(long, value_name = "HOST,...", env = "LEASEHOLD_PEERS", value_delimiter = ',')]
     peers: Vec<String>,
-    /// Keeps the files for a quick restart, and with --peers the cluster's secret [default: ~/.local/state/leasehold]
+    /// Keeps the files for a quick restart, PostgreSQL's timeline, and with --peers the cluster's secret [default: ~/.local/state/leasehold]
     #[arg(long, value_name = "FOLDER", env = "LEASEHOLD_STATE_DIR")]
     state_dir: Option<PathBuf>,
     /// How long a stop may take. Let the platform wait longer before SIGKILL [default: 25s]
@@ -248,12 +246,10 @@ impl Plan {
         let mut settings = options.settings(sources, &store, times, folder);
 
         // The configuration is loaded twice. The first load gives the cluster's name, which is needed to set up access
-        // to the database and then to find the unit's address (`Place`). That load leaves `demotion_time` out: the key
-        // is valid only with witnesses, and those are set only once the place is known.
-        let without_witnesses = [("leadership.demotion_time", String::new())];
-        let first_load = settings.load(&without_witnesses)?.config;
+        // to the database and then to find the unit's address (`Place`).
+        let first_load = settings.load::<ManagerConfig>(&[])?.config;
         check_built_in(&first_load)?;
-        let ManagerConfig { cluster, store: managers_store, .. } = first_load;
+        let cluster = first_load.cluster;
         let values = secret::values(&store, &cluster)?;
 
         let peers = address::peers(&options.peers, options.cluster_port)?;
@@ -263,7 +259,7 @@ impl Plan {
             let why = "this unit has no application, and is not in --peers; set --address to its entry there";
             return Err(Failure::new(Exit::BadConfiguration, why));
         }
-        settings.set_defaults(defaults_of_place(&place, matches!(managers_store, StorageUrl::Postgres(_))));
+        settings.set_defaults(defaults_of_place(&place));
 
         let mut manager = settings.load::<ManagerConfig>(&[])?;
         if !place.runs_manager() {
@@ -300,6 +296,12 @@ impl Plan {
     pub(super) fn identity_folders(&self) -> UnitFolders {
         let key = format!("unit {} {}", self.manager.config.cluster, self.options.cluster_port);
         UnitFolders::new(secret::state_folder(self.options.state_dir.clone()), key)
+    }
+
+    /// The file in which the manager keeps the latest timeline of PostgreSQL.
+    pub(super) fn timeline_file(&self) -> Option<PathBuf> {
+        let folder = secret::state_folder(self.options.state_dir.clone())?;
+        Some(folder.join(format!("{}.timeline", self.manager.config.cluster)))
     }
 
     /// Whether the managers use the database of `--store` too.
@@ -348,8 +350,8 @@ fn managers_to_dial(manager: &ManagerConfig, place: &Place) -> Result<String, Fa
     }
 }
 
-/// The defaults that follow from a unit's place. `is_on_postgres` says whether the managers' store is PostgreSQL.
-fn defaults_of_place(place: &Place, is_on_postgres: bool) -> Vec<(&'static str, String)> {
+/// The defaults that follow from a unit's place.
+fn defaults_of_place(place: &Place) -> Vec<(&'static str, String)> {
     let (grpc, address) = place.port(MANAGER_GRPC);
     let mut settings = vec![
         ("listen.grpc", grpc.to_string()),
@@ -359,9 +361,6 @@ fn defaults_of_place(place: &Place, is_on_postgres: bool) -> Vec<(&'static str, 
     ];
     if !place.peers.is_empty() {
         settings.push(("witness.managers", list(&place.peers)));
-        if is_on_postgres {
-            settings.push(("leadership.demotion_time", DEMOTION_TIME.to_owned()));
-        }
     }
     settings
 }
@@ -380,7 +379,6 @@ mod tests {
         let cells = rows.skip(2).map(|row| Vec::from_iter(row.split('|').map(|cell| cell.trim().trim_matches('`'))));
         let listed = BTreeMap::from_iter(cells.map(|cells| (cells[1], cells[2])));
         assert_eq!(listed, BTreeMap::from_iter(RECOMMENDED.into_iter().chain(GATEWAY_DEFAULTS)));
-        assert!(reference.contains(&format!("| `leadership.demotion_time` | `{DEMOTION_TIME}` |")));
         let guide = page("docs/run/separate-processes.md").replace('"', "");
         for (key, value) in listed.into_iter().filter(|(key, _)| *key != "route.keyless") {
             assert!(

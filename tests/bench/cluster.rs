@@ -113,13 +113,21 @@ pub async fn manage(
             placement: Default::default(),
             membership: Default::default(),
             witnesses: None,
+            demotion_time: None,
         },
         quotas: Default::default(),
         push_deadline: Duration::from_secs(5),
         store_patience: Duration::from_secs(60),
     };
     let metrics = ManagerMetrics::register(&mut prometheus_client::registry::Registry::default());
-    let with = ManagerContext { proven: None, witnesses: None, links, clock: Arc::new(GranterClock), metrics };
+    let with = ManagerContext {
+        proven: None,
+        timelines: None,
+        witnesses: None,
+        links,
+        clock: Arc::new(GranterClock),
+        metrics,
+    };
     let Running { handle, .. } = manager::start(settings, store, with).await?;
     Ok(handle)
 }

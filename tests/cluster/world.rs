@@ -204,6 +204,7 @@ impl World {
                 placement: Default::default(),
                 membership: Default::default(),
                 witnesses: None,
+                demotion_time: None,
             },
             quotas: Default::default(),
             push_deadline: Duration::from_secs(10),
@@ -211,6 +212,7 @@ impl World {
         };
         let with = manager::ManagerContext {
             proven: None,
+            timelines: None,
             witnesses: None,
             links: Arc::new(self.network.clone()),
             clock: Arc::new(ManagersClock {

@@ -8,6 +8,7 @@
 //! leadership is replaced.
 
 pub(super) mod departures;
+mod manager_lists;
 pub(super) mod membership;
 mod notes;
 pub(super) mod objects;
@@ -28,6 +29,7 @@ use super::metrics::ManagerMetrics;
 use super::persistence::{Commit, CommitEnded, ConfirmLeadership, Confirmed, Persistence, Quiesce, Record};
 use super::registration_queue::Place;
 use super::renewal_queue::Renewals;
+use super::timelines::Leading;
 use crate::clock::SharedClock;
 use crate::lease_key::key_hash;
 use crate::throttle::Throttle;
@@ -171,6 +173,7 @@ pub struct Leader {
     followers: Followers,
     unproven: Unproven,
     polling: polling::Polling,
+    leading: Option<Leading>,
     members: MembersReader,
     replies: HashMap<RequestId, ReplyTo>,
     next_request: u64,
@@ -206,8 +209,12 @@ impl Leader {
         let grace = settings.leader.membership.reconnect_grace;
         let members = MembersReader::new(Arc::clone(&with.clock), calendar, grace);
 
+        let (leading, known) = with.timelines.map(|timelines| timelines.begin_leading(manager, &state)).unzip();
+        let known = known.unwrap_or_default();
+
         let mut takeover = Vec::new();
-        let mut core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
+        let mut core =
+            leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), known, now, &mut takeover);
         core.step(now, Event::Utc(wall_ms), &mut takeover);
         core.step(now, Event::ConfigureQuotas(settings.quotas), &mut takeover);
 
@@ -225,6 +232,7 @@ impl Leader {
             followers: Followers::default(),
             unproven,
             polling: polling::Polling::new(with.witnesses),
+            leading,
             members,
             replies: HashMap::new(),
             next_request: 0,
@@ -365,6 +373,10 @@ impl Leader {
     }
 
     fn publish(&mut self, state: Arc<ClusterState>, changes: &Changes) {
+        if let Some(leading) = &self.leading {
+            leading.follow(&self.core);
+        }
+
         self.metrics.published(&state, changes);
         self.metrics.members().published(state.members());
         membership::log_tunnels(self.published.borrow().state.members(), state.members());
@@ -420,6 +432,9 @@ impl Actor for Leader {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.metrics.leads(true);
+        if let Some(leading) = &self.leading {
+            manager_lists::follow(leading.lists(), ctx);
+        }
         let takeover = std::mem::take(&mut self.takeover);
         self.perform(takeover, ctx);
     }

@@ -34,6 +34,7 @@ mod renewal_queue;
 mod routing_feed;
 mod stage;
 mod table_keeper;
+mod timelines;
 mod witness;
 
 pub use election::{Election, ElectionEnd, ElectionParts, NewElection, StopElection, elect_on_own_thread};
@@ -50,6 +51,7 @@ pub use peers::Peers;
 pub use persistence::Persistence;
 pub use stage::Stage;
 pub use table_keeper::{KeptTable, TableKeeper};
+pub use timelines::Timelines;
 pub use witness::Witness;
 
 use crate::clock::SharedClock;
@@ -98,6 +100,8 @@ pub struct ManagerContext {
     pub links: Arc<dyn ExecutorLinks>,
     /// How witnesses are reached. `None` for a manager that runs alone.
     pub witnesses: Option<Arc<dyn Witnesses>>,
+    /// The process's memory of timelines. `None` without an election on PostgreSQL, or without a demotion time.
+    pub timelines: Option<Arc<Timelines>>,
     /// Set if the store may be a copy of another cluster's. Stored executors that this table lacks are not dialled until
     /// they have contacted this leader.
     pub proven: Option<KeptTable>,

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use leasehold_model::error::CallError;
-use leasehold_model::witness::{Poll, PollAnswer, Settings};
+use leasehold_model::witness::{Poll, PollAnswer, Terms};
 use leasehold_model::{Address, ShardCount};
 use leasehold_rpc::witness::Witnesses;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(1);
 /// The witnesses of this manager's settings.
 #[derive(Clone)]
 pub struct Peers {
-    pub(super) settings: Settings,
+    pub(super) terms: Terms,
     pub(super) shard_count: ShardCount,
     client: Arc<dyn Witnesses>,
 }
@@ -30,15 +30,15 @@ impl Peers {
     /// `None` if `settings` list no witnesses.
     #[must_use]
     pub fn new(settings: &super::Settings, client: Arc<dyn Witnesses>) -> Option<Self> {
-        Some(Self { settings: settings.leader.witnesses.clone()?, shard_count: settings.shard_count, client })
+        Some(Self { terms: settings.leader.witnesses.clone()?, shard_count: settings.shard_count, client })
     }
 
     pub(super) fn addresses(&self) -> &[Address] {
-        self.settings.terms.managers.addresses()
+        self.terms.managers.addresses()
     }
 
     async fn ask(&self, witness: &Address) -> Result<PollAnswer, CallError> {
-        poll(self.client.as_ref(), Poll::empty(witness.clone(), self.settings.terms.lease), DEADLINE).await
+        poll(self.client.as_ref(), Poll::empty(witness.clone(), self.terms.lease), DEADLINE).await
     }
 
     /// The witnesses that do not answer now.
@@ -50,7 +50,7 @@ impl Peers {
     /// Asks `witness` until it answers. Gives up after `ride_through`, because every lease that was granted before this
     /// call has ended by then.
     pub(super) async fn first_answer(&self, witness: &Address) -> Result<PollAnswer, CallError> {
-        let terms = &self.settings.terms;
+        let terms = &self.terms;
         let end = Instant::now() + terms.ride_through.as_duration();
         loop {
             match self.ask(witness).await {

@@ -63,9 +63,9 @@ impl Witness {
 
     /// Learns from the other witnesses which timelines of the store this witness may have seen before its restart.
     ///
-    /// Run it once, at the start.
+    /// Run it once, at the start, if timelines are binding.
     pub async fn recover(self) {
-        let Some(peers) = self.peers.as_ref().filter(|peers| peers.settings.demotion_time.is_some()) else { return };
+        let Some(peers) = &self.peers else { return };
         let learn = async |witness: &Address| {
             let noted = peers.first_answer(witness).await.and_then(|answer| {
                 self.with_core(|core, _| {

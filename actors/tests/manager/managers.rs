@@ -51,6 +51,7 @@ impl Manager {
             manager: settings(shards),
             with: ManagerContext {
                 proven: None,
+                timelines: None,
                 witnesses: None,
                 links: Arc::clone(network) as _,
                 clock: Arc::new(VirtualClock::start()),

@@ -47,6 +47,7 @@ async fn leading(
             manager: settings(8),
             with: ManagerContext {
                 proven: None,
+                timelines: None,
                 witnesses: None,
                 links: Arc::new(Network::default()),
                 clock: Arc::new(GranterClock),

@@ -35,6 +35,7 @@ async fn a_custom_store_that_drops_records_refuses_quotas() {
     local(async {
         let with = ManagerContext {
             proven: None,
+            timelines: None,
             witnesses: None,
             links: Arc::new(Network::default()),
             clock: Arc::new(VirtualClock::start()),

@@ -341,6 +341,7 @@ async fn start_with(clock: impl Clock, links: impl ExecutorLinks, store: Arc<Mem
     let mut registry = Registry::default();
     let with = ManagerContext {
         proven: None,
+        timelines: None,
         witnesses: None,
         links: Arc::new(links),
         clock: Arc::new(clock),

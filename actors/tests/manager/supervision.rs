@@ -68,6 +68,7 @@ async fn a_panic_in_a_stores_driver_answers_the_write_unknown_and_the_next_leade
         let (a, b) = (Scripted::new(1), Scripted::new(2));
         let with = ManagerContext {
             proven: None,
+            timelines: None,
             witnesses: None,
             links: Arc::new(Nowhere(Arc::clone(&a) as _)),
             clock: Arc::new(VirtualClock::start()),

@@ -250,6 +250,7 @@ pub fn settings(shards: u32) -> Settings {
             placement: Default::default(),
             membership: Default::default(),
             witnesses: None,
+            demotion_time: None,
         },
         quotas: Default::default(),
         push_deadline: Duration::from_secs(10),
@@ -276,6 +277,7 @@ impl World {
         let mut registry = Registry::default();
         let with = ManagerContext {
             proven: None,
+            timelines: None,
             witnesses: None,
             links: Arc::clone(&network) as _,
             clock: Arc::new(VirtualClock::start()),

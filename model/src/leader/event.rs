@@ -17,6 +17,7 @@ use crate::set::Claim;
 use crate::state::ClusterState;
 use crate::steering::Steer;
 use crate::time::Tick;
+use crate::timeline::switchover::ManagerList;
 use crate::witness::{Poll, PollAnswer};
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,6 +179,8 @@ pub enum Event {
     },
     /// The process of this executor is known to exist, so its lease runs on as if it had renewed.
     Vouch(ExecutorId),
+    /// The managers' notes have been read from PostgreSQL.
+    ManagersListed(Arc<ManagerList>),
     /// The time armed with [`Effect::Arm`] has come.
     Timer,
 }

@@ -83,6 +83,7 @@ fn losers(state: &ClusterState, command: &Command) -> Vec<ExecutorId> {
         | Command::SetWitnessedLease(..)
         | Command::SetTimeline(_)
         | Command::SetEra(_)
+        | Command::SetFork(_)
         | Command::SetDraining(..)
         | Command::DrainLife(_)
         | Command::Forget(_)

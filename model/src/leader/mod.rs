@@ -66,7 +66,8 @@ use crate::quota::{QuotaReport, ReservationId, ResourceName};
 use crate::state::{ClusterState, Executor};
 use crate::steering;
 use crate::time::{Tick, Ttl};
-use crate::witness;
+use crate::timeline::memory::KnownTimelines;
+use crate::witness::Terms;
 use leases::{Leases, Waiting};
 use reconciliation::Reconciliation;
 use records::Records;
@@ -80,8 +81,10 @@ use timelines::TimelineGuard;
 pub struct Settings {
     /// How long a lease without witnesses lasts. The pauses in placement are derived from it.
     pub lease: Ttl,
-    /// `None` without witnesses.
-    pub witnesses: Option<witness::Settings>,
+    /// The terms that grants carry. `None` without witnesses.
+    pub witnesses: Option<Terms>,
+    /// How long a former PostgreSQL primary may go on committing. `None` if a failover loses no commit.
+    pub demotion_time: Option<Duration>,
     /// If no shard has an owner when an executor registers, the leader waits this long for more executors before it
     /// assigns shards. At most 10 s.
     pub settle: Duration,
@@ -97,7 +100,7 @@ pub struct Settings {
 
 impl Settings {
     fn shortest_lease(&self) -> Duration {
-        self.witnesses.as_ref().map_or(self.lease, |witnesses| witnesses.terms.lease.min(self.lease)).as_duration()
+        self.witnesses.as_ref().map_or(self.lease, |terms| terms.lease.min(self.lease)).as_duration()
     }
 
     /// The longest time between two passes: a third of the shortest lease.
@@ -214,6 +217,7 @@ impl Leader {
         settings: Settings,
         manager: ManagerId,
         state: Arc<ClusterState>,
+        known: KnownTimelines,
         now: Tick,
         out: &mut Vec<Effect>,
     ) -> Self {
@@ -222,11 +226,12 @@ impl Leader {
         if let Some(reconciliation) = &reconciliation {
             out.push(Effect::Note(Note::Reconciling(reconciliation.describe(now))));
         }
-        let grants_from = reconciliation.as_ref().map_or(now, Reconciliation::grants_from);
+        let reconciled_from = reconciliation.as_ref().map_or(now, Reconciliation::grants_from);
+        let guard = TimelineGuard::new(&settings, timeline, known, now, reconciled_from);
 
         let mut leader = Self {
-            leases: Leases::take_over(&settings, &state, grants_from),
-            guard: TimelineGuard::new(&settings, timeline, grants_from),
+            leases: Leases::take_over(&settings, &state, guard.grants_from()),
+            guard,
             reconciliation,
             quotas: Allocator::take_over(now, settings.lease.as_duration(), &state),
             planner: Planner::new(&state, settings.rules()),
@@ -257,6 +262,7 @@ impl Leader {
         // megabytes of freed memory in the process.
         out.reserve(2 * state.executors().len() + 16);
         out.push(Effect::Publish(Arc::clone(&state), Arc::default()));
+        leader.hear_timeline(known.granted, out);
         for (id, row) in state.executors() {
             leader.enter(id, row, now, out);
         }
@@ -323,6 +329,7 @@ impl Leader {
             Event::CommitEnded { batch, result } => self.on_commit_ended(now, batch, result, out),
             Event::PushAnswered { executor, claim } => self.on_push_answered(now, executor, claim.as_ref(), out),
             Event::Vouch(id) => self.leases.vouch(now, id),
+            Event::ManagersListed(list) => self.on_managers_listed(now, &list, out),
             Event::Timer => self.on_timer(now, out),
         }
 
@@ -363,6 +370,7 @@ impl Leader {
             | Event::Stopping
             | Event::Utc(_)
             | Event::Vouch(_)
+            | Event::ManagersListed(_)
             | Event::Timer => {}
         }
     }
@@ -442,7 +450,9 @@ impl Leader {
     }
 
     /// Asks the shell to write `commands`. The outcome comes back to [`Self::on_commit_ended`].
-    fn commit(&mut self, purpose: Purpose, commands: Vec<Command>, out: &mut Vec<Effect>) {
+    fn commit(&mut self, purpose: Purpose, mut commands: Vec<Command>, out: &mut Vec<Effect>) {
+        commands.extend(self.reconciliation.as_ref().and_then(Reconciliation::fork).map(Command::SetFork));
+
         let batch = BatchId(self.next_batch);
         self.next_batch += 1;
         self.batches.insert(batch, purpose);

@@ -20,6 +20,8 @@ pub enum Note {
     Reconciling(String),
     /// The wait after a failover of PostgreSQL has ended, and shards move again.
     Reconciled,
+    /// The new timeline of PostgreSQL has all commits and all managers, so the wait after a failover is skipped.
+    SwitchedOver,
     /// PostgreSQL has gone back to an earlier timeline, and nothing is granted. The text tells the operator what to do.
     Outranked(String),
     /// PostgreSQL has gone back to an earlier timeline. No demotion time is set, so the leader goes on granting.

@@ -5,11 +5,12 @@
 //!
 //! 1. It grants nothing until the old primary must have stopped committing.
 //! 2. It grants leases, but only for the shards on which the store and their owner agree, and moves no shard.
-//!    Meanwhile it tells the witnesses to refuse the executors that the store does not know.
+//!    Meanwhile it tells any witnesses to refuse the executors that the store does not know.
 //! 3. When every lease of the lost history has ended, one write stores the new timeline, and gives new epochs to the
 //!    shards that their owners have not confirmed.
 //!
-//! A leader that takes over before that write starts again at the first step.
+//! A leader that takes over before that write starts again at the first step. Without witnesses, leases may lapse
+//! during the first step. The steps are skipped if the managers' notes prove a [switchover](crate::timeline::switchover).
 
 use super::timelines::TimelineGuard;
 use super::{PollId, Settings, millis};
@@ -21,6 +22,7 @@ use crate::set::Holdings;
 use crate::state::ClusterState;
 use crate::time::{Tick, Ttl};
 use crate::timeline::Timeline;
+use crate::timeline::switchover::{Fork, ManagerList};
 use crate::witness::{MAX_POLLED, PollAnswer, Terms};
 use imbl::{OrdMap, OrdSet};
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +35,8 @@ pub(super) struct Reconciliation {
     timeline: Timeline,
     /// True after a failover. False if an operator has chosen to go back to an earlier timeline.
     is_failover: bool,
+    /// `None` if the change of timeline cannot be a switchover.
+    fork: Option<Fork>,
     grants_from: Tick,
     earliest_end: Tick,
     /// For each executor that has renewed: the shards that it owns in the store, and has served without a break.
@@ -41,7 +45,7 @@ pub(super) struct Reconciliation {
     awaited: OrdSet<ExecutorId>,
     terms: Vec<Terms>,
     /// The executors that were stored at the take-over. Any other is *unknown*. `None` once all unknown executors have
-    /// lapsed, or if there are too many stored ones to list in a poll.
+    /// lapsed, without witnesses, or if there are too many stored ones to list in a poll.
     known: Option<Arc<BTreeSet<LeaseKeyHash>>>,
     /// For each recent poll and each witness: the time from the witness's last extension for an unknown executor to the
     /// start of the poll.
@@ -61,32 +65,35 @@ pub(super) fn obstacle(guard: &TimelineGuard, reconciliation: Option<&Reconcilia
 }
 
 impl Reconciliation {
-    /// Begins a reconciliation if `state` may lack commits, and witnesses with a demotion time are configured.
+    /// Begins a reconciliation if `state` may lack commits, and a demotion time is configured.
     pub fn begin(settings: &Settings, state: &ClusterState, timeline: Option<Timeline>, now: Tick) -> Option<Self> {
-        let witnesses = settings.witnesses.as_ref()?;
         let timeline = timeline.filter(|it| state.may_lack_commits(it))?;
-        let grants_from = now.plus(witnesses.demotion_time?);
+        let grants_from = now.plus(settings.demotion_time?);
 
         let stored_terms = state.executors().flat_map(|(id, _)| state.witness_terms(id));
-        let terms = BTreeSet::from_iter(stored_terms.chain([&witnesses.terms]));
+        let terms = BTreeSet::from_iter(stored_terms.chain(&settings.witnesses));
         let longest =
             |length: fn(&Terms) -> Ttl| terms.iter().map(|it| length(it).as_duration()).max().unwrap_or_default();
         // The leader waits for each stored executor to renew or lapse. It cannot do that for executors whose
         // registration was lost, so it waits until their grants (`earliest_end`) and extensions (`unknown_end`) must
         // have ended.
-        let earliest_end = grants_from.plus((longest(|it| it.lease) * 2).max(settings.lease.as_duration()));
+        let plain_rows = state.executors().filter(|(id, _)| state.witnessed_lease(*id).is_none());
+        let longest_plain = plain_rows.map(|(_, row)| row.lease_length).fold(settings.lease, Ttl::max);
+        let earliest_end = grants_from.plus((longest(|it| it.lease) * 2).max(longest_plain.as_duration()));
         let unknown_end = grants_from.plus(longest(|it| it.ride_through));
 
         let known = BTreeSet::from_iter(state.executors().map(|(_, row)| row.key_hash));
+        let can_poll = settings.witnesses.is_some() && known.len() <= MAX_POLLED;
         Some(Self {
             timeline,
             is_failover: state.has_failed_over(&timeline),
+            fork: state.fork(&timeline),
             grants_from,
             earliest_end,
             confirmed: OrdMap::new(),
             awaited: state.executors().map(|(id, _)| id).collect(),
             terms: terms.into_iter().cloned().collect(),
-            known: (known.len() <= MAX_POLLED).then(|| Arc::new(known)),
+            known: can_poll.then(|| Arc::new(known)),
             silences: BTreeMap::new(),
             unknown_end,
         })
@@ -94,6 +101,18 @@ impl Reconciliation {
 
     pub const fn timeline(&self) -> &Timeline {
         &self.timeline
+    }
+
+    /// Where the timeline began. Each write stores that.
+    pub const fn fork(&self) -> Option<Fork> {
+        self.fork
+    }
+
+    /// Whether `list` proves that there is no lost history. That counts only during the first step, because later
+    /// grants have withheld shards.
+    pub fn is_needless(&self, now: Tick, list: &ManagerList) -> bool {
+        let is_in_time = now < self.grants_from && list.server == self.timeline.server;
+        is_in_time && self.fork.is_some_and(|fork| list.proves_switchover(fork))
     }
 
     /// When all grants of the lost history have ended.
@@ -106,8 +125,8 @@ impl Reconciliation {
         &self.terms
     }
 
-    /// The stored executors, which are the only ones whose leases the witnesses may extend. `None` once all other
-    /// executors have lapsed, or if the list is too long for a poll.
+    /// The stored executors, which are the only ones whose leases the witnesses may extend. `None` if the witnesses
+    /// are not told.
     pub const fn known_executors(&self) -> Option<&Arc<BTreeSet<LeaseKeyHash>>> {
         self.known.as_ref()
     }

@@ -1,9 +1,10 @@
 //! Keeps a leader from granting on a PostgreSQL server that has been superseded (W11).
 //!
 //! Each failover starts a new *timeline*. If the old primary comes back, a leader on it sees an outdated state, and
-//! could give a shard a second owner. So a leader grants only after a majority of the witnesses has noted its timeline,
-//! and stops when it hears of a later one, which *outranks* its own. These rules apply only if witnesses are configured
-//! with a `demotion_time`. The timeline is then called *binding*.
+//! could give a shard a second owner. So a leader grants nothing once it hears of a later timeline, which *outranks* its
+//! own. It hears of one from its process's memory, the other managers, executors and witnesses. With witnesses, it also
+//! grants only after a majority of them has noted its timeline. These rules apply unless the `demotion_time` is empty.
+//! The timeline is then called *binding*.
 //!
 //! Witnesses keep timelines in memory only. One that restarts learns them again from the other witnesses, and from
 //! executors that ask it for extensions. So a witness's answer counts only after the witness has run for a lease. By
@@ -15,7 +16,9 @@ use crate::error::Refusal;
 use crate::ids::{Address, InvalidValue};
 use crate::state::ClusterState;
 use crate::time::Tick;
-use crate::timeline::{Era, Timeline};
+use crate::timeline::memory::KnownTimelines;
+use crate::timeline::switchover::ManagerList;
+use crate::timeline::{Era, ServerTimeline, Timeline};
 use crate::witness::{Poll, PollAnswer, Terms};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,32 +31,67 @@ const POLLS_PER_LEASE: u32 = 6;
 pub(super) struct TimelineGuard {
     /// This leader's timeline. `None` if the store has no timelines.
     own: Option<Timeline>,
-    /// The witnesses that must note the timeline. `None` if it is not binding.
+    /// The witnesses that must note the timeline. `None` without witnesses, or if it is not binding.
     terms: Option<Terms>,
     /// The witnesses that have noted the timeline.
     answered: BTreeSet<Address>,
     /// The latest timeline that outranks this leader's.
     later: Option<Timeline>,
-    /// When a majority had noted the timeline. Set from the start if no witness needs to.
+    /// A later timeline on which this process has just appeared. `None` from `grants_from` on.
+    promised: Option<ServerTimeline>,
+    /// Until this instant, a leader on another server may grant.
+    grants_from: Tick,
+    /// When a majority had noted the timeline. Without witnesses, it is set at `grants_from`.
     noted_at: Option<Tick>,
     next_poll: Tick,
 }
 
 impl TimelineGuard {
     pub fn timeline_of(settings: &Settings, state: &ClusterState) -> Option<Timeline> {
-        state.timeline(settings.witnesses.as_ref().is_some_and(|it| it.demotion_time.is_some()))
+        state.timeline(settings.demotion_time.is_some())
     }
 
-    /// Creates a guard that first polls the witnesses at `grants_from`. So if a failover is abandoned before then, the
-    /// witnesses never learn of its timeline.
-    pub fn new(settings: &Settings, own: Option<Timeline>, grants_from: Tick) -> Self {
-        let is_binding = own.is_some_and(|own| own.is_binding);
-        let terms = match &settings.witnesses {
-            Some(witnesses) if is_binding => Some(witnesses.terms.clone()),
-            Some(_) | None => None,
+    /// Creates a guard that stays closed until `reconciled_from` at least, and polls no witness before then. So if a
+    /// failover is abandoned early, the witnesses never learn of its timeline.
+    pub fn new(
+        settings: &Settings,
+        own: Option<Timeline>,
+        known: KnownTimelines,
+        now: Tick,
+        reconciled_from: Tick,
+    ) -> Self {
+        let mut guard = Self {
+            own,
+            terms: None,
+            answered: BTreeSet::new(),
+            later: None,
+            promised: None,
+            grants_from: reconciled_from,
+            noted_at: Some(now),
+            next_poll: Tick::NEVER,
         };
-        let noted_at = if terms.is_none() { Some(grants_from) } else { None };
-        Self { own, terms, answered: BTreeSet::new(), later: None, noted_at, next_poll: grants_from }
+        let Some((own, demotion_time)) = own.zip(settings.demotion_time) else { return guard };
+
+        // A leader on a later timeline may count on this process's promise not to lead on an earlier one. The promise
+        // lasts until a former primary must have stopped committing.
+        if let Some(appearance) = known.latest_appearance
+            && appearance.server.is_later_than(own.server)
+            && now < appearance.at.plus(demotion_time)
+        {
+            guard.promised = Some(appearance.server);
+            guard.grants_from = reconciled_from.max(appearance.at.plus(demotion_time));
+        }
+
+        guard.terms.clone_from(&settings.witnesses);
+        if guard.terms.is_some() || now < guard.grants_from {
+            guard.noted_at = None;
+            guard.next_poll = guard.grants_from;
+        }
+        guard
+    }
+
+    pub const fn grants_from(&self) -> Tick {
+        self.grants_from
     }
 
     pub const fn own(&self) -> Option<Timeline> {
@@ -61,7 +99,7 @@ impl TimelineGuard {
     }
 
     pub fn is_outranked(&self) -> bool {
-        self.later.is_some() && self.terms.is_some()
+        self.later.is_some() && self.own.is_some_and(|own| own.is_binding)
     }
 
     /// Since when the leader may grant. `None` while it may not.
@@ -113,20 +151,28 @@ impl TimelineGuard {
             return None;
         }
         let own = self.own?;
-        let terms = self.terms.as_ref()?;
 
-        let Some(later) = self.later else {
-            let missing = terms.managers.addresses().iter().filter(|it| !self.answered.contains(it));
-            let missing = Vec::from_iter(missing.map(Address::as_str)).join(", ");
+        if let Some(later) = self.later {
             return Some(format!(
-                "no lease is granted until a majority of the witnesses has noted PostgreSQL's {own}; these do not answer, or \
-                 have only just started: {missing}"
+                "PostgreSQL has gone back to {own}, but leases were granted on {later}, so nothing is granted: bring the \
+                 later server back, or stop it for good and run `shard-manager accept-timeline {}`",
+                own.server.number
             ));
-        };
+        }
+        if let Some(later) = self.promised {
+            return Some(format!(
+                "PostgreSQL has gone back to {own} just after a promotion to timeline {}, so no lease is granted until \
+                 leadership.demotion_time has passed",
+                later.number
+            ));
+        }
+
+        let terms = self.terms.as_ref()?;
+        let missing = terms.managers.addresses().iter().filter(|it| !self.answered.contains(it));
+        let missing = Vec::from_iter(missing.map(Address::as_str)).join(", ");
         Some(format!(
-            "PostgreSQL has gone back to {own}, but leases were granted on {later}, so nothing is granted: bring the later \
-             server back, or stop it for good and run `shard-manager accept-timeline {}`",
-            own.server.number
+            "no lease is granted until a majority of the witnesses has noted PostgreSQL's {own}; these do not answer, or \
+             have only just started: {missing}"
         ))
     }
 
@@ -135,8 +181,8 @@ impl TimelineGuard {
         let own = self.own.filter(|own| !own.is_binding)?;
         let later = self.later?;
         Some(format!(
-            "PostgreSQL has gone back from {later} to {own}, so epochs may repeat and a shard may have two owners; witnesses \
-             with leadership.demotion_time prevent that"
+            "PostgreSQL has gone back from {later} to {own}, so epochs may repeat and a shard may have two owners; that \
+             is allowed because leadership.demotion_time is empty"
         ))
     }
 
@@ -154,7 +200,7 @@ impl TimelineGuard {
         if number != own.server.number {
             return invalid(format!("{}, the timeline of the leader's server", own.server.number));
         }
-        if self.noted_at.is_none() {
+        if self.terms.is_some() && self.noted_at.is_none() {
             // A witness that has not answered may know of higher epochs.
             let why = "a majority of the witnesses must answer first; see `shard-manager status`".to_owned();
             return Err(Refusal::LeadershipUnconfirmed { why });
@@ -171,7 +217,32 @@ impl Leader {
         Some(Refusal::LeadershipUnconfirmed { why })
     }
 
-    /// Records the timeline of an executor's last grant, or one that a witness has noted.
+    /// The binding timeline on which this leader may grant now.
+    pub(crate) fn granting_timeline(&self) -> Option<Timeline> {
+        if !self.guard.is_open() {
+            return None;
+        }
+        self.guard.own.filter(|own| own.is_binding)
+    }
+
+    /// Hears the timelines that the other managers remember, and skips the reconciliation after a switchover.
+    pub(super) fn on_managers_listed(&mut self, now: Tick, list: &ManagerList, out: &mut Vec<Effect>) {
+        for timeline in list.granted() {
+            self.hear_timeline(Some(timeline), out);
+        }
+
+        let is_switchover = self.reconciliation.as_ref().is_some_and(|it| it.is_needless(now, list));
+        if !is_switchover || self.guard.is_outranked() || self.guard.promised.is_some() {
+            return;
+        }
+        out.push(Effect::Note(Note::SwitchedOver));
+        self.reconciliation = None;
+        self.leases.take_over_again(&self.settings, &self.state, now);
+        self.guard.grants_from = now;
+        self.guard.next_poll = now;
+    }
+
+    /// Records a timeline on which a leader has granted.
     pub(super) fn hear_timeline(&mut self, timeline: Option<Timeline>, out: &mut Vec<Effect>) {
         let Some(timeline) = timeline else { return };
         if self.guard.hear(timeline) {
@@ -198,8 +269,17 @@ impl Leader {
         if self.guard.is_open() {
             self.leases.poll(now, &self.state, self.guard.own, out);
         }
-        if self.next_timeline_poll() <= now {
-            self.poll_about_timeline(now, out);
+        if now < self.next_timeline_poll() {
+            return;
+        }
+
+        self.guard.promised = None;
+        if self.guard.terms.is_some() {
+            return self.poll_about_timeline(now, out);
+        }
+        self.guard.noted_at = Some(now);
+        if self.guard.is_open() {
+            self.begin_granting(now, out);
         }
     }
 
@@ -222,6 +302,17 @@ impl Leader {
         self.guard.next_poll = now.plus(lease.as_duration() / POLLS_PER_LEASE).min(earliest_end);
     }
 
+    /// Makes up for the time in which the guard was closed, and gateways and executors were told nothing.
+    fn begin_granting(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        self.leases.unable_until(now);
+        let state = Arc::clone(&self.state);
+        out.push(Effect::Publish(Arc::clone(&state), Arc::default()));
+        for (executor, _) in state.executors() {
+            self.push_set(executor, now, out);
+        }
+        self.want_pass(now, out);
+    }
+
     /// Passes a witness's answer to the poll `id` on to the guard, the reconciliation and the leases.
     pub(super) fn on_polled(
         &mut self,
@@ -237,20 +328,13 @@ impl Leader {
         }
         self.guard.count(now, &witness, answer);
 
-        // While the guard was closed, gateways and executors were told nothing.
-        let has_opened = !was_open && self.guard.is_open();
-        if has_opened {
-            self.leases.unable_until(now);
-            let state = Arc::clone(&self.state);
-            out.push(Effect::Publish(Arc::clone(&state), Arc::default()));
-            for (executor, _) in state.executors() {
-                self.push_set(executor, now, out);
-            }
+        if !was_open && self.guard.is_open() {
+            self.begin_granting(now, out);
         }
 
         let unknown_lapsed = self.reconciliation.as_mut().is_some_and(|it| it.hear_witness(now, id, &witness, answer));
         let lease_ended = self.leases.hear_witness(now, &self.state, id, witness, answer);
-        if has_opened || unknown_lapsed || lease_ended {
+        if unknown_lapsed || lease_ended {
             self.want_pass(now, out);
         }
     }

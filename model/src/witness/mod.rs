@@ -80,15 +80,6 @@ pub struct Terms {
     pub ride_through: Ttl,
 }
 
-/// What an operator sets to switch witnesses on.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Settings {
-    /// The terms that grants carry.
-    pub terms: Terms,
-    /// How long a former PostgreSQL primary may go on committing. `None` if a failover loses no commit.
-    pub demotion_time: Option<Duration>,
-}
-
 /// What a grant says about witnesses.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub enum Witnessing {

@@ -79,6 +79,7 @@ fn until_a_longer_lease_is_stored_the_stored_length_is_granted() {
         longer,
         ManagerId::from_u128(2),
         Arc::clone(&w.stored),
+        Default::default(),
         now,
         &mut out,
     );

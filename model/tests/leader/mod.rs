@@ -1,6 +1,7 @@
 //! The leader's decisions as tables: given a history, expect exact answers, commits and pushes.
 
 mod deployment;
+mod failovers;
 mod granting;
 mod grouping;
 mod health;

@@ -14,6 +14,7 @@ use leasehold_model::protocol::{Ending, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::state::{ClusterState, ShardState};
 use leasehold_model::status::ClusterStatus;
+use leasehold_model::timeline::memory::KnownTimelines;
 use leasehold_model::{
     Address, Claim, ClusterName, ExecutorId, ExecutorName, GrantSeq, LeaseKeyHash, ManagerId, Revision, ShardCount,
     ShardEpoch, ShardId, Tick, Ttl,
@@ -33,6 +34,7 @@ pub fn settings() -> Settings {
         placement: Default::default(),
         membership: Default::default(),
         witnesses: None,
+        demotion_time: None,
     }
 }
 
@@ -78,8 +80,18 @@ impl World {
     }
 
     pub fn take_over(stored: Arc<ClusterState>, settings: Settings, manager: ManagerId, now: Tick) -> Self {
+        Self::take_over_knowing(KnownTimelines::default(), stored, settings, manager, now)
+    }
+
+    pub fn take_over_knowing(
+        known: KnownTimelines,
+        stored: Arc<ClusterState>,
+        settings: Settings,
+        manager: ManagerId,
+        now: Tick,
+    ) -> Self {
         let mut out = Vec::new();
-        let core = Leader::take_over(settings, manager, Arc::clone(&stored), now, &mut out);
+        let core = Leader::take_over(settings, manager, Arc::clone(&stored), known, now, &mut out);
         let mut world = Self {
             core,
             now,

@@ -24,6 +24,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::report::{ManagerRole, ManagerStatus, StoreMember};
+use leasehold_model::timeline::switchover::{ManagerList, ManagerNote};
 use leasehold_model::{Address, ClusterName, ShardCount, Ttl};
 use std::sync::Arc;
 use std::time::Duration;
@@ -103,6 +104,22 @@ impl JoinTokens {
     pub const LISTED_FOR: Duration = Duration::from_secs(4);
 }
 
+/// The notes in which the managers of one cluster tell each other about PostgreSQL's timelines.
+#[async_trait]
+pub trait ManagerNotes: Send + Sync + 'static {
+    /// The listed managers, and the one at `own`. `None` if the server does not tell its timeline.
+    ///
+    /// # Errors
+    /// When the store did not answer.
+    async fn list(&self, own: &Address) -> Result<Option<ManagerList>, Error>;
+
+    /// Replaces the note of the manager at `own`.
+    ///
+    /// # Errors
+    /// When the call failed or got no answer. The note may or may not be stored.
+    async fn write(&self, own: &Address, note: &ManagerNote) -> Result<(), Error>;
+}
+
 /// Reports which managers take part in an election, and how its store is doing. No lease depends on this.
 ///
 /// Each query ends once the store has been silent for a second, except that listing and reading join tokens may take as
@@ -132,6 +149,11 @@ pub trait Roster: Send + Sync + 'static {
     async fn live_managers(&self) -> Result<Vec<Address>, Error> {
         let managers = self.managers().await?;
         Ok(managers.into_iter().filter(|it| it.role != ManagerRole::Missing).map(|it| it.address).collect())
+    }
+
+    /// The managers' notes. `None` if the store has no timelines.
+    fn notes(&self) -> Option<Arc<dyn ManagerNotes>> {
+        None
     }
 
     /// Lists this process's join tokens for [`JoinTokens::LISTED_FOR`], in place of those that it listed before.

@@ -139,7 +139,7 @@ impl Primary {
         let login_time = began.elapsed();
         let was_quick = login_time < limit / 2;
         match within(if was_quick { limit - login_time } else { limit }, connection.ping()).await {
-            Ok(()) => Ok(Session { connection, endpoint, timeline: None }),
+            Ok(()) => Ok(Session { connection, endpoint, timeline: None, system: None }),
             Err(Failed::Silent(_)) if was_quick => {
                 Err(Failed::Found(Cause::PoolerFull, "the login was accepted, but no session came".to_owned()))
             }

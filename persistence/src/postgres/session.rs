@@ -14,6 +14,8 @@ pub(crate) struct Session {
     /// The server's timeline. It is `None` until `Primary::role` has asked for it, and if the server refuses to report
     /// it.
     pub timeline: Option<u32>,
+    /// The identifier that the server shares with its replicas. It is `None` until somebody has asked for it.
+    pub system: Option<u64>,
 }
 
 /// Awaits the driver, for at most `limit` in each of its exchanges with the server.

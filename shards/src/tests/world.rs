@@ -112,6 +112,7 @@ pub fn cluster_by(shards: u32, by: By, test: impl AsyncFnOnce(&World)) {
                 placement,
                 membership: Default::default(),
                 witnesses: None,
+                demotion_time: None,
             },
             quotas: Default::default(),
             push_deadline: LEASE / 6,
@@ -119,6 +120,7 @@ pub fn cluster_by(shards: u32, by: By, test: impl AsyncFnOnce(&World)) {
         };
         let with = manager::ManagerContext {
             proven: None,
+            timelines: None,
             witnesses: None,
             links: Arc::new(NeverDialled),
             clock: Arc::new(VirtualClock::start()),

@@ -46,7 +46,8 @@ impl Backend for EtcdOptions {
     }
 
     async fn elections(&self, candidate: Candidate<'_>) -> Result<(Arc<dyn Elections>, Arc<dyn Roster>), StoreError> {
-        let Candidate { cluster, storing, .. } = candidate;
+        let Candidate { config, storing, .. } = candidate;
+        let cluster = &config.cluster;
 
         let connection = EtcdConnection::driven_by(storing, self.clone())?;
         let silent = || Err(StoreError::Unavailable(format!("no etcd endpoint answered within {FIRST_ANSWER:?}")));

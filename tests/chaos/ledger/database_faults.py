@@ -52,10 +52,16 @@ def changed_password(trial: LedgerTrial) -> Iterator[None]:
     trial.database.hand_out(password)
 
 
-def fail_over(trial: LedgerTrial, meanwhile: Callable[[], object] = lambda: None) -> None:
-    """The primary vanishes, and a replica that lacks its last commits is promoted."""
+def fail_over(
+    trial: LedgerTrial, meanwhile: Callable[[], object] = lambda: None, lagging: Callable[[], object] = lambda: None
+) -> None:
+    """The primary vanishes, and a replica that lacks its last commits is promoted.
+
+    `lagging` runs before the primary vanishes, and `meanwhile` after it.
+    """
     database, former = trial.database, trial.database.primary
     database.start_lagging_replica()
+    lagging()
     trial.pause(LAG_S)
     trial.site.network.cut(former.name)
     meanwhile()

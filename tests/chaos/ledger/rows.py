@@ -12,13 +12,15 @@ from chaos.ledger import unit_faults as faults
 from chaos.ledger.callers import ACCOUNTS
 from chaos.ledger.cluster import EXIT_ON_PASSWORD, LAPTOP, THREE_COPIES
 from chaos.ledger.database import read_rows
-from chaos.ledger.trial import HANG_S, HUNG_AFTER_S, OUTAGE_S, RETURN_S, START_S, STORE_TIMEOUT_S, LedgerTrial
+from chaos.ledger.trial import HANG_S, HUNG_AFTER_S, OUTAGE_S, PROMOTION_S, RETURN_S, START_S, STORE_TIMEOUT_S, LedgerTrial
 from chaos.up.rows import BAD_RELEASE_S, LEADERSHIP_TTL_S, LEASE_S
 from testbed.clusters.units import Unit
 
 # How long a fault lasts whose harm would show at once.
 WATCH_S = 15
 SLOWEST_S = 3
+# What a planned switchover may cost beyond the leader's lease.
+SWITCHOVER_S = 5
 # One message may end five processes, and any number of one method's eight in two minutes.
 ENDED_BY_ONE, ENDED_BY_MANY, CRASHES_S = 5, 8, 120
 
@@ -44,8 +46,8 @@ def staging_from_snapshot(trial: LedgerTrial) -> None:
     use_copy(trial, database.physical_copy(trial))
 
 
-def offer_former_primary(trial: LedgerTrial, fault: AbstractContextManager[None]) -> None:
-    trial.start(peers=True)
+def offer_former_primary(trial: LedgerTrial, fault: AbstractContextManager[None], peers: bool = True) -> None:
+    trial.start(peers)
     with fault:
         trial.wait(WATCH_S)
         late = set(read_rows(trial.database.other)[0]) - trial.database.replicated - trial.database.lost
@@ -59,8 +61,33 @@ def former_primary(trial: LedgerTrial) -> None:
     offer_former_primary(trial, database.former_primary(trial))
 
 
+def former_primary_without_peers(trial: LedgerTrial) -> None:
+    """The same with units that have only the defaults."""
+    offer_former_primary(trial, database.former_primary(trial), peers=False)
+
+
+def lagging_replica(trial: LedgerTrial) -> None:
+    """Units that have only the defaults go through a failover that loses commits, among them a rollout's."""
+    trial.start()
+    database.fail_over(trial, lagging=lambda: faults.roll(trial, trial.site.leading_slot()))
+    trial.expect("the failover has lost commits", bool(trial.database.lost))
+    trial.expect_service(PROMOTION_S + LEASE_S)
+    trial.expect("new epochs have a new base", max(it["epoch"] for it in trial.site.assignments()) > 2**32)
+
+
+def switchover(trial: LedgerTrial) -> None:
+    """Units that have only the defaults go through a planned switchover."""
+    trial.start()
+    trial.database.start_replica()
+    before = trial.site.assignments()
+    trial.database.shut_down()
+    trial.database.switch_over()
+    trial.expect_service(LEADERSHIP_TTL_S + SWITCHOVER_S)
+    trial.expect_no_move(before)
+
+
 def waiting_commits(trial: LedgerTrial) -> None:
-    """The same, and commits for 16 keys wait when the promoted one returns."""
+    """The same with --peers, and commits for 16 keys wait when the promoted one returns."""
     offer_former_primary(trial, database.waiting_commits(trial))
 
 
@@ -276,6 +303,9 @@ ALL = (
     staging_from_dump,
     staging_from_snapshot,
     former_primary,
+    former_primary_without_peers,
+    lagging_replica,
+    switchover,
     waiting_commits,
     two_primaries,
     stall_in_failover,

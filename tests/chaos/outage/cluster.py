@@ -25,7 +25,7 @@ HERE = Path(__file__).resolve().parent
 LOAD_S = 0.1
 # The defaults of witness.lease and lease.duration.
 WITNESS_LEASE_S, PLAIN_LEASE_S = 6, 60
-DEMOTION_S = 30  # Patroni's ttl
+DEMOTION_S = 30  # The default of leadership.demotion_time, and Patroni's ttl
 
 
 class OutageCluster(NetworkCluster):
@@ -41,8 +41,6 @@ class OutageCluster(NetworkCluster):
         settings = [*self.store.settings(), f"cluster.shard_count={self.shards}", "leadership.standby_grpc=redirect"]
         if self.witnesses:
             settings.append(f"witness.managers={self.manager_grpc}")
-        if self.witnesses and not isinstance(self.store, Etcd):
-            settings.append(f"leadership.demotion_time={DEMOTION_S}s")
         self.serve(name, "shard-manager", "serve", *settings)
 
     def start_control_plane(self) -> None:

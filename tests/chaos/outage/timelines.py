@@ -40,7 +40,8 @@ def former_primary_returns(trial: Trial) -> None:
     (first, second, *_), cluster = trial.start_hosts(), trial.cluster
     cluster.store.kill(PRIMARY)
     cluster.store.promote()
-    wait_for("a leader on the promoted server", lambda: "timeline 2" in cluster.run("status").stdout, pause=1, patience=RECOVERY_S)
+    stored = "SELECT value::json->>'number' FROM leasehold.records WHERE key = 'timeline/current'"
+    wait_for("a leader on the promoted server", lambda: cluster.store.sql(REPLICA, stored) == "2", 1, RECOVERY_S)
     await_calm(trial)
     moved = min(trial.ownership.served(first))
     cluster.admin("rebalance", "pause")  # No other shard may move in return.

@@ -37,6 +37,7 @@ pub(crate) fn settings(lease: Ttl) -> Settings {
         placement: Default::default(),
         membership: Default::default(),
         witnesses: None,
+        demotion_time: None,
     }
 }
 
@@ -77,7 +78,14 @@ impl State {
         self.edit_store(|store| (store.managers, store.owner) = (number, Some(id)));
         let state = self.loaded(protocol.bug, lease);
         let mut effects = Vec::new();
-        let leader = Leader::take_over(settings(lease), id, Arc::clone(&state), instant(self.now), &mut effects);
+        let leader = Leader::take_over(
+            settings(lease),
+            id,
+            Arc::clone(&state),
+            Default::default(),
+            instant(self.now),
+            &mut effects,
+        );
         if number > 1 {
             self.marks.add(Mark::TookOver);
             if runs {

@@ -78,6 +78,7 @@ marks! {
     Yielded => "a leader that executors did not reach wanted to yield",
     MoveLost => "a former primary gave a shard to an executor",
     Reconciled => "a leader on a later timeline moved shards again",
+    SwitchedOver => "a leader on a later timeline found all commits and all managers, and did not wait",
     Outranked => "a leader heard of a later timeline, and granted nothing",
     EraBegun => "an operator accepted an earlier timeline",
     Healed => "faults stopped and every shard was served again",

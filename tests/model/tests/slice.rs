@@ -43,7 +43,7 @@ fn witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders
         assert!(violation.is_none() && unreached.is_empty(), "{}: {violation:#?}, {unreached:?}", scenario.name);
     }
 }
-in_parts!(witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders: a b c);
+in_parts!(witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders: a b c d e);
 
 /// W13, as deep as its planted bugs lie.
 #[test]
@@ -54,12 +54,20 @@ fn an_assignment_goes_on_after_a_stall_only_if_its_holder_kept_it_all_along() {
 
 /// W9 and W11, in the first orders of what walks rarely reach.
 fn lost_registrations_and_former_primaries_leave_one_owner(part: Part) {
-    for scenario in part.of(["witness lost registration", "witness earlier timeline", "witness eras"]) {
+    let scenarios = [
+        "witness lost registration",
+        "witness earlier timeline",
+        "witness eras",
+        "switchover managers",
+        "switchover lost move",
+        "switchover back",
+    ];
+    for scenario in part.of(scenarios) {
         let Report { violation, unreached, .. } = explore(scenario, None, 200);
         assert!(violation.is_none() && unreached.is_empty(), "{scenario}: {violation:#?}, {unreached:?}");
     }
 }
-in_parts!(lost_registrations_and_former_primaries_leave_one_owner: a b c);
+in_parts!(lost_registrations_and_former_primaries_leave_one_owner: a b c d e f);
 
 /// S4, S5, S6, L1, R20 and R7 are looked for: a bug that breaks each is found, and taken for nothing else. `make trial NAME=model-bugs` plants the rest.
 fn planted_bugs_are_found_by_the_invariant_that_they_break(part: Part) {

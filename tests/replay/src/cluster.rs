@@ -67,10 +67,19 @@ impl Cluster {
         }
         let placement = plan::Settings { by: By::Load, load_warning: None };
         let (program, membership) = Default::default();
-        let settings =
-            Settings { lease, settle: Duration::ZERO, max_moves: 128, placement, program, membership, witnesses: None };
+        let settings = Settings {
+            lease,
+            settle: Duration::ZERO,
+            max_moves: 128,
+            placement,
+            program,
+            membership,
+            witnesses: None,
+            demotion_time: None,
+        };
         let (state, now) = (Arc::new(draft.finish().0), Tick(1));
-        let leader = Leader::take_over(settings, ManagerId::from_u128(1), state, now, &mut Vec::new());
+        let leader =
+            Leader::take_over(settings, ManagerId::from_u128(1), state, Default::default(), now, &mut Vec::new());
         let mut cluster = Self { leader, now, executors, totals: vec![0; shards], calls: 0, pushed: BTreeSet::new() };
         (0..executors).for_each(|executor| cluster.renew(id(executor)));
         cluster

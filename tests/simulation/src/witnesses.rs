@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, MANAGERS};
 use crate::net::address;
 use crate::world::lock;
 use leasehold_model::Ttl;
-use leasehold_model::witness::{Settings, Terms};
+use leasehold_model::witness::Terms;
 use std::time::Duration;
 
 /// Seeds from this one on have witnesses. Extensions would hide faults of plain leases in the others.
@@ -26,6 +26,7 @@ pub const REQUIRED: &[&str] = &[
     "log: this leader yields to a standby",
     "log: the store is on a later timeline",
     "log: no lease of the earlier timeline is left",
+    "log: the new timeline has all commits and all managers",
     "store: a former primary moved a shard",
     "riding through: in a hand-over",
     "riding through: while lengths or lists change",
@@ -41,6 +42,8 @@ pub const fn in_seed(seed: u64) -> bool {
 pub enum Config {
     #[default]
     Off,
+    /// No witnesses, but a demotion time.
+    Plain,
     Usual,
     Shorter,
     Longer,
@@ -49,9 +52,13 @@ pub enum Config {
 }
 
 impl Config {
-    pub fn settings(self) -> Option<Settings> {
+    pub fn demotion_time(self) -> Option<Duration> {
+        if self == Self::Off { None } else { Some(DEMOTION) }
+    }
+
+    pub fn terms(self) -> Option<Terms> {
         let (listed, lengths) = match self {
-            Self::Off => return None,
+            Self::Off | Self::Plain => return None,
             Self::Usual => (&MANAGERS[..], [SHORT_LEASE, RIDE_THROUGH]),
             Self::Shorter => (&MANAGERS[..], [SHORT_LEASE * 3 / 4, RIDE_THROUGH * 3 / 4]),
             Self::Longer => (&MANAGERS[..], [SHORT_LEASE * 3 / 2, RIDE_THROUGH]),
@@ -59,7 +66,7 @@ impl Config {
         };
         let managers = Vec::from_iter(listed.iter().map(|host| address(host))).try_into().expect("one or three");
         let [lease, ride_through] = lengths.map(|length| Ttl::from_duration(length).expect("a lease of seconds"));
-        Some(Settings { terms: Terms { managers, lease, ride_through }, demotion_time: Some(DEMOTION) })
+        Some(Terms { managers, lease, ride_through })
     }
 
     /// Restarts every manager with these settings.

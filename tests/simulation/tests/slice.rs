@@ -18,7 +18,7 @@ fn text(output: &Output) -> String {
 /// S1 to S7 and L1 to L3, in clusters that suffer every kind of fault and then heal.
 /// Seeds from 1000000 on have witnesses. Actors fail in the second half of each million.
 fn every_invariant_holds_throughout_chaos_and_every_cluster_heals(part: Part) {
-    let seeds = [0..16, 1_000_000..1_000_004, 500_000..500_003, 1_500_000..1_500_001];
+    let seeds = [0..16, 1_000_000..1_000_006, 500_000..500_003, 1_500_000..1_500_001];
     for seed in part.of(seeds.into_iter().flatten()) {
         let run = simulate(&["many", "1", "--from", &seed.to_string(), "--incomplete"]);
         assert!(run.status.success(), "{}", text(&run));

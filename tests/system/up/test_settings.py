@@ -105,10 +105,10 @@ def test_f11_the_public_port_has_as_many_places_as_the_hard_limit_of_open_files_
     assert shown(offline, "--set=limits.connections=30000")["up.connections"][0] == "30000"
 
 
-def test_u6_a_demotion_time_can_be_set_beside_peers_and_only_there(offline):
-    setting = "--set=leadership.demotion_time=20s"
-    assert shown(offline, setting, "--peers", "127.0.0.1")["leadership.demotion_time"][0] == "20s"
-    assert "witness.managers" in offline.up("a", "--show", setting).refusal(78)
+def test_a6_a_unit_has_a_demotion_time_with_and_without_peers(offline):
+    assert shown(offline)["leadership.demotion_time"][0] == "30s"
+    assert shown(offline, "--peers", "127.0.0.1")["leadership.demotion_time"][0] == "30s"
+    assert shown(offline, "--set=leadership.demotion_time=20s")["leadership.demotion_time"][0] == "20s"
 
 
 @pytest.mark.slow

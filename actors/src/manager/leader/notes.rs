@@ -78,6 +78,7 @@ impl Leader {
             Note::StaysAway(executor) => self.stays_away(*executor),
             Note::Reconciling(why) => tracing::warn!(why, "the store is on a later timeline"),
             Note::Reconciled => tracing::info!("no lease of the earlier timeline is left; shards move again"),
+            Note::SwitchedOver => tracing::info!("the new timeline has all commits and all managers, so nothing waits"),
             Note::Outranked(why) => tracing::error!(why, "the store is on an earlier timeline; nothing is granted"),
             Note::WentBack(why) => tracing::warn!(why, "the store is on an earlier timeline"),
             Note::Passed { released, granted } => {

@@ -72,7 +72,7 @@ impl Leases {
     /// Lets every stored lease run in full from `from`, the last instant at which an earlier leader may have granted
     /// it.
     pub fn take_over(settings: &Settings, state: &ClusterState, from: Tick) -> Self {
-        let terms = settings.witnesses.as_ref().map(|witnesses| witnesses.terms.clone());
+        let terms = settings.witnesses.clone();
         let stored = &state.records.witnessed_leases;
         let any_terms = terms.iter().chain(stored.iter().flat_map(|(_, lease)| &lease.terms)).next();
         let mut leases = Self {
@@ -106,6 +106,15 @@ impl Leases {
             leases.unstored.set(*id, Tick::ZERO);
         }
         leases
+    }
+
+    /// Takes over again, because earlier leaders are now known to have stopped granting by `from`. This leader must not
+    /// have granted anything yet.
+    pub fn take_over_again(&mut self, settings: &Settings, state: &ClusterState, from: Tick) {
+        let Self { executors, unstored, polls, .. } = Self::take_over(settings, state, from);
+        self.executors = executors;
+        self.unstored = unstored;
+        self.polls = polls;
     }
 
     pub const fn executors(&self) -> &Table {

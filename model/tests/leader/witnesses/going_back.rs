@@ -139,8 +139,7 @@ fn w11_an_accepted_timeline_begins_a_higher_era_with_higher_epochs_after_the_ste
 
 #[test]
 fn w11_without_a_demotion_time_the_leader_goes_back_with_one_warning() {
-    let unguarded =
-        Settings { witnesses: Some(witness::Settings { terms: terms("abc"), demotion_time: None }), ..settings() };
+    let unguarded = Settings { witnesses: Some(terms("abc")), ..settings() };
     let mut c = Cluster::new(unguarded.clone(), 2);
     c.start_on(ServerTimeline { system: 1, number: 2 }, unguarded.clone());
     let timeline = granted_timeline(&mut c);

@@ -12,7 +12,7 @@ use leasehold_model::message::LeaseKey;
 use leasehold_model::progress::Progress;
 use leasehold_model::protocol::{Registration, Renewal};
 use leasehold_model::timeline::ServerTimeline;
-use leasehold_model::witness::{self, ExtensionRequest, Poll, PollAnswer, Terms, Witness};
+use leasehold_model::witness::{ExtensionRequest, Poll, PollAnswer, Terms, Witness};
 use leasehold_model::{Address, ManagerId, Tick, Ttl};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,7 @@ fn terms(list: &str) -> Terms {
 
 fn witnessed(list: &str) -> Settings {
     let demotion_time = Some(Duration::from_secs(30));
-    Settings { witnesses: Some(witness::Settings { terms: terms(list), demotion_time }), ..settings() }
+    Settings { witnesses: Some(terms(list)), demotion_time, ..settings() }
 }
 
 fn request(witness: char) -> ExtensionRequest {

@@ -1,14 +1,13 @@
 //! The join tokens of live managers: the table `join_tokens`. The first manager that has tokens makes it.
 
 use super::database::Database;
-use super::link::Link;
+use super::link::{LateTable, Link};
 use crate::cluster::Error;
 use crate::election::JoinTokens;
 use crate::postgres::schema::Table;
 use leasehold_model::Address;
 use sqlx::query_as;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use uuid::Uuid;
 
 /// Rows are keyed by process, because the managers of two clusters may have the same address.
@@ -22,25 +21,12 @@ const JOIN_TOKENS: Table = (
 pub(super) struct TokenTable {
     database: Arc<Database>,
     process: String,
-    exists: AtomicBool,
+    table: LateTable,
 }
 
 impl TokenTable {
     pub fn new(database: Arc<Database>) -> Self {
-        Self { database, process: Uuid::new_v4().to_string(), exists: AtomicBool::new(false) }
-    }
-
-    async fn ensure_table(&self, link: &Link) -> Result<(), Error> {
-        if !self.exists.load(Ordering::Relaxed) {
-            link.add_table(JOIN_TOKENS).await?;
-            self.exists.store(true, Ordering::Relaxed);
-        }
-        Ok(())
-    }
-
-    /// Passes `answer` on. After a failure the table is looked for again, because a failover can lose it.
-    fn note_failure<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
-        answer.inspect_err(|_| self.exists.store(false, Ordering::Relaxed))
+        Self { database, process: Uuid::new_v4().to_string(), table: LateTable::new(JOIN_TOKENS) }
     }
 
     pub async fn renew(&self, link: &Link, tokens: &JoinTokens) -> Result<(), Error> {
@@ -50,20 +36,18 @@ impl TokenTable {
              INSERT INTO join_tokens (process, cluster, address, fingerprints, seen) VALUES ($1, $2, $3, $4, now()) \
              ON CONFLICT (process) DO UPDATE SET fingerprints = excluded.fingerprints, seen = excluded.seen \
              RETURNING set_config('synchronous_commit', 'off', true)";
-        self.ensure_table(link).await?;
-
         let renew = query_as::<_, ()>(RENEW)
             .bind(&self.process)
             .bind(self.database.cluster.as_str())
             .bind(tokens.address.as_str())
             .bind(&tokens.fingerprints);
-        self.note_failure(link.fetch(renew).await).map(drop)
+        self.table.with(link, link.fetch(renew)).await.map(drop)
     }
 
     pub async fn remove(&self, link: &Link) -> Result<(), Error> {
         const REMOVE: &str =
             "DELETE FROM join_tokens WHERE process = $1 RETURNING set_config('synchronous_commit', 'off', true)";
-        if !self.exists.load(Ordering::Relaxed) {
+        if !self.table.exists() {
             return Ok(());
         }
         link.fetch(query_as::<_, ()>(REMOVE).bind(&self.process)).await.map(drop)
@@ -72,14 +56,12 @@ impl TokenTable {
     pub async fn read(&self, link: &Link) -> Result<Vec<JoinTokens>, Error> {
         const READ: &str = "SELECT address, fingerprints FROM join_tokens WHERE cluster = $1 \
              AND seen > now() - make_interval(secs => $2) ORDER BY address LIMIT 1024";
-        self.ensure_table(link).await?;
-
         let read = query_as(READ).bind(self.database.cluster.as_str()).bind(JoinTokens::LISTED_FOR.as_secs_f64());
         let decode = |(address, fingerprints): (String, Vec<String>)| {
             let place = format!("{}, table join_tokens", self.database.server.place);
             let address = Address::new(address).map_err(|error| Error::Corrupt { place, what: error.to_string() })?;
             Ok(JoinTokens { address, fingerprints })
         };
-        self.note_failure(link.fetch(read).await)?.into_iter().map(decode).collect()
+        self.table.with(link, link.fetch(read)).await?.into_iter().map(decode).collect()
     }
 }

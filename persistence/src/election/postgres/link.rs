@@ -6,10 +6,12 @@ use crate::postgres::error::{DENIED, code, is_transient};
 use crate::postgres::schema::{Table, add_table};
 use crate::postgres::{Failed, Session};
 use crate::silence::{self, Silent};
+use leasehold_model::timeline::ServerTimeline;
 use sqlx::postgres::PgRow;
 use sqlx::{Execute, FromRow, query_as_with};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, OwnedMutexGuard};
 use tokio::time::Instant;
@@ -69,6 +71,26 @@ impl Link {
         self.fetch_on(Arc::clone(&self.session).lock_owned().await, query).await
     }
 
+    /// As [`Self::fetch`], and also returns which server has answered. `None` if the server hides its timeline.
+    pub async fn fetch_with_server<T>(&self, query: Query<'_, T>) -> Result<Option<(ServerTimeline, Vec<T>)>, Error>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin + 'static,
+    {
+        let mut kept = Arc::clone(&self.session).lock_owned().await;
+        let mut session = self.current(kept.take()).await?;
+        let system = match session.system {
+            Some(system) => system,
+            None => self.database.server.system(&mut session.connection).await?,
+        };
+        session.system = Some(system);
+        let timeline = session.timeline;
+        *kept = Some(session);
+
+        let Some(number) = timeline else { return Ok(None) };
+        let rows = self.fetch_on(kept, query).await?;
+        Ok(Some((ServerTimeline { system, number }, rows)))
+    }
+
     /// Runs `query` in a task of its own, which goes on if the caller stops waiting. Dropping the statement would close
     /// the session. That would free the locks that show a unit to be live, and the next user would wait for a login.
     async fn fetch_on<T>(
@@ -122,5 +144,32 @@ impl Link {
     /// Puts `session` into the link. With `None`, the next use opens a new one.
     pub async fn replace(&self, session: Option<Session>) {
         *self.session.lock().await = session;
+    }
+}
+
+/// A table that is made when it is first used.
+pub(super) struct LateTable {
+    table: Table,
+    exists: AtomicBool,
+}
+
+impl LateTable {
+    pub const fn new(table: Table) -> Self {
+        Self { table, exists: AtomicBool::new(false) }
+    }
+
+    /// Whether the last use of the table has succeeded.
+    pub fn exists(&self) -> bool {
+        self.exists.load(Ordering::Relaxed)
+    }
+
+    /// Makes the table if need be, and then runs `call`. After a failure the table is looked for again, because a
+    /// failover can lose it.
+    pub async fn with<T>(&self, link: &Link, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        if !self.exists() {
+            link.add_table(self.table).await?;
+            self.exists.store(true, Ordering::Relaxed);
+        }
+        call.await.inspect_err(|_| self.exists.store(false, Ordering::Relaxed))
     }
 }

@@ -11,6 +11,7 @@
 mod database;
 mod join_tokens;
 mod link;
+mod manager_notes;
 mod observation;
 mod presence;
 mod probe;
@@ -72,7 +73,7 @@ pub struct PostgresOptions {
     /// during an outage, so it must keep running. A refused login therefore counts as an outage, even when the process
     /// starts.
     pub is_witness: bool,
-    /// Whether `leadership.demotion_time` is set. If not, the roster notes when a failover can lose commits.
+    /// Whether `leadership.demotion_time` has a value. If not, the roster notes when a failover can lose commits.
     pub has_demotion_time: bool,
     /// Whether this is the manager of a unit. A unit reads its join tokens from the database. A unit that runs on a
     /// copy of the database would therefore be accepted by the managers of the original. To prevent that, a unit trusts

@@ -6,13 +6,14 @@
 use super::database::{Database, Query};
 use super::join_tokens::TokenTable;
 use super::link::Link;
+use super::manager_notes::NoteTable;
 use super::presence::ManagerProof;
 use super::probe::{DEADLINE, Loss, Probe, State, Writable};
 use super::{ClusterValues, PostgresOptions, locked};
 use crate::cause::Cause;
 use crate::cluster::Error;
 use crate::cluster::postgres::lock;
-use crate::election::{Findings, JoinTokens, Roster};
+use crate::election::{Findings, JoinTokens, ManagerNotes, Roster};
 use crate::postgres::Failed;
 use crate::postgres::causes::cause_of_all;
 use async_trait::async_trait;
@@ -70,7 +71,7 @@ fn several_primaries(probes: &[Probe]) -> Option<String> {
 /// which they need `leadership.demotion_time` and the server's timeline.
 fn lost_commits(loss: &Loss, timeline: Option<u32>, has_demotion_time: bool) -> Option<String> {
     let advice = match (has_demotion_time, timeline) {
-        (false, _) => "leadership.demotion_time is off: set it",
+        (false, _) => "leadership.demotion_time is empty: remove that setting",
         (true, None) => "the server does not tell its timeline: grant EXECUTE on pg_walfile_name(pg_lsn)",
         (true, Some(_)) => return None,
     };
@@ -289,6 +290,10 @@ impl Roster for PostgresRoster {
     async fn live_managers(&self) -> Result<Vec<Address>, Error> {
         let rows = self.fetch(ManagerProof::query(self.cluster())).await?;
         Ok(locked(&self.proof).accepted(&rows))
+    }
+
+    fn notes(&self) -> Option<Arc<dyn ManagerNotes>> {
+        Some(Arc::new(NoteTable::new(Arc::clone(&self.database), self.link.clone())))
     }
 
     async fn list_join_tokens(&self, tokens: &JoinTokens) -> Result<(), Error> {

@@ -36,10 +36,17 @@ pub struct Manager {
 impl Manager {
     pub fn take_over(number: u8, witnessed: bool, state: ClusterState, now: Tick, effects: &mut Vec<Effect>) -> Self {
         let lease = Ttl::from_duration(UNIT * LEASE.into()).expect("a valid lease");
-        let witnesses = witnessed.then(super::witness::settings);
+        let witnesses = witnessed.then(super::witness::terms);
         let (settings, state) =
             (Settings { max_moves: 1, witnesses, ..crate::manager::settings(lease) }, Arc::new(state));
-        let leader = Leader::take_over(settings, ManagerId::from_u128(number.into()), Arc::clone(&state), now, effects);
+        let leader = Leader::take_over(
+            settings,
+            ManagerId::from_u128(number.into()),
+            Arc::clone(&state),
+            Default::default(),
+            now,
+            effects,
+        );
         Self { number, leader, commits: Commits::new(state), callers: BTreeMap::new(), writing: None, stalled: false }
     }
 

@@ -4,7 +4,7 @@ use super::cluster::{Cluster, LEASE};
 use crate::state::{UNIT, instant, key_hash};
 use leasehold_model::holder::{self, WitnessCall};
 use leasehold_model::leader::{self, PollId};
-use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, Poll, Settings, Terms, Witness};
+use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, Poll, Terms, Witness};
 use leasehold_model::{Address, Ttl};
 
 fn address() -> Address {
@@ -15,11 +15,11 @@ pub fn start() -> Witness {
     Witness::start(address(), instant(0))
 }
 
-pub fn settings() -> Settings {
+pub fn terms() -> Terms {
     let [lease, ride_through] =
         [LEASE, 3 * LEASE].map(|ticks| Ttl::from_duration(UNIT * ticks.into()).expect("a valid lease"));
     let managers = vec![address()].try_into().expect("one witness");
-    Settings { terms: Terms { managers, lease, ride_through }, demotion_time: None }
+    Terms { managers, lease, ride_through }
 }
 
 impl Cluster {

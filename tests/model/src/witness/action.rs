@@ -1,5 +1,6 @@
 //! What can happen.
 
+use super::memories::PROCESSES;
 use super::network::Link::{self, Cut, Open, Slow};
 use super::network::Node::{self, Executor, Leader, Witness};
 use super::settings::{Config, WITNESSES};
@@ -42,6 +43,18 @@ pub enum Action {
     AcceptTimeline,
     /// This executor calls the other of the two leaders from now on.
     Redial(usize),
+    /// This manager process replaces the leader on the primary.
+    Elect(usize),
+    /// The leader on the former primary ends. That server goes on committing.
+    EndFormerLeader,
+    /// This manager process takes over on the former primary.
+    LeadFormerPrimary(usize),
+    /// This manager process reads the notes on the primary, and writes its own.
+    ExchangeNotes(usize),
+    /// Each manager process does so, and then the leader again.
+    ExchangeAllNotes,
+    /// Restarts this manager process.
+    RestartManager(usize),
     /// Every fault ends, and the cluster must work.
     Heal,
 }
@@ -54,6 +67,8 @@ pub enum Extra {
     Settings,
     /// The store fails over and loses commits, and former primaries come back.
     Timelines,
+    /// The store fails over or is switched over, under managers with these settings that keep notes.
+    Switchovers(Config),
 }
 
 /// The actions of walks, each with how likely it is taken.
@@ -81,7 +96,8 @@ pub fn weighted(extra: Extra) -> Vec<(Action, usize)> {
     actions.push((Action::StallStore, 12));
     for stored in [true, false] {
         let failover = |config| (Action::Failover { config, stored }, 8);
-        actions.extend([(Action::ResumeStore { stored }, 30), failover(Config::Usual)]);
+        let usual = if let Extra::Switchovers(config) = extra { config } else { Config::Usual };
+        actions.extend([(Action::ResumeStore { stored }, 30), failover(usual)]);
         if extra == Extra::Settings {
             actions.extend([Config::Shorter, Config::Longer, Config::OtherList, Config::Off].map(failover));
         }
@@ -89,6 +105,14 @@ pub fn weighted(extra: Extra) -> Vec<(Action, usize)> {
     if extra == Extra::Timelines {
         actions.extend([(Action::Lag, 40), (Action::Promote, 40)]);
         actions.extend([(Action::SwapPrimaries, 40), (Action::AcceptTimeline, 20)]);
+    }
+    if let Extra::Switchovers(_) = extra {
+        actions.extend([(Action::Lag, 40), (Action::Promote, 120)]);
+        actions.extend([(Action::EndFormerLeader, 300), (Action::ExchangeAllNotes, 300)]);
+        for process in 0..PROCESSES {
+            actions.extend([(Action::Elect(process), 15), (Action::LeadFormerPrimary(process), 60)]);
+            actions.extend([(Action::ExchangeNotes(process), 30), (Action::RestartManager(process), 8)]);
+        }
     }
     actions
 }

@@ -3,6 +3,7 @@
 use super::action::{self, Action, Extra};
 use super::executor::Process;
 use super::manager::{Manager, Store};
+use super::memories::{Memories, PROCESSES};
 use super::network::{Message, Network, Node};
 use super::observer::Observer;
 use super::settings::{Config, LONGEST_RIDE, WITNESSES, address, seconds};
@@ -23,6 +24,8 @@ pub struct Cluster {
     pub store: Store,
     /// The leader, and after it the leader on a former primary.
     pub managers: Vec<Manager>,
+    /// `None` in scenarios that rely on the witnesses' memory alone.
+    pub memories: Option<Memories>,
     witnesses: [Witness; WITNESSES],
     pub processes: [Option<Process>; 2],
     /// How many executor lives and leaderships have begun.
@@ -33,11 +36,16 @@ pub struct Cluster {
 impl Cluster {
     /// Each of two executors serves one shard.
     pub fn new(extra: Extra) -> Self {
+        let (config, memories) = match extra {
+            Extra::Switchovers(config) => (config, Some(Memories::new())),
+            Extra::None | Extra::Settings | Extra::Timelines => (Config::Usual, None),
+        };
         let mut cluster = Self {
             extra,
             network: Network::default(),
             store: Store::default(),
             managers: Vec::new(),
+            memories,
             witnesses: std::array::from_fn(|at| Witness::start(address(at), instant(0))),
             processes: [None, None],
             ids: 0,
@@ -45,9 +53,10 @@ impl Cluster {
         };
         // A leader does not count witnesses that have only just started.
         cluster.network.time = seconds(LONGEST_RIDE);
-        cluster.take_over(Config::Usual, &Store::empty());
+        cluster.take_over(0, config, &Store::empty());
         (0..2).for_each(|at| cluster.take(Action::Start { at, witnessed: true }));
         cluster.wait(8);
+        cluster.take(Action::ExchangeAllNotes);
         cluster
     }
 
@@ -126,7 +135,9 @@ impl Explorable for Cluster {
     }
 
     fn allows(&self, action: Action) -> bool {
-        let (leader, is_forked) = (&self.managers[0], self.managers.len() > 1);
+        let leader = &self.managers[0];
+        let former_leader = self.managers.get(1);
+        let is_forked = self.network.time < self.store.demoted_at;
         match action {
             Action::Link(from, to, link) => self.network.link((from, to)) != link,
             Action::Kill(at) | Action::Drain(at) => self.processes[at].is_some(),
@@ -139,7 +150,16 @@ impl Explorable for Cluster {
             Action::SwapPrimaries => !is_forked && self.store.stopped.is_some(),
             Action::AcceptTimeline => self.store.has_swapped && !leader.stalled,
             Action::Redial(at) => is_forked && self.processes[at].is_some(),
+            Action::Elect(process) => former_leader.is_none_or(|former| former.process != process),
+            Action::EndFormerLeader => former_leader.is_some(),
+            Action::LeadFormerPrimary(process) => {
+                let is_new = self.memories.as_ref().is_some_and(|it| it.are_new[process]);
+                is_forked && leader.process != process && !is_new
+            }
             Action::Wait(_)
+            | Action::ExchangeNotes(_)
+            | Action::ExchangeAllNotes
+            | Action::RestartManager(_)
             | Action::LinkToWitnesses(..)
             | Action::Mend
             | Action::Drift(_)
@@ -176,6 +196,14 @@ impl Explorable for Cluster {
             Action::SwapPrimaries => self.swap_primaries(),
             Action::AcceptTimeline => self.accept_timeline(),
             Action::Redial(at) => self.store.calls_former[at] ^= true,
+            Action::Elect(process) => self.elect(process),
+            Action::EndFormerLeader => self.end_former_leader(),
+            Action::LeadFormerPrimary(process) => self.lead_former_primary(process),
+            Action::ExchangeNotes(process) => self.exchange_notes(process),
+            Action::ExchangeAllNotes => {
+                (0..PROCESSES).chain([self.managers[0].process]).for_each(|process| self.exchange_notes(process));
+            }
+            Action::RestartManager(process) => self.restart_manager(process),
             Action::Heal => self.heal(),
         }
         self.deliver_all();

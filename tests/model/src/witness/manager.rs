@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::executor::name;
+use super::memories::PROCESSES;
 use super::network::{Message, Node};
 use super::settings::{Config, DEMOTION, seconds, witness_at};
 use crate::mark::Mark;
@@ -13,6 +14,7 @@ use leasehold_model::leader::{Confirmation, Effect, Event, Leader, Note, Reply, 
 use leasehold_model::state::ClusterState;
 use leasehold_model::steering::Steer;
 use leasehold_model::timeline::ServerTimeline;
+use leasehold_model::timeline::memory::KnownTimelines;
 use leasehold_model::{ClusterName, ManagerId, ShardCount, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +34,7 @@ pub struct Store {
     promotions: u32,
     /// What the replica has, if it lags.
     pub replica: Option<Arc<ClusterState>>,
-    demoted_at: Duration,
+    pub demoted_at: Duration,
     /// For each executor, whether it calls the leader on the former primary.
     pub calls_former: [bool; 2],
     /// The server that was stopped last, with its `promotions`.
@@ -47,16 +49,27 @@ impl Store {
         ClusterState::empty(ClusterName::new("model").expect("a valid name"), count)
     }
 
-    /// Reads the records back from their stored form.
-    fn load(&self, state: &ClusterState) -> Arc<ClusterState> {
-        let state = state.clone().with_records(state.stored_records()).expect("the stored records are sound");
-        Arc::new(state.read_from_server(Some(ServerTimeline { system: 1, number: self.promotions + 1 })))
+    /// The primary.
+    pub const fn server(&self) -> ServerTimeline {
+        server_after(self.promotions)
     }
+}
+
+const fn server_after(promotions: u32) -> ServerTimeline {
+    ServerTimeline { system: 1, number: promotions + 1 }
+}
+
+/// Reads the records back from their stored form.
+fn load(state: &ClusterState, server: ServerTimeline) -> Arc<ClusterState> {
+    let state = state.clone().with_records(state.stored_records()).expect("the stored records are sound");
+    Arc::new(state.read_from_server(Some(server)))
 }
 
 #[derive(Debug, Clone, Hash)]
 pub struct Manager {
     pub config: Config,
+    /// The index of its process in [`super::memories::Memories`].
+    pub process: usize,
     leader: Leader,
     commits: Commits<()>,
     callers: BTreeMap<RequestId, (usize, Attempt)>,
@@ -80,22 +93,55 @@ impl Manager {
 }
 
 impl Cluster {
-    pub fn take_over(&mut self, config: Config, stored: &ClusterState) {
+    /// `process` begins to lead on the primary.
+    pub fn take_over(&mut self, process: usize, config: Config, stored: &ClusterState) {
+        self.begin_leading(0, process, config, load(stored, self.store.server()));
+    }
+
+    fn begin_leading(&mut self, side: usize, process: usize, config: Config, state: Arc<ClusterState>) {
         self.ids += 1;
-        let (id, now) = (ManagerId::from_u128(self.ids.into()), self.network.clock(Node::Leader));
-        let (state, mut effects) = (self.store.load(stored), Vec::new());
-        let leader = Leader::take_over(config.settings(), id, Arc::clone(&state), now, &mut effects);
-        let (commits, (callers, timer, confirming, stalled)) = (Commits::new(state), Default::default());
-        self.managers.insert(0, Manager { config, leader, commits, callers, timer, confirming, stalled });
-        self.perform(0, effects);
+        let id = ManagerId::from_u128(self.ids.into());
+        let now = self.network.clock(Node::Leader);
+        let known = match &mut self.memories {
+            Some(memories) => memories.of[process].begin_leading(now, id, &state),
+            None => KnownTimelines::default(),
+        };
+
+        let mut effects = Vec::new();
+        let leader = Leader::take_over(config.settings(), id, Arc::clone(&state), known, now, &mut effects);
+        let manager = Manager {
+            config,
+            process,
+            leader,
+            commits: Commits::new(state),
+            callers: BTreeMap::new(),
+            timer: None,
+            confirming: false,
+            stalled: false,
+        };
+        self.managers.insert(side, manager);
+        self.perform(side, effects);
+    }
+
+    fn end_leading(&mut self, side: usize) -> Manager {
+        let ended = self.managers.remove(side);
+        if let Some(memories) = &mut self.memories {
+            memories.of[ended.process].stop_leading(ended.id());
+        }
+        ended
     }
 
     pub fn fail_over(&mut self, config: Config, stored: bool) {
         if stored {
             self.end_write(0, &WriteEnd::Applied, &mut Vec::new());
         }
-        let dead = self.managers.remove(0);
-        self.take_over(config, dead.stored());
+        let dead = self.end_leading(0);
+        self.take_over(dead.process, config, dead.stored());
+    }
+
+    pub fn elect(&mut self, process: usize) {
+        let dead = self.end_leading(0);
+        self.take_over(process, dead.config, dead.stored());
     }
 
     pub fn promote(&mut self) {
@@ -104,22 +150,43 @@ impl Cluster {
         let former = std::mem::replace(&mut self.store.promotions, self.store.failovers);
         self.store.stopped = Some((former, Arc::clone(self.managers[0].stored())));
         (self.store.demoted_at, self.store.calls_former) = (self.network.time + seconds(DEMOTION), [true; 2]);
-        self.take_over(self.managers[0].config, &replica);
+        if let Some(memories) = &mut self.memories {
+            memories.are_new = [false; PROCESSES];
+        }
+        self.take_over((self.managers[0].process + 1) % PROCESSES, self.managers[0].config, &replica);
     }
 
-    pub fn demote_if_due(&mut self) {
-        if self.managers.len() > 1 && self.network.time >= self.store.demoted_at {
-            let former = self.managers.remove(1);
+    pub fn end_former_leader(&mut self) {
+        if self.managers.len() > 1 {
+            let former = self.end_leading(1);
             self.store.stopped.iter_mut().for_each(|(_, state)| *state = Arc::clone(former.stored()));
         }
     }
 
+    pub fn lead_former_primary(&mut self, process: usize) {
+        self.end_former_leader();
+        let (promotions, state) = self.store.stopped.as_ref().expect("there is a former primary");
+        let server = server_after(*promotions);
+        self.begin_leading(1, process, self.managers[0].config, load(state, server));
+
+        if let Some(memories) = &mut self.memories {
+            let list = memories.list(server);
+            memories.of[process].read(self.network.clock(Node::Leader), &list);
+        }
+    }
+
+    pub fn demote_if_due(&mut self) {
+        if self.network.time >= self.store.demoted_at {
+            self.end_former_leader();
+        }
+    }
+
     pub fn swap_primaries(&mut self) {
-        let dead = self.managers.remove(0);
+        let dead = self.end_leading(0);
         let stopped = (self.store.promotions, Arc::clone(dead.stored()));
         let (promotions, state) = self.store.stopped.replace(stopped).expect("a server was stopped");
         (self.store.promotions, self.store.replica, self.store.has_swapped) = (promotions, None, true);
-        self.take_over(dead.config, &state);
+        self.take_over(dead.process, dead.config, &state);
     }
 
     pub fn accept_timeline(&mut self) {
@@ -220,6 +287,11 @@ impl Cluster {
                 let ended = manager.commits.add(batch, commands, ());
                 self.tell_ended(side, ended, effects);
             }
+            Effect::Publish(..) => {
+                if let Some(memories) = &mut self.memories {
+                    memories.of[manager.process].follow(&manager.leader);
+                }
+            }
             Effect::Confirm => manager.confirming = true,
             Effect::Arm(at) => manager.timer = Some(at),
             Effect::Reply(request, reply) => self.reply(side, request, reply),
@@ -242,6 +314,7 @@ impl Cluster {
             // It leads on until an action replaces it, as if the election were slow.
             Effect::Yield(_) => self.observer.marks.add(Mark::Yielded),
             Effect::Note(Note::Reconciled) => self.observer.marks.add(Mark::Reconciled),
+            Effect::Note(Note::SwitchedOver) => self.observer.marks.add(Mark::SwitchedOver),
             Effect::Note(Note::Outranked(_)) => self.observer.marks.add(Mark::Outranked),
             Effect::EndLeadership(_) => self.observer.marks.add(Mark::EraBegun),
             _ => {}

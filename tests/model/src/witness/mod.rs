@@ -7,6 +7,7 @@ mod action;
 mod cluster;
 mod executor;
 mod manager;
+mod memories;
 mod network;
 mod observer;
 mod scenario;

@@ -1,6 +1,9 @@
 //! The scenarios of witnesses.
 
-use super::action::Action::{self, Drain, Drift, Link, LinkToWitnesses, Promote, Redial, RestartWitness, Wait};
+use super::action::Action::{
+    self, Drain, Drift, EndFormerLeader, ExchangeAllNotes, LeadFormerPrimary, Link, LinkToWitnesses, Promote, Redial,
+    RestartWitness, Wait,
+};
 use super::action::Extra;
 use super::cluster::Cluster;
 use super::network::Link::{Cut, Open, Slow};
@@ -8,7 +11,7 @@ use super::network::Node::{Executor, Leader, Witness};
 use super::settings::Config;
 use crate::mark::Mark::{
     self, EraBegun, Extended, ExtendedInChange, ExtendedInHandOver, Healed, Lapsed, LetGo, MoveLost, Outranked, Reaped,
-    Reconciled, WitnessRefused, Yielded,
+    Reconciled, SwitchedOver, WitnessRefused, Yielded,
 };
 use crate::search::{Explorable, Search};
 
@@ -47,6 +50,14 @@ const WALKS: Scenario = Scenario {
     opening: &[],
     orders: &[],
     reach: &[Extended, ExtendedInHandOver, Lapsed, LetGo, Reaped, WitnessRefused, Yielded, Healed],
+};
+
+const SWITCHOVER_WALKS: Scenario = Scenario {
+    name: "switchover walks",
+    text: "walks without witnesses, in which the store is switched over or loses commits, and managers use both servers",
+    extra: Extra::Switchovers(Config::Off),
+    reach: &[SwitchedOver, Reconciled, Healed],
+    ..WALKS
 };
 
 /// Executor 0 does not reach the leader.
@@ -157,5 +168,43 @@ pub const ALL: &[Scenario] = &[
         orders: &[Wait(16), Wait(20), Drain(1), Link(Executor(1), Leader, Cut), Action::SwapPrimaries],
         reach: &[Reconciled, Outranked],
         ..WALKS
+    },
+    SWITCHOVER_WALKS,
+    Scenario {
+        name: "witness switchover walks",
+        text: "the same with witnesses",
+        extra: Extra::Switchovers(Config::Usual),
+        ..SWITCHOVER_WALKS
+    },
+    Scenario {
+        name: "switchover managers",
+        text: "managers lead on the former primary before and after they appear on the new one, and restart",
+        opening: &[Promote, Redial(0), Drain(0)],
+        orders: &[
+            ExchangeAllNotes,
+            EndFormerLeader,
+            LeadFormerPrimary(2),
+            Action::RestartManager(2),
+            Wait(7),
+            Drain(1),
+        ],
+        reach: &[SwitchedOver],
+        ..SWITCHOVER_WALKS
+    },
+    Scenario {
+        name: "switchover lost move",
+        text: "the replica lacks a move, whose executor is cut off, and leaders write on the new timeline",
+        opening: &[Action::Lag, Drain(0), Wait(1), Link(Executor(1), Leader, Cut), Promote, EndFormerLeader],
+        orders: &[ExchangeAllNotes, Drain(1), Action::Elect(2), Wait(5)],
+        reach: &[Lapsed],
+        ..SWITCHOVER_WALKS
+    },
+    Scenario {
+        name: "switchover back",
+        text: "without witnesses, the former primary comes back, and an executor whose shard has moved on the later timeline",
+        opening: &[Promote, Wait(14), STAYS_AWAY, Wait(30), Link(Executor(1), Leader, Cut), Action::SwapPrimaries],
+        orders: &[Wait(4), Action::RestartManager(1), Link(Executor(0), Leader, Open), Action::AcceptTimeline],
+        reach: &[Outranked, EraBegun],
+        ..SWITCHOVER_WALKS
     },
 ];

@@ -1,6 +1,6 @@
 //! What managers are configured with. Lengths are in seconds.
 
-use leasehold_model::witness::{self, Terms};
+use leasehold_model::witness::Terms;
 use leasehold_model::{Address, Ttl, leader};
 use std::time::Duration;
 
@@ -40,7 +40,8 @@ impl Config {
         let managers = Vec::from_iter(listed.map(address)).try_into().expect("three witnesses");
         let terms = self.lengths().map(|(lease, ride)| Terms { managers, lease: ttl(lease), ride_through: ttl(ride) });
         leader::Settings {
-            witnesses: terms.map(|terms| witness::Settings { terms, demotion_time: Some(seconds(DEMOTION)) }),
+            witnesses: terms,
+            demotion_time: Some(seconds(DEMOTION)),
             ..crate::manager::settings(ttl(PLAIN))
         }
     }

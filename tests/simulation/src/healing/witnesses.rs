@@ -6,7 +6,7 @@ use crate::cluster::{CALLERS, Cluster, EXECUTORS, MANAGERS};
 use crate::invariants::Violation;
 use crate::storage::Cut;
 use crate::witnesses::{Config, DEMOTION, RIDE_THROUGH, SHORT_LEASE};
-use crate::world::{ELECTION_TTL, TICK, lock, shards};
+use crate::world::{ELECTION_TTL, LEASE, TICK, lock, shards};
 use std::time::Duration;
 
 const VICTIM: &str = EXECUTORS[0];
@@ -16,19 +16,23 @@ const SLACK: Duration = Duration::from_secs(1);
 
 /// Heals after the chaos, and then suffers the fault that `seed` picks.
 pub fn after_faults(seed: u64, cluster: &mut Cluster<'_>) -> Result<(), Violation> {
-    Config::Usual.roll_out(cluster);
+    let fault = seed % 7;
+    let config = if fault < 5 { Config::Usual } else { Config::Plain };
+    config.roll_out(cluster);
     // The new leader may take a whole ride as granted.
     cluster.pass(TAKEN_OVER_WITHIN + RIDE_THROUGH)?;
     healed(cluster, EXECUTORS.len(), HEALED_WITHIN + LONGEST_PAUSE)?;
     cluster.pass(SHORT_LEASE)?;
     stands_still(cluster, SHORT_LEASE)?;
     let leader = cluster.world.leader().expect("a healed cluster has one");
-    match seed % 5 {
+    match fault {
         0 => store_outage(cluster, &leader)?,
         1 => stays_away(cluster, &leader)?,
         2 => two_primaries(cluster, &leader)?,
         3 => deaf_leader(cluster, &leader)?,
-        _ => late_extensions(cluster, &leader).and_then(|()| changed_list(cluster, &leader))?,
+        4 => late_extensions(cluster, &leader).and_then(|()| changed_list(cluster, &leader))?,
+        5 => two_primaries_without_witnesses(cluster, &leader)?,
+        _ => switchover(cluster, &leader)?,
     }
     healed(cluster, EXECUTORS.len(), HEALED_WITHIN + LONGEST_PAUSE).map(drop)
 }
@@ -102,6 +106,34 @@ fn two_primaries(cluster: &mut Cluster<'_>, leader: &str) -> Result<(), Violatio
     keep_serving(cluster, OTHERS, TAKEN_OVER_WITHIN, |_| {})?;
     cluster.invariants.forked = false;
     healed(cluster, EXECUTORS.len(), SLACK).map(drop)
+}
+
+/// A6: leases lapse while the former primary still commits, and no shard has two owners.
+fn two_primaries_without_witnesses(cluster: &mut Cluster<'_>, leader: &str) -> Result<(), Violation> {
+    cluster.trace.say(&format!("the store fails over; {leader} stays on the former primary with {VICTIM}"));
+    cluster.storage.promote(leader);
+    standbys(leader).iter().for_each(|standby| cluster.sim.partition(VICTIM, *standby));
+    OTHERS.iter().for_each(|host| cluster.sim.partition(*host, leader));
+    cluster.pass(DEMOTION)?;
+
+    cluster.trace.say("the former primary stops");
+    cluster.storage.demote();
+    standbys(leader).iter().for_each(|standby| cluster.sim.repair(VICTIM, *standby));
+    OTHERS.iter().for_each(|host| cluster.sim.repair(*host, leader));
+    cluster.pass(TAKEN_OVER_WITHIN + LEASE)?;
+    cluster.invariants.forked = false;
+    Ok(())
+}
+
+/// A6: all is served again sooner than the wait after a failover would end.
+fn switchover(cluster: &mut Cluster<'_>, leader: &str) -> Result<(), Violation> {
+    cluster.trace.say("the store is switched over");
+    cluster.storage.promote(leader);
+    cluster.storage.demote();
+    cluster.pass(LEASE + SLACK)?;
+    healed(cluster, EXECUTORS.len(), DEMOTION - SLACK * 2)?;
+    cluster.invariants.forked = false;
+    Ok(())
 }
 
 /// W7: a standby takes over, and nobody loses a shard.

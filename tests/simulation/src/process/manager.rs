@@ -4,14 +4,15 @@ use super::observed::{Ear, HeardLinks, HeardManager};
 use super::{Machine, Site, cluster, told};
 use crate::bugs::{self, Around};
 use crate::net::{self, address, dialer};
-use crate::storage::{Connection, SimElections};
+use crate::storage::{Connection, SimElections, SimNotes};
 use crate::world::{ALLOWANCE_PPM, ELECTION_TTL, LEASE, SHARDS, lock};
 use actix::Addr;
 use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, ManagerContext, ManagerFront, ManagerMetrics, Peers,
-    Settings, Stage, StopElection, Witness,
+    Settings, Stage, StopElection, Timelines, Witness,
 };
 use leasehold_model::lease::Allowance;
+use leasehold_model::timeline::switchover::RunId;
 use leasehold_model::{ShardCount, Ttl, election, leader};
 use leasehold_rpc::server::ManagerServer;
 use leasehold_rpc::witness::WitnessClient;
@@ -56,10 +57,19 @@ async fn end_of(ended: &mut watch::Receiver<Option<ElectionEnd>>) -> Option<Elec
 
 type Started = (Addr<Election>, ManagerFront, watch::Receiver<Option<ElectionEnd>>);
 
+fn start_timelines(site: &Site, machine: &Machine) -> Arc<Timelines> {
+    let run = RunId(site.storage.next_run());
+    let timelines = Timelines::new(address(&machine.host), run, Arc::new(machine.clock.sleepless()));
+    let notes = SimNotes::new(Connection::new(&site.storage, &machine.host));
+    tokio::task::spawn_local(Arc::clone(&timelines).exchange_notes(Arc::new(notes)));
+    timelines
+}
+
 fn start(site: &Site, machine: &Machine) -> Started {
     let mut registry = Registry::default();
     let forgets = bugs::is(Around::LeaderForgetsSleep);
     let holder = Arc::new(if forgets { machine.clock.sleepless() } else { machine.clock.clone() });
+    let config = *lock(&site.world.witness_config);
     let manager = Settings {
         cluster: cluster(),
         shard_count: ShardCount::new(SHARDS).expect("a small number"),
@@ -70,7 +80,8 @@ fn start(site: &Site, machine: &Machine) -> Started {
             program: Default::default(),
             placement: Default::default(),
             membership: super::gateway::MEMBERSHIP,
-            witnesses: lock(&site.world.witness_config).settings(),
+            witnesses: config.terms(),
+            demotion_time: config.demotion_time(),
         },
         quotas: crate::quotas::configured(site),
         push_deadline: Duration::from_millis(500),
@@ -93,6 +104,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
         manager,
         with: ManagerContext {
             proven: None,
+            timelines: config.demotion_time().map(|_| start_timelines(site, machine)),
             witnesses: Some(witnesses),
             links: Arc::new(links),
             clock: Arc::new(machine.clock.sleepless()),

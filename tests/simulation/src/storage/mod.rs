@@ -5,11 +5,13 @@
 mod cluster;
 mod election;
 mod failover;
+mod notes;
 mod oplogs;
 mod primaries;
 
 pub use election::SimElections;
 pub use failover::{entries, keys};
+pub use notes::SimNotes;
 pub use oplogs::SimOplogs;
 
 use crate::world::{Event, TICK, World, lock};

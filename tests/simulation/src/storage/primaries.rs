@@ -2,7 +2,10 @@
 
 use super::Storage;
 use crate::world::{Event, lock};
+use leasehold_model::Address;
+use leasehold_model::timeline::switchover::ManagerNote;
 use leasehold_persistence::election::MemoryElections;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The servers that take writes. Each has an election of its own.
@@ -11,14 +14,24 @@ pub struct Primaries {
     current: Arc<MemoryElections>,
     /// With the one host that still uses it.
     former: Option<(String, Arc<MemoryElections>)>,
+    /// The managers' notes, by the timeline of the server that has them.
+    pub notes: BTreeMap<(u32, Address), ManagerNote>,
+    /// How many managers have been started.
+    runs: u64,
 }
 
 impl Primaries {
+    /// The timeline of the server that `host` uses.
+    pub fn timeline_of(&self, host: &str) -> u32 {
+        let is_left_behind = self.former.as_ref().is_some_and(|(user, _)| user == host);
+        self.timeline - u32::from(is_left_behind)
+    }
+
     /// One empty primary.
     pub fn on_timeline(timeline: u32) -> Self {
         let current = Arc::new(MemoryElections::new());
         current.data().set_timeline(Some(timeline));
-        Self { timeline, current, former: None }
+        Self { timeline, current, former: None, notes: BTreeMap::new(), runs: 0 }
     }
 }
 
@@ -38,8 +51,17 @@ impl Storage {
         let mut primaries = lock(&self.primaries);
         let promoted = Primaries::on_timeline(primaries.timeline + 1);
         promoted.current.data().restore(&primaries.current.data().snapshot());
-        *primaries = Primaries { former: Some((left_behind.to_owned(), Arc::clone(&primaries.current))), ..promoted };
+        let former = std::mem::replace(&mut primaries.current, promoted.current);
+        primaries.former = Some((left_behind.to_owned(), former));
+        primaries.timeline = promoted.timeline;
         self.world.happen(Event::Promoted);
+    }
+
+    /// A number that no manager has had.
+    pub fn next_run(&self) -> u64 {
+        let mut primaries = lock(&self.primaries);
+        primaries.runs += 1;
+        primaries.runs
     }
 
     /// The former primary confirms and commits nothing more.
