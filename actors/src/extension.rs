@@ -19,7 +19,7 @@ use prometheus_client::registry::Registry;
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::MutexGuard;
+use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
@@ -75,6 +75,17 @@ impl Reach {
     }
 }
 
+/// An HTTP request that has an `Idempotency-Key`.
+#[derive(Debug)]
+pub struct KeyedRequest {
+    /// The value of that header.
+    pub key: String,
+    /// Its method and its path, as in `POST /carts/ann`.
+    pub line: Arc<str>,
+    /// Whether a gateway has sent it before, and does not know if it ran.
+    pub is_repeat: bool,
+}
+
 /// The shards of a process, without the type of its handler. It does not keep the process in the cluster.
 ///
 /// `L` is the library's lease, and `R` its refusal.
@@ -112,6 +123,9 @@ pub trait Membership<L, R>: Send + Sync {
 
     /// Whether a gateway has sent the current request to any process, because it found no key in it.
     fn is_unrouted(&self) -> bool;
+
+    /// The current request, if it has an `Idempotency-Key`.
+    fn keyed_request(&self) -> Option<Arc<KeyedRequest>>;
 
     /// The refusal to give a call to `shard` that has not run.
     fn refusal(&self, shard: u32) -> R;

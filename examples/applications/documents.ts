@@ -65,7 +65,7 @@ const handler: Handler<Hocuspocus<{ key: string }>> = {
   load: ({ documents }) => documents.size,
 };
 
-const shards = await join(managers, { address, handler, strict: true });
+const shards = await join(managers, { address, handler });
 const middleware = new ShardMiddleware(shards, { key: keyFromPath("/documents/{key}") });
 
 const server = createServer(async (request, response) => {

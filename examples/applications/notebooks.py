@@ -109,7 +109,7 @@ async def main(managers: str, address: str, database: str) -> None:
         server.add_tool(notebooks.search)
 
         app = server.streamable_http_app(streamable_http_path="/notebooks/{key}/mcp", stateless_http=True, host=host)
-        shards = leasehold.join(managers, address=address, handler=notebooks, strict=True)
+        shards = leasehold.join(managers, address=address, handler=notebooks)
         app.add_middleware(ShardMiddleware, shards=shards, key=key_from_path("/notebooks/{key}", allow_slash=False))
         await uvicorn.Server(uvicorn.Config(app, log_level="warning")).serve([listener])
 

@@ -21,6 +21,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, post};
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, InvalidValue};
+use leasehold_rpc::middleware::IDEMPOTENCY_KEY;
 use leasehold_rpc::security::Denied;
 use serde::de::IgnoredAny;
 use std::sync::Arc;
@@ -29,7 +30,6 @@ use std::time::Duration;
 /// The largest body that is read: 1 MiB.
 pub(super) const BODY_MOST: usize = 1024 * 1024;
 
-pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const TIMEOUT: HeaderName = HeaderName::from_static("leasehold-timeout");
 
 /// The state that the gateway's HTTP handlers share.

@@ -123,7 +123,7 @@ impl Membership {
         let shards = options.builder.identity_file(options.identity_file).start(relay).await?;
 
         if let Some(store) = store {
-            match store.start(shards.membership(), options.strict_idempotency).await {
+            match store.start(shards.membership()).await {
                 Ok(objects) => drop(self.objects.set(objects)),
                 Err(error) => {
                     shards.unfit(&error);

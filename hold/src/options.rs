@@ -69,7 +69,6 @@ pub(crate) struct Options {
     pub(crate) builder: Builder,
     /// The database of its objects, if it has any.
     pub(crate) store: Option<Settings>,
-    pub(crate) strict_idempotency: bool,
     pub(crate) stall_timeout: Duration,
     /// Whether the application may be promised more time than the lease has left, so that it can pause at a breakpoint.
     /// This is for `shard-manager dev`, which keeps the lease alive.
@@ -98,6 +97,14 @@ impl Options {
             return Err(invalid("stall_timeout", format!("{stall_ms}ms"), "100 ms to 1 h"));
         }
 
+        if given.strict_idempotency == Some(false) {
+            return Err(invalid(
+                "strict_idempotency",
+                "false".to_owned(),
+                "true; give each request its own idempotency key",
+            ));
+        }
+
         let grace = Duration::from_millis(given.grace_ms.unwrap_or(DEFAULT_MS));
         let identity_file = given.identity_file.clone().unwrap_or_else(|| listener.identity_file());
         let join_timeout = Duration::from_millis(given.join_timeout_ms.unwrap_or(DEFAULT_JOIN_TIMEOUT_MS));
@@ -117,7 +124,6 @@ impl Options {
             folder_key: if needs_folder { given.member_key() } else { None },
             socket: listener.path.clone(),
             place: given.managers.clone().or_else(|| given.via.clone()).zip(given.address.clone()),
-            strict_idempotency: given.strict_idempotency == Some(true),
             store: given.store(join_timeout)?,
             builder: given.builder()?.grace(grace).join_timeout(join_timeout),
         })

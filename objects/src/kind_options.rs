@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// The options of [`Store::objects_with`](crate::Store::objects_with).
 ///
 /// ```
-/// let options = leasehold_objects::KindOptions::default().strict(true).migrate(|row| {
+/// let options = leasehold_objects::KindOptions::default().migrate(|row| {
 ///     if let Some(name) = row.as_object_mut().and_then(|fields| fields.remove("name"))
 ///         && row.get("title").is_none()
 ///     {
@@ -20,8 +20,6 @@ use std::sync::Arc;
 #[derive(Clone, Default)]
 #[must_use]
 pub struct KindOptions {
-    /// `None` leaves the choice to the store.
-    pub(crate) strict: Option<bool>,
     pub(crate) store_initial: bool,
     pub(crate) migrate: Migration,
     migrate_entries: BTreeMap<Collection, Migration>,
@@ -51,19 +49,19 @@ impl fmt::Debug for Migration {
 }
 
 impl KindOptions {
-    /// Stored JSON may have fields that the Rust type of the state or entry lacks. If `strict` is set, a turn that
-    /// would drop such a field fails. Otherwise the field is dropped and a warning is logged once.
+    /// Changes nothing: a turn always fails if it would drop a stored field that the Rust type of the state or entry
+    /// lacks.
     ///
-    /// It is set by default for an [`object`](crate::object), and for every kind of a [`Service`](crate::Service).
-    pub const fn strict(mut self, strict: bool) -> Self {
-        self.strict = Some(strict);
+    /// # Panics
+    /// If `strict` is false.
+    pub const fn strict(self, strict: bool) -> Self {
+        assert!(strict, "strict(false) is not accepted; remove it, and drop a stored field with `migrate`");
         self
     }
 
     /// If set, the first turn of a new object stores the object, even if the turn changes nothing.
     ///
-    /// Set it if the initial state differs each time, for example because it contains a random id or the current time.
-    /// Otherwise the object gets a different initial state in each turn, until a turn changes it.
+    /// That also happens without this option if two initial states differ, as they do with a random id.
     pub const fn store_initial(mut self, store_initial: bool) -> Self {
         self.store_initial = store_initial;
         self
@@ -92,10 +90,6 @@ impl KindOptions {
         self
     }
 
-    pub(crate) fn is_strict(&self) -> bool {
-        self.strict.unwrap_or(false)
-    }
-
     pub(crate) fn migration(&self, of: &Collection) -> Migration {
         self.migrate_entries.get(of).cloned().unwrap_or_default()
     }
@@ -104,6 +98,6 @@ impl KindOptions {
 impl fmt::Debug for KindOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut options = f.debug_struct("KindOptions");
-        options.field("strict", &self.is_strict()).field("store_initial", &self.store_initial).finish_non_exhaustive()
+        options.field("store_initial", &self.store_initial).finish_non_exhaustive()
     }
 }

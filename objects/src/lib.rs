@@ -65,6 +65,7 @@ mod declared;
 mod figures;
 mod format;
 mod hangs;
+mod idempotency;
 mod kind_options;
 mod layer;
 mod live;

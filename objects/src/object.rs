@@ -55,6 +55,8 @@ impl Drop for TurnGuard {
 pub(crate) struct Answers {
     /// The idempotency key and the result of `once`.
     pub result: Option<(Arc<str>, Arc<str>)>,
+    /// The method and the path of the HTTP request that this key belongs to.
+    pub request_line: Option<Arc<str>>,
     /// The number and the outcome of each call or message.
     pub runs: Vec<(u64, Arc<str>)>,
 }
@@ -228,9 +230,10 @@ impl Object {
         outcome
     }
 
-    /// The result that is stored under `idempotency_key`.
-    pub async fn result(&self, idempotency_key: &str) -> Result<Option<Arc<str>>, Error> {
-        self.noted(self.storage.result(&self.lease, &self.id, idempotency_key, self.storage.deadline()).await)
+    /// See [`Calls::result`].
+    pub async fn result(&self, idempotency_key: &str, request_line: Option<&str>) -> Result<Option<Arc<str>>, Error> {
+        let deadline = self.storage.deadline();
+        self.noted(self.calls.result(&self.lease, &self.id, idempotency_key, request_line, deadline).await)
     }
 
     /// The entries of `range`, as they are after a turn's own `changes`.
@@ -316,13 +319,13 @@ impl Object {
     pub fn prepare(&self, row: &Row, mut changes: Changes, answers: Answers) -> Result<Prepared, Error> {
         let is_alarm_set = changes.is_alarm_set;
         let news = changes.take_news();
-        let Answers { result, runs } = answers;
+        let Answers { result, request_line, runs } = answers;
         if changes.is_empty() && result.is_none() && runs.is_empty() {
             return Ok(Prepared { commit: None, is_alarm_set, news });
         }
 
         let commit = Commit { result, base: row.stamp, ..Commit::new(self.id.clone(), row.version, changes.change) };
-        let commit = self.calls.prepare(commit, changes.draft.into_stored(), runs)?;
+        let commit = self.calls.prepare(commit, changes.draft.into_stored(), runs, request_line.as_deref())?;
         Ok(Prepared { commit: Some(commit), is_alarm_set, news })
     }
 

@@ -37,8 +37,6 @@ pub(crate) struct Declared {
     pub store_migration: fn(Base) -> Returned,
     has_callback: AtomicBool,
     callback_warning: Once,
-    dropped_alarm_warning: Once,
-    dropped_timer_warning: Once,
 }
 
 impl Declared {
@@ -54,8 +52,6 @@ impl Declared {
             store_migration: migration::store::<T>,
             has_callback: false.into(),
             callback_warning: Once::new(),
-            dropped_alarm_warning: Once::new(),
-            dropped_timer_warning: Once::new(),
         }
     }
 
@@ -66,18 +62,6 @@ impl Declared {
                 tracing::warn!(kind = &*self.name, "an alarm is set, but will not run until its kind has an on_alarm");
             });
         }
-    }
-
-    pub fn warn_of_dropped_alarm(&self) {
-        self.dropped_alarm_warning.call_once(|| {
-            tracing::warn!(kind = &*self.name, "an alarm that a turn sets after delete() is not stored");
-        });
-    }
-
-    pub fn warn_of_dropped_timer(&self) {
-        self.dropped_timer_warning.call_once(|| {
-            tracing::warn!(kind = &*self.name, "a timer that a turn sets after delete() is not stored");
-        });
     }
 
     /// The object of `key`, if its shard is served here.
@@ -132,7 +116,8 @@ impl<T: State> Objects<T> {
     /// idempotency key 1 to 256 bytes.
     ///
     /// # Errors
-    /// As [`open`](Self::open). A block that fails stores no result.
+    /// As [`open`](Self::open). A block that fails stores no result. [`Error::InvalidArgument`] if the key is the
+    /// request's `Idempotency-Key`, and was used for another HTTP method or path.
     pub async fn once<R, E>(
         &self,
         key: &str,

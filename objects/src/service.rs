@@ -14,7 +14,7 @@ use std::{env, fmt, io};
 use tokio::net::TcpListener;
 use tower::{BoxError, Layer};
 
-/// A service of objects. Its kinds and its idempotency keys are strict.
+/// A service of objects.
 ///
 /// ```no_run
 /// # use leasehold_objects::{Client, Service, ServiceError, object};
@@ -138,8 +138,7 @@ impl Service {
         let database = self.database.await?;
         let listener = listen(self.listen).await?;
         let shards = self.cluster.service(self.name).start(()).await?;
-        let mut store = database.start(&shards).await?;
-        store.make_strict();
+        let store = database.start(&shards).await?;
 
         match prepare(&shards, &store, self.methods, &self.key_sources) {
             Ok(layer) => Ok(Running { shards, store, layer, listener }),

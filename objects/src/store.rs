@@ -32,8 +32,6 @@ pub struct Store {
     pub(crate) on_failure: Option<OnFailure>,
     pub(crate) is_serving: AtomicBool,
     pub(crate) kinds: Kinds,
-    /// Whether a kind is strict if its options do not say.
-    is_strict: bool,
     /// The running attempts of tasks, for the testkit. The runner owns them.
     pub(crate) attempts: Mutex<Weak<Attempts>>,
     client: Client,
@@ -84,7 +82,6 @@ impl Store {
             is_serving: false.into(),
             client,
             kinds: Kinds::default(),
-            is_strict: false,
             attempts: Mutex::default(),
         };
         store.set_runner(Turns::new(&store, Table::new(), None));
@@ -124,21 +121,16 @@ impl Store {
         attempts.definitions().try_for_each(|task| self.cache.calls.tasks().define(task))
     }
 
-    /// Sets what happens to a call that reuses an idempotency key with other arguments. If `strict` is set, the call
-    /// fails with [`Error::InvalidArgument`]. By default, it gets the first call's outcome, and a warning is logged.
-    /// Set this before [`serve`](Self::serve).
+    /// Changes nothing: a call that reuses an idempotency key with other arguments always fails with
+    /// [`Error::InvalidArgument`].
+    ///
+    /// # Panics
+    /// If `strict` is false.
     pub fn strict_idempotency(&self, strict: bool) {
-        self.cache.calls.set_strict_idempotency(strict);
+        assert!(strict, "strict_idempotency(false) is not accepted; remove it, and give each request its own key");
     }
 
-    /// Makes idempotency keys strict, and also each kind that is declared from now on, unless its options say otherwise.
-    pub(crate) fn make_strict(&mut self) {
-        self.is_strict = true;
-        self.strict_idempotency(true);
-    }
-
-    fn new_kind<T: State>(&self, name: &str, mut options: KindOptions) -> Arc<Declared> {
-        options.strict.get_or_insert(self.is_strict);
+    fn new_kind<T: State>(&self, name: &str, options: KindOptions) -> Arc<Declared> {
         Arc::new(Declared::new::<T>(&self.cache, name, options))
     }
 

@@ -237,8 +237,7 @@ impl TestService {
         let cluster = TestShards::new((), 1);
         cluster.assign(0).await.expect("without a handler, no shard is refused");
 
-        let mut test = TestStore::start(&cluster.shards()).await.exact_time();
-        test.store.make_strict();
+        let test = TestStore::start(&cluster.shards()).await.exact_time();
         test.store.serve(methods)?;
         Ok(Self { test, cluster })
     }

@@ -11,6 +11,11 @@ pub const OUTCOME: HeaderName = HeaderName::from_static("leasehold-outcome");
 /// In a request, the value [`ADDED`] means that the gateway added the `Expect` header, not the caller. The middleware
 /// then hides both headers from the application.
 pub const EXPECT: HeaderName = HeaderName::from_static("leasehold-expect");
+/// In a request, the caller's name for it. A gateway may send such a request twice.
+pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+/// Marks a request that a gateway sends again although it may have run, unless it is a GET or a HEAD. The middleware
+/// then lets it change objects only under its [`IDEMPOTENCY_KEY`].
+pub const REPEAT: HeaderName = HeaderName::from_static("leasehold-repeat");
 
 /// Middleware answers a GET of this path itself, with 204 and [`MEMBER`].
 pub const PROBE_PATH: &str = "/.well-known/leasehold-member";

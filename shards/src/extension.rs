@@ -11,7 +11,8 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{
-    AnyEntry, Failure, Health, HeartbeatGate, LeaseExt, Membership, OpenProblem, Reach, Reporter, ShardsExt,
+    AnyEntry, Failure, Health, HeartbeatGate, KeyedRequest, LeaseExt, Membership, OpenProblem, Reach, Reporter,
+    ShardsExt,
 };
 use leasehold_model::message::Owner;
 use leasehold_model::problem::Problem;
@@ -114,6 +115,10 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn is_unrouted(&self) -> bool {
         Scope::current(&self.0.request).is_some_and(|request| request.is_unrouted())
+    }
+
+    fn keyed_request(&self) -> Option<Arc<KeyedRequest>> {
+        Scope::current(&self.0.request)?.keyed.clone()
     }
 
     fn refusal(&self, shard: u32) -> NotMine {

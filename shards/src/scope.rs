@@ -8,6 +8,7 @@
 
 use crate::member::Member;
 use crate::{Entry, lock};
+use leasehold_actors::extension::KeyedRequest;
 use leasehold_model::ShardId;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,9 +38,14 @@ pub(crate) struct Scope {
     has_called: AtomicBool,
     /// Whether a gateway has sent the request without a key.
     is_unrouted: AtomicBool,
+    pub(crate) keyed: Option<Arc<KeyedRequest>>,
 }
 
 impl Scope {
+    pub(crate) fn new(keyed: Option<KeyedRequest>) -> Self {
+        Self { keyed: keyed.map(Arc::new), ..Self::default() }
+    }
+
     /// The scope of the running task. A task or thread that the service has spawned has no [`CURRENT`]. It gets
     /// `inherited` instead, which is the scope of the request that cloned its `Shards` handle, if that request still
     /// runs.

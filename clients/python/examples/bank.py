@@ -89,7 +89,7 @@ def routes(shards: leasehold.Shards[None]) -> FastAPI:
 
 
 def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
-    shards = leasehold.join(managers, address=address, store=store, service="bank", kinds=[accounts], strict=True)
+    shards = leasehold.join(managers, address=address, store=store, service="bank", kinds=[accounts])
 
     # The port opens before the first shard comes, so that no caller is sent to a closed one.
     if address:

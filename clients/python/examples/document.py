@@ -57,7 +57,7 @@ async def edit_document(key: str, socket: WebSocket) -> None:
 
 
 if __name__ == "__main__":
-    app.add_middleware(ShardMiddleware, shards=leasehold.join(service="document", kinds=[documents], strict=True))
+    app.add_middleware(ShardMiddleware, shards=leasehold.join(service="document", kinds=[documents]))
     uvicorn.run(
         app,
         host=os.environ["HOST"],

@@ -163,7 +163,6 @@ async def main(managers: str, address: str, database: str) -> None:
             address=address,
             handler=likes,
             service="likes",
-            strict=True,
             identity_file=os.path.join(tempfile.gettempdir(), f"likes-{address}.identity"),
             # Rows are stored by shard, so another shard count would not find them. The first start records the count.
             shard_count=await pool.fetchval("SELECT shard_count FROM like_cluster"),

@@ -35,7 +35,7 @@ async def j9_bytes_arrive_at_any_depth_with_or_without_a_type(way):
     upload = Upload(data=RAW, days={1: (date(2026, 1, 2),)})
     hint = tuple[bytes, list[File], Part, Upload, set[str | bytes], dict[str, str] | bytes, Any]
     value = (b"", [File(RAW)], {"data": RAW}, upload, {"a", b"a"}, RAW, {"in": [RAW]})
-    assert await carried(way, hint, value, strict_values=True) == value
+    assert await carried(way, hint, value) == value
 
 
 @pytest.mark.parametrize("hint", [bytes, Any])

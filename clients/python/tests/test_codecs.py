@@ -127,8 +127,8 @@ async def k10_what_cannot_be_stored_is_named_and_fails_only_its_turn(initial, fi
     async with opened(initial) as shop:
         with fails("INVALID_STATE", text):
             await shop.assign(once="1", **fields)
-        await shop.assign()
         assert not shop.sent("commit")
+        await shop.assign()
 
 
 @pytest.mark.parametrize("key", ["", "a\0", "\ud800", "é" * 513, 7, []], ids=range(6))

@@ -14,7 +14,7 @@ async def the_bank_moves_money_once_though_the_answer_of_a_commit_is_lost():
             lines = stream.aiter_lines()
             return (await anext(lines)).removeprefix("id: "), await anext(lines)
 
-    test = TestShards(shard_count=1, kinds=[bank.accounts], strict=True)
+    test = TestShards(shard_count=1, kinds=[bank.accounts])
     async with test, calling(bank.routes(test.shards)) as client:
         await test.assign(0)
         test.fail_next_commit(stored=True)

@@ -1,9 +1,13 @@
 """What an idempotency key keeps, and what happens when it is reused."""
 
+import httpx2
+import leasehold
 import pytest
-from leasehold import MethodError, NotRun, QuotaError
+from leasehold import Kind, MethodError, NotRun, QuotaError
 from leasehold._core.not_mine import no_shard
-from rooms import do, note, opened, raises, step
+from leasehold.asgi import ShardMiddleware
+from rooms import do, note, opened, raises, rooms, step
+from starlette.responses import Response
 
 
 def failing_once(error):
@@ -43,15 +47,37 @@ async def m2_the_methods_own_error_is_kept(error):
                 await do.call("a", number, idempotency_key="1")
 
 
-async def m2_other_arguments_get_the_first_outcome_and_one_warning(caplog):
+async def m2_arguments_that_differ_as_json_are_refused():
     async with opened():
-        assert [await note.call("a", it, idempotency_key="1") for it in "abc"] == [1, 1, 1]
-    [warning] = caplog.messages
-    assert "room.note" in warning and "strict_idempotency" in warning
-
-
-async def m2_strict_idempotency_refuses_arguments_that_differ_as_json():
-    async with opened(strict_idempotency=True):
         assert [await note.call("a", it, idempotency_key="1") for it in (1, 1.0)] == [1, 1]
         with raises(NotRun, "INVALID_ARGUMENT", "other arguments"):
             await note.call("a", True, idempotency_key="1")
+
+
+def client_of(shop, work):
+    async def app(scope, receive, send):
+        await work()
+        await Response()(scope, receive, send)
+
+    transport = httpx2.ASGITransport(ShardMiddleware(app, shop.shards))
+    return httpx2.AsyncClient(transport=transport, base_url="http://app", headers={"Idempotency-Key": "k"})
+
+
+async def a3_the_testkit_refuses_a_requests_key_for_another_method_or_path():
+    async def book():
+        async with rooms.open("a", idempotency_key="k"):
+            pass
+
+    async with opened() as shop, client_of(shop, book) as client:
+        requests = [("POST", "/pay"), ("POST", "/pay?again"), ("PUT", "/pay"), ("POST", "/refund")]
+        assert [(await client.request(*it)).status_code for it in requests] == [200, 200, 400, 400]
+
+
+async def a3_a_gateways_repeat_does_not_use_a_live_object():
+    class Model(leasehold.Live): ...
+
+    kind, used = Kind("k", initial=int), []
+    live = kind.live(Model)
+    async with opened(kind) as shop, client_of(shop, lambda: live.use("a", used.append)) as client:
+        statuses = [(await client.post("/", headers=it)).status_code for it in ({}, {"Leasehold-Repeat": "1"})]
+        assert (statuses, len(used)) == ([200, 504], 1)

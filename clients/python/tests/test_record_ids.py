@@ -68,16 +68,16 @@ async def k11_a_record_with_another_id_inherits_nothing_wherever_it_stands(cls):
     build = TypeAdapter(cls).validate_python
     for seed in range(30):
         before, after = draw_guest(Random(seed), 1 + seed % 2)
-        async with stored(cls, before, strict=True) as shop:
+        async with stored(cls, before) as shop:
             await shop.assign(state=build(after))
             assert shop.stored() == after, f"seed {seed}"
-        async with opened(kind := Kind("k", initial=int, strict=True)):
+        async with opened(kind := Kind("k", initial=int)):
             assert await put_over(kind, before, cls, build(after)) == [after, after], f"seed {seed}"
 
 
 async def k11_an_entry_with_another_id_or_after_a_delete_inherits_nothing():
     guests = [Guest(None), Guest(1), Guest(2)]
-    async with opened(kind := Kind("k", initial=int, strict=True)):
+    async with opened(kind := Kind("k", initial=int)):
         for seed in range(60):
             random = Random(seed)
             steps = [*random.choices([None, *guests], k=random.randrange(3)), random.choice(guests)]
@@ -99,12 +99,12 @@ class Document(BaseModel):
     ],
 )
 async def k11_another_id_counts_under_an_alias_within_an_item_and_after_a_move(hint, row, value):
-    async with opened(kind := Kind("k", initial=int, strict=True)):
+    async with opened(kind := Kind("k", initial=int)):
         assert "new" not in str(await put_over(kind, row, hint, value))
 
 
 async def k11_a_record_whose_id_is_changed_in_place_keeps_its_fields():
-    async with stored(Guest, {"id": 1, "new": 1}, strict=True) as shop:
+    async with stored(Guest, {"id": 1, "new": 1}) as shop:
         async with shop.carts.open("a") as turn:
             turn.state.id = 2
         assert (shop.stored()["id"], shop.stored()["new"]) == (2, 1)

@@ -120,12 +120,12 @@ def m16_refusal_of_gives_only_data_of_the_declared_type():
     [
         ({"missing": 1}, "refusal of till.take cannot be encoded: expected Shortfall", False),
         (Shortfall("1"), "refusal.missing of till.take", False),
-        (LargeShortfall(1, note="cut off"), "would be read back as Shortfall", False),
+        (LargeShortfall(1, note="cut off"), "expected Shortfall, not LargeShortfall", False),
         (Shortfall(1, bytes(400 * 1024)), "the limit is 524288", True),
     ],
 )
 async def m16_data_that_cannot_be_sent_fails_the_turn_and_is_not_remembered(data, text, is_too_large):
-    async with opened(tills, strict=True) as shop:
+    async with opened(tills) as shop:
         given.append(data)
         with raises(NotRun, "INVALID_STATE", text) as raised:
             await take.call("a", idempotency_key="1")

@@ -6,13 +6,12 @@ import re
 from collections import defaultdict
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, make_dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta, timezone
 from enum import StrEnum
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, Literal
 from uuid import uuid4
-from zoneinfo import ZoneInfo
 
 import leasehold
 import pytest
@@ -139,7 +138,7 @@ def drop_twin(order):
     ],
 )
 async def k11_unknown_fields_follow_their_records(initial, block, expected, caplog):
-    async with stored(initial, ROW, strict=True) as shop:
+    async with stored(initial, ROW) as shop:
         await change(shop, block)
         await change(shop)
         assert (carried(shop.stored()), shop.stored()["n"], caplog.messages) == (CARRIED | expected, 2, [])
@@ -147,28 +146,20 @@ async def k11_unknown_fields_follow_their_records(initial, block, expected, capl
 
 @both
 @pytest.mark.parametrize(
-    ("block", "expected", "path"),
+    ("block", "path"),
     [
-        (lambda it: it.lines.__setitem__(0, copied(it.lines[0], sku="d")), {"lines": [None, "b", "twin"]}, "lines[0]"),
-        (lambda it: it.lines.append(copied(it.lines.pop(0))), {"lines": ["b", "twin", None]}, "lines[0]"),
-        (drop_twin, {"lines": ["b", None]}, "lines[2]"),
-        (lambda it: it.saved.update({2: copied(it.saved.pop(1))}), {"saved": {"2": None}}, "saved.1"),
-        (lambda it: setattr(it, "payment", Voucher("1")), {"payment": None}, "payment"),
+        (lambda it: it.lines.__setitem__(0, copied(it.lines[0], sku="d")), "lines[0]"),
+        (lambda it: it.lines.append(copied(it.lines.pop(0))), "lines[0]"),
+        (drop_twin, "lines[2]"),
+        (lambda it: it.saved.update({2: copied(it.saved.pop(1))}), "saved.1"),
+        (lambda it: setattr(it, "payment", Voucher("1")), "payment"),
     ],
 )
-async def k11_no_other_record_gets_them_and_the_loss_is_logged_once_or_refused(initial, block, expected, path, caplog):
-    async with stored(initial, ROW, strict=True) as shop:
+async def k11_no_other_record_gets_them_and_their_loss_is_refused(initial, block, path):
+    async with stored(initial, ROW) as shop:
         with fails("INVALID_STATE", f"state.{path}.new"):
             await change(shop, block)
         assert shop.stored() == ROW
-    async with stored(initial, ROW) as shop:
-        for _ in range(2):
-            shop.row()["json"] = json.dumps(ROW)
-            await shop.move_and_return()
-            await change(shop, block)
-            assert carried(shop.stored()) == CARRIED | expected
-        [warning] = caplog.messages
-        assert f"state.{path}.new" in warning and "order 'a'" in warning and "strict" in warning
 
 
 def line(order, sku, **fields):
@@ -193,45 +184,23 @@ def next_in_queue(order):
     ],
 )
 async def k11_removing_one_record_and_adding_another_is_no_loss(initial, block, expected):
-    async with stored(initial, ROW, strict=True) as shop:
+    async with stored(initial, ROW) as shop:
         await change(shop, block)
         assert carried(shop.stored()) == CARRIED | expected
 
 
 @both
-async def k11_a_changed_copy_in_another_place_is_a_loss_and_a_deleted_key_is_not_blamed(initial, caplog):
+async def k11_a_changed_copy_in_another_place_is_a_loss_and_a_deleted_key_is_not_blamed(initial):
     async with stored(initial, ROW) as shop:
-        await change(shop, lambda it: it.saved.clear() or it.lines.__setitem__(0, line(it, "d")))
-        assert "(state.lines[0].new)" in caplog.text
-    async with stored(initial, ROW, strict=True) as shop:
+        with fails("INVALID_STATE", "(state.lines[0].new)"):
+            await change(shop, lambda it: it.saved.clear() or it.lines.__setitem__(0, line(it, "d")))
         with fails("INVALID_STATE", "(state.saved.1.new)"):
             await change(shop, lambda it: it.lines.append(copied(it.saved.pop(1), count=2)))
 
 
 @both
-async def k11_each_lost_path_gets_one_warning_whatever_its_index_or_key(initial, caplog):
-    async with stored(initial, ROW | {"saved": {key: {"sku": key, "new": key} for key in "12"}}) as shop:
-        for at in (0, 2):
-            await change(shop, lambda it, at=at: it.lines.__setitem__(at, copied(it.lines[at], count=2)))
-        for key in (1, 2):
-            await change(shop, lambda it, key=key: it.saved.update({key + 2: copied(it.saved.pop(key))}))
-        await change(shop, lambda it: setattr(it, "payment", Voucher("1")))
-    named = [it.split("(")[1].split(")")[0] for it in caplog.messages]
-    assert named == ["state.lines[0].new", "state.saved.1.new", "state.payment.new"]
-
-
-async def k11_the_warnings_of_a_kind_are_bounded(caplog):
-    async with stored(Order, ROW) as shop:
-        for n in range(70):
-            shop.row()["json"] = json.dumps({"lines": [{"sku": "a", f"new{n}": 1}]})
-            await shop.move_and_return()
-            await change(shop, lambda it: setattr(it, "lines", [Line("d")]))
-    assert len(caplog.messages) == 64
-
-
-@both
 async def k11_a_fresh_state_keeps_the_unknown_fields_of_the_root(initial):
-    async with stored(initial, ROW, strict=True) as shop:
+    async with stored(initial, ROW) as shop:
         await change(shop, lambda _: initial())
         assert carried(shop.stored()) == {"order": "order", "lines": [], "saved": {}, "payment": None}
 
@@ -246,14 +215,13 @@ async def k11_a_copy_that_has_come_to_equal_another_record_does_not_get_its_fiel
     one, two = ({"sku": "a", "count": it, "new": it} for it in (1, 2))
     saved = {"1": one, "2": two, "3": {"sku": "b", "new": 3}, "4": {"sku": "c", "new": 4}}
     async with stored(initial, {"lines": [one, two], "saved": saved}) as shop:
-        await change(shop, block)
-        found = carried(shop.stored())
-        assert (found["lines"], list(found["saved"].values())) == ([None, None], [1, 2, None, None])
+        with fails("INVALID_STATE", "(state.lines[1].new, state.saved.4.new)"):
+            await change(shop, block)
 
 
 @both
 async def k11_an_unchanged_turn_writes_nothing_and_a_delete_takes_everything(initial):
-    async with stored(initial, ROW, strict=True) as shop:
+    async with stored(initial, ROW) as shop:
         await shop.assign()
         assert not shop.sent("commit")
         async with shop.carts.open("a") as turn:
@@ -295,7 +263,7 @@ async def k11_aliases_root_models_typed_dicts_and_sorted_lists_keep_them_too():
             return sorted(lines, key=lambda it: it.sku)
 
     lines = [{"sku": name, "new": name} for name in "ba"]
-    async with stored(Shapes, {"Place": {"city": "x", "new": 1}, "lines": lines, "ranked": lines}, strict=True) as shop:
+    async with stored(Shapes, {"Place": {"city": "x", "new": 1}, "lines": lines, "ranked": lines}) as shop:
         await change(shop, lambda it: it.place.update(city="y") or it.lines.root.reverse())
         row = shop.stored()
         assert row["Place"] == {"city": "y", "new": 1}
@@ -364,7 +332,7 @@ class Allowing(BaseModel, extra="allow"):
     ],
 )
 async def k11_a_migration_a_codec_or_a_setting_for_extra_fields_decides_for_itself(initial, options, expected, caplog):
-    async with stored(initial, {"old": 5, "gone": 1, "new": 1}, strict=True, **options) as shop:
+    async with stored(initial, {"old": 5, "gone": 1, "new": 1}, **options) as shop:
         await change(shop)
         assert (shop.stored(), caplog.messages) == (expected, [])
 
@@ -385,7 +353,7 @@ async def k11_the_manuals_rename_loses_no_write_while_two_releases_take_turns():
     for pair in pairwise(releases):
         for name, migrate in pair * 2:
             cart = make_dataclass("Cart", [(name, str, "")])
-            async with stored(cart, row, migrate=eval(migrate, scope), strict=True) as shop:
+            async with stored(cart, row, migrate=eval(migrate, scope)) as shop:
                 async with shop.carts.open("a") as turn:
                     setattr(turn.state, name, getattr(turn.state, name) + "x")
                 row = shop.stored()
@@ -460,8 +428,8 @@ async def k10_what_an_annotation_or_a_setting_converts_is_stored():
         dry: datetime | None = None
 
     async with opened(Paint) as shop:
-        repeated_hour = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
-        await shop.assign(state=Paint.model_construct(litres=2, dry=repeated_hour))
+        summer = datetime(2030, 10, 27, 2, 30, tzinfo=timezone(timedelta(hours=2), "CEST"))
+        await shop.assign(state=Paint.model_construct(litres=2, dry=summer))
         assert shop.stored() == {"colour": "red", "litres": 2, "dry": "2030-10-27T02:30:00+02:00"}
 
 
@@ -473,17 +441,16 @@ async def k10_an_excluded_field_gets_one_warning(caplog):
         assert caplog.messages == ["cart 'a': Account.password_hash is excluded, so its value is not stored"]
 
 
-async def k4_an_initial_that_gives_different_values_gets_one_warning(caplog):
-    for initial, warnings in ((dict, 0), (Order, 0), (lambda: str(uuid4()), 1)):
+async def a2_an_unchanged_new_object_is_stored_only_if_its_initial_varies():
+    for initial, commits in ((dict, 0), (Order, 0), (lambda: str(uuid4()), 1)):
         async with opened(initial) as shop:
             for _ in range(5):
                 await shop.assign()
-            assert (len(caplog.messages), shop.row()) == (warnings, None)
-    assert "store_initial" in caplog.text
+            assert len(shop.sent("commit")) == commits
 
 
 async def k4_with_store_initial_the_first_turn_stores_the_object(caplog):
-    async with stored(lambda: str(uuid4()), store_initial=True) as shop:
+    async with stored(str, store_initial=True) as shop:
         await shop.carts.read("a")
         assert shop.row() is None
         for _ in range(5):

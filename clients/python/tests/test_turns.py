@@ -170,7 +170,7 @@ async def k14_a_read_waits_for_the_commit_that_is_under_way_and_for_no_later_one
 
 
 async def k4_an_unchanged_object_writes_nothing_whatever_its_form():
-    async with opened(lambda: {"id": random.random()}) as shop:
+    async with opened() as shop:
         shop.put("foreign", '{ "n": 1e3, "s": "\\u00e9" }')
         for key in ("foreign", "new"):
             await shop.assign(key, alarm=None, result=1)

@@ -55,6 +55,7 @@ async def u1_join_takes_its_options_from_the_unit_and_explicit_ones_win(variable
     async with started_by_unit(stop_drain=1, address=None) as (holder, _):
         # The grace includes the package's reserve.
         ours = {"grace_ms": 4100, "stop_drain_ms": 1000, "program": "main.py", "max_preparing": 0}
+        ours["strict_idempotency"] = True
         assert holder.lines[0]["options"] == GIVEN | ours | {"of_a_later_release": [1]}
 
 

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import date
 from enum import Enum, IntEnum, StrEnum
 from typing import Any, TypedDict
-from uuid import uuid4
 
 import pytest
 from leasehold import Kind, NotRun, ObjectError
@@ -80,14 +79,18 @@ class Report(BaseModel):
 
 DAY = date(2030, 1, 2)
 BY_DESIGN = [
-    (Report, Report(share=1 / 3), Report(share=0.33)),
-    (Report | str, Report(share=1 / 3), Report(share=0.33)),
-    (Report, Report(details={"at": DAY, "n": {1: Item(2)}}), Report(details={"at": str(DAY), "n": {"1": {"count": 2}}})),
-    (Report, Report(tags=("a", "b")), Report(tags=["a", "b"])),
-    (Report, Report(deposit=Fee(amount=1)), Report(deposit=Deposit(amount=1))),
-    (Deposit, Fee(amount=1), Deposit(amount=1)),
-    (list[Item], [Gift(1)], [Item(1)]),
-    (Model, Model(doubled=1), Model(doubled=2)),
+    (Report, Report(share=1 / 3)),
+    (Report | str, Report(share=1 / 3)),
+    (Report, Report(details={"at": DAY, "n": {1: Item(2)}})),
+    (Report, Report(details={"all": (SecretStr("abc"),)})),
+    (Report, Report(tags=("a", "b"))),
+    (Report, Report(deposit=Fee(amount=1))),
+    (Report, Report(steps=[Refund(amount=1)])),
+    (Report, Report(day=DAY)),
+    (Report, Report(model=Model(user_id=7))),
+    (Deposit, Fee(amount=1)),
+    (list[Item], [Gift(1)]),
+    (Model, Model(doubled=1)),
 ]
 
 
@@ -96,10 +99,10 @@ def changed(record, **fields):
     return record
 
 
-async def carried(way, hint, value, **options):
+async def carried(way, hint, value):
     """What arrives if `value` is written twice. If that is refused, nothing may be committed."""
     state = make_dataclass("State", [("it", hint | None if way == "state" else None, None)])
-    kind, got, failures = Kind("k", initial=state, **options), [], []
+    kind, got, failures = Kind("k", initial=state), [], []
 
     @kind.method
     def take(_, it: hint) -> None:
@@ -180,61 +183,31 @@ async def m14_a_value_that_would_change_or_be_unreadable_is_refused(way, value, 
     ],
 )
 async def k10_an_equal_value_and_a_field_that_its_class_derives_are_no_loss(way, hint, value, read, caplog):
-    assert (await carried(way, hint, value, strict_values=True), caplog.messages) == (read, [])
+    assert (await carried(way, hint, value), caplog.messages) == (read, [])
 
 
 @every_way
 @pytest.mark.parametrize(("hint", "value"), [(list[Item], [Item(-1)]), (Counted, {"count": -1})])
-async def m14_a_constraint_outside_a_model_gets_one_warning_or_is_enforced(way, hint, value, caplog):
-    assert await carried(way, hint, value) == value
-    # A task and its `then` both declare the constraint.
-    assert len(caplog.messages) == (2 if way == "then" else 1)
-    warning = caplog.messages[0]
-    assert ".count" in warning and "strict_values" in warning
+async def m14_a_constraint_outside_a_model_is_enforced(way, hint, value):
     with pytest.raises(ObjectError, match="greater than 0"):
-        await carried(way, hint, value, strict_values=True)
+        await carried(way, hint, value)
 
 
-@pytest.mark.parametrize("way", VALUES)
-@pytest.mark.parametrize(("hint", "value", "read"), BY_DESIGN)
-async def m14_what_a_type_does_by_design_gets_one_warning_and_strict_values_refuses_it(way, hint, value, read, caplog):
-    assert await carried(way, hint, value) == read
-    [warning] = caplog.messages
-    assert "changed by its declared type" in warning and "strict_values" in warning
-    with pytest.raises(ObjectError, match="would be read back"):
-        await carried(way, hint, value, strict_values=True)
-
-
-async def k10_a_state_is_refused_also_for_what_its_type_does_by_design():
-    for hint, value, _ in BY_DESIGN:
-        with raises(ObjectError, "INVALID_STATE", "state.it"):
-            await carried("state", hint, value)
-
-
-@pytest.mark.parametrize(
-    ("fields", "text"),
-    [
-        ({"details": {"at": DAY, "all": (SecretStr("abc"),)}}, "mask"),
-        ({"details": {"login": Model(token="abc")}}, "mask"),
-        ({"model": changed(Model(), step=Withdrawal(amount=1))}, "as Deposit"),
-        ({"model": Model(user_id=7)}, "does not read"),
-        ({"steps": [Refund(amount=1)]}, "as Deposit"),
-        ({"day": DAY}, "as str"),
-    ],
-)
-async def m14_a_change_by_design_hides_no_mask_variant_or_unread_field(fields, text):
-    with raises(NotRun, "INVALID_ARGUMENT", text):
-        await carried("argument", Report, Report(share=1 / 3, **fields))
+@every_way
+@pytest.mark.parametrize(("hint", "value"), BY_DESIGN)
+async def m14_what_a_type_would_change_by_design_is_refused(way, hint, value):
+    with pytest.raises(ObjectError, match="would be read back|expected Item, not Gift"):
+        await carried(way, hint, value)
 
 
 async def m14_a_subclass_that_a_union_names_arrives_whole_or_is_refused():
-    assert await carried("result", Item | Gift, Gift(1), strict_values=True) == Gift(1)
+    assert await carried("result", Item | Gift, Gift(1)) == Gift(1)
     with raises(NotRun, "INVALID_STATE", "another member"):
         await carried("result", Deposit | Refund, Refund(amount=1))
 
 
 async def m14_the_result_of_a_message_or_a_timer_is_not_checked(caplog):
-    kind = Kind("k", initial=int, strict_values=True)
+    kind = Kind("k", initial=int)
 
     @kind.method
     def count(turn) -> int:
@@ -256,25 +229,13 @@ async def m14_a_turn_reads_all_items_of_an_iterable_in_an_entry():
         assert list((await turn.log("l", Prompt).get(1)).parts) == ["a", "b"]
 
 
-async def k11_an_entry_that_its_type_changes_keeps_its_unknown_fields_or_their_loss_is_logged(caplog):
-    class Stamped(Report):
-        stamp: str = ""
-        _anew = field_validator("stamp")(lambda _: str(uuid4()))
-
-    for cls, is_kept in (Report, True), (Stamped, False):
-        async with opened(kind := Kind("k", initial=int)), kind.open("a") as turn:
-            turn.log("l").append({"gift": True})
-            turn.log("l", cls).put(1, changed(await turn.log("l", cls).get(1), share=1 / 3))
-            assert ("gift" in await turn.log("l").get(1), "gift" in caplog.text) == (is_kept, not is_kept)
-
-
 async def m14_a_sender_checks_the_constraint_that_its_receiver_will():
     with raises(NotRun, "INVALID_ARGUMENT", "greater than 0"):
         await carried("message", PositiveInt, 0)
 
 
-async def m14_strict_values_refuse_new_calls_and_still_read_and_deliver_what_is_stored():
-    kind, older = Kind("k", initial=lambda: Item(-1), strict_values=True), Kind("k", initial=int)
+async def m14_a_constraint_refuses_new_calls_and_what_is_stored_is_still_read_and_delivered():
+    kind, older = Kind("k", initial=lambda: Item(-1)), Kind("k", initial=int)
     unchecked, got = older.method(name="take")(lambda _, count: None), []
 
     @kind.method
@@ -307,18 +268,16 @@ async def k11_the_unknown_fields_of_an_entry_follow_it(edit, gifts):
         assert {key: it.get("gift") for key, it in await rooms.at("a").map("m").page()} == gifts
 
 
-async def k11_an_entry_that_would_lose_a_field_is_logged_or_refused(caplog):
+async def k11_an_entry_that_would_lose_a_field_is_refused():
     async def replace_item(kind):
         async with kind.open("a") as turn:
             turn.log("l").append([{"count": 1, "gift": True}])
             await turn.log("l", list[Item]).get(1)
             turn.log("l", list[Item]).put(1, [Item(2)])
 
-    async with opened(strict := Kind("k", initial=int, strict=True), lenient := Kind("l", initial=int)):
+    async with opened(kind := Kind("k", initial=int)):
         with raises(ObjectError, "INVALID_STATE", "[0].gift"):
-            await replace_item(strict)
-        await replace_item(lenient)
-        assert "[0].gift" in caplog.text
+            await replace_item(kind)
 
 
 async def m14_migrate_serves_every_reader_of_a_log_and_a_put_stores_its_outcome():
@@ -342,6 +301,9 @@ async def m14_migrate_serves_every_reader_of_a_log_and_a_put_stores_its_outcome(
     [
         lambda it: it.log("l").append(1),
         lambda it: it.map("m").put("k", 1),
+        lambda it: setattr(it, "state", it.state),
+        lambda it: setattr(it, "alarm", it.now()),
+        lambda it: it.send(note, "b", "late", at=it.now()),
     ],
 )
 async def what_a_delete_would_throw_away_is_refused_at_once(write):
@@ -354,36 +316,6 @@ async def what_a_delete_would_throw_away_is_refused_at_once(write):
             turn.send(note, "a", "anew")
         await shop.test.deliver()
         assert await rooms.read("a") == ["anew"]
-
-
-@pytest.mark.parametrize("field", ["state", "alarm"])
-async def a_delete_wins_over_a_later_state_or_alarm_with_one_warning(field, caplog):
-    kind = Kind("counter", initial=int)
-    async with opened(kind):
-        for key in "ab":
-            async with kind.open(key) as turn:
-                turn.state = 1
-            async with kind.open(key) as turn:
-                turn.delete()
-                setattr(turn, field, 2 if field == "state" else turn.now())
-            async with kind.open(key) as turn:
-                assert (turn.state, turn.alarm) == (0, None)
-    [warning] = caplog.messages
-    assert "after delete()" in warning
-
-
-async def a_timer_after_a_delete_is_dropped_with_one_warning(caplog):
-    async with opened(kind := Kind("counter", initial=int)) as shop:
-        for name in "idle", None:
-            async with kind.open("a") as turn:
-                turn.state = 1
-            async with kind.open("a") as turn:
-                turn.delete()
-                turn.send(note, "b", "late", at=turn.now(), name=name)
-        await shop.test.deliver()
-        assert (await kind.read("a"), await rooms.read("b")) == (0, [])
-    [warning] = caplog.messages
-    assert "timer" in warning and "after delete()" in warning
 
 
 async def m1_a_bad_name_or_range_of_a_remote_request_is_not_run():

@@ -61,7 +61,7 @@ if (args.length !== 0 && args.length !== 3) {
   process.exit(1);
 }
 const [managers = null, address, store] = args;
-const shards = await join(managers, { address, store, service: "bank", kinds: [accounts], strict: true });
+const shards = await join(managers, { address, store, service: "bank", kinds: [accounts] });
 const app = Fastify();
 new ShardMiddleware(shards).attach(app.server);
 

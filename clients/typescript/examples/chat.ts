@@ -29,7 +29,7 @@ if (args.length !== 0 && args.length !== 3) {
 
 const [managers = null, address, store] = args;
 const kinds = [rooms, users];
-const shards = await join(managers, { address, store, service: "chat", kinds, strict: true });
+const shards = await join(managers, { address, store, service: "chat", kinds });
 
 const page = readFileSync(new URL("chat.html", import.meta.url));
 const app = Fastify();

@@ -30,7 +30,7 @@ const resolveDir = fileURLToPath(new URL(".", import.meta.url));
 const bundle = await esbuild.build({ stdin: { contents, resolveDir }, bundle: true, format: "esm", write: false });
 await esbuild.stop();
 
-const shards = await join(null, { service: "document", kinds: [documents], strict: true });
+const shards = await join(null, { service: "document", kinds: [documents] });
 const app = Fastify();
 new ShardMiddleware(shards).attach(app.server);
 await app.register(websocket, {

@@ -20,7 +20,7 @@ if (args.length !== 0 && args.length !== 3) {
   process.exit(1);
 }
 const [managers = null, address, store] = args;
-const shards = await join(managers, { address, store, service: "room", strict: true });
+const shards = await join(managers, { address, store, service: "room" });
 const rooms = shards.objects<string[]>("room", { initial: () => [] });
 
 const roomOf = keyFromPath("/rooms/{key}");

@@ -152,7 +152,7 @@ async function chat({ state: rooms, lease }: Entry<Rooms>, name: string, after: 
 }
 
 await pool.query(SCHEMA);
-const shards = await join(managers, { address, handler, strict: true });
+const shards = await join(managers, { address, handler });
 
 const middleware = new ShardMiddleware(shards, { key: keyFromPath("/rooms/{key}") });
 const ROUTE = /^\/rooms\/[^/?]{1,200}(?:\?after=(\d{1,9}))?$/;

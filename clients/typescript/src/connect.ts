@@ -5,7 +5,6 @@ import { definitionsIn } from "./objects/definitions/kind.js";
 import { Pacer } from "./objects/pacer.js";
 import { Store } from "./objects/store.js";
 import { Encoding } from "./objects/values/encoding.js";
-import { Warnings } from "./objects/values/warnings.js";
 import { type ConnectOptions, workerOptions } from "./options.js";
 import { pretending } from "./pretending.js";
 import { WorkerLink } from "./worker.js";
@@ -32,10 +31,10 @@ export function connect(managers: string | readonly string[] | null, options: Co
 export async function connect(first?: unknown, second?: unknown): Promise<Client> {
   const { options, wire } = workerOptions(first, second);
   const definitions = definitionsIn(options.kinds);
-  const { logger = console, kinds, strict } = options;
+  const { logger = console, kinds } = options;
 
   if (pretending.join) {
-    const shards = await pretending.join({ kinds, logger, strict });
+    const shards = await pretending.join({ kinds, logger });
     return clientOf(() => shards.leave());
   }
 
@@ -43,7 +42,7 @@ export async function connect(first?: unknown, second?: unknown): Promise<Client
   const caller = new Caller(store, new Pacer());
   const link = new WorkerLink(store, logger, wire, options.joinTimeoutMs);
   for (const kind of definitions) {
-    kind.bind({ caller, encoding: new Encoding(kind.options, new Warnings(logger, kind.name), strict) });
+    kind.bind({ caller, encoding: new Encoding(kind.options) });
   }
 
   await link.start();

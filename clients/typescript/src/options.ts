@@ -9,6 +9,7 @@ import { LeaseholdError } from "./core/errors.js";
 import type { Logger } from "./core/service.js";
 import type { Handler } from "./handler.js";
 import { brokenVariable, inheritedOptions } from "./inherited.js";
+import { ONLY_STRICT } from "./objects/checks.js";
 import type { CacheOptions } from "./objects/definitions/api.js";
 import type { AnyKind } from "./objects/definitions/kind.js";
 
@@ -29,15 +30,9 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   namespace?: string;
   /** How long a load or a commit of an object may take, 100 to 3,600,000. Default: 10,000. */
   storeTimeoutMs?: number;
-  /**
-   * Turns on `strictIdempotency`, and `strict` and `strictValues` of every kind. Where one of those is set, it wins.
-   * Default: `false`.
-   */
+  /** Can only be `true`. A write that would lose data fails. */
   strict?: boolean;
-  /**
-   * Refuses a call that reuses an idempotency key with other arguments, as `INVALID_ARGUMENT`. Otherwise it gets the
-   * first outcome, and the owner logs one warning for the method. Default: the option `strict`.
-   */
+  /** Can only be `true`. A call that reuses an idempotency key with other arguments is refused. */
   strictIdempotency?: boolean;
   /**
    * The `host:port` at which gateways and callers reach this executor. Your own server must listen there. An executor
@@ -162,7 +157,7 @@ export interface ConnectOptions
   > {
   /** The kinds that this worker calls or reads. */
   kinds: readonly AnyKind[];
-  /** Turns on `strictValues` for the arguments that this worker sends, unless their kind sets it. Default: `false`. */
+  /** Can only be `true`. An argument is refused if its schema would strip a field. */
   strict?: boolean;
   /** The executors' database. The worker only reads the secret from it. */
   store?: string;
@@ -186,6 +181,7 @@ const COUNT: OptionType = {
   accepts: (value) => Number.isSafeInteger(value) && Number(value) >= 0,
 };
 const FLAG: OptionType = { expected: "true or false", accepts: (value) => typeof value === "boolean" };
+const STRICT: OptionType = { expected: ONLY_STRICT, accepts: (value) => value === true };
 const LIST: OptionType = {
   expected: "host:port, or several",
   accepts: (value) => [value].flat().length > 0 && [value].flat().every(isText),
@@ -203,7 +199,7 @@ const SHARED_OPTIONS: Record<Exclude<keyof ConnectOptions, "secretFile"> | "mana
   callTimeoutMs: COUNT,
   proxyFromEnv: FLAG,
   callsOverHttps: FLAG,
-  strict: FLAG,
+  strict: STRICT,
   joinTokenFile: TEXT,
   tlsCaFile: TEXT,
   tlsCertFile: TEXT,
@@ -231,7 +227,7 @@ const JOIN_OPTIONS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "man
   clockAllowancePpm: COUNT,
   identityFile: TEXT,
   storeTimeoutMs: COUNT,
-  strictIdempotency: FLAG,
+  strictIdempotency: STRICT,
   holdKeys: FLAG,
   cacheObjects: COUNT,
   cacheBytes: COUNT,
@@ -271,7 +267,8 @@ export function joinOptions<S>(first: unknown, second: unknown): Resolved<JoinOp
     ...inherited,
     ...own,
   };
-  if (wire.store) wire.strict_idempotency ??= given.strict;
+  // A holder of 0.1.7 is strict only if it is told.
+  if (wire.store) wire.strict_idempotency = true;
 
   if (!wire.address && !wire.name) throw invalid("address: expected host:port, or a name if there are no callers");
   if (options.kinds?.length && !wire.store) throw invalid('store: kinds need this option, such as "sqlite:objects.db"');

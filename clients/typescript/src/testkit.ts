@@ -15,7 +15,7 @@ import type { Awaitable, Logger } from "./core/service.js";
 import { Changes } from "./core/waiting.js";
 import type { Answer, Claim, Location, Outgoing } from "./core/wire.js";
 import type { Handler, Lease } from "./handler.js";
-import { checkKey, checkOptionNames } from "./objects/checks.js";
+import { checkKey, checkOptionNames, checkStrict } from "./objects/checks.js";
 import type { CacheOptions } from "./objects/definitions/api.js";
 import { type AnyKind, definitionsIn, Kind } from "./objects/definitions/kind.js";
 import type { ObjectsLayer } from "./objects/layer.js";
@@ -47,9 +47,9 @@ export interface TestOptions extends CacheOptions {
   timeoutMs?: number;
   /** Where the package reports problems. Default: `console`. */
   logger?: Logger;
-  /** Turns on `strictIdempotency`, and `strict` and `strictValues` of every kind, as the option of `join` does. */
+  /** Can only be `true`, as in `join`. */
   strict?: boolean;
-  /** Refuses a call that reuses an idempotency key with other arguments, as the option of `join` does. */
+  /** Can only be `true`, as in `join`. */
   strictIdempotency?: boolean;
   /**
    * Uses the same timing as production. Due alarms then run without `advance`. A message whose commit had an unknown
@@ -104,8 +104,7 @@ export class TestShards<State = undefined> {
    */
   constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
     const { graceMs = 10_000, timeoutMs = 60_000, logger = console, exactTime = false } = options;
-    const { strict = false, strictIdempotency = strict } = options;
-    if (typeof strict !== "boolean") throw new TypeError("strict: expected true or false");
+    checkStrict({ strict: options.strict, strictIdempotency: options.strictIdempotency });
     if (typeof exactTime !== "boolean") throw new TypeError("exactTime: expected true or false");
     checkHandler(handler);
     checkCacheOptions(options);
@@ -124,7 +123,6 @@ export class TestShards<State = undefined> {
       shardOf: (key) => shards.shardOf(key),
       heldFor: (key) => this.#heldFor(key),
       logger,
-      strictIdempotency,
       exactTime,
     });
     this.#member = member;

@@ -6,7 +6,7 @@ import { type TestClient, TestShards } from "leasehold/testkit";
 import { chats, post, rooms, users } from "../examples/chat-kinds.js";
 
 async function start(t: TestContext) {
-  const cluster = new TestShards(undefined, 1, { kinds: [rooms, users], strict: true });
+  const cluster = new TestShards(undefined, 1, { kinds: [rooms, users] });
   t.after(() => cluster.shards.leave());
   await cluster.assignAll();
   return cluster;

@@ -12,7 +12,7 @@ const ESCAPED = '{"\\u0024leasehold:bytes":"AA=="}';
 const Bytes = z.instanceof(Uint8Array);
 
 async function files(parts: EntryOptions = {}) {
-  const options = { strict: true, strictValues: true, entries: { parts } };
+  const options = { entries: { parts } };
   const kind = new Kind<unknown>("file", { initial: () => 0, ...options });
   await new TestShards(undefined, 1, { kinds: [kind] }).assignAll();
   return kind;

@@ -117,3 +117,35 @@ test("an application that catches an ObjectError keeps its own response", async 
   server.on("request", (_, response) => objects.read("").catch(() => response.writeHead(400).end("mine")));
   assert.equal((await call("/")).body, "mine");
 });
+
+const KEYED = { ...POST, headers: { ...POST.headers, "idempotency-key": "k" } };
+
+test("A3: the testkit refuses a request's key for another method or path", async (t) => {
+  const { server, call, objects, mine } = await servingObjects(t);
+  server.on("request", async (_, response) =>
+    response.end(`${await objects.open(mine, add, { idempotencyKey: "k" })}`),
+  );
+  const statuses = [];
+  for (const [method, path] of [
+    ["POST", "/pay"],
+    ["POST", "/pay?again"],
+    ["PUT", "/pay"],
+    ["POST", "/refund"],
+  ]) {
+    statuses.push((await call(path as string, { ...KEYED, method }, "{}")).status);
+  }
+  assert.deepEqual(statuses, [200, 200, 400, 400]);
+});
+
+test("A3: a gateway's repeat does not use a live object", async (t) => {
+  const { server, call } = await servingObjects(t);
+  const kind = new Kind("board", { initial: () => 0 });
+  const live = kind.live({ load: () => ({}) });
+  await new TestShards(undefined, 1, { kinds: [kind] }).assignAll();
+  const used = t.mock.fn(() => "");
+  server.on("request", async (_, response) => response.end(await live.use("a", used)));
+
+  const repeated = { ...KEYED, headers: { ...KEYED.headers, "leasehold-repeat": "1" } };
+  const statuses = [(await call("/", KEYED, "{}")).status, (await call("/", repeated, "{}")).status];
+  assert.deepEqual([statuses, used.mock.callCount()], [[200, 504], 1]);
+});

@@ -56,10 +56,11 @@ test("K10: a codec stores JSON or bytes", async () => {
 });
 
 test("K10: a row that cannot be decoded fails its own key, and is not overwritten", async () => {
-  let unreadable = 2;
+  let unreadable = -1;
   const decode = (count: number): Counter => (count === unreadable ? assert.fail("too new") : { count });
   const { objects, move } = await counters({ codec: { encode: ({ count }) => count, decode } });
   await Promise.all([objects.open("a", add), objects.open("a", add)]);
+  unreadable = 2;
   const calls = [objects.read("a"), objects.watch("a").next(), objects.open("a", (turn) => turn.delete())];
   await Promise.all(calls.map((call) => assert.rejects(call, { code: "INVALID_STATE", message: /too new/ })));
   assert.equal(await objects.open("b", add), 1);

@@ -3,10 +3,10 @@ import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { Kind, NotMine, NotRun, ObjectError, QuotaError, Rejected } from "leasehold";
-import { type TestOptions, TestShards } from "leasehold/testkit";
+import { TestShards } from "leasehold/testkit";
 import { kit, recorder } from "./support.js";
 
-async function accounts(options: TestOptions = {}) {
+async function accounts() {
   const { logger, logs } = recorder();
   const kind = new Kind("account", { initial: () => 0 });
   /** The next call of `pay` throws the first of them. */
@@ -16,7 +16,7 @@ async function accounts(options: TestOptions = {}) {
     turn.state += amount;
     return turn.state;
   });
-  const cluster = new TestShards(undefined, 1, { kinds: [kind], logger, ...options });
+  const cluster = new TestShards(undefined, 1, { kinds: [kind], logger });
   await cluster.assignAll();
   return { kind, pay, payOnce: pay.with({ idempotencyKey: "1" }), errors, cluster, logs };
 }
@@ -36,33 +36,15 @@ test("M6: what would be lost after delete() is refused at once, and a message is
   assert.equal(await kind.read("a"), 1);
 });
 
-test("M6: delete() wins over a later state or alarm, with one warning", async () => {
-  for (const assigned of [{ state: 2 }, { alarm: new Date() }]) {
-    const { kind, pay, logs } = await accounts();
-    for (const key of ["a", "b"]) {
-      await pay.call(key, { amount: 9 });
-      await kind.open(key, (turn) => {
-        turn.delete();
-        Object.assign(turn, assigned);
-      });
-      assert.deepEqual(await kind.open(key, (turn) => [turn.state, turn.alarm]), [0, null]);
-    }
-    assert.match(logs.join("\n"), /^warn leasehold: account "a": .*after delete\(\).*$/);
-  }
-});
-
-test("M6: a timer after delete() is dropped, with one warning", async () => {
-  const { kind, pay, cluster, logs } = await accounts();
-  for (const name of ["idle", undefined]) {
-    await pay.call("a", { amount: 9 });
-    await kind.open("a", (turn) => {
-      turn.delete();
-      turn.schedule({ afterMs: 0, name }, pay, "a", { amount: 1 });
-    });
-  }
-  await cluster.deliver();
-  assert.equal(await kind.read("a"), 0);
-  assert.match(logs.join("\n"), /^warn leasehold: account "a": a timer .*after delete\(\).*$/);
+test("A2: a state that is assigned after delete() fails the turn", async () => {
+  const { kind, pay } = await accounts();
+  await pay.call("a", { amount: 9 });
+  const reset = kind.open("a", (turn) => {
+    turn.delete();
+    turn.state = 7;
+  });
+  await assert.rejects(reset, { code: "INVALID_STATE", message: /delete\(\)/ });
+  assert.equal(await kind.read("a"), 9);
 });
 
 test("K7: an alarm of a kind without onAlarm is logged once", async () => {
@@ -88,15 +70,11 @@ test("M2: an idempotency key keeps the user's error, and none of ours that passe
   for (const _ of [1, 2]) await assert.rejects(payOnce.call("b", { amount: 5 }), { errorName: "RangeError" });
 });
 
-test("M2: an idempotency key with other arguments is logged once, or refused by strictIdempotency", async () => {
-  const [lenient, strict] = [await accounts(), await accounts({ strictIdempotency: true })];
-  for (const { payOnce, logs } of [lenient, strict]) {
-    await payOnce.call("a", { amount: 5, to: "b" });
-    assert.deepEqual([await payOnce.call("a", { to: "b", amount: 5 }), logs], [5, []]);
-  }
-  for (const amount of [500, 600]) assert.equal(await lenient.payOnce.call("a", { amount }), 5);
-  assert.match(lenient.logs.join("\n"), /^warn .*account\.pay.*other arguments.*$/);
-  await assert.rejects(strict.payOnce.call("a", { amount: 500 }), { name: "NotRun", code: "INVALID_ARGUMENT" });
+test("M2: an idempotency key is refused for arguments that differ as JSON", async () => {
+  const { payOnce } = await accounts();
+  await payOnce.call("a", { amount: 5, to: "b" });
+  assert.equal(await payOnce.call("a", { to: "b", amount: 5 }), 5);
+  await assert.rejects(payOnce.call("a", { amount: 500 }), { name: "NotRun", code: "INVALID_ARGUMENT" });
 });
 
 test("M2: a call or a read with a bad key or name has not run", async () => {

@@ -16,11 +16,11 @@ function seeded(seed: number): (bound: number) => number {
 /** The older release does not know the field `new`. */
 const known = (row: unknown): unknown => JSON.parse(JSON.stringify(row, (key, it) => (key === "new" ? undefined : it)));
 
-/** What a map, a log and a state of a strict kind hold, after the older release has read `row` and taken the steps. */
+/** What a map, a log and a state of a kind hold, after the older release has read `row` and taken the steps. */
 async function putOver(row: object, ...steps: Step[]): Promise<unknown[]> {
   let isOlder = false;
   const parse = (stored: unknown) => (isOlder ? known(stored) : stored);
-  const kind = new Kind<unknown>("flight", { initial: () => null, strict: true, parse, entries: { all: { parse } } });
+  const kind = new Kind<unknown>("flight", { initial: () => null, parse, entries: { all: { parse } } });
   await new TestShards(undefined, 1, { kinds: [kind] }).assignAll();
   await kind.open("a", (turn) => {
     turn.state = row;

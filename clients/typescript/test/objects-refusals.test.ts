@@ -98,14 +98,10 @@ test("M16: data may have 512 KiB, and more is too large", async () => {
   await assert.rejects((await refusing(`${fits}x`)).take.call("tea"), { code: "INVALID_STATE", tooLarge: true });
 });
 
-test("M16: a field that the refusal's schema strips is logged, or refused if strict", async () => {
+test("M16: a field that the refusal's schema strips is refused", async () => {
   const data = { ...SHORTFALL, hint: "later" };
-  const lenient = await refusing(data, { refusal: Shortfall });
-  await assert.rejects(lenient.take.call("tea"), { data: DECODED });
-  assert.match(lenient.logs.join(), /the refusal of stock.take has the field hint/);
-
-  const strict = await refusing(data, { refusal: Shortfall }, { strict: true });
-  await assert.rejects(strict.take.call("tea"), { code: "INVALID_STATE", message: /hint/ });
+  const { take } = await refusing(data, { refusal: Shortfall });
+  await assert.rejects(take.call("tea"), { code: "INVALID_STATE", message: /hint/ });
 });
 
 test("M16: nobody reads the data of a message's or a task's rejection, so it is not checked", async () => {

@@ -79,33 +79,25 @@ test("K11: keys that parse strips follow their records", async () => {
     [(it) => (it.payment = null), { payment: undefined }],
   ];
   for (const [block, expected] of cases) {
-    const { change, carried, logs } = await orders({ strict: true });
+    const { change, carried, logs } = await orders();
     await change(block);
     await change();
     assert.deepEqual([await carried(), logs], [{ ...CARRIED, ...expected }, []], String(block));
   }
 });
 
-test("K11: no other record gets them, and the loss is logged once or refused", async () => {
-  const cases: [Block, object, string][] = [
-    [(it) => (it.lines[0] = { sku: "d", count: 1 }), { lines: [undefined, "b", "twin"] }, "lines[0]"],
-    [(it) => it.lines.push(parseLine(it.lines.shift() as Line)), { lines: ["b", "twin", undefined] }, "lines[0]"],
-    [(it) => (it.lines = structuredClone(it.lines.slice(1))), { lines: ["b", undefined] }, "lines[2]"],
-    [(it) => (it.saved = { d: { sku: "c", count: 2 } }), { saved: { d: undefined } }, "saved.c"],
-    [(it) => (it.payment = { type: "voucher", number: "1" }), { payment: undefined }, "payment"],
+test("K11: no other record gets them, and their loss is refused", async () => {
+  const cases: [Block, string][] = [
+    [(it) => (it.lines[0] = { sku: "d", count: 1 }), "lines[0]"],
+    [(it) => it.lines.push(parseLine(it.lines.shift() as Line)), "lines[0]"],
+    [(it) => (it.lines = structuredClone(it.lines.slice(1))), "lines[2]"],
+    [(it) => (it.saved = { d: { sku: "c", count: 2 } }), "saved.c"],
+    [(it) => (it.payment = { type: "voucher", number: "1" }), "payment"],
   ];
-  for (const [block, expected, path] of cases) {
-    const strict = await orders({ strict: true });
-    await assert.rejects(strict.change(block), (error: Error) => error.message.includes(`state.${path}.new`));
-    assert.deepEqual(await strict.row(), ROW);
-    const { put, change, carried, logs } = await orders();
-    for (const _ of [1, 2]) {
-      await put(ROW);
-      await change(block);
-      assert.deepEqual(await carried(), { ...CARRIED, ...expected }, String(block));
-    }
-    assert.equal(logs.length, 1);
-    assert(logs[0]?.includes('order "a"') && logs[0].includes(`state.${path}.new`), logs[0]);
+  for (const [block, path] of cases) {
+    const { change, row } = await orders();
+    await assert.rejects(change(block), (error: Error) => error.message.includes(`state.${path}.new`));
+    assert.deepEqual(await row(), ROW);
   }
 });
 
@@ -124,54 +116,36 @@ test("K11: removing one record and adding another is no loss", async () => {
     ],
   ];
   for (const [block, expected] of cases) {
-    const { change, carried } = await orders({ strict: true });
+    const { change, carried } = await orders();
     await change(block);
     assert.deepEqual(await carried(), { ...CARRIED, ...expected }, String(block));
   }
 });
 
 test("K11: a copy of a map without one key and with another is no loss", async () => {
-  const { put, change, carried } = await orders({ strict: true });
+  const { put, change, carried } = await orders();
   await put({ ...ROW, saved: { ...ROW.saved, e: { sku: "e", count: 1, new: "e" } } });
   await change((it) => (it.saved = { e: it.saved.e as Line, d: { sku: "d", count: 1 } }));
   assert.deepEqual((await carried()).saved, { e: "e", d: undefined });
 });
 
 test("K11: a changed copy in another place is a loss", async () => {
-  const { change } = await orders({ strict: true });
+  const { change } = await orders();
   const move: Block = (it) => delete it.saved.c && it.lines.push({ sku: "c", count: 2 });
   await assert.rejects(change(move), /\(state\.saved\.c\.new\)/);
 });
 
-test("K11: each lost path gets one warning, whatever its index or key, up to a bound", async () => {
-  const { put, change, logs } = await orders();
-  await put({ ...ROW, saved: { ...ROW.saved, e: { sku: "e", count: 1, new: "e" } } });
-  for (const at of [0, 2]) await change((it) => (it.lines[at] = structuredClone(line(it, at))));
-  for (const sku of "ce") {
-    await change((it) => delete it.saved[sku] && Object.assign(it.saved, { [`${sku}2`]: { sku, count: 1 } }));
-  }
-  await change((it) => (it.payment = { type: "voucher", number: "1" }));
-  const named = logs.map((message) => /\((.*?)\)/.exec(message)?.[1]);
-  assert.deepEqual(named, ["state.lines[0].new", "state.saved.c.new", "state.payment.new"]);
-  for (let n = 0; n < 70; n++) {
-    await put({ ...ROW, lines: [{ sku: "a", count: 1, [`new${n}`]: 1 }] });
-    await change((it) => (it.lines = [{ sku: "d", count: 1 }]));
-  }
-  assert.equal(logs.length, 64);
-});
-
 test("K11: a copy that has come to equal another record does not get its fields", async () => {
-  const { put, change, carried } = await orders();
+  const { put, change } = await orders();
   const [a, b] = [1, 2].map((count) => ({ sku: "a", count, new: `a${count}` }));
   const [c, d] = ["c", "d"].map((sku) => ({ sku, count: 1, new: sku }));
   await put({ ...ROW, lines: [a, b], saved: { a, b, c, d } });
-  await change((it) => {
+  const countUp = change((it) => {
     const next = ({ sku, count }: Line): Line => ({ sku, count: count + 1 });
     it.lines = it.lines.map(next);
     it.saved = { ...mapValues(it.saved, next), c: { sku: "d", count: 1 }, d: { sku: "c", count: 1 } };
   });
-  const { lines, saved } = await carried();
-  assert.deepEqual([...lines, ...Object.values(saved)], [undefined, undefined, "a1", "a2", undefined, undefined]);
+  await assert.rejects(countUp, /state\.lines\[\d\]\.new/);
 });
 
 test("K11: a turn, its result and a read show no unknown key, and what parse refuses is not stored", async () => {
@@ -190,7 +164,7 @@ test("K11: a parser that sorts a list does not mix up its items", async () => {
     const order = parse(stored);
     return { ...order, lines: order.lines.sort((a, b) => a.sku.localeCompare(b.sku)) };
   };
-  const { change, carried } = await orders({ parse: sorting, strict: true });
+  const { change, carried } = await orders({ parse: sorting });
   await change();
   assert.deepEqual((await carried()).lines, ["a", "twin", "b"]);
 });
@@ -201,7 +175,7 @@ test("K11: a migration, or a parser that reads an old name, renames a field", as
     return { ...rest, n: old ?? rest.n };
   };
   for (const options of [{ migrate: rename }, { parse: (stored: unknown) => parse(rename(stored)) }]) {
-    const { put, change, row, logs } = await orders({ ...options, strict: true });
+    const { put, change, row, logs } = await orders(options);
     await put({ ...ROW, old: 5 });
     await change();
     assert.deepEqual([await row(), logs], [{ ...ROW, n: 6 }, []]);
@@ -212,28 +186,23 @@ test("K11: a migration, or a parser that reads an old name, renames a field", as
 
 test("K11: a codec decides for itself", async () => {
   const codec = { encode: (state: object) => state, decode: (row: unknown) => ({ count: Object(row).count }) };
-  const { objects, logs, shards } = await counters({ codec, strict: true });
+  const { objects, logs, shards } = await counters({ codec });
   await objects.open("a", ({ state }) => (state.extra = 1));
   assert.deepEqual([await objects.open("a", add), logs], [1, []]);
   assert.throws(() => shards.objects("b", { initial: () => ({ count: 0 }), codec, parse: codec.decode }), /either/);
 });
 
-test("K4: an initial that gives different values gets one warning, unless storeInitial stores it", async () => {
+test("A2: an unchanged new object is stored if its initial varies, or with storeInitial", async () => {
   const initial = () => ({ count: 0, extra: randomUUID() });
-  const cases = [
-    [{}, { tokens: 1, warnings: 0, commits: 0 }],
-    [{ initial }, { tokens: 5, warnings: 1, commits: 0 }],
-    [
-      { initial, storeInitial: true },
-      { tokens: 1, warnings: 0, commits: 1 },
-    ],
-  ] as const;
-  for (const [options, expected] of cases) {
-    const { objects, logs, turnsThat } = await counters(options);
+  for (const [options, commits] of [
+    [{}, 0],
+    [{ initial }, 1],
+    [{ storeInitial: true }, 1],
+  ] as const) {
+    const { objects, turnsThat } = await counters(options);
     await objects.read("a");
     const tokens = new Set();
     for (let turn = 0; turn < 5; turn++) tokens.add(await objects.open("a", ({ state }) => state.extra));
-    assert.deepEqual({ tokens: tokens.size, warnings: logs.length, commits: await turnsThat("committed") }, expected);
-    assert(logs.every((message) => message.includes("storeInitial")));
+    assert.deepEqual([tokens.size, await turnsThat("committed")], [1, commits]);
   }
 });

@@ -1,9 +1,9 @@
-/** The option `strict` of `join`, `connect` and the testkit. */
+/** No write is acknowledged and dropped, although no option is set (A1, A2). */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { connect, type JoinOptions, join, Kind, type KindOptions } from "leasehold";
-import { type TestOptions, TestShards, withoutManager } from "leasehold/testkit";
+import { type TestOptions, TestShards } from "leasehold/testkit";
 import { z } from "zod";
 import { running } from "./chat.js";
 import { recorder, ScriptedHolder } from "./support.js";
@@ -20,7 +20,7 @@ function shop(options: Partial<KindOptions<{ name: string }>> = {}) {
   return { kind, put, get };
 }
 
-/** Makes each mistake that a strict setting refuses, and names those that were refused. */
+/** Makes each mistake that would lose data, and names those that were refused. */
 async function refusedWith(kit: TestOptions, options: Partial<KindOptions<{ name: string }>> = {}): Promise<string[]> {
   const { kind, put, get } = shop(options);
   await running([kind], kit);
@@ -40,80 +40,79 @@ async function refusedWith(kit: TestOptions, options: Partial<KindOptions<{ name
   return refused;
 }
 
-test("strict turns on strictValues of every kind, and strictIdempotency", async () => {
-  assert.deepEqual(await refusedWith({}), []);
-  assert.deepEqual(await refusedWith({ strict: true }), [...VALUES, "reuse"]);
+test("A2: strict is the default, and its options are still accepted", async () => {
+  assert.deepEqual(await refusedWith({}), [...VALUES, "reuse"]);
+  const refused = await refusedWith({ strict: true, strictIdempotency: true }, { strict: true, strictValues: true });
+  assert.deepEqual(refused, [...VALUES, "reuse"]);
 });
 
-test("an explicit strictValues or strictIdempotency wins over strict", async () => {
-  assert.deepEqual(await refusedWith({ strict: true }, { strictValues: false }), ["reuse"]);
-  assert.deepEqual(await refusedWith({ strict: true, strictIdempotency: false }), VALUES);
-  assert.deepEqual(await refusedWith({ strict: false }, { strictValues: true }), VALUES);
-});
-
-test("strict refuses a turn that would lose an unknown field, unless the kind says otherwise", async () => {
-  for (const strict of [undefined, false]) {
-    const { shards } = await running([], { strict: true });
-    const parse = z.object({ items: z.array(Item) }).parse;
-    let read = (stored: unknown) => stored as ReturnType<typeof parse>;
-    const carts = shards.objects("cart", { initial: () => ({ items: [] }), parse: (stored) => read(stored), strict });
-    await carts.open("a", ({ state }) => state.items.push(EXTRA, { ...EXTRA, name: "mate" }));
-
-    // From here on, the process is an older release, which does not know the colour.
-    read = parse;
-    const rebuilding = carts.open("a", ({ state }) => {
-      state.items = state.items.map(({ name }) => ({ name: name.toUpperCase() }));
-    });
-    await (strict === false ? rebuilding : assert.rejects(rebuilding, /it would lose .*colour/));
+test("A1: a lax option is refused with the cure", async () => {
+  const refusal = { code: "INVALID_OPTION", message: /^strict.*use migrate/ };
+  for (const options of [{ strict: false }, { strictIdempotency: false }]) {
+    await assert.rejects(join("m:1", { name: "a", ...options }), refusal);
+    assert.throws(() => new TestShards(undefined, 1, options), refusal);
   }
+  await assert.rejects(connect("m:1", { kinds: [], store: "sqlite:unused", strict: false }), refusal);
+  for (const options of [{ strict: false }, { strictValues: false }]) assert.throws(() => shop(options), refusal);
 });
 
-test("join with strict asks the holder for strict idempotency, unless that is off or there is no store", async (t) => {
-  const store = "sqlite:unused";
+test("join tells a holder of the last release to be strict, if there is a store", async (t) => {
   const cases: [JoinOptions<string>, boolean | undefined][] = [
-    [{ name: "a", store }, true],
-    [{ name: "b", store, strictIdempotency: false }, false],
-    [{ name: "c" }, undefined],
+    [{ name: "a", store: "sqlite:unused" }, true],
+    [{ name: "b" }, undefined],
   ];
   for (const [options, expected] of cases) {
     const holder = await new ScriptedHolder().listen(t);
-    await holder.join({ ...options, strict: true, logger: recorder().logger });
-    const sent = (await holder.line("hello")).options;
-    assert.deepEqual([sent.strict_idempotency, sent.strict], [expected, undefined]);
+    await holder.join({ ...options, logger: recorder().logger });
+    assert.equal((await holder.line("hello")).options.strict_idempotency, expected);
   }
 });
 
-test("an executor and a worker with strict refuse an argument that would lose a field", async (t) => {
-  const refusal = { code: "INVALID_ARGUMENT", message: /colour/ };
-  const options = { store: "sqlite:unused", strict: true, logger: recorder().logger };
-
-  const ofExecutor = shop();
-  const holder = await new ScriptedHolder().listen(t);
-  await holder.join({ ...options, strictIdempotency: false, kinds: [ofExecutor.kind] });
-  await assert.rejects(ofExecutor.put.with({ timeoutMs: 1 }).call("a", EXTRA), refusal);
-
-  const ofWorker = shop();
-  const hello = await (await new ScriptedHolder().listen(t)).worker(t, () =>
-    connect("m:1", { ...options, kinds: [ofWorker.kind] }),
-  );
-  assert.doesNotMatch(JSON.stringify(hello), /strict/);
-  await assert.rejects(ofWorker.put.call("a", EXTRA), refusal);
+test("A2: a worker refuses an argument that would lose a field", async (t) => {
+  const { kind, put } = shop();
+  const options = { store: "sqlite:unused", logger: recorder().logger, kinds: [kind] };
+  await (await new ScriptedHolder().listen(t)).worker(t, () => connect("m:1", options));
+  await assert.rejects(put.call("a", EXTRA), { code: "INVALID_ARGUMENT", message: /colour/ });
 });
 
-test("withoutManager keeps the strict of join and of connect", async () => {
-  const options = { store: "sqlite:unused", strict: true };
-  for (const start of [
-    (kind: Kind<{ name: string }>) => join("m:1", { ...options, name: "a", kinds: [kind] }),
-    (kind: Kind<{ name: string }>) => connect("m:1", { ...options, kinds: [kind] }),
-  ]) {
-    const { kind, put } = shop();
-    await withoutManager<unknown>(() => start(kind as never));
-    await assert.rejects(put.call("a", EXTRA), { code: "INVALID_ARGUMENT" });
+test("A2: a misspelt property of the turn fails it, and an assignment after its end throws", async () => {
+  const { kind } = shop();
+  await running([kind]);
+  const misspelt = kind.open("a", (turn) => void Object.assign(turn, { stat: { name: "tea" } }));
+  await assert.rejects(misspelt, { code: "INVALID_STATE", message: /^stat:/ });
+
+  const ended = await kind.open("a", (turn) => turn);
+  assert.throws(() => Object.assign(ended, { state: { name: "tea" } }), /read only property 'state'/);
+  assert.throws(() => Object.assign(ended, { alarm: null }), /the turn is over/);
+  assert.throws(() => ended.delete(), /the turn is over/);
+});
+
+test("A2: an object can be deleted with a bad state, or with a codec that adds a nonce", async () => {
+  let nonce = 0;
+  const codec = { encode: (state: unknown) => [state, nonce++], decode: (row: unknown) => Object(row)[0] };
+  const sealed = new Kind<unknown>("sealed", { initial: () => 0, codec });
+  const plain = new Kind<unknown>("plain", { initial: () => 0 });
+  await running([sealed, plain]);
+  for (const kind of [sealed, plain]) {
+    await kind.open("a", (turn) => (turn.state = 1));
+    await kind.open("a", (turn) => {
+      turn.state = kind === plain ? new Date() : 2;
+      turn.delete();
+    });
+    assert.equal(await kind.read("a"), 0);
   }
 });
 
-test("strict must be true or false", async () => {
-  const strict = "yes" as never;
-  await assert.rejects(join("m:1", { name: "a", strict }), /strict: .*expected true or false/);
-  assert.throws(() => new TestShards(undefined, 1, { strict }), /strict: expected true or false/);
+test("A2: an initial that reads a clock is stored by a method, and never by a read or a live load", async () => {
+  let now = 1;
+  const kind = new Kind("stamp", { initial: () => now });
+  const look = kind.method("look", (turn) => turn.state);
+  const live = kind.live({ load: (turn) => ({ since: turn.state }) });
+  await running([kind]);
+
+  now = 2;
+  assert.equal(await look.call("a"), 2);
+  now = 3;
+  assert.deepEqual([await look.call("a"), await kind.read("b"), await live.use("b", (it) => it.since)], [2, 3, 3]);
+  assert.deepEqual(await kind.keys(), ["a"]);
 });

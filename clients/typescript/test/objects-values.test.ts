@@ -18,10 +18,10 @@ async function shop(options: Partial<KindOptions<unknown>> = {}) {
 }
 
 /** A newer release has stored `items`. `change` runs a turn of the older one, and returns what is stored then. */
-async function rolledBack(items: Record<string, object>, strict = false) {
+async function rolledBack(items: Record<string, object>) {
   let isOlder = false;
   const parse = (row: unknown) => (isOlder ? Item.parse(row) : row);
-  const { kind, logs, inTurn } = await shop({ strict, entries: { items: { parse } } });
+  const { kind, logs, inTurn } = await shop({ entries: { items: { parse } } });
   for (const [key, item] of Object.entries(items)) await inTurn((turn) => turn.map("items").put(key, item));
   const change = async (block: (items: Entries<string, Item>, tea: Item) => unknown) => {
     isOlder = true;
@@ -62,13 +62,11 @@ test("K11: unknown fields move with their entry, and pass to no other", async ()
   assert.deepEqual(moved, { oil: tea, tea: jam, jam: { count: 3 } });
 });
 
-test("K11: an entry's field that cannot be carried is logged, or refused by strict", async () => {
+test("K11: an entry's field that cannot be carried is refused", async () => {
   const tea = { count: 1, parts: [{ size: 1, colour: "red" }] };
   const replace = (items: Entries<string, Item>) => items.put("tea", { count: 1, parts: [{ size: 2 }] });
-  const { change, logs } = await rolledBack({ tea });
-  await change(replace);
-  assert.match(logs.join(), /items\[\]\.parts\[0\]\.colour/);
-  await assert.rejects((await rolledBack({ tea }, true)).change(replace), { code: "INVALID_STATE", message: /colour/ });
+  const { change } = await rolledBack({ tea });
+  await assert.rejects(change(replace), { code: "INVALID_STATE", message: /items\[\]\.parts\[0\]\.colour/ });
 });
 
 test("M14: every reader gets migrated entries, and one that they would refuse is not stored", async () => {
@@ -102,33 +100,25 @@ test("the option entries is checked", () => {
   }
 });
 
-for (const strictValues of [false, true]) {
-  test(`M14: a variant that reads back as an earlier one is ${strictValues ? "refused" : "logged once"} everywhere`, async () => {
-    const Step = z.union([z.object({ count: z.int() }), z.object({ count: z.int(), refund: z.boolean() })]);
-    const refund = { count: 30, refund: true };
-    const { kind, cluster, inTurn, logs } = await shop({
-      strictValues,
-      parse: Step.parse,
-      entries: { steps: { parse: Step.parse } },
-    });
-    const book = kind.method("book", { args: [Step] }, () => {});
-    const note = kind.method("note", { args: [z.array(Step)] }, () => {});
-    const last = kind.method("last", { result: Step }, () => refund);
-    const writes: (() => Promise<unknown>)[] = [
-      () => book.call("a", refund),
-      () => last.call("a"),
-      () => inTurn((turn) => turn.send(note, "b", [refund])),
-      () => inTurn((turn) => turn.log("steps").append(refund)),
-      () => inTurn((turn) => Object.assign(turn, { state: refund })),
-    ];
-    for (const write of [...writes, ...writes]) await (strictValues ? assert.rejects(write(), /refund/) : write());
-    await cluster.deliver();
-    assert.equal(logs.filter((line) => /refund.*strictValues/.test(line)).length, strictValues ? 0 : writes.length);
-  });
-}
+test("M14: a variant that reads back as an earlier one is refused everywhere", async () => {
+  const Step = z.union([z.object({ count: z.int() }), z.object({ count: z.int(), refund: z.boolean() })]);
+  const refund = { count: 30, refund: true };
+  const { kind, inTurn } = await shop({ parse: Step.parse, entries: { steps: { parse: Step.parse } } });
+  const book = kind.method("book", { args: [Step] }, () => {});
+  const note = kind.method("note", { args: [z.array(Step)] }, () => {});
+  const last = kind.method("last", { result: Step }, () => refund);
+  const writes: (() => Promise<unknown>)[] = [
+    () => book.call("a", refund),
+    () => last.call("a"),
+    () => inTurn((turn) => turn.send(note, "b", [refund])),
+    () => inTurn((turn) => turn.log("steps").append(refund)),
+    () => inTurn((turn) => Object.assign(turn, { state: refund })),
+  ];
+  for (const write of writes) await assert.rejects(write(), /refund/);
+});
 
 test("M14: what a schema normalises or transforms is no loss", async () => {
-  const { kind } = await shop({ strictValues: true });
+  const { kind } = await shop();
   const sorted = z.array(Item).transform((items) => items.toSorted((a, b) => a.count - b.count));
   const renamed = Item.transform(({ count }) => ({ amount: count }));
   const echo = kind.method("echo", { args: [z.string().trim(), renamed, sorted] }, (_, ...args) => args);
@@ -147,8 +137,8 @@ test("M14: a result that JSON makes unacceptable commits nothing", async () => {
   assert.deepEqual(await kind.read("a"), { count: 1 });
 });
 
-test("M14: strictValues refuses a state that its codec could not decode", async () => {
-  const { kind, inTurn } = await shop({ strictValues: true, codec: { encode: (state) => state, decode: Item.parse } });
+test("M14: a state that its codec could not decode is refused", async () => {
+  const { kind, inTurn } = await shop({ codec: { encode: (state) => state, decode: Item.parse } });
   await assert.rejects(
     inTurn((turn) => Object.assign(turn, { state: { count: 0 } })),
     { code: "INVALID_STATE" },
@@ -157,7 +147,7 @@ test("M14: strictValues refuses a state that its codec could not decode", async 
 });
 
 test("M14: the result of a message or a timer is not checked", async () => {
-  const { kind, cluster, inTurn, logs } = await shop({ strictValues: true });
+  const { kind, cluster, inTurn, logs } = await shop();
   const count = kind.method("count", { result: Item }, (turn) => ({ count: -(turn.state as Item).count++ }));
   const noJson = kind.method("noJson", async (turn) => new Date((turn.state as Item).count++));
   await inTurn((turn) => {

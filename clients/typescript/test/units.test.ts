@@ -29,7 +29,7 @@ async function joined(t: TestContext, options: JoinOptions<string> = {}, variabl
 
 test("U1: join without managers passes the unit's options on, and returns before the unit admits it", async (t) => {
   const { shards, sent } = await joined(t);
-  assert.deepEqual(sent, { ...UNIT, max_preparing: 0, program: "units.test" });
+  assert.deepEqual(sent, { ...UNIT, max_preparing: 0, program: "units.test", strict_idempotency: true });
   assert.equal(shards.ready, false);
 });
 

@@ -11,16 +11,15 @@ use crate::direct::Reuse;
 use crate::direct::hop::{Destination, Way};
 use crate::direct::owners::Owners;
 use crate::direct::verdict::{self, Verdict};
-use crate::http::IDEMPOTENCY_KEY;
 use crate::retry::{Call, Deadline, Repeat, Target};
 use crate::router::Attempts;
 use crate::router::policy::Outcome;
-use axum::http::{Method, Response, StatusCode};
+use axum::http::{HeaderValue, Method, Response, StatusCode};
 use leasehold_model::error::{Barrier, CallError, Refusal};
 use leasehold_model::host_verdict::FailedCall;
 use leasehold_model::message::Owner;
 use leasehold_model::{ExecutorId, ShardId};
-use leasehold_rpc::middleware::MEMBER;
+use leasehold_rpc::middleware::{IDEMPOTENCY_KEY, MEMBER, REPEAT};
 use leasehold_rpc::tunnel::Body;
 use std::borrow::Cow;
 use std::pin::pin;
@@ -74,6 +73,10 @@ impl<'a> Forwarded<'a> {
             may_have_run: false,
             refusals_for_no_shard: 0,
         }
+    }
+
+    const fn only_reads(&self) -> bool {
+        matches!(self.request.head.method, Method::GET | Method::HEAD)
     }
 
     fn owners(&self) -> Option<Owners> {
@@ -166,6 +169,9 @@ impl<'a> Forwarded<'a> {
             Ok(way) => {
                 let mut request = self.request.request();
                 request.headers_mut().insert(MEMBER, to.host.member.clone());
+                if self.may_have_run && !self.only_reads() {
+                    request.headers_mut().insert(REPEAT, HeaderValue::from_static("1"));
+                }
                 *sent = true;
                 self.answer_deadline.limit(pin!(self.forwarder.hops.send(to, way, request))).await?
             }
@@ -233,9 +239,7 @@ impl Call for Forwarded<'_> {
 
     /// At most one repeat, so that a request that crashes its owner does not go on to crash every executor.
     fn repeats_after_unknown(&self) -> u32 {
-        let head = self.request.head;
-        let is_safe_to_repeat =
-            matches!(head.method, Method::GET | Method::HEAD) || head.headers.contains_key(IDEMPOTENCY_KEY);
+        let is_safe_to_repeat = self.only_reads() || self.request.head.headers.contains_key(IDEMPOTENCY_KEY);
         u32::from(is_safe_to_repeat)
     }
 

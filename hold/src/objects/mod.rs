@@ -76,7 +76,7 @@ impl Connected {
     }
 
     /// Begins to serve the objects of `shards`.
-    pub(crate) async fn start(self, shards: AnyShards, strict_idempotency: bool) -> Result<Objects, Error> {
+    pub(crate) async fn start(self, shards: AnyShards) -> Result<Objects, Error> {
         let Self { database, thread } = self;
         let (connections, arriving) = mpsc::channel(MAX_ARRIVING);
         let start = async move {
@@ -87,7 +87,6 @@ impl Connected {
             let speaking = SpeakingTime::default();
             let restores = storage.restores();
             let calls = Calls::start(&storage, &shards);
-            calls.set_strict_idempotency(strict_idempotency);
             tokio::spawn(Server::new(Arc::clone(&storage), calls, shards, speaking.clone()).run(arriving));
             Ok((storage, restores, speaking))
         };

@@ -95,12 +95,21 @@ pub(crate) enum Ask {
 #[derive(Debug)]
 pub(crate) enum Call {
     Load,
-    Result(Arc<str>),
+    /// The result under an idempotency key. `request_line` is the HTTP method and path that the key belongs to.
+    Result {
+        key: Arc<str>,
+        request_line: Option<String>,
+    },
     Entries(Range, Changes),
     /// Carries out the operation with this number.
     Operate(u64),
     /// A commit, with its entries and messages, and the runs that it completes.
-    Commit(Commit, Draft, Vec<Completed>),
+    Commit {
+        commit: Commit,
+        draft: Draft,
+        runs: Vec<Completed>,
+        request_line: Option<String>,
+    },
 }
 
 type ChangeList = Vec<(Position, Option<Arc<str>>)>;
@@ -172,6 +181,7 @@ struct Fields {
     #[serde(default)]
     delete: bool,
     idempotency_key: Option<Arc<str>>,
+    request_line: Option<String>,
     result: Option<Arc<str>>,
     max: Option<u32>,
     drop: Option<u64>,
@@ -327,11 +337,15 @@ impl Fields {
             }
             Type::Operate => Call::Operate(required("run", self.run)?),
             Type::Load => Call::Load,
-            Type::Result => Call::Result(required("idempotency_key", self.idempotency_key)?),
+            Type::Result => Call::Result {
+                key: required("idempotency_key", self.idempotency_key)?,
+                request_line: self.request_line,
+            },
             Type::Commit => {
                 let draft = self.draft().map_err(|why| why.to_string())?;
                 let runs = self.runs.take().unwrap_or_default();
-                Call::Commit(self.commit(id.clone()?)?, draft, runs)
+                let request_line = self.request_line.take();
+                Call::Commit { commit: self.commit(id.clone()?)?, draft, runs, request_line }
             }
         };
 

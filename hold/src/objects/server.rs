@@ -326,7 +326,7 @@ impl Server {
         let lease = self.shards.lease(shard).filter(|lease| lease.epoch() == epoch).ok_or_else(not_held)?;
 
         let ending_runs = if self.takes.ends_at_commit
-            && let Call::Commit(.., runs) = &call
+            && let Call::Commit { runs, .. } = &call
         {
             runs.clone()
         } else {
@@ -374,9 +374,13 @@ impl Server {
                 Ok(protocol::object(to, storage.load(&lease, &id, deadline).await?))
             }
             .boxed(),
-            Call::Result(key) => {
-                async move { Ok(Reply::Result { to, result: storage.result(&lease, &id, &key, deadline).await? }) }
-                    .boxed()
+            Call::Result { key, request_line } => {
+                let calls = Arc::clone(&self.calls);
+                async move {
+                    let result = calls.result(&lease, &id, &key, request_line.as_deref(), deadline).await?;
+                    Ok(Reply::Result { to, result })
+                }
+                .boxed()
             }
             Call::Entries(range, changes) => async move {
                 Ok(Reply::Entries { to, entries: storage.entries((&lease, &id), &range, &changes, deadline).await? })
@@ -386,9 +390,9 @@ impl Server {
                 let calls = Arc::clone(&self.calls);
                 async move { Ok(protocol::object(to, calls.operate(run, &lease, &id, deadline).await?)) }.boxed()
             }
-            Call::Commit(commit, draft, runs) => {
+            Call::Commit { commit, draft, runs, request_line } => {
                 let runs = runs.into_iter().map(|it| (it.run, it.outcome)).collect();
-                let commit = self.calls.prepare(commit, draft, runs)?;
+                let commit = self.calls.prepare(commit, draft, runs, request_line.as_deref())?;
                 let calls = Arc::clone(&self.calls);
                 async move {
                     let stamp = calls.commit(&lease, &commit, deadline).await?.map(|it| it.to_string());

@@ -22,6 +22,7 @@
 //! JSON text. The *reserved path* is the HTTP path at which an owner takes the requests of other processes.
 
 mod client;
+mod fingerprint;
 mod metrics;
 mod outbox;
 mod outcome;
@@ -46,6 +47,7 @@ pub use wire::{
     WhichTask,
 };
 
+use fingerprint::Fingerprint;
 use futures::FutureExt;
 use http::StatusCode;
 use leasehold_actors::stopwatch::Stopwatch;
@@ -59,7 +61,6 @@ use outbox::Outbox;
 use owner::Owner;
 use secret::Secret;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 use tokio::time::Instant;
 
@@ -121,10 +122,27 @@ impl Calls {
         self.owner.runs.set_runner(runner);
     }
 
-    /// Sets whether a call is refused if its idempotency key was used with other arguments. If not, the reuse is only
-    /// logged.
-    pub fn set_strict_idempotency(&self, is_strict: bool) {
-        self.owner.arguments.is_strict.store(is_strict, Ordering::Relaxed);
+    /// Reads the result of the block that has used `idempotency_key`, as JSON text. `request_line` is the method and
+    /// the path of the HTTP request that the key belongs to, if it belongs to one.
+    ///
+    /// # Errors
+    /// As [`Storage::result`], or [`Error::InvalidArgument`] if that block had another `request_line` (A3).
+    pub async fn result(
+        &self,
+        lease: &Lease,
+        id: &ObjectId,
+        idempotency_key: &str,
+        request_line: Option<&str>,
+        deadline: Instant,
+    ) -> Result<Option<Arc<str>>, Error> {
+        let result = self.storage.result(lease, id, idempotency_key, deadline).await?;
+        if result.is_some()
+            && let Some(line) = request_line
+        {
+            let own = Fingerprint::of_block(idempotency_key, line);
+            own.check(&self.storage, lease, id, "another HTTP method or path", deadline).boxed().await?;
+        }
+        Ok(result)
     }
 
     /// Ends the run `number`. `ended` is its outcome as JSON text, or the reason why it has stored nothing. If the run
@@ -153,12 +171,21 @@ impl Calls {
     /// Adds to `commit` what its turns have drafted, and the outcome of each run that it completes.
     ///
     /// `runs` pairs the number of a run with an outcome. If a number occurs again, the further outcomes belong to that
-    /// run's [successors](Run::successors).
+    /// run's [successors](Run::successors). `request_line` is stored with the commit's result, for
+    /// [`result`](Self::result).
     ///
     /// # Errors
     /// The draft is invalid, or a run is not open.
-    pub fn prepare(&self, mut commit: Commit, draft: Draft, runs: Vec<(u64, Arc<str>)>) -> Result<Commit, Error> {
-        if draft.is_empty() && runs.is_empty() {
+    pub fn prepare(
+        &self,
+        mut commit: Commit,
+        draft: Draft,
+        runs: Vec<(u64, Arc<str>)>,
+        request_line: Option<&str>,
+    ) -> Result<Commit, Error> {
+        let fingerprint =
+            commit.result.as_ref().zip(request_line).map(|((key, _), line)| Fingerprint::of_block(key, line));
+        if draft.is_empty() && runs.is_empty() && fingerprint.is_none() {
             return Ok(commit);
         }
 
@@ -168,6 +195,7 @@ impl Calls {
         }
         let mut effects = self.owner.effects_of(draft)?;
         self.owner.runs.complete(&commit, runs, &mut effects)?;
+        effects.outcomes.extend(fingerprint.map(|it| it.0));
 
         // A commit stores a *receipt*, a row that can be looked up if the commit gets no answer. A call's outcome can
         // serve as that receipt, provided that it does not expire before the lookup.

@@ -1,8 +1,8 @@
 //! Reads an `impl` block into the kind that it declares, and removes our attributes from it.
 
-use crate::conditions;
 use crate::options::{Known, Options};
 use crate::signature::{self, Parameter, Returns};
+use crate::{conditions, deletion};
 use heck::ToSnakeCase;
 use proc_macro2::{Group, TokenStream, TokenTree};
 use quote::ToTokens;
@@ -131,6 +131,7 @@ fn read_kind(options: TokenStream, block: &ItemImpl, functions: Vec<Function>) -
 fn read_function(function: &mut ImplItemFn, state: &Type) -> Result<Option<Function>> {
     let marks = Vec::from_iter(function.attrs.extract_if(.., |it| Role::of(it).is_some()));
     let shared_marks = signature::take_shared_marks(&mut function.sig);
+    deletion::pass_state(function)?;
     let ident = function.sig.ident.clone();
     let mark = match &marks[..] {
         [] if shared_marks.contains(&true) => {

@@ -5,6 +5,7 @@
 
 mod conditions;
 mod declaration;
+mod deletion;
 mod expansion;
 mod library;
 mod live;
@@ -49,7 +50,7 @@ use syn::{Error, Item, ItemImpl};
 /// The kind's name is that of the type in `snake_case`, and a method's or a task's that of its function. These names
 /// are stored, so keep the old one with `name = "…"` when you rename the type or a function.
 ///
-/// The kind is strict. To set its other options, write `#[object(options = |options| options.store_initial(true))]`.
+/// To set the kind's options, write `#[object(options = |options| options.store_initial(true))]`.
 ///
 /// `#[object(live = MODEL)]` gives the kind a [`live`](macro@live) model.
 ///

@@ -3,7 +3,7 @@
 use super::{Client, DEFAULT_TIMEOUT};
 use crate::methods::code_of;
 use crate::turn::check_not_nested;
-use crate::{CallError, Error, Refusal, alarm, hangs, trace};
+use crate::{CallError, Error, Refusal, alarm, hangs, idempotency, trace};
 use futures::future::BoxFuture;
 use leasehold_objects_calls::{self as calls, Outcome};
 use leasehold_objects_storage::ObjectId;
@@ -83,6 +83,9 @@ impl<R> Call<R> {
         check_not_nested()?;
         let Self { client, to, method, args, idempotency_key, timeout, .. } = self;
         let args = args?;
+        if let Some(shards) = &client.shards {
+            idempotency::admit(shards, idempotency_key.as_deref())?;
+        }
 
         // `holds` means that the caller is itself running in a shard, whose hand-over would wait for it. Such a call is
         // admitted even if the receiver's shard is being handed over.

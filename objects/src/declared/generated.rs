@@ -116,9 +116,9 @@ pub trait NoResult {
 
 impl<V> NoResult for Returned<V> {}
 
-/// The options of a kind: strict, and then whatever `change` makes of them.
+/// The options of a kind: whatever `change` makes of the defaults.
 pub fn options(change: impl FnOnce(KindOptions) -> KindOptions) -> KindOptions {
-    change(KindOptions::default().strict(true))
+    change(KindOptions::default())
 }
 
 pub fn declare<T: StoredState>(store: &Store, kind: Kind<T>) -> Result<Objects<T>, Error> {

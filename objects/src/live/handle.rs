@@ -7,6 +7,7 @@ use super::outbox::Outbox;
 use super::pump::{self, Frame, ReadError};
 use super::registry::Registry;
 use super::{Instance, Live, Subscription, reporter};
+use crate::idempotency;
 use crate::turn::check_not_nested;
 use crate::{Client, Error, Object};
 use futures::{Sink, Stream};
@@ -95,6 +96,7 @@ impl<L: Live> LiveObject<L> {
     ) -> Result<R, Error> {
         check_not_nested()?;
         let shards = self.registry.as_ref().map_err(|end| *end.error.clone())?.shards.clone();
+        idempotency::admit(&shards, None)?;
 
         let (answer, answered) = oneshot::channel();
         let (release, released) = oneshot::channel();

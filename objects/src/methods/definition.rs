@@ -25,7 +25,7 @@ impl<T> Kind<T> {
         Self { name, options: KindOptions::default, state: PhantomData }
     }
 
-    /// Sets the kind's options, such as `|| KindOptions::default().strict(true)`.
+    /// Sets the kind's options, such as `|| KindOptions::default().store_initial(true)`.
     #[must_use]
     pub const fn options(self, options: fn() -> KindOptions) -> Self {
         Self { options, ..self }

@@ -110,13 +110,6 @@ impl<'a> Tree<'a> {
             format!("{}.{:.64}", self.path(parent), self[node].key)
         }
     }
-
-    /// The path with `*` for each list index and map key, such as `.lines.*`.
-    pub fn pattern(&self, node: usize) -> String {
-        let Some(parent) = self[node].parent else { return String::new() };
-        let is_item = self[parent].form == Form::List || self.is_map(parent);
-        format!("{}.{}", self.pattern(parent), if is_item { "*" } else { self[node].key.as_str() })
-    }
 }
 
 impl<'a> Index<usize> for Tree<'a> {

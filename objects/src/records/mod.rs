@@ -54,8 +54,8 @@ pub(crate) struct Unknown<'a> {
     fields: Vec<Field<'a>>,
 }
 
-/// For each field that is lost: its [path](Tree::path) and its [pattern](Tree::pattern).
-pub(crate) type Lost = Vec<(String, String)>;
+/// The [path](Tree::path) of each field that is lost.
+pub(crate) type Lost = Vec<String>;
 
 /// The next row.
 pub(crate) struct Carried {
@@ -105,22 +105,21 @@ impl<'a> Unknown<'a> {
         for field in &self.fields {
             let is_unplaced = field.value.is_none() && pairing.successor(field.record).is_some();
             if is_unplaced || pairing.is_lost(field.record) {
-                lost.push(self.paths(field));
+                lost.push(self.path(field));
             }
         }
-        lost.extend(trial.untried.iter().map(|(_, field)| self.paths(field)));
+        lost.extend(trial.untried.iter().map(|(_, field)| self.path(field)));
 
         Carried { text: with_fields(&after, &trial.harmless), lost }
     }
 
     /// All the unknown fields. A copy of the value in another place loses these.
     pub fn all(&self) -> Lost {
-        self.fields.iter().map(|it| self.paths(it)).collect()
+        self.fields.iter().map(|it| self.path(it)).collect()
     }
 
-    fn paths(&self, field: &Field) -> (String, String) {
-        let Field { record, name, .. } = field;
-        (format!("{}.{name:.64}", self.before.path(*record)), format!("{}.{name}", self.before.pattern(*record)))
+    fn path(&self, field: &Field) -> String {
+        format!("{}.{:.64}", self.before.path(field.record), field.name)
     }
 }
 

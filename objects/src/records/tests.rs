@@ -10,8 +10,6 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{HashMap, HashSet};
-use tempfile::NamedTempFile;
-use tracing::subscriber::DefaultGuard;
 
 /// A row's text, as any other program may write it.
 struct Text(String);
@@ -34,20 +32,17 @@ impl State for Text {
 struct Bench<T> {
     typed: Objects<T>,
     text: Objects<Text>,
-    log: NamedTempFile,
-    _running: (TestShards<()>, DefaultGuard),
+    _cluster: TestShards<()>,
 }
 
 impl<T: State> Bench<T> {
     async fn new(options: KindOptions) -> Self {
-        let (cluster, log) = (TestShards::new((), 1), NamedTempFile::new().unwrap());
-        let logging = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(log.reopen().unwrap());
-        let logging = tracing::subscriber::set_default(logging.finish());
+        let cluster = TestShards::new((), 1);
         cluster.assign(0).await.unwrap();
         let test = TestStore::start(&cluster.shards()).await;
         let (store, text) = (test.store(), test.store().objects("order").unwrap());
         let typed = Objects::new(&store.shards, Declared::new::<T>(&store.cache, "order", options).into());
-        Self { typed, text, log, _running: (cluster, logging) }
+        Self { typed, text, _cluster: cluster }
     }
 
     /// Stores `row`, changes it as a `T`, and returns the row after that.
@@ -62,14 +57,6 @@ impl<T: State> Bench<T> {
         turn.await?;
         Ok(self.text.read("a").await?.0)
     }
-
-    fn warnings(&self) -> Vec<String> {
-        std::fs::read_to_string(&self.log).unwrap().lines().map(str::to_owned).collect()
-    }
-}
-
-fn strict() -> KindOptions {
-    KindOptions::default().strict(true)
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -156,7 +143,7 @@ async fn k11_unknown_fields_follow_their_records() {
         (|it| drop(it.saved.remove("c")), json!({"saved": ["e"]})),
         (|it| it.payment = None, json!({"payment": null})),
     ];
-    let bench = Bench::new(strict()).await;
+    let bench = Bench::new(KindOptions::default()).await;
     for (block, changes) in cases {
         assert_carried(&bench.change(row(), block).await.unwrap(), &changes);
     }
@@ -170,11 +157,10 @@ async fn k11_unknown_fields_follow_their_records() {
     let reversed = bench.change(distinct, |it| it.lines.reverse()).await.unwrap();
     assert_carried(&reversed, &json!({"lines": ["twin", "b", "a"]}));
     assert_eq!(bench.change(row(), |_| {}).await, Ok(row().to_string()));
-    assert_eq!(bench.warnings(), [""; 0]);
 }
 
 #[tokio::test]
-async fn k11_no_other_record_gets_them_and_the_loss_is_logged_once_or_refused() {
+async fn k11_no_other_record_gets_them_and_their_loss_is_refused() {
     let rename: Block = |it| {
         let line = it.saved.remove("c").unwrap();
         it.saved.insert("d".to_owned(), line);
@@ -183,36 +169,29 @@ async fn k11_no_other_record_gets_them_and_the_loss_is_logged_once_or_refused() 
         let line = it.saved.insert("c".to_owned(), Line { count: 9, ..Line::default() }).unwrap();
         it.saved.insert("e".to_owned(), line);
     };
-    let cases: [(Block, Value, &str); 6] = [
-        (shift, json!({"saved": [null, null]}), "state.saved.e.new"),
-        (|it| it.lines[1] = Line::default(), json!({"lines": ["a", null, "twin"]}), "state.lines[1].new"),
-        (|it| drop(it.lines.remove(0)), json!({"lines": ["b", null]}), "state.lines[2].new"),
-        (rename, json!({"saved": [null, "e"]}), "state.saved.c.new"),
-        (|it| it.payment = Some(Payment::Voucher { number: 1 }), json!({"payment": null}), "state.payment.new"),
-        (|it| it.gift = Some(Gift::Wrapped(Line::default())), json!({"gift": null}), "state.gift.line.new"),
+    let cases: [(Block, &str); 6] = [
+        (shift, "state.saved.e.new"),
+        (|it| it.lines[1] = Line::default(), "state.lines[1].new"),
+        (|it| drop(it.lines.remove(0)), "state.lines[2].new"),
+        (rename, "state.saved.c.new"),
+        (|it| it.payment = Some(Payment::Voucher { number: 1 }), "state.payment.new"),
+        (|it| it.gift = Some(Gift::Wrapped(Line::default())), "state.gift.line.new"),
     ];
-    for (block, changes, field) in cases {
-        let refused = Bench::new(strict()).await.change(row(), block).await;
+    for (block, field) in cases {
+        let refused = Bench::new(KindOptions::default()).await.change(row(), block).await;
         assert!(matches!(&refused, Err(Error::InvalidState(why)) if why.contains(field)), "{refused:?}");
-        let bench = Bench::new(KindOptions::default()).await;
-        for _ in 0..2 {
-            assert_carried(&bench.change(row(), block).await.unwrap(), &changes);
-        }
-        assert!(matches!(&bench.warnings()[..], [one] if one.contains(field)), "{:?}", bench.warnings());
     }
 }
 
 #[tokio::test]
 async fn k11_a_record_that_has_come_to_equal_another_does_not_get_its_fields() {
     let (one, two) = (json!({"count": 1, "new": 1}), json!({"count": 2, "new": 2}));
-    let row = json!({"lines": [one, two], "saved": {"a": one, "b": two}});
     let count_up = |it: &mut Order| it.lines.iter_mut().chain(it.saved.values_mut()).for_each(|line| line.count += 1);
     let bench = Bench::new(KindOptions::default()).await;
-    let row: Value = bench.change(row, count_up).await.unwrap().parse().unwrap();
-    assert_eq!(
-        json!([row["lines"][0]["new"], row["saved"]["a"]["new"], row["saved"]["b"]["new"]]),
-        json!([null, 1, 2])
-    );
+    let refused = bench.change(json!({"lines": [one, two]}), count_up).await;
+    assert!(matches!(&refused, Err(Error::InvalidState(why)) if why.contains("state.lines[0].new")), "{refused:?}");
+    let row: Value = bench.change(json!({"saved": {"a": one, "b": two}}), count_up).await.unwrap().parse().unwrap();
+    assert_eq!(json!([row["saved"]["a"]["new"], row["saved"]["b"]["new"]]), json!([1, 2]));
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -249,7 +228,7 @@ fn draw_guest(random: &mut StdRng, depth: u32, is_in_new: bool) -> [Value; 2] {
 
 #[tokio::test]
 async fn k11_a_record_with_another_id_inherits_nothing_wherever_it_stands() {
-    let bench = Bench::new(strict()).await;
+    let bench = Bench::new(KindOptions::default()).await;
     for seed in 0..60 {
         let [before, after] = draw_guest(&mut StdRng::seed_from_u64(seed), 2, false);
         let stored = bench.change(before, |it: &mut Guest| *it = Guest::deserialize(&after).unwrap()).await;
@@ -259,7 +238,7 @@ async fn k11_a_record_with_another_id_inherits_nothing_wherever_it_stands() {
 
 #[tokio::test]
 async fn k11_another_id_within_an_item_that_has_none_is_no_loss() {
-    let bench = Bench::<Vec<(u32, Line)>>::new(strict()).await;
+    let bench = Bench::<Vec<(u32, Line)>>::new(KindOptions::default()).await;
     let stored = bench.change(json!([[0, {"id": 1, "new": 1}]]), |it| it[0].1.id = Some(2)).await;
     assert_eq!(stored.unwrap(), r#"[[0,{"sku":"","count":0,"id":2}]]"#);
 }
@@ -276,7 +255,7 @@ async fn k11_a_carried_value_keeps_its_text() {
 
     let value = r#"[123456789012345678901234567890.10, "},\\\"", {"\ud800": {}}]"#;
     let row = format!(r#" {{"n": 0, "inner": {{"a\"": {value}, "b": 1}} }} "#);
-    let stored = Bench::new(strict()).await.change(row, |it: &mut Outer| it.n = 1).await;
+    let stored = Bench::new(KindOptions::default()).await.change(row, |it: &mut Outer| it.n = 1).await;
     assert_eq!(stored, Ok(format!(r#"{{"n":1,"inner":{{"a\"":{value},"b":1}}}}"#)));
 }
 
@@ -291,20 +270,23 @@ async fn k11_an_alias_a_skipped_field_a_migration_or_a_codec_decides_for_itself(
         _gone: IgnoredAny,
     }
     let (row, expected) = (r#"{"old":5,"gone":1,"new":1}"#, Ok(r#"{"n":6,"new":1}"#.to_owned()));
-    assert_eq!(Bench::new(strict()).await.change(row, |it: &mut Renamed| it.n += 1).await, expected);
+    assert_eq!(Bench::new(KindOptions::default()).await.change(row, |it: &mut Renamed| it.n += 1).await, expected);
 
     #[derive(Default, Serialize, Deserialize)]
     struct Plain {
         n: u32,
     }
-    let bench = Bench::new(strict().migrate(|row| {
+    let bench = Bench::new(KindOptions::default().migrate(|row| {
         row.as_object_mut().unwrap().remove("gone");
         if let Some(n) = row.as_object_mut().unwrap().remove("old") {
             row["n"] = n;
         }
     }));
     assert_eq!(bench.await.change(row, |it: &mut Plain| it.n += 1).await, expected);
-    assert_eq!(Bench::new(strict()).await.change(row, |it: &mut Text| it.0 = "{}".into()).await.unwrap(), "{}");
+    assert_eq!(
+        Bench::new(KindOptions::default()).await.change(row, |it: &mut Text| it.0 = "{}".into()).await.unwrap(),
+        "{}"
+    );
 }
 
 #[tokio::test]
@@ -332,7 +314,7 @@ async fn k10_a_variant_that_would_be_read_back_as_another_is_refused() {
 }
 
 #[tokio::test]
-async fn k4_an_initial_that_gives_different_values_gets_one_warning_unless_store_initial_stores_it() {
+async fn a2_an_initial_that_varies_is_stored_by_the_first_turn_and_never_by_a_read() {
     #[derive(Serialize, Deserialize)]
     struct Token<const IS_RANDOM: bool>(u64, HashSet<u8>);
     impl<const IS_RANDOM: bool> Default for Token<IS_RANDOM> {
@@ -340,16 +322,23 @@ async fn k4_an_initial_that_gives_different_values_gets_one_warning_unless_store
             Self(if IS_RANDOM { rand::random() } else { 0 }, (0..20).collect())
         }
     }
-    async fn five_turns<const IS_RANDOM: bool>(store_initial: bool) -> (usize, usize, bool) {
+    async fn five_turns<const IS_RANDOM: bool>(store_initial: bool) -> (usize, bool) {
         let bench = Bench::<Token<IS_RANDOM>>::new(KindOptions::default().store_initial(store_initial)).await;
+        bench.typed.read("a").await.unwrap();
+        assert_eq!(bench.text.read("a").await.unwrap().0, "null");
         let mut tokens = HashSet::new();
         for _ in 0..5 {
             tokens.insert(bench.typed.open("a", async |it| Ok::<_, Error>(it.state.0)).await.unwrap());
         }
-        assert!(bench.warnings().iter().all(|it| it.contains("store_initial")));
-        (tokens.len(), bench.warnings().len(), bench.text.read("a").await.unwrap().0 != "null")
+        (tokens.len(), bench.text.read("a").await.unwrap().0 != "null")
     }
-    assert_eq!(five_turns::<false>(false).await, (1, 0, false));
-    assert_eq!(five_turns::<true>(false).await, (5, 1, false));
-    assert_eq!(five_turns::<true>(true).await, (1, 0, true));
+    assert_eq!(five_turns::<false>(false).await, (1, false));
+    assert_eq!(five_turns::<true>(false).await, (1, true));
+    assert_eq!(five_turns::<false>(true).await, (1, true));
+}
+
+#[test]
+#[should_panic(expected = "drop a stored field with `migrate`")]
+fn a1_a_kind_that_is_not_strict_is_refused_with_the_cure() {
+    drop(KindOptions::default().strict(true).strict(false));
 }

@@ -298,7 +298,7 @@ impl Serving {
             Vec::from_iter(runs.iter().map(|it| it.pending.trace.commit()))
         };
         let committed = match self.object.check_lease() {
-            Ok(()) => self.object.commit(turn, row, changes, Answers { result: None, runs: outcomes }).await,
+            Ok(()) => self.object.commit(turn, row, changes, Answers { runs: outcomes, ..Answers::default() }).await,
             Err(cancelled) => Err(cancelled),
         };
         drop(spans);

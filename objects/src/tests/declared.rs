@@ -1,8 +1,8 @@
 //! The attribute `object`, a `Service` in memory, refusals with a value, and entries without paging.
 
 use crate::{
-    CallError, Client, Effects, Error, Failure, Kind, Method, MethodError, MethodResult, Methods, Object, Objects,
-    Page, Service, Start, Task, TaskFailure, Timer, Turn, object, testkit::TestService,
+    CallError, Client, Effects, Error, Failure, Kind, Method, MethodResult, Object, Objects, Page, Service, Start,
+    Task, TaskFailure, Timer, Turn, object, testkit::TestService,
 };
 use futures::TryStreamExt;
 use serde::{Deserialize, Serialize};
@@ -296,21 +296,29 @@ async fn a_service_without_a_shared_value_does_not_start_and_names_the_cure() {
 }
 
 #[tokio::test]
-async fn a_services_idempotency_keys_and_kinds_are_strict() {
-    const PLAIN: Kind<u32> = Kind::new("plain");
-    const LENIENT: Kind<u32> = Kind::new("lenient").options(|| crate::KindOptions::default().strict(false));
-    const REFUSE: Method<u32> = PLAIN.method("refuse");
-    let refuse = |_: &mut Turn<u32>| Err(MethodError::rejected_with("NO", "no", &IsLocked));
-    let service = Service::new("test").object::<PiggyBank>().with(Mint::default());
-    let test = service.methods(Methods::new().method(REFUSE, refuse)).test().await.unwrap();
+async fn a2_a_method_may_change_self_before_delete_and_not_after_it() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Jar(u32);
 
-    let ann = test.to::<PiggyBank>("ann");
-    ann.insert(1).idempotency_key("first").await.unwrap();
-    assert!(matches!(ann.insert(2).idempotency_key("first").await, Err(Error::InvalidArgument(_))));
+    #[object]
+    impl Jar {
+        #[method]
+        fn empty(&mut self, turn: &mut Effects<Self>, left: u32) -> u32 {
+            let coins = std::mem::take(&mut self.0);
+            if coins > 0 {
+                turn.delete();
+            }
+            self.0 = left;
+            coins
+        }
+    }
 
-    let is_strict = |kind| test.store().declared::<u32>(kind).unwrap().codec.options.is_strict();
-    assert_eq!([is_strict(PLAIN), is_strict(LENIENT)], [true, false]);
-    assert!((PiggyBank::KIND.options)().is_strict());
+    let test = Service::new("test").object::<Jar>().test().await.unwrap();
+    let jar = test.to::<Jar>("ann");
+    jar.empty(5).await.unwrap();
+    let refused = jar.empty(7).await;
+    assert!(matches!(&refused, Err(Error::InvalidState(why)) if why.contains("delete()")), "{refused:?}");
+    assert_eq!(jar.empty(0).await, Ok(5));
 }
 
 #[tokio::test]

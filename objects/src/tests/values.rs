@@ -149,7 +149,7 @@ fn k10_a_value_that_its_type_derives_or_normalises_is_no_loss() {
 
 #[tokio::test]
 async fn m14_an_entry_that_is_put_back_keeps_its_unknown_fields_until_it_is_deleted() {
-    let bench = Bench::new(TILLS.options(|| KindOptions::default().strict(true))).await;
+    let bench = Bench::new(TILLS).await;
     bench.store(json!({"count": 1, "note": "new"})).await;
     bench.count_up().await;
     assert_eq!(bench.stored().await, [(); 2].map(|()| json!({"count": 2, "note": "new"})));
@@ -163,18 +163,14 @@ async fn m14_an_entry_that_is_put_back_keeps_its_unknown_fields_until_it_is_dele
 }
 
 #[tokio::test]
-async fn m14_an_entry_that_is_put_elsewhere_gets_one_warning_or_is_refused() {
+async fn m14_an_entry_that_is_put_elsewhere_is_refused() {
     let copy = async |it: &mut Turn<u32>| {
         let line = it.map::<Line>("lines").get("x").await?.unwrap();
         it.map("lines").put("y", &line).and(it.map("lines").put("z", &line))
     };
     let bench = Bench::new(TILLS).await;
     bench.store(json!({"count": 1, "note": "new"})).await;
-    bench.turn(copy).await.unwrap();
-    assert_eq!(bench.warnings_of("lines[*].note"), 1);
-    let strict = Bench::new(TILLS.options(|| KindOptions::default().strict(true))).await;
-    strict.store(json!({"count": 1, "note": "new"})).await;
-    assert_refused(strict.turn(copy).await, "lines[*].note");
+    assert_refused(bench.turn(copy).await, "lines[*].note");
 }
 
 #[tokio::test]
@@ -196,36 +192,14 @@ async fn m14_a_log_and_a_map_are_migrated_for_turns_readers_and_followers() {
 }
 
 #[tokio::test]
-async fn m6_what_a_deletion_would_throw_away_is_refused_or_logged_after_it() {
+async fn a2_a_block_fails_if_it_sets_the_state_after_delete() {
     let bench = Bench::new(TILLS).await;
-    bench.store(json!(1)).await;
     let turn = bench.turn(async |it| {
         it.delete();
-        assert_refused(it.log("lines").append(&2), "delete()");
-        assert_refused(it.map("lines").put("x", &2), "delete()");
-        it.set_alarm(it.now());
+        it.state = 7;
         Ok(())
     });
-    turn.await.unwrap();
-    assert_eq!(bench.warnings_of("after delete()"), 1);
-    assert_eq!(bench.turn(async |it| Ok((it.alarm(), it.log::<u32>("lines").last()))).await, Ok((None, 0)));
-}
-
-#[tokio::test(start_paused = true)]
-async fn m6_a_timer_after_a_deletion_is_dropped_with_one_warning() {
-    let bench = Bench::new(TILLS).await;
-    let count = |it: &mut Turn<u32>| Ok(std::mem::replace(&mut it.state, 1));
-    bench.test.store().serve(Methods::new().method(COUNT, count)).unwrap();
-    for _ in 0..2 {
-        bench.store(json!(1)).await;
-        let turn = bench.turn(async |it| {
-            it.delete();
-            it.schedule(Timer::after(HOUR), COUNT, "a", ())
-        });
-        turn.await.unwrap();
-    }
-    bench.test.advance(2 * HOUR).await;
-    assert_eq!((bench.tills.read("a").await, bench.warnings_of("after delete()")), (Ok(0), 1));
+    assert_refused(turn.await, "delete()");
 }
 
 #[tokio::test(start_paused = true)]
@@ -245,7 +219,7 @@ async fn m14_the_result_of_a_message_or_a_timer_is_not_checked() {
 
 #[tokio::test]
 async fn k11_an_entry_with_another_id_or_after_a_delete_inherits_nothing() {
-    let bench = Bench::new(TILLS.options(|| KindOptions::default().strict(true))).await;
+    let bench = Bench::new(TILLS).await;
     for seed in 0..100 {
         let mut random = StdRng::seed_from_u64(seed);
         // The log and the map get equal entries, so each looks like a copy of the other.
@@ -273,7 +247,7 @@ async fn k11_an_entry_with_another_id_or_after_a_delete_inherits_nothing() {
 }
 
 #[tokio::test]
-async fn k11_an_entry_that_moves_onto_another_leaves_its_fields_behind_with_a_warning() {
+async fn k11_an_entry_that_moves_onto_another_is_refused() {
     let bench = Bench::new(TILLS).await;
     bench.store(json!({"id": 1, "anns": true})).await;
     let turn = bench.turn(async |it| {
@@ -281,8 +255,7 @@ async fn k11_an_entry_that_moves_onto_another_leaves_its_fields_behind_with_a_wa
         let guests = it.map::<Guest>("lines").page(Page::first(2)).await?;
         it.map("lines").put("x", &guests[1].1)
     });
-    turn.await.unwrap();
-    assert_eq!((&bench.stored().await[1], bench.warnings_of("lines[*].bobs")), (&json!({"id": 2}), 1));
+    assert_refused(turn.await, "lines[*].bobs");
 }
 
 #[tokio::test]

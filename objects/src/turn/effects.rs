@@ -3,7 +3,7 @@
 use super::draft::Draft;
 use super::origins::Origins;
 use super::{Base, DELETED, Log, Map, Timer};
-use crate::{Args, Error, Method, TaskDefinition, format, limits, trace};
+use crate::{Args, Encoded, Error, Method, State, TaskDefinition, format, limits, trace};
 use leasehold_objects_storage::entries::Collection;
 use leasehold_objects_storage::{NewOutput, Outgoing, TaskId, random_id, system_time, unix_ms};
 use serde::Serialize;
@@ -23,6 +23,10 @@ pub struct Effects<T> {
     pub(super) alarm: Option<i64>,
     pub(super) is_alarm_set: bool,
     pub(super) is_deleted: bool,
+    /// The state when the turn called `delete`, if that was at hand. It is an error if the state cannot be encoded.
+    pub(super) deleted_state: Option<Result<Encoded, ()>>,
+    /// Whether the turn has set an alarm after `delete`. That fails it at its end.
+    pub(super) has_late_alarm: bool,
     pub(super) draft: Draft,
     pub(super) origins: Mutex<Origins>,
     /// The logs and maps that the turn has opened. Only a turn that may just read records them.
@@ -38,6 +42,8 @@ impl<T> Effects<T> {
             alarm: base.row.alarm,
             is_alarm_set: false,
             is_deleted: false,
+            deleted_state: None,
+            has_late_alarm: false,
             draft: Draft::default(),
             origins: Mutex::default(),
             opened: None,
@@ -72,18 +78,27 @@ impl<T> Effects<T> {
     pub fn set_alarm(&mut self, at: impl Into<Option<SystemTime>>) {
         self.alarm = at.into().map(unix_ms);
         self.is_alarm_set = true;
-        if self.is_deleted && self.alarm.is_some() {
-            self.base.kind.warn_of_dropped_alarm();
-        }
+        self.has_late_alarm |= self.is_deleted && self.alarm.is_some();
     }
 
     /// Deletes the object with its alarm, entries, timers and tasks, whatever else the turn changes. The results that
     /// are stored under idempotency keys stay, and the turn's messages are still sent.
     ///
-    /// For the rest of the turn, adding an entry or starting a task fails. A new alarm or timer is not stored, and a
-    /// warning about that is logged once for the kind.
+    /// The turn fails if it then sets an alarm or a timer, adds an entry or starts a task. So it does if it changes the
+    /// state after [`Turn::delete`](crate::Turn::delete), or after this call in the `impl` of an
+    /// [`object`](crate::object).
     pub const fn delete(&mut self) {
         self.is_deleted = true;
+    }
+
+    /// Like [`delete`](Self::delete), and remembers `state`, so that a later change of it is noticed.
+    #[doc(hidden)]
+    pub fn delete_with_state(&mut self, state: &T)
+    where
+        T: State,
+    {
+        self.is_deleted = true;
+        self.deleted_state.get_or_insert_with(|| state.encode().map_err(drop));
     }
 
     /// The log with this name, whose entries are `V`. A name has 1 to 128 letters, digits, `.`, `_` or `-`.
@@ -109,7 +124,7 @@ impl<T> Effects<T> {
     /// Like [`send`](Self::send), at the time of `timer`. Deleting this object cancels it.
     ///
     /// # Errors
-    /// As [`send`](Self::send), or the timer's name is invalid.
+    /// As [`send`](Self::send), or the timer's name is invalid, or the turn has deleted the object.
     pub fn schedule<U, A: Args, R>(
         &mut self,
         timer: Timer,
@@ -118,7 +133,7 @@ impl<T> Effects<T> {
         args: A,
     ) -> Result<(), Error> {
         if self.is_deleted {
-            self.base.kind.warn_of_dropped_timer();
+            return Err(self.base.object.invalid("timer", DELETED));
         }
         self.add(self.timed(timer, self.outgoing(method, key, &args)?))
     }
@@ -126,7 +141,7 @@ impl<T> Effects<T> {
     /// Starts `task` on this object, if and only if this turn commits. Deleting the object cancels it.
     ///
     /// # Errors
-    /// As [`schedule`](Self::schedule), or the task is of another kind, or the turn has deleted the object.
+    /// As [`schedule`](Self::schedule), or the task is of another kind.
     pub fn start<A: Args, R>(&mut self, task: TaskDefinition<T, A, R>, args: A) -> Result<(), Error> {
         self.start_with(Timer::now(), task, args)
     }

@@ -5,6 +5,7 @@
 use super::draft::Draft;
 use super::origins::Origins;
 use super::{Base, DELETED, Effects};
+use crate::codec::refuse_loss;
 use crate::limits::{self, MAX_LOGS};
 use crate::page::{self, Named, only};
 use crate::{Error, Page, format, lock};
@@ -66,7 +67,7 @@ impl<'a> Entries<'a> {
 
         let next = lock(self.origins).next(named, place, value);
         let text = next.and_then(|(encoded, lost)| {
-            self.base.kind.codec.report(&named.object, format_args!("{}[*]", named.of.name), lost)?;
+            refuse_loss(format_args!("{}[*]", named.of.name), &lost)?;
             format::value_text(encoded)
         });
         let text = text.map_err(|why| named.invalid(position, why))?;

@@ -111,8 +111,11 @@ impl<T> Turn<T> {
     }
 
     /// See [`Effects::delete`].
-    pub const fn delete(&mut self) {
-        self.effects.delete();
+    pub fn delete(&mut self)
+    where
+        T: State,
+    {
+        self.effects.delete_with_state(&self.state);
     }
 
     /// See [`Effects::log`].
@@ -191,7 +194,7 @@ impl<T: State> Turn<T> {
         // and the order of a map differs from copy to copy.
         let before = base.encode(&state)?;
         if row.state.is_none() {
-            kind.codec.check_initial(&object.id, &before);
+            kind.codec.note_initial::<T>(&before);
         }
 
         Ok((Self { state, effects: Effects::new(base) }, before))
@@ -216,6 +219,8 @@ impl<T: State> Turn<T> {
 
     /// Ends the turn, and returns what it has changed since the state was `before`.
     pub(crate) fn end(mut self, before: &Encoding) -> Result<Changes, Error> {
+        self.check_nothing_follows_delete()?;
+
         let effects = &mut self.effects;
         if effects.is_deleted {
             effects.draft.keep_messages();
@@ -226,6 +231,23 @@ impl<T: State> Turn<T> {
         let (change, is_state_changed) = self.compare(before)?;
         let Effects { is_alarm_set, is_deleted, draft, .. } = self.effects;
         Ok(Changes { change, is_alarm_set, is_state_changed, is_deleted, unpublished: draft.unpublished(), draft })
+    }
+
+    /// Fails if the turn has changed the state or set an alarm after `delete`. Neither can be refused when it happens.
+    fn check_nothing_follows_delete(&self) -> Result<(), Error> {
+        let effects = &self.effects;
+        if effects.has_late_alarm {
+            return Err(effects.base.object.invalid("alarm", DELETED));
+        }
+
+        let Some(deleted) = &effects.deleted_state else { return Ok(()) };
+        let encode = || self.state.encode().map_err(drop);
+        let last = encode();
+        // An encoding that differs each time, as with a nonce, shows no change.
+        if last != *deleted && last == encode() {
+            return Err(effects.base.object.invalid("state", DELETED));
+        }
+        Ok(())
     }
 
     /// The change of the row, and whether the state differs from `before`.
@@ -245,7 +267,7 @@ impl<T: State> Turn<T> {
         let needs_row = alarm.is_some() || kind.codec.stores_initial() || effects.draft.needs_row();
         let is_changed = after != *before;
         let state = if is_changed || (is_new && needs_row) {
-            let next = kind.codec.next_row::<T>(&object.id, row.state.as_ref(), before, after);
+            let next = kind.codec.next_row::<T>(row.state.as_ref(), before, after);
             Some(next.map_err(|why| object.invalid("state", why))?)
         } else {
             None

@@ -6,7 +6,7 @@ use crate::hangs::{self, Code, Role};
 use crate::metrics::Outcome;
 use crate::object::{Answers, TurnGuard};
 use crate::objects::Declared;
-use crate::{Error, State, rest};
+use crate::{Error, State, idempotency, rest};
 use futures::FutureExt;
 use leasehold_actors::extension::{AnyEntry, LeaseExt};
 use leasehold_objects_calls::BLOCK_STEP;
@@ -26,6 +26,8 @@ pub(crate) struct Current<'a> {
     row: Row,
     /// The result of an earlier turn with the same idempotency key, if there was one.
     pub repeated: Option<Arc<str>>,
+    /// The method and the path of the HTTP request that the idempotency key belongs to.
+    request_line: Option<Arc<str>>,
     changes: Changes,
     shards: &'a AnyShards,
     kind: &'a Arc<Declared>,
@@ -45,13 +47,14 @@ impl<'a> Current<'a> {
     ) -> Result<Self, Error> {
         let mut outcome = Outcome(&kind.turns.refused);
         check_not_nested()?;
+        let request_line = idempotency::admit(shards, once)?;
         let object = kind.find(shards, key, once)?;
 
         let wait = async {
             let guard = object.take_turn(&kind.cache.metrics.waiting).await?;
             let repeated = async {
                 let Some(once) = once else { return Ok(None) };
-                object.result(once).await
+                object.result(once, request_line.as_deref()).await
             };
             Ok((guard, futures::try_join!(object.row(), repeated)?))
         };
@@ -60,7 +63,18 @@ impl<'a> Current<'a> {
         if repeated.is_some() {
             outcome.0 = &kind.turns.repeated;
         }
-        Ok(Self { guard, object, entry: None, row, repeated, changes: Changes::none(), shards, kind, outcome })
+        Ok(Self {
+            guard,
+            object,
+            entry: None,
+            row,
+            repeated,
+            request_line,
+            changes: Changes::none(),
+            shards,
+            kind,
+            outcome,
+        })
     }
 
     /// Enters the shard, runs `block` on a copy of the state, and notes what it has changed. The inner error is the
@@ -103,7 +117,7 @@ impl<'a> Current<'a> {
 
     /// Stores the changes together with `result`, which is an idempotency key and its value.
     pub async fn commit(self, result: Option<(Arc<str>, Arc<str>)>) -> Result<(), Error> {
-        let Self { guard, object, entry, row, changes, kind, mut outcome, .. } = self;
+        let Self { guard, object, entry, row, request_line, changes, kind, mut outcome, .. } = self;
         if changes.is_empty() && result.is_none() {
             outcome.0 = &kind.turns.unchanged;
             return object.commit(&guard, &row, changes, Answers::default()).await;
@@ -112,7 +126,8 @@ impl<'a> Current<'a> {
         // The commit runs in a task of its own, so that it finishes even if the caller leaves. The task keeps the turn
         // and the shard until then.
         let commit = tokio::spawn(async move {
-            let committed = object.commit(&guard, &row, changes, Answers { result, runs: Vec::new() }).await;
+            let committed =
+                object.commit(&guard, &row, changes, Answers { result, request_line, runs: Vec::new() }).await;
             drop((guard, object, entry));
             committed
         });

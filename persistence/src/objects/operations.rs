@@ -12,8 +12,8 @@ pub const ERASED_OUTCOME: &str =
 
 /// The prefix of an outcome's id if the call had an idempotency key.
 pub const KEYED_PREFIX: &str = "key:";
-/// A call with an idempotency key also stores a hash of its arguments, as a second outcome. This is the prefix of that
-/// outcome's id. The two cannot be confused, because no method's name begins with `#`.
+/// A call or a block with an idempotency key also stores a hash of its request, as an outcome. This is the prefix of
+/// that outcome's id. It cannot be confused with a call's own, because no method's name begins with `#`.
 pub const ARGUMENTS_PREFIX: &str = "key:#";
 /// The prefix of an outcome's id if the call had no idempotency key, and so is known by a random id.
 pub const CALL_PREFIX: &str = "call:";

@@ -1,9 +1,10 @@
 //! Reads and removes the headers that a gateway adds for the layer, so that the service does not see them.
 
-use http::header;
 use http::request::Parts;
+use http::{Request, header};
+use leasehold_actors::extension::KeyedRequest;
 use leasehold_model::InvalidValue;
-use leasehold_rpc::middleware::{ADDED, EXPECT, MEMBER};
+use leasehold_rpc::middleware::{ADDED, EXPECT, IDEMPOTENCY_KEY, MEMBER, REPEAT};
 use leasehold_rpc::request_key::EncodedKey;
 
 /// Marks a request from a gateway. The mark is kept in the request's extensions, so that a nested layer can still find
@@ -25,6 +26,16 @@ pub(super) fn take(head: &mut Parts) -> Option<Forwarded> {
         head.headers.remove(header::EXPECT);
     }
     head.extensions.get().copied()
+}
+
+/// Reads the request's `Idempotency-Key`, and whether a gateway repeats the request under it.
+pub(super) fn keyed<B>(request: &Request<B>) -> Option<KeyedRequest> {
+    let key = request.headers().get(IDEMPOTENCY_KEY)?;
+    Some(KeyedRequest {
+        key: String::from_utf8_lossy(key.as_bytes()).into_owned(),
+        line: format!("{} {}", request.method(), request.uri().path()).into(),
+        is_repeat: request.headers().contains_key(REPEAT),
+    })
 }
 
 /// Returns `key`, unless the gateway has routed the request by a different one (F9). An access check in front of the

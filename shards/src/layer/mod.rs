@@ -122,7 +122,8 @@ impl<H: Handler> ShardLayer<H> {
             answers::probe()
         } else {
             // Nested layers share one scope.
-            let scope = Scope::current(&Weak::new()).unwrap_or_default();
+            let scope =
+                Scope::current(&Weak::new()).unwrap_or_else(|| Arc::new(Scope::new(gateway_headers::keyed(&request))));
             if request.headers().contains_key(MEMBER) && !request.headers().contains_key(KEY) {
                 scope.record_unrouted();
             }

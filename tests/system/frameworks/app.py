@@ -12,7 +12,7 @@ class Room(leasehold.Live[str]):
 
 
 echoes = rooms.live(Room, max_message_bytes=4 * 1024 * 1024)
-shards = leasehold.join(kinds=[rooms], strict=True)
+shards = leasehold.join(kinds=[rooms])
 site = FastAPI()
 app = leasehold.asgi.ShardMiddleware(site, shards)
 

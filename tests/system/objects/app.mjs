@@ -55,6 +55,7 @@ const routes = {
       response.writeHead(418);
     }
   },
+  same_turn: (steps, response) => routes.turn(steps, response),
   async read({ key }) {
     const state = await counters.read(key);
     const body = JSON.stringify(state);

@@ -3,7 +3,7 @@
 Its one argument is JSON. Times are seconds, perhaps with a fraction.
   always    managers, name, store, grace
   optional  namespace, store_timeout, cache_objects, cache_bytes, cache_idle, max_alarms, stall_timeout (not in Rust),
-            strict_idempotency, stop_drain, via (as in `join`), advertise (the address that it gives as its own)
+            stop_drain, via (as in `join`), advertise (the address that it gives as its own)
   a worker  managers, `worker: true`, and store or secret_file; optional: namespace, via. It uses `connect` instead of
             `join`, and serves only /call, /ask, /bytes, /keys and /follow.
 
@@ -36,6 +36,7 @@ Each POST has a JSON body with `key`. `NotMine` and the errors of objects get th
                    nested: KEY     adds 1 to that counter in a turn, and passes the error on
                    fail: true      fails with an error of its own, which is answered with 418
                    padding: N      the result's `padding` is N times "x" (default 0)
+  POST /same_turn  The same as /turn.
   POST /read     A counter's state. Where `read` returns something that can be changed, it then changes that.
   POST /watch    A stream with `n` and a newline for each state of a counter. After each it waits while `hold-watch-KEY`
                  exists. The stream ends when the watch does.
@@ -243,6 +244,7 @@ counters = shards.objects(
 )
 blobs = shards.objects("blob", initial=bytes, codec=leasehold.Codec(encode=bytes, decode=bytes))
 routes = [Route(f"/{it.__name__}", it, methods=["GET", "POST"]) for it in (turn, read, watch, blob, held, metrics)]
+routes.append(Route("/same_turn", turn, methods=["POST"]))
 app = Starlette(routes=[*routes, *rooms.ROUTES, Route("/profile", profile_endpoint(shards, release), methods=["POST"])])
 app.state.shards = shards
 app.add_middleware(ShardMiddleware, shards=shards)

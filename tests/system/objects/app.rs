@@ -31,7 +31,6 @@ struct Given {
     cache_bytes: Option<usize>,
     cache_idle: Option<f64>,
     max_alarms: Option<u32>,
-    strict_idempotency: Option<bool>,
     release: Option<u8>,
     via: Option<String>,
     advertise: Option<String>,
@@ -185,11 +184,11 @@ async fn executor(given: Given, member: Builder, address: String) -> Result<(Sha
     let member = given.stop_drain.map(Duration::from_secs_f64).into_iter().fold(member, Builder::stop_drain);
     let shards = member.grace(Duration::from_secs_f64(given.grace)).start(()).await?;
     let store = database.start(&shards).await?;
-    store.strict_idempotency(given.strict_idempotency == Some(true));
     let counters: Counters = store.objects("counter")?;
     counters.on_alarm(given.max_alarms.unwrap_or(256), on_alarm)?;
     let routes = Router::new()
         .route("/turn", post(turn))
+        .route("/same_turn", post(turn))
         .route("/read", post(read))
         .route("/watch", post(watch))
         .route("/blob", post(blob).with_state(store.objects("blob")?))

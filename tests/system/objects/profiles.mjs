@@ -20,7 +20,7 @@ export function profileRoute(shards, release) {
     ...added("email"),
   });
   const migrate = release === 3 ? rename : undefined;
-  const profiles = shards.objects("profile", { initial: () => parse({}), parse, migrate, strict: true });
+  const profiles = shards.objects("profile", { initial: () => parse({}), parse, migrate });
   return ({ key, state }) =>
     profiles.open(key, (turn) => {
       if (state) turn.state = parse(state);

@@ -4,7 +4,7 @@
   2  adds `email`, an address's `zip`, a phone's `label` and a device's `system`, all optional strings
   3  renames `name` to `title`
 
-The kind is strict. `POST /profile` assigns `state` if it is given. Otherwise it adds 1 to `visits` and to each `seen`,
+`POST /profile` assigns `state` if it is given. Otherwise it adds 1 to `visits` and to each `seen`,
 appends "!" to `city`, and reverses `phones`. It answers the state after that.
 """
 
@@ -77,7 +77,7 @@ def rename(row: dict[str, Any]) -> dict[str, Any]:
 
 def profile_endpoint(shards: leasehold.Shards[Any], release: int) -> Callable[[Request], Awaitable[Response]]:
     initial = (Profile1, Profile2, Profile3)[release - 1]
-    profiles = shards.objects("profile", initial=initial, migrate=rename if release == 3 else None, strict=True)
+    profiles = shards.objects("profile", initial=initial, migrate=rename if release == 3 else None)
 
     async def profile(request: Request) -> Response:
         body, adapter = await request.json(), TypeAdapter(initial)

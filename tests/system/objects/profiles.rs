@@ -64,7 +64,7 @@ macro_rules! release {
             }
 
             pub fn route<S>(store: &Store, options: KindOptions) -> Result<MethodRouter<S>, Error> {
-                Ok(post(profile).with_state(store.objects_with("profile", options.strict(true))?))
+                Ok(post(profile).with_state(store.objects_with("profile", options)?))
             }
         }
     };

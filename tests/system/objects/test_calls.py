@@ -122,8 +122,8 @@ def test_m2_an_idempotency_key_belongs_to_one_method_keeps_any_outcome_and_lasts
     shared.owner.run(key, ["delete"])
     shared.move()
     for app in (shared.owner, shared.spare):
-        assert app.call(key, "add", 100, once="a").value == 1
-        assert app.call(key, "run", [["add", 1]], once="rejected").status == 422
+        assert app.call(key, "add", 1, once="a").value == 1
+        assert app.call(key, "run", [["reject", "NO"]], once="rejected").status == 422
         assert app.call(key, "run", failing, once="failed").error == FAILED
     assert shared.room(key) is None
     expiries = shared.sql(f"SELECT {shared.database.as_ms('expires_at')} FROM outcomes WHERE key = $1", other)
@@ -266,18 +266,6 @@ def test_m2_calls_go_on_through_moves_and_a_kill_and_each_has_one_effect(fresh: 
         assert [it for it in fresh.entries(key) if it[1] not in unknown] == sorted(answered[key])
         assert len(set(fresh.notes(key))) == len(fresh.notes(key))
     assert unknown == [], "one crash must leave each call a repeat at the next owner"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("is_strict", [False, True])
-def test_m2_an_idempotency_key_with_other_arguments_is_logged_or_refused(fresh: Cluster, is_strict: bool) -> None:
-    app = fresh.boot(strict_idempotency=is_strict)
-    assert [app.call("a", "add", 5, once="k").value for _ in range(2)] == [5, 5]
-    assert "other arguments" not in app.log.read_text()
-    other = app.call("a", "add", 500, once="k")
-    assert other.error[1] == "INVALID_ARGUMENT" if is_strict else other.value == 5
-    wait_for("the reason", lambda: "other arguments" in app.log.read_text())
-    assert fresh.room("a").n == 5
 
 
 def test_j9_bytes_are_an_argument_a_result_and_an_entry_between_languages(shared: Cluster, store: str) -> None:

@@ -127,8 +127,13 @@ def test_m6_sql_ends_a_life_too_also_of_an_object_in_the_cache(fresh: Cluster, s
 @pytest.mark.only("python")
 def test_m6_the_sweep_removes_what_deleted_objects_had_and_expired_outcomes_and_nothing_else(fresh: Cluster) -> None:
     app = fresh.boot()
+
+    def fill(key: str) -> list[object]:
+        steps = ["times", 1500, note("old")], ["put", "map", "m", "a", 1], timer(key, after=HOUR_MS)
+        return app.run(key, *steps, once=key)
+
     for key in "abc":
-        app.run(key, ["times", 1500, note("old")], ["put", "map", "m", "a", 1], timer(key, after=HOUR_MS), once=key)
+        fill(key)
     app.run("a", ["delete"])
     app.run("a", note("new"))
     fresh.sql("DELETE FROM objects WHERE key = 'b'")
@@ -140,7 +145,7 @@ def test_m6_the_sweep_removes_what_deleted_objects_had_and_expired_outcomes_and_
     # A process sweeps once a minute.
     wait_for("the sweep", is_swept, 0.5, patience=60 + PATIENCE)
     assert (fresh.entries("a"), len(fresh.notes("c")), fresh.waiting("c")) == ([(1, "new")], 1500, 1)
-    assert app.run("c", once="c") == [1500, None, None]
+    assert fill("c") == [1500, None, None]
 
 
 @pytest.mark.slow

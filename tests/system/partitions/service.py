@@ -63,7 +63,7 @@ def add(counter: Turn[int]) -> int:
     return counter.state
 
 
-app = bank["routes"](leasehold.join(kinds=[bank["accounts"], jobs, counters], strict=True))
+app = bank["routes"](leasehold.join(kinds=[bank["accounts"], jobs, counters]))
 
 
 @app.post("/jobs/{key}/{to}")

@@ -33,6 +33,10 @@ def exactly(value: object) -> str:
     return json.dumps(value, sort_keys=True, default=lambda it: {"hex": it.hex()})
 
 
+def with_bytes(value: Any) -> Any:
+    return json.loads(json.dumps(value), object_hook=lambda it: bytes.fromhex(it["hex"]) if "hex" in it else it)
+
+
 class Released(LocalUnits):
     """A stored cluster: under `up` if there is a `postgres` URL, and else under `dev`."""
 

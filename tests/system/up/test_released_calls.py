@@ -87,7 +87,13 @@ async def check_entries(old: ReleasedCalls) -> None:
 async def check_outcomes(old: ReleasedCalls) -> None:
     for stored in old.stored["outcomes"]:
         options = {name: stored[name] for name in ("kind", "method", "once") if name in stored}
-        assert exactly(await old.edit(stored["key"], ["state", {"ran": 2}], **options)) == exactly(stored["outcome"])
+        other_steps = [["state", {"ran": 2}]]
+        # The outcomes of 23515d3 have no fingerprint, and so match any arguments.
+        if "steps" in stored:
+            with pytest.raises(leasehold.NotRun, match="other arguments"):
+                await old.edit(stored["key"], *other_steps, **options)
+        repeated = await old.edit(stored["key"], *stored.get("steps", other_steps), **options)
+        assert exactly(repeated) == exactly(stored["outcome"])
     # Only the stores of 23515d3 have such a call.
     if old.release.name == "23515d3":
         assert "first" in old.repeat_posted_call()

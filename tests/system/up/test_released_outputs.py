@@ -15,7 +15,7 @@ from typing import Any
 import leasehold
 import pytest
 
-from system.up.released import COMPAT, Released, exactly
+from system.up.released import COMPAT, Released, exactly, with_bytes
 from testbed.paths import BIN
 from testbed.stores.postgres import postgres_url
 from testbed.waiting import PATIENCE, wait_for
@@ -158,10 +158,6 @@ async def check_refusals(old: ReleasedOutputs) -> None:
             await refuse.call(key, with_bytes(sent), idempotency_key="once", timeout=PATIENCE)
         assert (refused.value.code, refused.value.message) == ("SOLD_OUT", "kein Tee ☕")
         assert exactly(plain_value(refused.value.data)) == exactly(value), key
-
-
-def with_bytes(value: Any) -> Any:
-    return json.loads(json.dumps(value), object_hook=lambda it: bytes.fromhex(it["hex"]) if "hex" in it else it)
 
 
 def check_evidence(old: ReleasedOutputs) -> None:

@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import leasehold
 import pytest
 
-from system.up.released import COMPAT, Released, exactly
+from system.up.released import COMPAT, Released, exactly, with_bytes
 from testbed.paths import BIN
 from testbed.stores.postgres import postgres_url
 from testbed.waiting import PATIENCE, wait_for
@@ -90,7 +91,11 @@ async def check_notes(old: ReleasedTasks, *parts: str) -> None:
 
 
 async def check_bytes(old: ReleasedTasks) -> None:
-    repeated = await old.edit("bytes", ["return", "a second run"], once="early")
+    values = with_bytes(old.objects["bytes"]["stored"])
+    steps = ["state", {"in": "☕"}], *(["append", it] for it in values), ["file"], ["return", values]
+    with pytest.raises(leasehold.NotRun, match="other arguments"):
+        await old.edit("bytes", ["return", "a second run"], once="early")
+    repeated = await old.edit("bytes", *steps, once="early")
     assert exactly(repeated) == exactly(["return", old.objects["bytes"]["stored"]])
     file = old.program["FILE"]
     assert await old.kinds["room"].at("bytes").map("files", type(file)).page() == [(file.name, file)]

@@ -85,7 +85,7 @@ def main(managers: str | None = None, address: str | None = None, store: str | N
     if "PROVIDER_URL" not in os.environ:
         os.environ["PROVIDER_URL"] = Mock().start()
     kinds = [objects.conversations]
-    shards = leasehold.join(managers, address=address, store=store, kinds=kinds, service="conversation", strict=True)
+    shards = leasehold.join(managers, address=address, store=store, kinds=kinds, service="conversation")
 
     if address:
         host, port = address.rsplit(":", 1)

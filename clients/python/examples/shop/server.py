@@ -53,7 +53,7 @@ async def show_order(order_id: str) -> Order:
 
 def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
     """Without arguments, `shard-manager up` or `dev` says where to join and to listen."""
-    shards = leasehold.join(managers, address=address, store=store, kinds=KINDS, service="shop", strict=True)
+    shards = leasehold.join(managers, address=address, store=store, kinds=KINDS, service="shop")
 
     if address:
         host, port = address.rsplit(":", 1)

@@ -17,7 +17,7 @@ async def ship_orders() -> None:
 
 
 async def main(managers: str | None = None, store: str | None = None) -> None:
-    async with leasehold.connect(managers, store=store, kinds=KINDS, strict=True):
+    async with leasehold.connect(managers, store=store, kinds=KINDS):
         await ship_orders()
 
 

@@ -17,6 +17,7 @@ from typing import Any, TypedDict, get_type_hints
 
 from ._core.errors import InvalidOption, milliseconds, whole_number
 from ._handler import callback
+from ._objects.values.rules import check_strict
 
 Addresses = str | Sequence[str]
 FilePath = str | os.PathLike[str]
@@ -144,15 +145,9 @@ class Options(TypedDict, total=False):
     calls_over_https: bool | None
     """Whether executors serve HTTPS at their addresses. Calls of methods then use the TLS options. Default: `False`."""
     strict: bool | None
-    """Turns on `strict_idempotency`, and the options `strict` and `strict_values` of every kind.
-
-    Each of them turns a logged warning into an error. Default: `False`.
-    """
+    """Can only be `True`. A write that would lose data fails."""
     strict_idempotency: bool | None
-    """Refuses a call that reuses an idempotency key with other arguments.
-
-    Otherwise it gets the first outcome, and the owner logs a warning. Default: `False`, unless `strict` is set.
-    """
+    """Can only be `True`. A call that reuses an idempotency key with other arguments is refused."""
     hold_keys: bool | None
     """Refuses a key's method, blocks or live instance for a while once that has stopped two processes.
 
@@ -194,7 +189,7 @@ class WorkerOptions(TypedDict, total=False):
     calls_over_https: bool | None
     """Whether executors serve HTTPS at their addresses. Default: `False`."""
     strict: bool | None
-    """Turns on `strict_values` of every kind, for the arguments of calls. Default: `False`."""
+    """Can only be `True`. An argument is refused if its type would change it."""
 
 
 _EXECUTOR_TYPES = {"managers": Addresses | None, **get_type_hints(Options)}
@@ -206,8 +201,6 @@ _DURATIONS = [name for name, kind in _TYPES.items() if kind == float | None]
 def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
     """Checks the options' names and types, and fills in the package's defaults. The holder checks the ranges."""
     checked = _checked(given, _EXECUTOR_TYPES)
-    if checked.get("strict"):
-        checked["strict_idempotency"] = True
 
     if checked.keys().isdisjoint(("managers", "via", "address", "name")) and not os.environ.get(JOIN_VARIABLE):
         # No cluster is known, as when a test imports a program that is meant for `up`. The program may still declare
@@ -221,7 +214,10 @@ def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
         "program" if "unit" in inherited else "service": program_name(sys.argv[0] if sys.argv else ""),
         "max_preparing": DEFAULT_MAX_PREPARING if callback(handler, "on_prepare") else 0,
     }
-    return _complete(defaults | inherited | checked, ("address", "name"))
+    options = defaults | inherited | checked
+    if "store" in options:
+        options["strict_idempotency"] = True  # A holder of 0.1.7 is strict only if it is told.
+    return _complete(options, ("address", "name"))
 
 
 def for_worker(given: Mapping[str, object]) -> dict[str, Any]:
@@ -280,6 +276,9 @@ def _complete(options: dict[str, Any], needed: tuple[str, str]) -> dict[str, Any
 def _convert(name: str, value: object) -> object:
     if name == "store":
         return _store_address(value)
+
+    if name in ("strict", "strict_idempotency"):
+        check_strict(**{name: value})
 
     kind = _TYPES[name]
     try:

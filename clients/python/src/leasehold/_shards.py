@@ -164,9 +164,9 @@ class Shards(Generic[S]):
         on_alarm: Callable[[str], object] | None = None,
         max_alarms: int = 256,
         migrate: Callable[[Any], object] | None = None,
-        strict: bool = False,
+        strict: bool = True,
         store_initial: bool = False,
-        strict_values: bool = False,
+        strict_values: bool = True,
     ) -> Objects[T]:
         """Declares a kind of object, once, before or after joining. It needs `store`. Raises `InvalidOption`.
 
@@ -181,13 +181,10 @@ class Shards(Generic[S]):
             migrate: Gets each stored state as JSON before it is decoded, and returns it with fields renamed or removed.
                 It also gets states that are in the new form already. Any other field that a dataclass or a model does
                 not declare stays in the row.
-            strict: Refuses a turn that would drop a stored field that the state's class does not declare. Otherwise the
-                loss is logged once. The option `strict` of `join` turns it on too.
-            store_initial: Stores a new object at its first turn, even if the turn changes nothing. Set it if `initial`
-                generates an id or reads the clock, because each load would otherwise give a different state.
-            strict_values: Refuses to write a value that its declared type would change. Also refuses a value that
-                breaks a constraint in a dataclass, a `TypedDict` or a parameter's default. Otherwise each such problem
-                is logged once. The option `strict` of `join` turns it on too.
+            strict: Can only be `True`. A turn fails if it would drop a stored field that the state's type lacks.
+            store_initial: Stores a new object at its first turn, even if the turn changes nothing. That also happens
+                without this option if two calls of `initial` differ.
+            strict_values: Can only be `True`. A value is refused if its type would change or reject it.
         """
         self._check_store()
         declared = Definition(

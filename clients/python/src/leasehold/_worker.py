@@ -214,7 +214,6 @@ class Worker:
         self._session = session
         for kind in self._kinds:
             kind._runtime = WorkerBinding(self)
-            kind._kind.rules.is_process_strict = self._options.get("strict", False)
 
     def _start_thread(self) -> None:
         def run() -> None:

@@ -200,6 +200,8 @@ class ShardMiddleware:
         names = {name for name, _ in scope.get("headers", ())}
         request.is_from_gateway |= MEMBER_HEADER in names
         request.is_routed_without_key = request.is_from_gateway and b"leasehold-key" not in names
+        if b"idempotency-key" in names and not is_nested:
+            request.note_idempotency_key(scope)
 
         token = current.set(request)
         try:

@@ -35,6 +35,7 @@ from ._objects.definitions.definition import MAX_KEY_BYTES, MILLISECOND, check_k
 from ._objects.definitions.kind import Kind
 from ._objects.live.handle import LiveObjects
 from ._objects.live.model import Live
+from ._objects.values.rules import check_strict
 from ._shards import Shards
 from ._testkit.holder import PretendHolder, PretendQuota
 from ._testkit.live import LiveClient
@@ -70,8 +71,8 @@ class TestShards(Generic[S]):
         kinds: Iterable[Kind[Any]] = (),
         grace: float = 10,
         timeout: float = 30,
-        strict: bool = False,
-        strict_idempotency: bool = False,
+        strict: bool = True,
+        strict_idempotency: bool = True,
         exact_time: bool = False,
     ) -> None: ...
     @overload
@@ -83,8 +84,8 @@ class TestShards(Generic[S]):
         kinds: Iterable[Kind[Any]] = (),
         grace: float = 10,
         timeout: float = 30,
-        strict: bool = False,
-        strict_idempotency: bool = False,
+        strict: bool = True,
+        strict_idempotency: bool = True,
         exact_time: bool = False,
     ) -> None: ...
     def __init__(
@@ -95,8 +96,8 @@ class TestShards(Generic[S]):
         kinds: Iterable[Kind[Any]] = (),
         grace: float = 10,
         timeout: float = 30,
-        strict: bool = False,
-        strict_idempotency: bool = False,
+        strict: bool = True,
+        strict_idempotency: bool = True,
         exact_time: bool = False,
     ) -> None:
         """Makes a process without shards, which joins in an `async with`.
@@ -107,19 +108,19 @@ class TestShards(Generic[S]):
             kinds: The kinds of object that it serves and calls, as in `join`.
             grace: How many seconds a hand-over waits for calls, tasks and `on_revoked`.
             timeout: How many seconds a step may take.
-            strict: Turns on `strict_idempotency`, and `strict` and `strict_values` of every kind, as in `join`.
-            strict_idempotency: Refuses a call that reuses an idempotency key with other arguments, as in `join`.
+            strict: Can only be `True`, as in `join`.
+            strict_idempotency: Can only be `True`, as in `join`.
             exact_time: Uses the same timing as production. `advance` then also stops at each alarm. A message whose
                 commit had an unknown outcome is repeated after a pause, and not at once.
         """
         handler = checked_handler(handler)
+        check_strict(strict=strict, strict_idempotency=strict_idempotency)
         if not 1 <= shard_count <= 65_536:
             raise ValueError(f"shard_count must be 1 to 65536, not {shard_count}")
 
-        options = {"name": "test", "store": "memory", "grace_ms": grace * 1000, "strict": strict}
+        options = {"name": "test", "store": "memory", "grace_ms": grace * 1000}
         flushes = callback(handler, "on_revoked") is not None
         self._holder = PretendHolder(shard_count, holders_grace_ms(options, flushes=flushes))
-        self._holder.database.strict_idempotency = strict or strict_idempotency
         self._holder.database.exact_time = exact_time
 
         self.shards: Shards[S] = Shards(handler, options, self._holder.attach)
@@ -410,8 +411,7 @@ def without_manager(
 
     count = shards._options.get("shard_count", 16) if shard_count is None else shard_count
     grace = shards._options.get("grace_ms", 10_000) / 1000
-    is_strict = shards._options.get("strict_idempotency", False)
-    test = TestShards(shards.handler, count, grace=grace, strict_idempotency=is_strict, exact_time=exact_time)
+    test = TestShards(shards.handler, count, grace=grace, exact_time=exact_time)
 
     # Bind the kinds to these shards again, since a worker or another test may have had them since `join`.
     shards._serve(shards._kinds)

@@ -62,6 +62,15 @@ const latest = { tick: 0, entry: 0, refusal: 0, strayEntries: new Map<number, nu
 
 let callers = 0;
 
+/** An HTTP request that has an `Idempotency-Key`. */
+export interface KeyedRequest {
+  readonly key: string;
+  /** Its method and its path, as in `POST /carts/ann`. */
+  readonly line: string;
+  /** If a gateway has sent it before and does not know if it ran: when it arrived again, by `performance.now()`. */
+  readonly repeatedAt: number | undefined;
+}
+
 export class Scope {
   /** The request's key, for the log. */
   key: string | undefined;
@@ -73,6 +82,7 @@ export class Scope {
   isOver = false;
   /** Whether a gateway has sent the request without routing it by a key. */
   isUnrouted = false;
+  keyed: KeyedRequest | undefined;
   /** Whether a live object has taken the request's socket or stream. That object then closes it in a hand-over. */
   isLive = false;
   /** The last `ObjectError` of each code that was thrown at the request. */
@@ -148,6 +158,12 @@ export class Scope {
   /** Keeps the request's remaining work from entering shards, because its caller is being told that nothing ran. */
   bar(): void {
     this.#barredUntil = performance.now() + BARRED_MS;
+  }
+
+  /** Whether a gateway has repeated the request. The mark outlasts a short request, to cover its leftover work. */
+  get isRepeat(): boolean {
+    const since = this.keyed?.repeatedAt;
+    return since !== undefined && (!this.isOver || performance.now() < since + BARRED_MS);
   }
 
   get barred(): boolean {

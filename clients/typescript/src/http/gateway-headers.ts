@@ -1,6 +1,7 @@
 /** Reads the headers that a gateway adds for the middleware, and hides them from the application. */
 
 import type { IncomingMessage } from "node:http";
+import type { KeyedRequest } from "../core/scope.js";
 
 export const MEMBER_HEADER = "leasehold-member";
 /** With the value `added`, the request's `Expect` is the gateway's own. */
@@ -35,6 +36,14 @@ export function takeGatewayHeaders(request: IncomingMessage): GatewayHeaders {
   }
   Object.defineProperty(request, "headersDistinct", DISTINCT);
   return taken;
+}
+
+/** Reads the request's `Idempotency-Key`, and whether a gateway repeats the request under it. */
+export function keyedRequest({ headers, method, url = "" }: IncomingMessage): KeyedRequest | undefined {
+  const key = headers["idempotency-key"];
+  if (typeof key !== "string") return undefined;
+  const repeatedAt = "leasehold-repeat" in headers ? performance.now() : undefined;
+  return { key, line: `${method} ${url.split("?", 1)[0]}`, repeatedAt };
 }
 
 /**

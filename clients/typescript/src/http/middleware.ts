@@ -19,7 +19,7 @@ import { type Problem, problem } from "../responses/problem.js";
 import { Attachment } from "./attachment.js";
 import { answerCall, type CallServer, isCall } from "./calls.js";
 import type { Exchange, KeyedEntry, Receiver } from "./exchange.js";
-import { type GatewayHeaders, takeGatewayHeaders } from "./gateway-headers.js";
+import { type GatewayHeaders, keyedRequest, takeGatewayHeaders } from "./gateway-headers.js";
 import { intercept, type Method, observeListeners } from "./intercept.js";
 import { gatewayKey, InvalidKey, type KeyFunction } from "./keys.js";
 import { PlainExchange } from "./plain.js";
@@ -192,6 +192,7 @@ export class Middleware<S, L> {
     const { request, receiver } = exchange;
     const isFromGateway = gateway.member !== undefined;
     exchange.scope.isUnrouted = isFromGateway && !request.headers["leasehold-key"];
+    exchange.scope.keyed = keyedRequest(request);
     const isKeylessUpload = exchange.scope.isUnrouted && gateway.expects;
     const memberAnswer = checkMember(request, gateway, receiver.memberId);
     if (memberAnswer) return exchange.answer(memberAnswer);

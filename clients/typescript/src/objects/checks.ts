@@ -12,6 +12,8 @@ import { isSchema } from "./values/schema.js";
 const MAX_BYTES = { key: 1024, after: 1024, before: 1024, idempotencyKey: 256, name: 256 };
 const MAX_TIMEOUT_MS = 3_600_000;
 const NAME = /^[\w.-]{1,128}$/;
+export const ONLY_STRICT =
+  "true, or no such option: a write that would lose data always fails; to drop a stored field, use migrate";
 const A_NAME = '1 to 128 letters, digits, ".", "_" or "-"';
 const MAX_ALARMS = 4096;
 const MAX_TRIES = 1_000_000;
@@ -166,9 +168,9 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
   for (const [name, value] of Object.entries({ onAlarm, parse, migrate })) {
     if (value !== undefined && typeof value !== "function") refuse(name, value, "a function");
   }
-  for (const [name, value] of Object.entries({ strict, strictValues, storeInitial })) {
-    if (value !== undefined && typeof value !== "boolean") refuse(name, value, "true or false");
-  }
+  checkStrict({ strict, strictValues });
+  if (storeInitial !== undefined && typeof storeInitial !== "boolean")
+    refuse("storeInitial", storeInitial, "true or false");
   checkEntryOptions(entries);
 
   if (parse && codec) refuse("parse", parse, "either parse or codec");
@@ -177,6 +179,13 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
   }
 
   checkUpTo("maxAlarms", maxAlarms, MAX_ALARMS);
+}
+
+/** Throws unless each of these options is `true` or left out, which is the only behaviour. */
+export function checkStrict(options: Record<string, unknown>): void {
+  for (const [name, value] of Object.entries(options)) {
+    if (value !== undefined && value !== true) refuse(name, value, ONLY_STRICT);
+  }
 }
 
 export function checkUpTo(name: string, value: number, max: number, min = 1): void {

@@ -90,6 +90,7 @@ export interface Change extends WireState {
   alarm?: number | null;
   delete?: true;
   idempotency_key?: string;
+  request_line?: string;
   result?: string;
   entries?: EntryChanges[];
   sends?: Send[];
@@ -103,7 +104,15 @@ export type Commit = { type: "commit"; version: WireInteger; base?: string } & A
 export type LocalQuestion =
   | Commit
   | (Address & { type: "operate"; run: number })
-  | (Address & ({ type: "load" } | { type: "result"; idempotency_key: string } | ({ type: "entries" } & EntriesQuery)));
+  | ResultQuestion
+  | (Address & ({ type: "load" } | ({ type: "entries" } & EntriesQuery)));
+
+export interface ResultQuestion extends Address {
+  type: "result";
+  idempotency_key: string;
+  /** The method and the path of the HTTP request that the key belongs to. */
+  request_line?: string;
+}
 
 export interface Call extends Target {
   type: "call";

@@ -32,8 +32,6 @@ export class Calls {
   readonly #setup: Setup;
   /** The idempotency keys of the calls that are running. */
   readonly #running = new Set<string>();
-  /** The methods for which a reused key has been logged. */
-  readonly #warned = new Set<string>();
   #nextChange = new Deferred();
 
   constructor(setup: Setup) {
@@ -119,22 +117,14 @@ export class Calls {
     this.#nextChange = new Deferred();
   }
 
-  /**
-   * Checks whether the idempotency key `id` was used before with other arguments. If so, this returns a refusal under
-   * `strictIdempotency`. Without that option it only warns, once for each method.
-   */
+  /** Returns a refusal if the idempotency key `id` was used before with other arguments. */
   #checkReuse({ kind, key, method, args }: Call, id: string): Verdict | undefined {
-    const { database, logger, strictIdempotency } = this.#setup;
-    if (canonical(JSON.parse(database.argumentsOf(id) ?? args)) === canonical(JSON.parse(args))) return undefined;
+    const first = this.#setup.database.requestOf(id) ?? args;
+    if (canonical(JSON.parse(first)) === canonical(JSON.parse(args))) return undefined;
 
-    const name = `${kind}.${method}`;
-    const message = `${name} of ${JSON.stringify(key)}: the idempotency key was used before with other arguments`;
-    if (strictIdempotency) return { code: "INVALID_ARGUMENT", message };
-    if (!this.#warned.has(name)) {
-      logger.warn(`leasehold: ${message}, so the call gets the first outcome. The option strictIdempotency refuses it`);
-    }
-    this.#warned.add(name);
-    return undefined;
+    const name = `${kind}.${method} of ${JSON.stringify(key)}`;
+    const message = `${name}: the idempotency key was used before with other arguments`;
+    return { code: "INVALID_ARGUMENT", message };
   }
 
   /** Runs the call once. At the deadline it withdraws the run, which works only if the method has not begun. */

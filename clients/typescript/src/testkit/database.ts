@@ -36,7 +36,7 @@ export class TestDatabase {
   /** Unix milliseconds. Only `advance` moves it. */
   now = Date.now();
   readonly #rows = new Map<string, Row>();
-  readonly #results = new Map<string, { result: string | undefined; args?: string; until: number }>();
+  readonly #results = new Map<string, { result: string | undefined; request?: string; until: number }>();
   #lives = 0;
 
   keys({ kind, after = "", limit }: Keys): string[] {
@@ -55,13 +55,13 @@ export class TestDatabase {
     return stored && stored.until > this.now ? stored.result : undefined;
   }
 
-  /** The arguments of the call whose outcome is kept under `id`. */
-  argumentsOf(id: string): string | undefined {
-    return this.#results.get(id)?.args;
+  /** What the result under `id` belongs to: a call's arguments, or a block's HTTP method and path. */
+  requestOf(id: string): string | undefined {
+    return this.#results.get(id)?.request;
   }
 
-  keep(id: string, result: string | undefined, args?: string): void {
-    this.#results.set(id, { result, args, until: this.now + KEEP_RESULTS_MS });
+  keep(id: string, result: string | undefined, request?: string): void {
+    this.#results.set(id, { result, request, until: this.now + KEEP_RESULTS_MS });
   }
 
   retryAfter(last: Retry | undefined): Retry {
@@ -72,7 +72,7 @@ export class TestDatabase {
   /** Applies a commit, and returns the row's new version. */
   apply(line: Commit): number {
     const { json, bytes, alarm, entries, idempotency_key, result } = line;
-    if (idempotency_key) this.keep(idOf(line, idempotency_key), result);
+    if (idempotency_key) this.keep(idOf(line, idempotency_key), result, line.request_line);
     if (line.delete) this.#rows.delete(idOf(line));
 
     const row = this.row(line) ?? this.#newRow(line);

@@ -12,7 +12,16 @@ import { unscoped } from "../core/scope.js";
 import { Changes } from "../core/waiting.js";
 import type { Failure } from "../core/wire.js";
 import type { ObjectsLayer } from "../objects/layer.js";
-import type { Answer, Commit, Emit, LocalQuestion, Outgoing, Reading, Verdict } from "../objects/wire.js";
+import type {
+  Answer,
+  Commit,
+  Emit,
+  LocalQuestion,
+  Outgoing,
+  Reading,
+  ResultQuestion,
+  Verdict,
+} from "../objects/wire.js";
 import { Alarms } from "./alarms.js";
 import { ATTEMPT_ENDED, Calls, TRY_AGAIN_MS, unreachable } from "./calls.js";
 import { idOf, TestDatabase } from "./database.js";
@@ -251,13 +260,21 @@ export class TestHolder {
     }
 
     if (line.type === "commit") return this.#commit(line, to);
-    if (line.type === "result") {
-      return { type: "result", to, result: this.database.result(idOf(line, line.idempotency_key)) };
-    }
+    if (line.type === "result") return this.#result(line, to);
     const row = this.database.row(line);
     if (line.type === "entries") return { type: "entries", to, entries: row?.entries.select(line) ?? [] };
     const logs = row && Object.fromEntries(row.entries.logs);
     return { type: "object", to, version: row?.version ?? 0, ...row?.state, alarm: row?.alarm, logs };
+  }
+
+  #result(line: ResultQuestion, to: number): Answer | Failure {
+    const id = idOf(line, line.idempotency_key);
+    const result = this.database.result(id);
+    const first = result === undefined ? undefined : this.database.requestOf(id);
+    if (first === undefined || first === (line.request_line ?? first)) return { type: "result", to, result };
+
+    const message = "idempotency_key: it was used for another HTTP method or path";
+    return { type: "error", to, code: "INVALID_ARGUMENT", message };
   }
 
   #commit(line: Commit, to: number): Answer | Failure {

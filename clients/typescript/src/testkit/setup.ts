@@ -9,7 +9,6 @@ import type { Runner } from "./runner.js";
 export interface HolderOptions {
   readonly objects: ObjectsLayer;
   readonly logger: Logger;
-  readonly strictIdempotency: boolean;
   readonly exactTime: boolean;
   readonly shardOf: (key: string) => number;
   /** The assignment of the key's shard, unless the executor's lease has run out. */

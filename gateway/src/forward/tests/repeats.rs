@@ -33,6 +33,17 @@ async fn f2_an_unknown_outcome_gets_one_more_try_and_refusals_do_not_use_it_up()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a3_a_repeat_is_marked_if_it_may_have_run_and_may_write() {
+    for (method, first, is_marked) in
+        [("POST", Act::Crash, true), ("PUT", Act::Withhold, true), ("POST", LOADING, false), ("GET", Act::Crash, false)]
+    {
+        let world = World::scripted(&[first, Act::Mirror]).await;
+        let answer = world.send(request(method, 0).header("idempotency-key", "a"), Vec::new().into()).await;
+        assert_eq!((answer.status().as_u16(), answer.headers().contains_key("leasehold-repeat")), (200, is_marked));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_unknown_outcome_from_the_middleware_is_not_blamed_on_a_lost_shard_alone() {
     let world = World::scripted(&[Act::Withhold]).await;
     let (_, problem) = world.ask(request("POST", 0)).await;

@@ -6,7 +6,6 @@
 //! A caller repeats a call that got no answer, and the method must still take effect only once. So its commit stores
 //! the outcome under the call's id, and the database refuses a second commit under that id.
 
-mod arguments;
 mod bundles;
 mod deliveries;
 mod follow;
@@ -27,9 +26,9 @@ pub use operations::{MIGRATE_METHOD, WOULD_MIGRATE_METHOD};
 pub use runs::{Run, Runner, Successor};
 pub(crate) use watches::Watches;
 
+use crate::fingerprint::Fingerprint;
 use crate::metrics::{MethodRun, Metrics, Origin, RunTimes};
 use crate::wire::{Answer, AttemptId, CLOCK_MARGIN, Remainder, Request, Wants};
-use arguments::Arguments;
 use bundles::Uncollected;
 use deliveries::Delivery;
 use futures::FutureExt;
@@ -67,7 +66,6 @@ pub(crate) struct Owner {
     pub watches: Arc<Watches>,
     pub shards: AnyShards,
     pub runs: Runs,
-    pub arguments: Arguments,
     pub stopwatches: Arc<Stopwatches>,
     pub metrics: Metrics,
     timings: Timings,
@@ -104,7 +102,6 @@ impl Owner {
             watches: Arc::new(Watches::new(storage, &shards)),
             shards,
             runs: Runs::default(),
-            arguments: Arguments::default(),
             stopwatches: Stopwatches::new(storage.clock()),
             metrics: metrics.clone(),
             timings: Timings::default(),
@@ -302,6 +299,8 @@ impl Owner {
         };
         run.stopwatch = timing.as_ref().map(|it| it.stopwatch.clone());
 
+        let fingerprint = Fingerprint::of_call(&id, &run.args);
+
         // Only a call that may have run before needs to look for a stored outcome.
         let twin = self.twins.enter(&run.object, &id, deadline).await?;
         if (run.keep || twin.has_waited)
@@ -312,7 +311,10 @@ impl Owner {
                     "an operator has deleted the object with the call's outcome".to_owned(),
                 ));
             }
-            self.arguments.compare(&self.storage, &run, &id).boxed().await?;
+            if let Some(own) = &fingerprint {
+                let other = format!("{} with other arguments", run.method);
+                own.check(&self.storage, &run.lease, &run.object, &other, self.storage.deadline()).boxed().await?;
+            }
             return Ok(timings::answer(outcome, timing));
         }
 
@@ -323,7 +325,7 @@ impl Owner {
         }
 
         let origin = if attempt.is_some() { Origin::Task } else { Origin::Call };
-        let arguments = arguments::record(&id, &run.args);
+        let arguments = fingerprint.map(|it| it.0);
         let ticket = self.runs.open(&run.object, Completion::Call { arguments, id, expiry, attempt })?;
         let (ended, _) = self.run_counted(ticket, run, origin, deadline).await?;
         ended.map(|outcome| timings::answer(outcome, timing))

@@ -195,7 +195,8 @@ impl Scripts {
             ("clear", _) => state.clear(),
             ("give", _) => given.push(first),
             ("publish", _) => turn.publish(&first)?,
-            ("delete", _) => turn.delete(),
+            // This is what `Turn::delete` and the attribute `object` do.
+            ("delete", _) => turn.delete_with_state(state),
             ("cancel", _) => turn.cancel(text(&first))?,
             ("alarm", _) => turn.set_alarm((!first.is_null()).then(|| turn.now() + millis(&first))),
             ("send", _) => {

@@ -48,7 +48,7 @@ const server = createServer(async (request, response) => {
   }
 });
 
-const shards = await join({ kinds: [notes], strict: true });
+const shards = await join({ kinds: [notes] });
 new ShardMiddleware(shards).attach(server);
 new WebSocketServer({ server }).on("connection", (socket, request) => {
   const { pathname, searchParams } = new URL(request.url, "http://localhost");

@@ -76,5 +76,5 @@ async def read(key: str, action: str):
     return await notes.at(key).read() if action == "saved" else key in live_keys
 
 
-app.add_middleware(ShardMiddleware, shards=leasehold.join(kinds=[notes], strict=True))
+app.add_middleware(ShardMiddleware, shards=leasehold.join(kinds=[notes]))
 uvicorn.run(app, host=os.environ["HOST"], port=int(os.environ["PORT"]), log_level="warning")

@@ -5,6 +5,7 @@ request has entered no shard. A context variable carries the caller's record to 
 """
 
 from contextvars import Context, ContextVar, copy_context
+from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 from .clock import now
@@ -38,6 +39,15 @@ class LiveSocket(Protocol):
         """Gives the socket only a moment to write its last output once it is closed, because a hand-over waits."""
 
 
+@dataclass(frozen=True, slots=True)
+class KeyedRequest:
+    """An HTTP request that has an `Idempotency-Key`."""
+
+    key: str
+    # Its method and its path, as in `POST /carts/ann`.
+    line: str
+
+
 class Caller:
     """The record of one caller. Its tasks and threads share the record through `current`."""
 
@@ -56,6 +66,11 @@ class Caller:
         self.barred_until = 0.0
         # Whether a gateway has sent the caller to any process, because it found no key in the request.
         self.is_routed_without_key = False
+        self.keyed: KeyedRequest | None = None
+
+    def is_repeat(self) -> bool:
+        """Whether a gateway has sent the caller's request before, and does not know if it ran."""
+        return False
 
     def key_for_log(self) -> str | None:
         """The key of the caller's request, while that runs. Any thread may ask."""

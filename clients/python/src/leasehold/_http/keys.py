@@ -38,13 +38,19 @@ def gateway_key(scope: Scope) -> str | None:
     return one_key(KEY_HEADER, header_values(scope, KEY_HEADER))
 
 
+def raw_path(scope: Scope) -> bytes:
+    """The request's path as it was sent, without its query."""
+    target: bytes = scope.get("raw_path") or quote(scope["path"]).encode()
+    return target.partition(b"?")[0]
+
+
 def paths(scope: Scope) -> Iterator[list[bytes]]:
     """Yields up to three readings of the request's path, each as a list of segments.
 
     They are the path below the server's root path, the whole path, and the path below a mount.
     """
     # In the raw path, a slash within the key is still encoded.
-    whole = (scope.get("raw_path") or quote(scope["path"]).encode()).partition(b"?")[0].split(b"/")
+    whole = raw_path(scope).split(b"/")
     mount = scope.get("root_path", "")
     # Starlette adds a mount to `root_path`, and keeps the server's in `app_root_path`.
     for root in dict.fromkeys((scope.get("app_root_path", mount), "", mount)):

@@ -4,12 +4,12 @@ import asyncio
 import math
 from collections.abc import Callable
 
-from .._core.caller import Caller, Latest, LiveSocket, current
+from .._core.caller import Caller, KeyedRequest, Latest, LiveSocket, current
 from .._core.clock import now
 from .._core.interface import Membership
 from .._core.not_mine import NotMine
 from .._core.responses import ErrorWithResponse
-from .keys import BadKey, gateway_key
+from .keys import BadKey, gateway_key, header_values, raw_path
 from .types import Scope
 from .uvicorn import UvicornSocket
 
@@ -29,6 +29,7 @@ class Request(Caller):
         self._uvicorn_socket = uvicorn_socket
         self._began = now()
         self.is_from_gateway = False
+        self._is_repeat = False
         # The request's scope until the request is over, and its key if the middleware has read one.
         self.scope: Scope | None = scope
         self.key: str | None = None
@@ -41,6 +42,16 @@ class Request(Caller):
         self.live_socket: LiveSocket | None = None
         self.live_until = -math.inf
         self.on_connection_end: Callable[[], None] | None = None
+
+    def note_idempotency_key(self, scope: Scope) -> None:
+        """Reads the `Idempotency-Key` that `scope` has."""
+        key = header_values(scope, "idempotency-key")[0].decode("latin-1")
+        self.keyed = KeyedRequest(key, f"{scope.get('method', 'GET')} {raw_path(scope).decode('latin-1')}")
+        self._is_repeat = bool(header_values(scope, "leasehold-repeat"))
+
+    def is_repeat(self) -> bool:
+        # The mark outlasts a short request, for the sake of its leftover tasks.
+        return self._is_repeat and (self.scope is not None or now() < self._began + BARRED_S)
 
     def key_for_log(self) -> str | None:
         if (scope := self.scope) is None:

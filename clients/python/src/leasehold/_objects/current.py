@@ -38,7 +38,6 @@ class Runtime:
             self._check_room_for_tasks(len(kind.tasks))
         if self._kinds.setdefault(kind.name, kind) is not kind:
             raise InvalidOption(f"kind {kind.name} is declared already; keep what the first call returned")
-        kind.rules.is_process_strict = self._options.get("strict", False)
 
         store = self.store
         if store.channel.write is not None:

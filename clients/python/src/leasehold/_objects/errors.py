@@ -25,7 +25,7 @@ RESPONSES = {
     "NESTED_TURN": (500, "a turn was opened inside another"),
     "BACKLOG_FULL": (429, "too many messages of this object wait for their receiver"),
     "UNKNOWN_METHOD": (501, "the object's owner lacks the method"),
-    "INVALID_ARGUMENT": (400, "the arguments do not fit the method"),
+    "INVALID_ARGUMENT": (400, "the arguments do not fit the method, or the idempotency key belongs to another request"),
     "UNREACHABLE": (503, "the object's owner was not reached in time"),
     "NOT_FOUND": (404, "the object does not exist"),
     "ATTEMPT_ENDED": (409, "the attempt of the task has ended"),

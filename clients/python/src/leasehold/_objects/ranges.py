@@ -13,7 +13,7 @@ from .owner.draft import Position
 from .values.binary import from_json_with_bytes
 from .values.json import BadValue
 from .values.outline import Node
-from .values.rules import Migrate, Rules, parser
+from .values.rules import Migrate, Rules, parser, with_unknown_fields
 from .values.typed import bounded, converted, values_of
 
 MAX_NUMBER = 2**63 - 1
@@ -69,11 +69,11 @@ class Named:
         `unknown` is the result of `unknown_fields` for the entry that was read. Those fields are added to the text.
         """
         try:
-            text = self.values.encode(value, rules, key, f"{self.name}[]", self._parse)
+            text = self.values.encode(value, rules, key, self._parse)
             if unknown is None:
                 return text
             decode = partial(self.values.decode, parse=self._parse)
-            return bounded(converted(rules.carry, key, value, text, unknown, decode))
+            return bounded(converted(with_unknown_fields, value, text, unknown, decode))
         except BadValue as error:
             why = f"{position!r:.64}]{error.path} cannot be encoded: {error}"
             raise self.invalid(why, too_large=error.too_large) from error

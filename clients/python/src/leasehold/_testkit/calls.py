@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 from decimal import Decimal
 
 from .._core.assignment import Assignment
@@ -16,8 +15,6 @@ from .._core.channel import Message, failure
 from .._objects.errors import TOO_LARGE_MARK
 from .runner import RETRY_CODES, Runner, not_served
 from .tables import Name, Tables, name_in
-
-log = logging.getLogger("leasehold")
 
 # A call that is withdrawn at its deadline waits a little for the executor to confirm that it has not run. The wait is
 # counted in steps, so that one long pause of a busy machine cannot use it all up.
@@ -54,8 +51,6 @@ class Calls:
         self.open: dict[PretendCall, None] = {}
         # The idempotency keys under which a call is running, each with its object and its method.
         self.running: set[tuple[Name, str, str]] = set()
-        # The methods whose idempotency keys were reused with other arguments.
-        self.warned: set[str] = set()
 
     def receive(self, line: Message, of_attempt: set[PretendCall] | None = None) -> None:
         """Begins a call.
@@ -139,14 +134,9 @@ class PretendCall:
         line = self._line
         if self._id is not None and _json_value(calls.tables.arguments[self._id]) != _json_value(line["args"]):
             method = f"{line['kind']}.{line['method']}"
-            why = f"{method}: the idempotency key was used before with other arguments"
-            if calls.tables.strict_idempotency:
-                self._fail("INVALID_ARGUMENT", why)
-                return
-            if method not in calls.warned:
-                calls.warned.add(method)
-                log.warning("%s, so the call gets the first outcome. strict_idempotency refuses such calls", why)
-        self._answer(_outcome_answer(outcome))
+            self._fail("INVALID_ARGUMENT", f"{method}: the idempotency key was used before with other arguments")
+        else:
+            self._answer(_outcome_answer(outcome))
 
     def is_wanted(self) -> bool:
         return not self._attempt_has_ended

@@ -115,14 +115,24 @@ class PretendStore(Tables):
                 logs = self.life(name_in(request)).logs
                 return {"type": "object", **self.row(name_in(request))} | ({"logs": dict(logs)} if logs else {})
             case "result":
-                result = self.result(name_in(request), None, request["idempotency_key"])
-                return {"type": "result"} | ({} if result is None else {"result": result})
+                return self._answer_result(request)
             case "keys":
                 return {"type": "keys", "keys": self.keys(request)}
             case "entries":
                 return {"type": "entries", "entries": self.entries(request)}
             case _:
                 return self._answer_commit(request)
+
+    def _answer_result(self, request: Message) -> Message:
+        name = name_in(request)
+        result = self.result(name, None, request["idempotency_key"])
+        if result is None:
+            return {"type": "result"}
+
+        first = self.request_lines[name, request["idempotency_key"]]
+        if first is not None and request.get("request_line", first) != first:
+            return failure("INVALID_ARGUMENT", "idempotency_key: it was used for another HTTP method or path")
+        return {"type": "result", "result": result}
 
     def _answer_commit(self, request: Message) -> Message:
         assert self._runner is not None

@@ -52,7 +52,8 @@ class Tables:
         self._lives: dict[Name, Life] = {}
         # The arguments of the call that stored each result, as JSON text.
         self.arguments: dict[tuple[Name, str, str], str] = {}
-        self.strict_idempotency = False
+        # The method and the path of the request that stored each block's result, if it had any.
+        self.request_lines: dict[tuple[Name, str], str | None] = {}
         self.exact_time = False
         # The first failure that no step of the test has raised yet.
         self.failure: LeaseholdError | None = None
@@ -116,6 +117,7 @@ class Tables:
         name = name_in(request)
         if "idempotency_key" in request:
             self.keep_result(name, None, request["idempotency_key"], request["result"])
+            self.request_lines[name, request["idempotency_key"]] = request.get("request_line")
 
         changes = {field: request[field] for field in ("json", "bytes", "alarm") if field in request}
         if request.get("delete"):

@@ -17,6 +17,7 @@ import { callOptionsIn, checkKey, checkName } from "../checks.js";
 import type { CallOptions, KeysOptions } from "../definitions/api.js";
 import { encodeArguments, type MethodDefinition } from "../definitions/definition.js";
 import { asNotRun, MethodError, NotFound, NotRun, noted, ObjectError, Rejected } from "../errors.js";
+import { checkRepeat } from "../idempotency.js";
 import type { Pacer } from "../pacer.js";
 import { keysRange } from "../ranges.js";
 import type { Store } from "../store.js";
@@ -59,9 +60,7 @@ export class Caller {
       const definition = typeof method === "object" ? method : undefined;
       const name = definition?.name ?? checkName("method", method);
       checkKey("key", key);
-      const text =
-        definition?.encodeArguments(args, definition.kind.binding.encoding.defaultPolicy) ??
-        encodeArguments(`${kind}.${name}`, args);
+      const text = definition?.encodeArguments(args) ?? encodeArguments(`${kind}.${name}`, args);
 
       const line: Call = { type: "call", kind, key, method: name, args: text, timeout_ms: timeoutMs };
       if (idempotencyKey) line.idempotency_key = idempotencyKey;
@@ -70,6 +69,7 @@ export class Caller {
       const attempt = currentStopwatch()?.attempt;
       if (attempt) line.attempt = attempt.number;
 
+      checkRepeat(line.idempotency_key);
       enterCall();
       return await traceCall(line, async (trace) => {
         line.trace = trace;

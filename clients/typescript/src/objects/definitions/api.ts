@@ -47,24 +47,17 @@ export interface KindOptions<T, Stored = unknown> {
    */
   // biome-ignore lint/suspicious/noExplicitAny: A row may have any earlier shape, which the function's own type names.
   migrate?: (stored: any) => unknown;
-  /**
-   * Stored JSON may have keys that `parse` strips, and those normally stay in the row. If this is set, a turn that
-   * would drop such a key fails. Otherwise the loss is logged once. Default: the option `strict` of `join`.
-   */
+  /** Can only be `true`. A turn fails if it would drop a stored key that `parse` strips. */
   strict?: boolean;
-  /**
-   * Refuses to write a state, entry, argument, result or refusal if its schema would strip one of its fields. Also
-   * decodes each new state with the codec, and refuses it if that fails. Without it, a stripped field is logged once,
-   * and the codec is not tested. Default: the option `strict` of `join` or `connect`.
-   */
+  /** Can only be `true`. A value is refused if its schema would strip a field, or its codec cannot decode it. */
   strictValues?: boolean;
   /**
    * The options of logs and maps, by their names. Default: an entry is any JSON value, and is read as it was stored.
    */
   entries?: Readonly<Record<string, EntryOptions>>;
   /**
-   * Stores a new object at its first turn, even if the turn changes nothing. Set it if `initial` generates an id or
-   * reads the clock, because each load would otherwise give a different state. Default: `false`.
+   * Stores a new object at its first turn, even if the turn changes nothing. That also happens without this option
+   * if two calls of `initial` differ. Default: `false`.
    */
   storeInitial?: boolean;
   /**
@@ -92,8 +85,8 @@ export interface Turn<T, E = any> {
   /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
   readonly signal: AbortSignal;
   /**
-   * Removes the row, the alarm, entries, timers and tasks when the turn commits. A state, an alarm or a timer that is
-   * set after it is dropped, with one warning. A new entry or task throws `INVALID_STATE`. Messages are still sent.
+   * Removes the row, the alarm, entries, timers and tasks when the turn commits. Messages are still sent. Setting a
+   * state, an alarm or a timer after it fails the turn with `INVALID_STATE`, and so does adding an entry or a task.
    */
   delete(): void;
   /** The time for which the timer was set, if one began this turn. */

@@ -16,7 +16,7 @@ import { parseWithBytes } from "../values/bytes.js";
 import { type Encoding, encodeValue, type ValueName } from "../values/encoding.js";
 import { fromJsonWithBytes, toJsonWithBytes } from "../values/json.js";
 import { type Schema, validate } from "../values/schema.js";
-import { checkReadBack, type LossPolicy } from "../values/stripped.js";
+import { checkReadBack } from "../values/stripped.js";
 import { MIGRATE_METHOD, type TaskLine } from "../wire.js";
 import type { KindOptions } from "./api.js";
 import { Method } from "./method.js";
@@ -165,14 +165,14 @@ export abstract class Signature {
    * Encodes the arguments, and checks them as their receiver will. A message that its receiver refuses would hold up
    * all later messages between the same two objects for ever.
    */
-  encodeArguments(args: readonly unknown[], defaults: LossPolicy): string {
+  encodeArguments(args: readonly unknown[]): string {
     const text = encodeArguments(this.fullName, args);
     if (!this.argumentSchemas) return text;
 
     const read = this.decodeArguments(text);
     try {
       for (const [at, written] of (parseWithBytes(text) as unknown[]).entries()) {
-        this.#checkReadBack(`argument ${at + 1}`, written, read[at], defaults);
+        checkReadBack(`argument ${at + 1} of ${this.fullName}`, written, read[at]);
       }
     } catch (cause) {
       throw invalidArgument(this.fullName, cause);
@@ -184,21 +184,20 @@ export abstract class Signature {
    * Encodes a result, a refusal or an item. The schema checks it as it will arrive, so nothing is stored that its
    * reader refuses.
    */
-  protected encodeChecked(name: ValueName, value: unknown, schema: Schema | undefined, defaults: LossPolicy): string {
+  protected encodeChecked(name: ValueName, value: unknown, schema: Schema | undefined): string {
     const text = encodeValue(name, value);
     if (!schema) return text;
 
     try {
-      this.#checkReadBack(`the ${name}`, parseWithBytes(text), validate(name, schema, parseWithBytes(text)), defaults);
+      checkReadBack(
+        `the ${name} of ${this.fullName}`,
+        parseWithBytes(text),
+        validate(name, schema, parseWithBytes(text)),
+      );
     } catch (cause) {
       throw new ObjectError("INVALID_STATE", `${this.fullName}: ${describe(cause)}`, { cause });
     }
     return text;
-  }
-
-  #checkReadBack(what: string, written: unknown, read: unknown, defaults: LossPolicy): void {
-    const { strictValues = defaults.strictValues } = this.kind.options;
-    checkReadBack(`${what} of ${this.fullName}`, written, read, { ...defaults, strictValues });
   }
 }
 
@@ -216,8 +215,8 @@ export class MethodDefinition extends Signature {
     this.#refusal = settings.refusal;
   }
 
-  encodeResult(value: unknown, defaults: LossPolicy): string {
-    return this.encodeChecked("result", value ?? null, this.#result, defaults);
+  encodeResult(value: unknown): string {
+    return this.encodeChecked("result", value ?? null, this.#result);
   }
 
   /** The result as the caller gets it. */
@@ -225,8 +224,8 @@ export class MethodDefinition extends Signature {
     return this.#result ? validate("result", this.#result, value) : value;
   }
 
-  encodeRefusal(data: unknown, defaults: LossPolicy): string {
-    return this.encodeChecked("refusal", data, this.#refusal, defaults);
+  encodeRefusal(data: unknown): string {
+    return this.encodeChecked("refusal", data, this.#refusal);
   }
 
   /** The data of a rejection as the method declares it. It returns nothing if there is none, or if it does not fit. */
@@ -272,9 +271,9 @@ export class TaskFunction extends Signature {
     throw invalidField("output", `the task ${this.fullName} has none; define it with the option output`, NotRun);
   }
 
-  encodeItem(value: unknown, defaults: LossPolicy): string {
+  encodeItem(value: unknown): string {
     this.checkHasOutput();
-    return this.encodeChecked("item", value, this.#item, defaults);
+    return this.encodeChecked("item", value, this.#item);
   }
 
   decodeItem(text: string): unknown {
@@ -290,10 +289,10 @@ export class TaskFunction extends Signature {
    * Encodes the task's result as the argument of `then`, and checks it now. If `then` refused the argument later, its
    * delivery would fail for ever. Without `then`, nobody reads the result.
    */
-  encodeResult(value: unknown, defaults: LossPolicy): string {
+  encodeResult(value: unknown): string {
     try {
       // `slice` removes the brackets of the list of arguments.
-      return this.#then?.encodeArguments([value ?? null], defaults).slice(1, -1) ?? "null";
+      return this.#then?.encodeArguments([value ?? null]).slice(1, -1) ?? "null";
     } catch (cause) {
       const message = `result: it cannot be sent to ${describe(cause)}`;
       throw new ObjectError("INVALID_STATE", message, { cause }).withFacts({ field: "result" });

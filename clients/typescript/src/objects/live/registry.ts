@@ -12,6 +12,7 @@ import type { Awaitable } from "../../core/service.js";
 import { isThenable } from "../../core/waiting.js";
 import { checkKey } from "../checks.js";
 import { invalidField, ObjectError } from "../errors.js";
+import { checkRepeat } from "../idempotency.js";
 import type { LocalKind } from "../owner/local.js";
 import type { Live, LiveData, LiveInput, LiveSocket } from "./api.js";
 import { BackOff } from "./back-off.js";
@@ -81,6 +82,7 @@ export class Registry {
     if (typeof work !== "function") throw new TypeError("work: expected a function");
     if (blockAssignment()) throw new ObjectError("NESTED_TURN", "use was called inside a turn; publish an event");
     checkKey("key", key);
+    checkRepeat(undefined);
     if (this.#isUnrouted(key)) throw invalidField("key", `${ROUTING_ADVICE}`);
 
     const shard = membership.shardOf(key);

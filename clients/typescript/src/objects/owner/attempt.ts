@@ -102,7 +102,7 @@ export class Attempt {
       stopwatch.pausedFor(this.#call(method, values))) as Task["call"];
     const emitter = new Emitter(this.#kind.context, { number: this.#line.attempt, signal }, stopwatch, (item) => {
       this.#checkRunning();
-      return this.#function.encodeItem(item, this.#kind.encoding.defaultPolicy);
+      return this.#function.encodeItem(item);
     });
     const task: OutputTask = {
       id,
@@ -122,7 +122,7 @@ export class Attempt {
       signal.throwIfAborted();
 
       emitter.throwIfFailed();
-      return { verdict: returned(this.#function.encodeResult(value, this.#kind.encoding.defaultPolicy)) };
+      return { verdict: returned(this.#function.encodeResult(value)) };
     } catch (caught) {
       if (signal.aborted) return { verdict: thrown(signal.reason) };
       const error = readable(caught);
@@ -140,7 +140,7 @@ export class Attempt {
       checkOwnMethod(method, kind);
       const target = { kind, key, method: method.name };
 
-      const args = method.definition.encodeArguments(values, this.#kind.encoding.defaultPolicy);
+      const args = method.definition.encodeArguments(values);
       this.#checkRunning();
       enterCall();
 

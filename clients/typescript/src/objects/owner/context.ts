@@ -17,7 +17,6 @@ import { Stopwatches } from "./stopwatches.js";
 
 export interface ObjectsSetup extends CacheOptions {
   readonly storeTimeoutMs?: number;
-  readonly strict?: boolean;
   /** Unix milliseconds, for alarms. */
   readonly wallClock: () => number;
   /** Measures how long an object is idle, or a turn runs. */
@@ -34,8 +33,6 @@ export class OwnerContext {
   readonly logger: Logger;
   readonly watch: Watch;
   readonly holds = new Holds();
-  /** The default of each kind's `strict` and `strictValues`. */
-  readonly isStrictByDefault: boolean;
   readonly store: Store;
   readonly cache: Cache;
   readonly metrics: Metrics;
@@ -55,7 +52,6 @@ export class OwnerContext {
     this.heartbeat = membership.heartbeat;
     this.logger = membership.logger;
     this.watch = watch;
-    this.isStrictByDefault = setup.strict ?? false;
     this.store = new Store(this.logger, setup.storeTimeoutMs);
     this.cache = new Cache(setup, setup.steadyClock);
     this.metrics = new Metrics(this.cache);

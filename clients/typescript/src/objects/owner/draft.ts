@@ -11,7 +11,7 @@ import type { Turn } from "../definitions/api.js";
 import type { Signature, TaskFunction } from "../definitions/definition.js";
 import { Method } from "../definitions/method.js";
 import type { AnyEntries, Entries, Log, TimerOptions } from "../definitions/turn.js";
-import { invalidField, ObjectError } from "../errors.js";
+import { hasCode, invalidField, ObjectError } from "../errors.js";
 import { currentTraceparent } from "../traces.js";
 import { type Encoded, type Encoding, encodeAlarm, encodeValue, isSame } from "../values/encoding.js";
 import { EntryValues } from "../values/entry-values.js";
@@ -22,8 +22,6 @@ import { type EntrySource, TurnEntries, TurnLog } from "./entries.js";
 import type { LocalKind } from "./local.js";
 import type { Committed, Row } from "./object.js";
 import { partName, Writes } from "./writes.js";
-
-const ASSIGNED = "a state or an alarm that is assigned";
 
 /** How a method's turn came about. */
 export interface Cause {
@@ -66,8 +64,8 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   #entryValues: Map<string, EntryValues> | undefined;
   #alarm: Date | null;
   #alarmAssigned = false;
-  /** Set by `delete()`, with the state at that time. */
-  #deleted: { readonly state: T } | undefined;
+  /** Set by `delete()`, with the state at that time and its encoding. */
+  #deleted: { readonly state: T; readonly encoded: Encoded | undefined } | undefined;
   #closed = false;
 
   constructor(access: Access, kind: LocalKind<T>, row: Row, cause?: Cause) {
@@ -94,7 +92,8 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   set alarm(time: Date | null) {
-    if (time !== null) this.#warnIfDeleted(ASSIGNED);
+    this.#checkOpen();
+    if (time !== null) this.checkKept("alarm");
     this.#alarm = time;
     this.#alarmAssigned = true;
   }
@@ -113,7 +112,8 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   delete(): void {
-    this.#deleted ??= { state: this.state };
+    this.#checkOpen();
+    this.#deleted ??= { state: this.state, encoded: this.#tryToEncode() };
   }
 
   log(name: string): Log<unknown> {
@@ -129,7 +129,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   schedule(when: TimerOptions, method: Method, key: string, ...args: unknown[]): void {
-    this.#warnIfDeleted("a timer that is set");
+    this.checkKept("timer");
     const at = timerTime(when, this.now().getTime());
     this.writes.send({ ...this.#message(method, key, args), at, name: when.name });
   }
@@ -183,15 +183,12 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   checkKept(what: string): void {
-    if (!this.#deleted || this.#closed) return;
-    const advice = "to begin anew, send a message to this key";
-    const message = `${what}: it would be lost, because this turn has called delete(); ${advice}`;
-    throw new ObjectError("INVALID_STATE", message).withFacts({ field: what });
+    if (this.#deleted && !this.#closed) throw afterDelete(what);
   }
 
   valuesOf(collection: Collection, name: string): EntryValues {
     const id = partName(collection, name);
-    const values = this.#entryValues?.get(id) ?? new EntryValues(this.#encoding.entries(name), this.key);
+    const values = this.#entryValues?.get(id) ?? new EntryValues(this.#encoding.entries(name));
     this.#entryValues ??= new Map();
     this.#entryValues.set(id, values);
     return values;
@@ -212,21 +209,24 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   /**
-   * Notes that the block has ended. From now on, adding an entry or a message throws, since it would be lost silently.
+   * Notes that the block has ended. From now on, a write throws, since it would be lost silently.
    */
   close(): void {
     this.#closed = true;
+    Object.freeze(this);
   }
 
   /** Closes the turn, and returns what it has done. */
   finish(): Effect {
     this.close();
+    this.#checkProperties();
     const row = this.#row;
     const { version, stamp } = row;
     const writes = this.#writes?.isEmpty ? undefined : this.#writes;
 
     if (this.#deleted) {
-      if (!Object.is(this.state, this.#deleted.state)) this.#warnIfDeleted(ASSIGNED);
+      if (!Object.is(this.state, this.#deleted.state) || this.#differsFrom(this.#deleted.encoded))
+        throw afterDelete("state");
       const next = { version, stamp, state: undefined, alarm: null, logs: undefined };
       return { next, writes, changesState: false, alarmAssigned: false, deletes: true };
     }
@@ -237,19 +237,37 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     // An unchanged state is not written, unless the object is new and needs a row.
     const after = this.#encoding.encode(this.state);
     let { state } = row;
-    const isCreated = !state && (alarm !== null || this.#encoding.storeInitial || writes?.needsRow);
+    const isCreated = !state && (alarm !== null || this.#encoding.storesInitial || writes?.needsRow);
     const changesState = !isSame(after, this.#before);
     if (isCreated || changesState) {
-      state = this.#encoding.rowFor(this.key, this.state, after, this.#unknown);
+      state = this.#encoding.rowFor(this.state, after, this.#unknown);
     }
 
     const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
     return { next, writes, changesState, alarmAssigned: this.#alarmAssigned, deletes: false };
   }
 
-  #warnIfDeleted(what: string): void {
-    if (!this.#deleted) return;
-    this.#encoding.warnings.once([what], `${what} after delete() in the same turn is not stored`, this.key);
+  /** Refuses an assignment such as `turn.stat = 1`, which plain JavaScript allows. */
+  #checkProperties(): void {
+    const name = Object.keys(this).find((it) => it !== "key" && it !== "state");
+    if (name === undefined) return;
+    throw new ObjectError("INVALID_STATE", `${name}: a turn has no such property; only its state is stored`);
+  }
+
+  /** Returns nothing for a state that cannot be encoded. Its object can still be deleted. */
+  #tryToEncode(): Encoded | undefined {
+    try {
+      return this.#encoding.encode(this.state);
+    } catch (error) {
+      if (hasCode(error, "INVALID_STATE")) return undefined;
+      throw error;
+    }
+  }
+
+  /** Whether the state has changed. An encoding that differs each time, as with a nonce, shows no change. */
+  #differsFrom(earlier: Encoded | undefined): boolean {
+    const last = this.#tryToEncode();
+    return !isSame(last, earlier) && isSame(last, this.#tryToEncode());
   }
 
   #checkOpen(): void {
@@ -267,11 +285,17 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
       kind: receiver.kind.name,
       key,
       method: receiver.name,
-      args: receiver.encodeArguments(args, this.#encoding.defaultPolicy),
+      args: receiver.encodeArguments(args),
       trace: this.#cause ? this.#cause.traceparent : currentTraceparent(),
       spare: this.#cause?.isMessage || undefined,
     };
   }
+}
+
+function afterDelete(what: string): ObjectError {
+  const advice = "to begin anew, send a message to this key";
+  const message = `${what}: it would be lost, because this turn has called delete(); ${advice}`;
+  return new ObjectError("INVALID_STATE", message).withFacts({ field: what });
 }
 
 /** A random id from 1 to 2^63 - 1. */

@@ -12,8 +12,8 @@ import type { Code } from "../../core/watch/code.js";
 import { checkKey, checkSignal, idempotencyKeyIn } from "../checks.js";
 import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "../definitions/api.js";
 import { hasCode, noted, ObjectError, OutcomeUnknown } from "../errors.js";
+import { checkRepeat, requestLine } from "../idempotency.js";
 import { decodeResult, Encoding, encodeResult, storedForm } from "../values/encoding.js";
-import { Warnings } from "../values/warnings.js";
 import { Access } from "./access.js";
 import { countError } from "./block-ends.js";
 import type { OwnerContext } from "./context.js";
@@ -34,15 +34,17 @@ export class LocalKind<T> implements Objects<T> {
   readonly #membership: Membership;
   readonly #stall: StallWait;
   readonly #name: string;
-  readonly #hasOnAlarm: boolean;
+  /** Whether setting an alarm gets a warning, as it does once for a kind without `onAlarm`. */
+  #warnsOfAlarm: boolean;
 
   constructor(context: OwnerContext, name: string, options: KindOptions<T>) {
     this.context = context;
     this.#membership = context.membership;
     this.#stall = context.stall;
     this.#name = name;
-    this.#hasOnAlarm = options.onAlarm !== undefined;
-    this.encoding = new Encoding(options, new Warnings(context.logger, name), context.isStrictByDefault);
+    this.#warnsOfAlarm = options.onAlarm === undefined;
+    this.encoding = new Encoding(options);
+    this.encoding.sampleInitial();
     this.turns = context.metrics.addKind(name);
     this.#blocks = context.figures.addTally(name, "open");
   }
@@ -57,6 +59,7 @@ export class LocalKind<T> implements Objects<T> {
     try {
       if (typeof block !== "function") throw new TypeError("block: expected a function");
       const idempotencyKey = idempotencyKeyIn(options);
+      checkRepeat(idempotencyKey);
 
       while (this.#stall.mustWait()) await this.#stall.decided;
       access = this.#admitTurn(key) ?? (await this.#refuse(key));
@@ -66,7 +69,8 @@ export class LocalKind<T> implements Objects<T> {
       const row = turn instanceof Promise ? await turn : turn;
 
       // A request that has run before gets its stored result, and its block does not run again.
-      const stored = idempotencyKey && (await access.wait(object.storedResult(idempotencyKey)));
+      const stored =
+        idempotencyKey && (await access.wait(object.storedResult(idempotencyKey, requestLine(idempotencyKey))));
       const { heartbeat } = this.context;
       while (heartbeat.mustWait()) await heartbeat.answered;
       access.check();
@@ -140,9 +144,10 @@ export class LocalKind<T> implements Objects<T> {
   }
 
   onAlarmSet(key: string): void {
-    if (this.#hasOnAlarm) return;
+    if (!this.#warnsOfAlarm) return;
+    this.#warnsOfAlarm = false;
     const message = "a turn has set an alarm, but the kind has no onAlarm in this process, so it does not run here";
-    this.encoding.warnings.once(["onAlarm"], message, key);
+    this.context.logger.warn(`leasehold: ${this.#name} ${JSON.stringify(key)}: ${message}`);
   }
 
   /** Admits a run of a method, and returns its access. It returns nothing if the shard is not served here. */
@@ -201,6 +206,7 @@ export class LocalKind<T> implements Objects<T> {
     const change = changeBetween(row, next, writes);
     if (idempotencyKey) {
       change.idempotency_key = idempotencyKey;
+      change.request_line = requestLine(idempotencyKey);
       change.result = encodeResult(value);
     }
 

@@ -208,7 +208,7 @@ export class MethodRun {
 
   #returned(draft: Draft<unknown>, value: unknown): Execution {
     const effect = draft.finish();
-    const result = this.consumesMessage ? "null" : this.method.encodeResult(value, this.kind.encoding.defaultPolicy);
+    const result = this.consumesMessage ? "null" : this.method.encodeResult(value);
     return { effect, verdict: returned(result) };
   }
 
@@ -219,7 +219,7 @@ export class MethodRun {
     if (this.consumesMessage || plainData === undefined) return { verdict: rejected(error) };
 
     try {
-      const data = this.method.encodeRefusal(plainData, this.kind.encoding.defaultPolicy);
+      const data = this.method.encodeRefusal(plainData);
       return { verdict: rejected(error, data) };
     } catch (fault) {
       return failed(fault, false);

@@ -160,10 +160,11 @@ export class CachedObject {
     }
   }
 
-  async storedResult(idempotencyKey: string): Promise<string | undefined> {
+  /** The result of an earlier turn under this key. It throws `INVALID_ARGUMENT` if that had another `request_line`. */
+  async storedResult(idempotency_key: string, request_line: string | undefined): Promise<string | undefined> {
     const { store } = this.shard.context;
     if (!store.connected) await store.reconnection();
-    return (await this.#ask({ type: "result", ...this.address, idempotency_key: idempotencyKey })).result ?? undefined;
+    return (await this.#ask({ type: "result", ...this.address, idempotency_key, request_line })).result ?? undefined;
   }
 
   async entries(query: EntriesQuery): Promise<Answers["entries"]> {

@@ -14,8 +14,7 @@ import { escapesToMarks, fromBase64, marksToEscapes, tagBytes, toBase64 } from "
 import { Carry, type Field, markOrigins } from "./carry.js";
 import { fromJson, fromJsonWithBytes, toJson, toJsonWithBytes } from "./json.js";
 import { canonical, findUnknown, type Node, outline, walk } from "./outline.js";
-import { checkReadBack, type LossPolicy } from "./stripped.js";
-import type { Warnings } from "./warnings.js";
+import { checkReadBack } from "./stripped.js";
 
 const MAX_STATE_BYTES = 4 * 1024 * 1024;
 const MAX_VALUE_BYTES = 1024 * 1024;
@@ -54,26 +53,20 @@ export function isSame(a: Encoded | undefined, b: Encoded | undefined): boolean 
 
 /** How a kind's states, or the entries of one log or map, are written and read. Both follow the same rules. */
 export class ValueEncoding<T = unknown> {
-  readonly warnings: Warnings;
   readonly #name: "state" | "entry";
-  /** The first part of each path in a warning. */
+  /** The first part of each path in an error. */
   readonly #root: string;
   readonly #codec: Codec<T> | undefined;
   readonly #parse: KindOptions<T>["parse"];
   readonly #migrate: KindOptions<T>["migrate"];
-  readonly #strict: boolean;
-  readonly #policy: LossPolicy;
 
   /** For entries, `collection` is the name of their log or map. */
-  constructor(options: Partial<KindOptions<T>>, warnings: Warnings, collection?: string) {
-    this.warnings = warnings;
+  constructor(options: Partial<KindOptions<T>>, collection?: string) {
     this.#name = collection === undefined ? "state" : "entry";
     this.#root = collection === undefined ? "state" : `${collection}[]`;
     this.#codec = options.codec;
     this.#parse = options.parse;
     this.#migrate = options.migrate;
-    this.#strict = options.strict ?? false;
-    this.#policy = { strictValues: options.strictValues, warnings };
   }
 
   /** Whether a stored value may have fields that its reader does not get. */
@@ -126,7 +119,7 @@ export class ValueEncoding<T = unknown> {
    * What to store for `state`, which encodes as `known`, with the unknown fields of `before` put back. It throws if the
    * result must not be stored.
    */
-  rowFor(key: string, state: T, known: Encoded, before: Node | undefined): Encoded {
+  rowFor(state: T, known: Encoded, before: Node | undefined): Encoded {
     this.#checkSize(known);
     this.#checkReadable(known);
 
@@ -135,7 +128,7 @@ export class ValueEncoding<T = unknown> {
     const carry = new Carry(before, after, (text) => this.#read(marksToEscapes(text)));
     const row = encoded("json", marksToEscapes(carry.encode()));
     this.#checkSize(row);
-    if (carry.lost.length > 0) this.#reportLoss(key, carry.lost);
+    if (carry.lost.length > 0) throw this.#loss(carry.lost);
     return row;
   }
 
@@ -168,12 +161,9 @@ export class ValueEncoding<T = unknown> {
     if (size > max) throw invalid(this.#name, tooManyBytes(size, max)).withFacts({ tooLarge: true });
   }
 
-  /**
-   * Throws if the value could not be read back, since no turn could repair such a row. A codec may be slow, so it is
-   * tried only with `strictValues`.
-   */
+  /** Throws if the value could not be read back, since no turn could repair such a row. */
   #checkReadable(known: Encoded): void {
-    if (!this.#parse && !this.#migrate && !(this.#codec && this.#policy.strictValues)) return;
+    if (!this.#parse && !this.#migrate && !this.#codec) return;
     const read = this.decode(known);
     if (!this.#parse) return;
 
@@ -181,7 +171,7 @@ export class ValueEncoding<T = unknown> {
     // stripped.
     if (isSame(this.encode(read), known)) return;
     try {
-      checkReadBack(this.#root, this.#migrated(known.text), read, this.#policy);
+      checkReadBack(this.#root, this.#migrated(known.text), read);
     } catch (cause) {
       throw invalid(this.#name, "it cannot be stored", cause);
     }
@@ -191,16 +181,13 @@ export class ValueEncoding<T = unknown> {
     return outline(state, JSON.parse(escapesToMarks(known.text)), this.example(), this.#root, this.#root);
   }
 
-  #reportLoss(key: string, lost: Field[]): void {
-    const byTopic = new Map(lost.map((field) => [`lost ${field.record.pattern}.${field.name}`, field]));
-    const due = [...byTopic].filter(([topic]) => this.warnings.isNew(topic)).slice(0, MAX_NAMED_FIELDS);
-    const paths = due.map(([, { record, name }]) => `${record.path}.${name.slice(0, 64)}`);
-    const why = "its record was replaced or cannot be recognised; change records in place, or copy them by a spread";
-    const loss = `a field that this code does not know (${paths.join(", ")}): ${why}`;
-
-    if (this.#strict) throw invalid(this.#name, `it would lose ${loss}`);
-    const topics = due.map(([topic]) => topic);
-    this.warnings.once(topics, `a turn drops ${loss}. The option strict refuses such turns`, key);
+  #loss(lost: Field[]): ObjectError {
+    const byPattern = new Map(lost.map((field) => [`${field.record.pattern}.${field.name}`, field]));
+    const named = [...byPattern.values()].slice(0, MAX_NAMED_FIELDS);
+    const paths = named.map(({ record, name }) => `${record.path}.${name.slice(0, 64)}`).join(", ");
+    const advice = "change records in place, copy them by a spread, or remove the field with migrate";
+    const why = `its record was replaced or cannot be recognised; ${advice}`;
+    return invalid(this.#name, `it would lose a field that this code does not know (${paths}): ${why}`);
   }
 
   #migrateOnce(row: Encoded): Encoded {
@@ -232,26 +219,38 @@ export class ValueEncoding<T = unknown> {
 
 /** The encoding of one kind's states. It also has the encodings of the kind's logs and maps. */
 export class Encoding<T> extends ValueEncoding<T> {
-  readonly storeInitial: boolean;
-  /** For the arguments and results that this process writes, unless their kind sets `strictValues` itself. */
-  readonly defaultPolicy: LossPolicy;
   readonly #initial: () => T;
   readonly #entries = new Map<string, ValueEncoding>();
-  readonly #plainEntries: ValueEncoding;
-  #firstInitial: Encoded | undefined;
+  readonly #plainEntries = new ValueEncoding({}, "entries");
+  #storesInitial: boolean;
+  /** An initial state, with which each later one is compared. */
+  #sample: Encoded | undefined;
 
-  /** `isStrictByDefault` is the option `strict` of `join` or `connect`. */
-  constructor(options: KindOptions<T>, warnings: Warnings, isStrictByDefault = false) {
+  constructor(options: KindOptions<T>) {
     const { codec, parse, migrate, entries = {} } = options;
-    const { strict = isStrictByDefault, strictValues = isStrictByDefault } = options;
-    super({ codec, parse, migrate, strict, strictValues }, warnings);
+    super({ codec, parse, migrate });
 
-    this.defaultPolicy = { strictValues: isStrictByDefault, warnings };
-    this.storeInitial = options.storeInitial ?? false;
+    this.#storesInitial = options.storeInitial ?? false;
     this.#initial = options.initial;
-    this.#plainEntries = new ValueEncoding({}, warnings, "entries");
     for (const [name, { parse, migrate }] of Object.entries(entries)) {
-      this.#entries.set(name, new ValueEncoding({ parse, migrate, strict, strictValues }, warnings, name));
+      this.#entries.set(name, new ValueEncoding({ parse, migrate }, name));
+    }
+  }
+
+  /**
+   * Whether a turn stores a new object that it has not changed. It must if `initial` varies, or the object would have
+   * another state in each turn.
+   */
+  get storesInitial(): boolean {
+    return this.#storesInitial;
+  }
+
+  /** Takes the sample ahead of the first object, because a clock gives the same time to two calls in a row. */
+  sampleInitial(): void {
+    try {
+      this.#sample = this.encode(this.#initial());
+    } catch {
+      // `initial` may need something that is not there yet. If it still fails, the first new object gets that error.
     }
   }
 
@@ -260,11 +259,8 @@ export class Encoding<T> extends ValueEncoding<T> {
    */
   initial(): Encoded {
     const state = this.encode(this.#initial());
-    this.#firstInitial ??= state;
-    if (!this.storeInitial && !isSame(state, this.#firstInitial)) {
-      const message = "initial gives different values, so an unchanged new object does too; set storeInitial";
-      this.warnings.once(["initial"], message);
-    }
+    this.#sample ??= this.encode(this.#initial());
+    this.#storesInitial ||= !isSame(state, this.#sample);
     return state;
   }
 
@@ -278,7 +274,7 @@ export class Encoding<T> extends ValueEncoding<T> {
   }
 
   protected override example(): unknown {
-    return JSON.parse((this.#firstInitial ?? this.initial()).text);
+    return JSON.parse((this.#sample ?? this.initial()).text);
   }
 }
 

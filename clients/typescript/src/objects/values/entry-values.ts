@@ -12,16 +12,13 @@ import { type Node, outline } from "./outline.js";
 
 export class EntryValues {
   readonly #encoding: ValueEncoding;
-  readonly #key: string;
   /** The outline of each entry that was read and has unknown fields, by the value that the turn got for it. */
   #byValue: WeakMap<object, Node | undefined> | undefined;
   /** The same outlines, by the positions of their entries. */
   #byPosition: Map<Position, Node | undefined> | undefined;
 
-  /** `key` is the key of the object, for warnings. */
-  constructor(encoding: ValueEncoding, key: string) {
+  constructor(encoding: ValueEncoding) {
     this.#encoding = encoding;
-    this.#key = key;
   }
 
   decode(position: Position, text: string): unknown {
@@ -46,7 +43,7 @@ export class EntryValues {
   encode(value: unknown, position?: Position): string {
     const known = this.#encoding.encode(value);
     const origin = this.#originOf(value, position);
-    const { text } = this.#encoding.rowFor(this.#key, value, known, origin);
+    const { text } = this.#encoding.rowFor(value, known, origin);
     if (position === undefined) return text;
 
     // If a record with another id now has this position, later writes there must not inherit the old record's fields.

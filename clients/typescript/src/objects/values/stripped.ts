@@ -1,26 +1,12 @@
-/** Notices when a value is written with a field that its schema strips, so that no reader would ever get that field. */
+/** Refuses a value that is written with a field that its schema strips, so that no reader would ever get that field. */
 
 import type { Fields } from "./outline.js";
-import type { Warnings } from "./warnings.js";
 
-/** What becomes of a value that loses a field. */
-export interface LossPolicy {
-  /** Whether such a value is refused. Otherwise the first such value of each name is logged. */
-  readonly strictValues: boolean | undefined;
-  readonly warnings: Warnings;
-}
-
-/** Warns or throws if a field is stripped. `read` is what a reader gets for the JSON value `written`. */
-export function checkReadBack(name: string, written: unknown, read: unknown, policy: LossPolicy): void {
-  const topic = `stripped ${name}`;
-  if (!policy.strictValues && !policy.warnings.isNew(topic)) return;
-
+/** Throws if a field is stripped. `read` is what a reader gets for the JSON value `written`. */
+export function checkReadBack(name: string, written: unknown, read: unknown): void {
   const path = findStripped(written, read);
-  if (path === undefined) return;
-
-  const loss = `${name} has the field ${path.replace(/^\./, "")}, which its schema strips`;
-  if (policy.strictValues) throw new TypeError(loss);
-  policy.warnings.once([topic], `${loss}, so no reader gets it. The option strictValues refuses such values`);
+  if (path !== undefined)
+    throw new TypeError(`${name} has the field ${path.replace(/^\./, "")}, which its schema strips`);
 }
 
 /**

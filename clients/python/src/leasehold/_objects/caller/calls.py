@@ -13,6 +13,7 @@ from ..._core.caller import noted
 from ..._core.channel import Message
 from ..definitions.definition import MAX_IDEMPOTENCY_KEY_BYTES, MAX_KEY_BYTES, check_key
 from ..errors import NOT_FOUND_CODE, MethodError, NotFound, NotRun, ObjectError, Rejected
+from ..idempotency import check_repeat
 from ..owner.block import refuse_inside_turn
 from ..tracing import call_span
 from ..values.binary import from_json_with_bytes
@@ -72,6 +73,7 @@ class Call:
         if idempotency_key is not None:
             check_argument("idempotency_key", idempotency_key, MAX_IDEMPOTENCY_KEY_BYTES)
             line["idempotency_key"] = idempotency_key
+        check_repeat(idempotency_key)
         note_call(line)
         return self
 

@@ -18,7 +18,7 @@ from ..errors import ObjectError, mark_too_large
 from ..values.codec import Codec, RecordCodec, codec_of
 from ..values.json import SURROGATE, BadValue, from_json, is_same_json, size_of, to_json
 from ..values.outline import Node, unknown_fields
-from ..values.rules import Rules, parser
+from ..values.rules import Rules, check_strict, parser, with_unknown_fields
 
 if TYPE_CHECKING:
     from ..live.model import LiveDefinition
@@ -73,22 +73,24 @@ class Definition:
         if type(max_alarms) is not int or not 1 <= max_alarms <= MAX_ALARMS:
             raise InvalidOption(f"max_alarms must be a whole number from 1 to {MAX_ALARMS}, not {max_alarms!r}")
         self._parse = parser(migrate)
-        for option, value in (("strict", strict), ("store_initial", store_initial), ("strict_values", strict_values)):
-            if not isinstance(value, bool):
-                raise InvalidOption(f"{option} must be True or False, not {value!r}")
+        check_strict(strict=strict, strict_values=strict_values)
+        if not isinstance(store_initial, bool):
+            raise InvalidOption(f"store_initial must be True or False, not {store_initial!r}")
 
         self.name = name
         self._initial = initial
         self.on_alarm = on_alarm
         self.max_alarms = max_alarms
-        self.codec = codec or _find_codec(initial)
+        # The first state that `initial` has returned, if it was called for its type.
+        self._sample = [] if codec else [_call(initial)]
+        self.codec = codec or _find_codec(self._sample[0])
         self.has_records = isinstance(self.codec, RecordCodec)
         self.has_models = isinstance(self.codec, RecordCodec) and bool(self.codec.models)
         self._migrate = migrate
+        # Whether a turn stores a new object that it has not changed. It is also set once `initial` is seen to vary.
         self.store_initial = store_initial
-        self.rules = Rules(name, strict=strict, strict_values=strict_values)
-        # The encoding of the first state that `initial` returned. Later ones are compared with it, to warn if they
-        # differ.
+        self.rules = Rules(name)
+        # The encoding of the first state that `initial` returned. Each later one is compared with it.
         self._first_initial: Encoded | None = None
         # How many turns have had each outcome, for the metrics.
         self.turns = dict.fromkeys(OUTCOMES, 0)
@@ -172,8 +174,8 @@ class Definition:
         read = self.decode(key, data)
         try:
             self.rules.check_read_back(key, state, read)
-            if is_written:
-                self.rules.check_constraints(key, "state", self.codec, read)
+            if is_written and self.codec.check is not None:
+                self.codec.check(read)
         except BaseException as error:
             raise self._failed(key, "state", "encoded", error) from error
 
@@ -181,30 +183,32 @@ class Definition:
         """Adds the unknown fields in `before` to `data`, which encodes `state`."""
         assert isinstance(data, str)
         try:
-            row = self.rules.carry(key, state, data, before, partial(self.decode, key))
+            row = with_unknown_fields(state, data, before, partial(self.decode, key))
         except (BadValue, RecursionError) as error:
             raise self._failed(key, "state", "encoded", error) from error
         self._check_size(key, "state", row, MAX_STATE_BYTES)
         return row
 
     def _check_initial(self, key: str, state: object, data: Encoded) -> None:
+        """Checks an initial state that is not known yet, and notes whether `initial` varies.
+
+        If it does, an object that is not stored would have another state in each turn.
+        """
         if self.has_records:
             self.check_read_back(key, state, data)
+
         if self._first_initial is None:
-            self._first_initial = data
-        elif not self.store_initial and self.rules.is_first_warning("initial"):
-            message = "%s: initial gives different values, so an unchanged new object does too; set store_initial=True"
-            log.warning(message, self.name)
+            # The sample is preferred to a second call, because a clock is more likely to have moved since then.
+            [other] = self._sample or [self._initial()]
+            self._first_initial = self.encode(key, other)
+        if data != self._first_initial:
+            self.store_initial = True
 
     def encode_alarm(self, key: str, time: object) -> int:
         alarm = self.encode_time(key, "alarm", time)
         if self.on_alarm is None and self.rules.is_first_warning("alarm"):
             log.warning("%s %r: an alarm is set, but it cannot run here: the kind has no on_alarm", self.name, key)
         return alarm
-
-    def warn_after_delete(self, key: str, what: str) -> None:
-        if self.rules.is_first_warning("delete", what):
-            log.warning("%s %r: %s after delete() in the same turn is not stored", self.name, key, what)
 
     def encode_result(self, key: str, result: object) -> str:
         try:
@@ -242,11 +246,14 @@ class Definition:
         return ObjectError("INVALID_STATE", f"{self.name} {key!r}: {field}{rest}", detail, too_large=too_large)
 
 
-def _find_codec(initial: Callable[[], object]) -> Codec[Any] | None:
+def _call(initial: Callable[[], object]) -> object:
     try:
-        state = initial()
+        return initial()
     except (TypeError, ValueError) as error:
         raise InvalidOption(f"initial must return a state when it is called without arguments: {error}") from error
+
+
+def _find_codec(state: object) -> Codec[Any] | None:
     try:
         return codec_of(state)
     except (TypeError, NameError) as error:

@@ -102,9 +102,9 @@ class Kind(Objects[T]):
         on_alarm: Callable[[str], object] | None = None,
         max_alarms: int = 256,
         migrate: Callable[[Any], object] | None = None,
-        strict: bool = False,
+        strict: bool = True,
         store_initial: bool = False,
-        strict_values: bool = False,
+        strict_values: bool = True,
     ) -> None:
         """Takes the options of [`Shards.objects`][leasehold.Shards.objects]. Raises `InvalidOption`.
 
@@ -115,14 +115,10 @@ class Kind(Objects[T]):
             on_alarm: Is called with an object's key when its alarm is due.
             max_alarms: How many calls of `on_alarm` run at a time.
             migrate: Gets each row as JSON before it is decoded, to rename or remove fields.
-            strict: Stored JSON may have fields that the state's type lacks. If this is set, a turn that would drop such
-                a field fails. The option `strict` of `join` turns it on too.
-            store_initial: Whether a new object's first turn stores its state even if the turn changes nothing. Set it
-                if `initial` generates an id or reads the clock.
-            strict_values: Refuses to write two sorts of value: one that would read back differently as its declared
-                type, and one that breaks a constraint in a dataclass, a `TypedDict` or a parameter's default. Without
-                this option, such a value is written, and that is logged once. The option `strict` of `join` or
-                `connect` turns it on too.
+            strict: Can only be `True`. A turn fails if it would drop a stored field that the state's type lacks.
+            store_initial: Stores a new object at its first turn, even if the turn changes nothing. That also happens
+                without this option if two calls of `initial` differ.
+            strict_values: Can only be `True`. A value is refused if its type would change or reject it.
         """
         definition = Definition(
             name,

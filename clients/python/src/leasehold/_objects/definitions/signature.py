@@ -88,8 +88,8 @@ class Signature:
     def line(self, key: str, arguments: tuple[object, ...]) -> Message:
         """The fields of a call or a message with these arguments. Raises `NotRun` if a receiver would refuse them."""
 
-        def encode(values: Values, argument: object, name: str) -> str:
-            return values.encode(argument, self._kind.rules, key, f"{self._name}({name})")
+        def encode(values: Values, argument: object) -> str:
+            return values.encode(argument, self._kind.rules, key)
 
         if self._has_fields:
             for at in range(len(arguments), len(self._defaults)):
@@ -98,15 +98,15 @@ class Signature:
                     raise bad_argument(f"{self}: the argument {self._names[at]} is missing")
         return method_line(self._kind.name, key, self._name, self._converted(encode, arguments))
 
-    def arguments(self, key: str, text: str, *, is_stored: bool) -> list[Any]:
+    def arguments(self, text: str, *, is_stored: bool) -> list[Any]:
         """Decodes the arguments in `text`. Raises `NotRun` if they do not fit the parameters."""
 
-        def decode(values: Values, plain: object, name: str) -> Any:
+        def decode(values: Values, plain: object) -> Any:
             argument = values.from_plain(plain)
             # Constraints are checked here too, because the caller may not have this definition. But a message that is
             # stored already must be delivered.
             if not is_stored:
-                values.check_constraints(argument, self._kind.rules, key, f"{self._name}({name})")
+                values.check_constraints(argument)
             return argument
 
         try:
@@ -119,19 +119,19 @@ class Signature:
 
     def encode_result(self, key: str, result: object, values: Values) -> str:
         try:
-            return values.encode(result, self._kind.rules, key, f"{self._name}()")
+            return values.encode(result, self._kind.rules, key)
         except BadValue as error:
             why = f"{error.path} of {self} cannot be encoded: {error}"
             raise self._kind.invalid(key, "result", why, too_large=error.too_large) from error
 
     def encode_refusal(self, key: str, data: object) -> str:
         try:
-            return self.refusal.encode(data, self._kind.rules, key, f"{self._name}(refusal)")
+            return self.refusal.encode(data, self._kind.rules, key)
         except BadValue as error:
             why = f"{error.path} of {self} cannot be encoded: {error}"
             raise self._kind.invalid(key, "refusal", why, too_large=error.too_large) from error
 
-    def _converted(self, convert: Callable[[Values, object, str], Any], arguments: Any) -> list[Any]:
+    def _converted(self, convert: Callable[[Values, object], Any], arguments: Any) -> list[Any]:
         names = self._names
         results = []
         if len(arguments) < self._required:
@@ -141,7 +141,7 @@ class Signature:
 
         for name, values, argument in zip(names, self.parameters, arguments, strict=False):
             try:
-                results.append(convert(values, argument, name))
+                results.append(convert(values, argument))
             except BadValue as error:
                 raise bad_argument(f"{self}: {name}{error.path}: {error}", too_large=error.too_large) from error
         return results

@@ -154,7 +154,7 @@ class TaskDefinition(Generic[*Arguments]):
         if (on_failure := self._options.on_failure) is not None:
             sample = to_json([asdict(TaskFailure("1", "name", "Rejected", "message", "CODE"))])
             try:
-                on_failure._signature.arguments("", sample, is_stored=True)
+                on_failure._signature.arguments(sample, is_stored=True)
             except NotRun as error:
                 raise InvalidOption(f"{self}: on_failure must take a leasehold.TaskFailure: {error}") from error
 
@@ -177,7 +177,7 @@ class TaskDefinition(Generic[*Arguments]):
             return "null"
         text = self._signature.encode_result(key, result, self._results)
         try:
-            then._signature.arguments(key, bounded(f"[{text}]"), is_stored=False)
+            then._signature.arguments(bounded(f"[{text}]"), is_stored=False)
         except (BadValue, NotRun) as error:
             why = f" of {self} does not fit its `then`: {error}"
             raise self._kind.invalid(key, "result", why, too_large=error.too_large) from error

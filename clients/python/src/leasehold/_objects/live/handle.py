@@ -12,6 +12,7 @@ from ..._core.not_mine import NotMine
 from ..._core.watch.work import watch_steps
 from ..definitions.definition import MAX_KEY_BYTES, check_key
 from ..errors import ObjectError, OutcomeUnknown
+from ..idempotency import check_repeat
 from ..owner.access import ShardLeft
 from ..owner.block import refuse_inside_turn
 from ..scheduler import note_activity
@@ -97,6 +98,7 @@ class LiveObjects(Generic[L_co]):
         note_activity()
         try:
             refuse_inside_turn("use", "publish an event instead")
+            check_repeat(None)
             if self._is_routed_without_key(store, key):
                 raise ObjectError("INVALID_FIELD", NOT_ROUTED.reason, NOT_ROUTED.reason)
 

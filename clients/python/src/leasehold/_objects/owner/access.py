@@ -300,15 +300,21 @@ class Access:
         for listener in self.cached.listeners:
             listener.wake()
 
-    async def stored_result(self, idempotency_key: str) -> str | None:
-        """The result of an earlier turn under this idempotency key, as JSON text, or `None` if there is none."""
+    async def stored_result(self, idempotency_key: str, request_line: str | None) -> str | None:
+        """The result of an earlier turn under this idempotency key, as JSON text, or `None` if there is none.
+
+        Raises `INVALID_ARGUMENT` if that turn had another `request_line`.
+        """
+        fields = {"idempotency_key": idempotency_key}
+        if request_line is not None:
+            fields["request_line"] = request_line
         answers: list[Message] = []
 
         def answered(answer: Message) -> None:
             answers.append(answer)
             self.wake()
 
-        self._ask("result", {"idempotency_key": idempotency_key}, answered)
+        self._ask("result", fields, answered)
         while not answers:
             await self.wait()
         if answers[0]["type"] == "error":

@@ -127,7 +127,7 @@ async def _run(
 ) -> Message:
     """Runs the task's function, and returns the fields of `attempt_done`."""
     try:
-        arguments = definition._signature.arguments(task.key, line["args"], is_stored=True)
+        arguments = definition._signature.arguments(line["args"], is_stored=True)
     except ObjectError as refusal:
         return refusal_fields(refusal)
 

@@ -98,6 +98,7 @@ class Block:
 
     __slots__ = (
         "_before",
+        "_deleted_state",
         "_unknown",
         "access",
         "base",
@@ -143,22 +144,44 @@ class Block:
             if kind.has_records and base.data is not None and base.data != self._before:
                 self._unknown = kind.unknown_fields(key, state, self._before, base.data)
 
-    def open_draft(self) -> Draft:
+    def check_open(self) -> None:
         if self.is_over:
             raise RuntimeError(f"the turn on {self.access.cached} has ended")
+
+    def open_draft(self) -> Draft:
+        self.check_open()
         if self.draft is None:
             self.draft = Draft()
         return self.draft
 
     def refuse_after_delete(self, what: str) -> None:
         if self.deletes and not self.is_over:
-            why = " cannot be stored after delete() in the same turn; to begin anew, send this object a message"
-            raise self.access.cached.kind.invalid(self.access.cached.key, what, why)
+            raise self._after_delete(what)
 
-    def warn_after_delete(self, what: str) -> None:
-        self.access.cached.kind.warn_after_delete(self.access.cached.key, what)
+    def _after_delete(self, what: str) -> ObjectError:
+        why = " cannot be stored after delete() in the same turn; to begin anew, send this object a message"
+        return self.access.cached.kind.invalid(self.access.cached.key, what, why)
 
-    def deletion(self) -> Change:
+    def delete(self, state: object) -> None:
+        """Notes that the turn deletes the object, whose state is `state` by now."""
+        self.check_open()
+        if not self.deletes:
+            self.deletes = True
+            self._deleted_state = self._encoding_of(state)
+
+    def _encoding_of(self, state: object) -> Encoded | None:
+        """`None` for a state that cannot be encoded. Its object can still be deleted."""
+        try:
+            return self.access.cached.kind.encode(self.access.cached.key, state)
+        except ObjectError:
+            return None
+
+    def deletion(self, state: object) -> Change:
+        """What to store for a turn that has called `delete`, and has ended with `state`."""
+        # An encoding that differs each time, as with a nonce, shows no change.
+        last = self._encoding_of(state)
+        if last != self._deleted_state and last == self._encoding_of(state):
+            raise self._after_delete("state")
         if self.draft is not None:
             self.draft.keep_messages()
         return Change(deletes=self.base.data is not None, draft=self.draft, calls_delete=True)

@@ -25,6 +25,8 @@ class Change:
     deletes: bool = False
     draft: Draft | None = None
     idempotency_key: str | None = None
+    # The method and the path of the HTTP request that the idempotency key belongs to.
+    request_line: str | None = None
     result: str = ""
     # The runs of methods that the commit completes, with their outcomes.
     runs: list[Message] | None = None
@@ -103,6 +105,8 @@ class Change:
         if self.idempotency_key is not None:
             commit["idempotency_key"] = self.idempotency_key
             commit["result"] = self.result
+        if self.request_line is not None:
+            commit["request_line"] = self.request_line
 
         if self.draft:
             self.draft.add_fields(commit)

@@ -164,7 +164,7 @@ class Run:
         return self._decode_arguments() if arguments is None else arguments
 
     def _decode_arguments(self) -> list[Any]:
-        return self.method._signature.arguments(self.line["key"], self.line["args"], is_stored="message" in self.line)
+        return self.method._signature.arguments(self.line["args"], is_stored="message" in self.line)
 
     @contextmanager
     def _turn(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> Iterator[Turn[Any] | None]:

@@ -12,6 +12,7 @@ from ..._core.watch.work import Work, watch_next_step
 from ..caller.requests import in_alarm
 from ..definitions.definition import MAX_IDEMPOTENCY_KEY_BYTES, Definition, check_key
 from ..errors import ObjectError
+from ..idempotency import check_repeat, request_line
 from ..scheduler import note_activity
 from .access import ShardLeft
 from .block import MAX_WAITING_TURNS, Block, TurnAccess, refuse_inside_turn
@@ -54,6 +55,7 @@ class TurnContext(Generic[T]):
         "_idempotency_key",
         "_key",
         "_kind",
+        "_request_line",
         "_store",
         "_turn",
         "_used",
@@ -72,6 +74,7 @@ class TurnContext(Generic[T]):
         self._idempotency_key = idempotency_key
         # The result of an earlier turn under the same idempotency key, as JSON text.
         self._first_result: str | None = None
+        self._request_line: str | None = None
         self._used = False
 
     async def __aenter__(self) -> Turn[T]:
@@ -95,6 +98,8 @@ class TurnContext(Generic[T]):
         refuse_inside_turn("open", "end that block first, or use send")
         if self._idempotency_key is not None:
             check_key("idempotency_key", self._idempotency_key, MAX_IDEMPOTENCY_KEY_BYTES)
+            self._request_line = request_line(self._idempotency_key)
+        check_repeat(self._idempotency_key)
 
         if not store.membership.is_valid_on_loop(now()):
             await store.wait_after_stall()
@@ -109,7 +114,7 @@ class TurnContext(Generic[T]):
             while True:
                 await access.take_turn()
                 if self._idempotency_key is not None:
-                    self._first_result = await access.stored_result(self._idempotency_key)
+                    self._first_result = await access.stored_result(self._idempotency_key, self._request_line)
                 await access.wait_for_heartbeat()
                 if access.is_current():
                     break
@@ -155,7 +160,7 @@ class TurnContext(Generic[T]):
                 # A repeated turn stores nothing, so undo what the block has changed.
                 state = access.cached.decode()
                 result = self._kind.decode_result(self._key, self._first_result)
-                turn.state = state
+                turn._state = state
                 turn.result = result
                 outcome = "repeated"
             else:
@@ -193,6 +198,7 @@ class TurnContext(Generic[T]):
         result = "null" if turn.result is None else kind.encode_result(key, turn.result)
         if self._idempotency_key is not None:
             change.idempotency_key = self._idempotency_key
+            change.request_line = self._request_line
             change.result = result
             turn.result = kind.decode_result(key, result)
         return change

@@ -24,16 +24,15 @@ V = TypeVar("V")
 Arguments = TypeVarTuple("Arguments")
 
 MAX_TIMER_NAME_BYTES = 256
-ASSIGNED = "a state or an alarm that is assigned"
 
 
 class Turn(Generic[T]):
     """An object within a method, or within `async with objects.open(key)`.
 
-    Changes that are made after the method or the block has ended are not stored.
+    Once the method or the block has ended, the turn refuses further writes, and `state` is only a copy.
     """
 
-    __slots__ = ("_alarm", "_block", "_deletes", "_sets_alarm", "_state", "repeated", "result")
+    __slots__ = ("_alarm", "_block", "_sets_alarm", "_state", "repeated", "result")
 
     _block: Block
 
@@ -51,7 +50,6 @@ class Turn(Generic[T]):
         """
         self._alarm = alarm
         self._sets_alarm = False
-        self._deletes = False
 
     @property
     def state(self) -> T:
@@ -60,8 +58,9 @@ class Turn(Generic[T]):
 
     @state.setter
     def state(self, state: T) -> None:
-        if self._deletes:
-            self._block.warn_after_delete(ASSIGNED)
+        if hasattr(self, "_block"):  # A unit test may make a turn of its own.
+            self._block.check_open()
+            self._block.refuse_after_delete("state")
         self._state = state
 
     @property
@@ -76,8 +75,10 @@ class Turn(Generic[T]):
 
     @alarm.setter
     def alarm(self, time: datetime | None) -> None:
-        if self._deletes and time is not None:
-            self._block.warn_after_delete(ASSIGNED)
+        if hasattr(self, "_block"):
+            self._block.check_open()
+            if time is not None:
+                self._block.refuse_after_delete("alarm")
         self._alarm = time
         self._sets_alarm = True
 
@@ -93,13 +94,11 @@ class Turn(Generic[T]):
     def delete(self) -> None:
         """Removes the row, the alarm, the entries, the timers and the tasks when the turn commits.
 
-        Of the turn's other changes, only its result and its messages are stored. A state, an alarm or a timer that is
-        set after this call is dropped, and a warning is logged once for the kind. Adding an entry or a task after this
-        call raises `ObjectError`.
+        Of the turn's other changes, only its result and its messages are stored. Setting a state, an alarm or a
+        timer after this call fails the turn with `ObjectError`, and so does adding an entry or a task.
         """
-        if hasattr(self, "_block"):  # A unit test may make a turn of its own.
-            self._deletes = True
-            self._block.deletes = True
+        if hasattr(self, "_block"):
+            self._block.delete(self._state)
 
     @overload
     def log(self, name: str, *, migrate: Callable[[Any], object] | None = None) -> Log[Any]: ...
@@ -172,8 +171,7 @@ class Turn(Generic[T]):
             except OverflowError:
                 raise cached.kind.invalid(cached.key, "after", " must give a time from 1970 to 9999") from None
         if at is not None:
-            if self._deletes:
-                block.warn_after_delete("a timer that is set")
+            block.refuse_after_delete("timer")
             send["at"] = cached.kind.encode_time(cached.key, "at", at)
 
         if name is not None:
@@ -209,7 +207,7 @@ class Turn(Generic[T]):
         draft = self._block.open_draft()
         hint: Any = type(event) if record_of(event) else Any
         try:
-            draft.publish(values_of(hint).encode(event, cached.kind.rules, cached.key, "publish(event)"))
+            draft.publish(values_of(hint).encode(event, cached.kind.rules, cached.key))
         except BadValue as error:
             why = f"{error.path} cannot be encoded: {error}"
             raise cached.kind.invalid(cached.key, "event", why, too_large=error.too_large) from error
@@ -243,11 +241,11 @@ def writes_besides_state(turn: Turn[Any]) -> bool:
     """Whether a turn has written entries, sent or published something, assigned to the alarm, or called `delete`."""
     draft = turn._block.draft
     has_writes = draft is not None and bool(draft or draft.events)
-    return has_writes or turn._sets_alarm or turn._deletes
+    return has_writes or turn._sets_alarm or turn._block.deletes
 
 
 def change_of(turn: Turn[Any]) -> Change:
     """What a turn that has ended must store."""
-    if turn._deletes:
-        return turn._block.deletion()
+    if turn._block.deletes:
+        return turn._block.deletion(turn._state)
     return turn._block.only_change or turn._block.change(turn._state, (turn.alarm,) if turn._sets_alarm else None)

@@ -33,11 +33,10 @@ from uuid import UUID
 
 from .binary import BYTES
 from .constraints import Constraint, is_constraint, with_field
-from .conversions import check_conversion
 from .hints import alias_value, is_alias
 from .json import BadValue
 from .read_back import ReadBack
-from .records import record_of
+from .records import UnknownAttribute, describe, record_of
 
 T = TypeVar("T")
 Convert = Callable[[Any], Any]
@@ -76,8 +75,7 @@ class Deriving:
     """The settings for deriving one codec, and what has been found on the way."""
 
     skips_unknown: bool
-    # Whether the value is an object's state. Only the other values (arguments, results and entries) may contain bytes,
-    # or an instance of a subclass in place of a declared dataclass.
+    # Whether the value is an object's state. Only the other values (arguments, results and entries) may contain bytes.
     is_state: bool = True
     # Whether `encode` also checks constraints, and the fields of a TypedDict.
     checks: bool = False
@@ -291,23 +289,22 @@ def _union(hint: Any, choices: list[Codec[Any]], deriving: Deriving) -> Codec[An
     def encode(value: object) -> Any:
         # An instance of a subclass also fits the member for its base class. So prefer a member from which the value is
         # read back unchanged.
-        changed: list[object] = []
+        failure = BadValue(f"expected {hint}")
         for choice in choices:
-            with suppress(ValueError, ArithmeticError):
+            try:
                 encoded = choice.encode(value)
-                changed.append(encoded)
-                ReadBack().check(value, decode(encoded))
-                return encoded
-        if not changed:
-            raise BadValue(f"expected {hint}")
+            except UnknownAttribute:
+                raise
+            except (ValueError, ArithmeticError):
+                continue
 
-        # A state must be read back unchanged. Other values may be changed by their declared type.
-        if not deriving.is_state:
-            for encoded in changed:
-                with suppress(BadValue):
-                    check_conversion(value, decode(encoded), hint)
-                    return encoded
-        raise BadValue(f"it would be read as another member of {hint}, or as another value")
+            try:
+                ReadBack().check(value, decode(encoded))
+            except (ValueError, ArithmeticError) as error:
+                failure = BadValue(f"it would be read as another member of {hint}, or as another value: {error}")
+            else:
+                return encoded
+        raise failure
 
     return Codec(encode, (lambda row: _closest(hint, choices, row)) if deriving.skips_unknown else decode)
 
@@ -367,13 +364,20 @@ def _dict(key: Codec[Any], value: Codec[Any]) -> Codec[Any]:
 
 def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
     fields: dict[str, Codec[Any]] = {}
+    record = describe(cls)
+    assert record is not None
     outside_init = {it.name for it in dataclasses.fields(cls) if not it.init}
     skips_unknown = deriving.skips_unknown and getattr(cls, "__pydantic_config__", {}).get("extra") != "forbid"
 
     def encode(state: object) -> dict[str, Any]:
-        if type(state) is not cls and (deriving.is_state or not isinstance(state, cls)):
+        if type(state) is not cls:
             raise BadValue(f"expected {cls.__name__}, not {type(state).__name__}")
-        return {name: _part(".{}", name, codec.encode, getattr(state, name)) for name, codec in fields.items()}
+        row = {name: _part(".{}", name, codec.encode, getattr(state, name)) for name, codec in fields.items()}
+
+        # A misspelt field leaves the row unchanged, and an unchanged state is not read back. So look for one here.
+        if record.has_new_attributes(state):
+            record.check_attributes(state, decode(row))
+        return row
 
     def decode(row: Any) -> Any:
         if unknown := _expect(dict, row).keys() - fields.keys():

@@ -6,7 +6,7 @@ nearest record around them.
 
 from collections import deque
 from collections.abc import Iterable
-from datetime import datetime
+from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
 from typing import Any
@@ -28,6 +28,8 @@ class ReadBack:
     def check(self, meant: Any, read: Any, owner: Record | None = None) -> None:
         """Raises `BadValue` with the path of the first difference."""
         cls = type(meant)
+        if isinstance(meant, datetime | time):
+            _check_zone(meant, read)
         if cls is not type(read) and not _are_like_containers(meant, read):
             if self._may_stand_for(meant, read, owner):
                 return
@@ -69,6 +71,9 @@ class ReadBack:
                 raise error.within(step.format(name)) from None
 
     def _fields(self, record: Record, meant: Any, read: Any) -> None:
+        if record.has_new_attributes(meant):
+            record.check_attributes(meant, read)
+
         changed: dict[str, BadValue] = {}
         for name in record.fields:
             one = getattr(meant, name, None)
@@ -112,6 +117,18 @@ class ReadBack:
                     raise error from None
 
 
+def _check_zone(meant: datetime | time, read: object) -> None:
+    """Refuses a time whose zone has rules, such as summer time, unless the reader gets that zone too.
+
+    JSON keeps only the offset. Such a time would read back as equal, and give another result once a day is added.
+    """
+    zone = meant.tzinfo
+    if zone is None or zone.utcoffset(None) is not None or str(getattr(read, "tzinfo", None)) == str(zone):
+        return
+    advice = "convert the time with astimezone(UTC), and keep the zone's name in a field of its own"
+    raise BadValue(f"its time zone {zone} would be lost; {advice}")
+
+
 def _is_unchanged(built: object, given: object) -> bool:
     return type(built) is type(given) and (built == given) is True
 
@@ -126,8 +143,7 @@ def _is_equal(meant: Any, read: Any) -> bool:
     if (meant == read) is not False:
         return True
     if isinstance(meant, datetime):
-        # A zone is stored as its offset. In the hour that repeats when clocks go back, Python treats the original time
-        # and the decoded one as unequal. So compare their texts.
+        # In the hour that repeats when clocks go back, Python treats times as unequal unless they share one `tzinfo`.
         return bool(meant.isoformat() == read.isoformat())
     if isinstance(meant, Decimal):
         return meant.is_nan() and read.is_nan()

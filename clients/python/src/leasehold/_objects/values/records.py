@@ -2,16 +2,22 @@
 
 import copy
 import dataclasses
+import inspect
 from collections.abc import Callable
 from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
 from .hints import parameters_of
+from .json import BadValue
 
 MAX_CLASSES = 1024
 # What a validator gets if it asks for Pydantic's `ValidationInfo`.
 VALIDATION_INFO = SimpleNamespace(context=None, config=None, mode="json", data={}, field_name=None)
+
+
+class UnknownAttribute(BadValue):
+    """An instance has an attribute that is no field of its class, and so would not be stored."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -25,6 +31,25 @@ class Record:
     config: dict[str, Any]
     hooks: list[tuple[str, Callable[..., Any]]]
     """The validators that see a row before the fields do, with their modes, in the order in which they run."""
+    accepted: set[str]
+    """The attributes that an instance may have: the fields, and those that `check_attributes` has accepted so far."""
+
+    def has_new_attributes(self, value: object) -> bool:
+        return not self.accepted.issuperset(getattr(value, "__dict__", ()))
+
+    def check_attributes(self, value: object, read: object) -> None:
+        """Refuses an attribute of `value` that is no field. `read` is what its reader would get.
+
+        Three sorts are accepted: a private one, one that the class sets by itself, and one that belongs to a descriptor
+        such as `cached_property`.
+        """
+        for name in sorted(vars(value).keys() - self.accepted):
+            declared = inspect.getattr_static(type(value), name, None)
+            is_cached = hasattr(declared, "__get__") and not inspect.isfunction(declared)
+            if not (name.startswith("_") or name in vars(read) or is_cached):
+                advice = "correct the name, declare the field with a type, or begin its name with _"
+                raise UnknownAttribute(f"{type(value).__name__} has no such field; {advice}").within(f".{name:.64}")
+            self.accepted.add(name)
 
     def excludes(self, name: str, value: object) -> bool:
         """Whether the user has excluded the field `name` from encoding, always or for this value."""
@@ -63,11 +88,12 @@ class Record:
 def record_of(value: object) -> Record | None:
     """The fields of a dataclass or a model, and `None` for any other value."""
     cls: Any = type(value)
-    return _describe(cls)
+    return describe(cls)
 
 
 @lru_cache(MAX_CLASSES)
-def _describe(cls: Any) -> Record | None:
+def describe(cls: Any) -> Record | None:
+    """Like `record_of`, for a class."""
     if hasattr(cls, "model_validate_json"):
         fields = dict(cls.model_fields)
         config = cls.model_config
@@ -84,7 +110,7 @@ def _describe(cls: Any) -> Record | None:
     declared = getattr(cls, "__pydantic_decorators__", None)
     validators = [*declared.root_validators.values(), *declared.model_validators.values()] if declared else []
     hooks = [(it.info.mode, it.func) for it in reversed(validators) if it.info.mode in ("before", "wrap")]
-    return Record(fields, attributes, config, hooks)
+    return Record(fields, attributes, config, hooks, set(fields))
 
 
 def _keys_read(info: Any) -> list[str]:

@@ -57,21 +57,22 @@ class Values:
     def decode(self, text: str, parse: Parse = from_json_with_bytes) -> Any:
         return self.from_plain(converted(parse, text))
 
-    def encode(self, value: object, rules: Rules, key: str, what: str, parse: Parse = from_json_with_bytes) -> str:
+    def encode(self, value: object, rules: Rules, key: str, parse: Parse = from_json_with_bytes) -> str:
         """The JSON text of `value`. It raises if a reader would refuse the value, or would read something else."""
         text = bounded_json(converted(self._codec.encode, value), self._max_bytes)
         if not self._is_plain:
             read = self._decode(converted(parse, text))
-            converted(rules.check_arrival, key, what, value, read)
-            self.check_constraints(read, rules, key, what)
+            converted(rules.check_read_back, key, value, read)
+            self.check_constraints(read)
             self._constrained(read)
         elif parse is not from_json_with_bytes:
             self.decode(text, parse)
         return text
 
-    def check_constraints(self, read: object, rules: Rules, key: str, what: str) -> None:
+    def check_constraints(self, read: object) -> None:
+        """Checks the constraints that decoding does not, because stored values may break them."""
         if self._codec.check is not None:
-            converted(rules.check_constraints, key, what, self._codec, read)
+            converted(self._codec.check, read)
 
     def unknown_fields(self, value: object, text: str, parse: Parse, what: str) -> Node | None:
         """The fields of `text` that the type does not know, as an outline. `value` was just decoded from `text`."""
