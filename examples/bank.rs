@@ -124,8 +124,7 @@ fn service() -> Result<Service, Error> {
     match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
         [] => Ok(service),
         [managers, address, store] => {
-            let identity = std::env::temp_dir().join(format!("bank-{address}.identity"));
-            let cluster = leasehold_shards::join(managers).address(address).identity_file(identity);
+            let cluster = leasehold_shards::join(managers).address(address);
             Ok(service.cluster(cluster).database(connect(store)).listen(address))
         }
         _ => Err(Error::InvalidField("usage: bank [MANAGERS ADDRESS STORE]".to_owned())),

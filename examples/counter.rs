@@ -19,8 +19,7 @@ fn service() -> Result<Service, Error> {
     match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
         [] => Ok(service),
         [managers, address, store] => {
-            let identity = std::env::temp_dir().join(format!("counter-{address}.identity"));
-            let cluster = leasehold_shards::join(managers).address(address).identity_file(identity);
+            let cluster = leasehold_shards::join(managers).address(address);
             Ok(service.cluster(cluster).database(connect(store)).listen(address))
         }
         _ => Err(Error::InvalidField("usage: counter [MANAGERS ADDRESS STORE]".to_owned())),

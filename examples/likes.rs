@@ -181,8 +181,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     sqlx::raw_sql(SCHEMA).execute(&pool).await?;
 
     let listener = tokio::net::TcpListener::bind(address).await?;
-    let identity = std::env::temp_dir().join(format!("likes-{address}.identity"));
-    let mut builder = leasehold_shards::join(managers).address(address).identity_file(identity);
+    let mut builder = leasehold_shards::join(managers).address(address).service("likes");
     // Rows are stored by shard, so another shard count would not find them. The first start records the count.
     if let Some(count) = sqlx::query_scalar("SELECT shard_count FROM like_cluster").fetch_optional(&pool).await? {
         builder = builder.shard_count(i32::cast_unsigned(count));

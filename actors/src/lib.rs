@@ -8,6 +8,7 @@ pub mod expiry;
 pub mod extension;
 pub mod holder;
 pub mod identity_file;
+pub mod identity_folder;
 pub mod labels;
 pub mod lease_key;
 #[cfg(feature = "manager")]
@@ -17,4 +18,5 @@ pub mod shard_log;
 pub mod stopwatch;
 pub mod succession;
 pub mod supervision;
+pub mod temporary;
 pub mod throttle;

@@ -399,7 +399,7 @@ impl Handler<Invoke> for AgentHost {
         let host = ctx.address();
         let executor = self.parts.name.clone();
         let metrics = self.parts.around.metrics.clone();
-        metrics.busiest.count(admitted.shard, &agent);
+        metrics.busiest.count(admitted.shard);
         metrics.running.inc();
         Box::pin(async move {
             let answer = pending.answer(&agent, &host).await;

@@ -196,6 +196,6 @@ fn an_invocation_counts_as_running_until_it_is_answered_and_towards_the_busiest(
         gate.release();
         running.await.unwrap().unwrap();
         assert_eq!(rig.metrics.running.get(), 0);
-        assert!(format!("{:?}", rig.metrics.busiest).contains("sum/a"));
+        assert!(format!("{:?}", rig.metrics.busiest).contains("ShardId"));
     });
 }

@@ -111,8 +111,8 @@ impl ExecutorMetrics {
 
         executor.register("agent_panics", "Agents that ended by a panic", all.agent_panics.clone());
         executor.register("running_invocations", "Invocations that run or wait at an agent", all.running.clone());
-        executor.register_collector(Box::new(Arc::clone(&all.busiest)));
         all.register_archive(executor);
+        registry.register_collector(Box::new(Arc::clone(&all.busiest)));
         all
     }
 

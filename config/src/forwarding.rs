@@ -47,8 +47,8 @@ key!(
     TRUST_KEY_HEADER,
     "route.trust_key_header",
     Kind::OneOf(&["false", "true"]),
-    unset "true, with a warning if route.key is set" e.g. "false",
-    "Whether a caller's Leasehold-Key overrides route.key. With false, it is dropped unless route.key lists it."
+    unset "true without route.key, and false with it" e.g. "false",
+    "Whether a caller's Leasehold-Key is the key while route.key is unset. With route.key, only its places count."
 );
 key!(
     KEYLESS,
@@ -82,9 +82,8 @@ key!(
     CHECK_HOSTS,
     "route.check_hosts",
     Kind::OneOf(&["false", "true"]),
-    "false",
-    "Whether executors are probed, so that shards avoid unreachable ones and no stranger at their address gets a \
-     request."
+    "true",
+    "Must be true: executors are probed, so that shards avoid unreachable ones and no stranger gets a request."
 );
 key!(
     CORS_ORIGINS,
@@ -111,8 +110,8 @@ key!(
     UNDERSCORES,
     "route.underscores_in_headers",
     Kind::OneOf(&["pass", "drop"]),
-    "pass",
-    "With drop, a request header whose name has an underscore does not reach the service, unless route.key lists it."
+    "drop",
+    "With pass, a request header whose name has an underscore reaches the service. One that route.key lists always does."
 );
 key!(
     CA_FILE,
@@ -153,7 +152,11 @@ pub(crate) fn read(reader: &mut Reader) -> Settings {
         "drop" => Some(true),
         _ => None,
     });
-    settings.check_hosts = reader.value(&CHECK_HOSTS, kind::yes);
+    settings.probes_regularly = true;
+    if !reader.value(&CHECK_HOSTS, kind::yes) {
+        let why = "a gateway always checks who answers at an executor's address; remove this setting";
+        reader.contradiction(&CHECK_HOSTS, why.to_owned());
+    }
     settings.cors_origins = list(reader, &CORS_ORIGINS, origin);
     settings.access_log = reader.value(&ACCESS_LOG, kind::yes);
     let range = |entry: &str| entry.parse().ok().or_else(|| entry.parse::<IpAddr>().ok().map(Into::into));
@@ -181,24 +184,26 @@ pub(crate) fn read(reader: &mut Reader) -> Settings {
     settings
 }
 
-/// Reads `route.trust_key_header`. Warns if it is unset while `route.key` is set, because callers can then override
-/// `route.key`. Also warns if the settings leave a request no way to have a key.
+/// Reads `route.trust_key_header`, which may be true only without `route.key`. Warns if the settings leave a request no
+/// way to have a key.
 fn trusts_key_header(reader: &mut Reader) -> bool {
-    let trusts = reader.optional(&TRUST_KEY_HEADER, kind::yes);
-    reader.show_unset(&TRUST_KEY_HEADER, "true", "unset");
-    let warning = match (trusts, reader.is_set(&KEY)) {
-        (None, true) => Some(
-            "any caller can override route.key with the header Leasehold-Key, and so reach another key than its \
-             request names; set route.trust_key_header to false, or to true if that is wanted",
-        ),
-        (Some(false), false) if reader.peek(&KEYLESS, |text| Some(text == "any")) != Some(true) => Some(
-            "no request has a key: route.trust_key_header is false and route.key is unset; \
-             set route.key, for example to header:Leasehold-Key",
-        ),
-        (None, false) | (Some(_), _) => None,
-    };
-    reader.warnings.extend(warning.map(str::to_owned));
-    trusts.unwrap_or(true)
+    let has_places = reader.is_set(&KEY);
+    let trusts = reader.optional(&TRUST_KEY_HEADER, kind::yes).unwrap_or(!has_places);
+    reader.show_unset(&TRUST_KEY_HEADER, trusts.to_string(), "unset");
+
+    if trusts && has_places {
+        let why = "with route.key, only the places that it lists count; remove this setting, and list \
+                   header:Leasehold-Key in route.key if callers may choose their key";
+        reader.contradiction(&TRUST_KEY_HEADER, why.to_owned());
+    }
+
+    let forwards_without_key = reader.peek(&KEYLESS, |text| Some(text == "any")) == Some(true);
+    if !trusts && !has_places && !forwards_without_key {
+        let warning = "no request has a key: route.trust_key_header is false and route.key is unset; \
+                       set route.key, for example to header:Leasehold-Key";
+        reader.warnings.push(warning.to_owned());
+    }
+    trusts
 }
 
 /// Reads `route.keyless` and `listen.api`. If `route.keyless` is on, the gateway's own routes move to `listen.api`.
@@ -255,19 +260,30 @@ mod tests {
     }
 
     #[test]
-    fn f9_route_key_without_a_choice_about_the_key_header_gets_a_warning() {
+    fn f9_the_key_header_is_trusted_only_without_route_key() {
         let (key, trust, distrust) =
             ("route.key=query:k", "route.trust_key_header=true", "route.trust_key_header=false");
         for (settings, distrusts, warns) in [
             (&[][..], false, false),
-            (&[key], false, true),
-            (&[key, trust], false, false),
+            (&[trust], false, false),
+            (&[key], true, false),
             (&[key, distrust], true, false),
             (&[distrust], true, true),
         ] {
             let loaded = load::<GatewayConfig>(&flags(settings)).unwrap();
             let warned = loaded.warnings.iter().any(|it| it.contains("route.trust_key_header"));
             assert_eq!((loaded.config.forwarding.distrusts_key_header, warned), (distrusts, warns), "{settings:?}");
+        }
+
+        let refusal = load::<GatewayConfig>(&flags(&[key, trust])).unwrap_err().to_string();
+        assert!(refusal.contains("list header:Leasehold-Key in route.key"), "{refusal}");
+    }
+
+    #[test]
+    fn a11_a_gateway_drops_underscores_and_probes_hosts_without_being_asked() {
+        for settings in [&[][..], &["route.underscores_in_headers=drop", "route.check_hosts=true"]] {
+            let forwarding = load::<GatewayConfig>(&flags(settings)).unwrap().config.forwarding;
+            assert!(forwarding.drops_underscores && forwarding.probes_regularly, "{settings:?}");
         }
     }
 
@@ -284,6 +300,7 @@ mod tests {
             ("route.key=path:/{*key}/a", "{*key}"),
             ("route.idle_timeout=0s", "route.idle_timeout"),
             ("route.underscores_in_headers=off", "drop"),
+            ("route.check_hosts=false", "remove this setting"),
             ("route.key=header:a b", "header:NAME"),
             ("route.trusted_proxies=10.0.0.0/33", "ranges"),
             ("route.cors_origins=*", "wildcard"),

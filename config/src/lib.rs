@@ -102,6 +102,7 @@ pub struct Loaded<T> {
     /// `[quota.NAME]` of a manager.
     pub quotas: leasehold_model::quota::Definitions,
     shown: Vec<ShownValue>,
+    set_keys: Vec<&'static str>,
 }
 
 impl<T> Loaded<T> {
@@ -110,6 +111,13 @@ impl<T> Loaded<T> {
     #[must_use]
     pub fn render_show(&self) -> Vec<ShownValue> {
         self.shown.clone()
+    }
+
+    /// Whether `key` has a value other than by its built-in default.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_set(&self, key: &str) -> bool {
+        self.set_keys.contains(&key)
     }
 }
 
@@ -128,6 +136,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let mut reader = Reader::new(layers);
     let config = T::read(&mut reader);
     let security = security::read(&mut reader, T::keys());
+    let set_keys = T::keys().iter().filter(|key| reader.is_set(key)).map(|key| key.path).collect();
 
     let Reader { mut problems, mut warnings, mut shown, .. } = reader;
     // The reader has replaced each invalid value by its default, which may itself cause a contradiction. So
@@ -142,7 +151,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     }
 
     shown.extend(config.derived());
-    Ok(Loaded { config, security, warnings, quotas, shown })
+    Ok(Loaded { config, security, warnings, quotas, shown, set_keys })
 }
 
 #[cfg(test)]

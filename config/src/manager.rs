@@ -45,8 +45,11 @@ pub struct ManagerConfig {
     pub demotion_time: Option<Duration>,
     /// `leadership.check_join_tokens`.
     pub check_join_tokens: bool,
-    /// `cluster.service`.
+    /// `cluster.service`, if it names a service.
     pub service: Option<leasehold_model::ServiceName>,
+    /// Whether `cluster.service` is `*`.
+    #[doc(hidden)]
+    pub accepts_any_service: bool,
 }
 
 impl ManagerConfig {
@@ -106,6 +109,7 @@ impl Read for ManagerConfig {
             demotion_time,
             check_join_tokens: reader.value(&keys::CHECK_JOIN_TOKENS, kind::yes),
             service: service::read(reader),
+            accepts_any_service: service::accepts_any(reader),
         }
     }
 

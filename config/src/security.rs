@@ -14,7 +14,7 @@ key!(
     JOIN_TOKEN_FILE,
     "cluster.join_token_file",
     Kind::File,
-    unset "members need no token" e.g. "/etc/leasehold/join.token",
+    unset "members need no token, so only loopback is served" e.g. "/etc/leasehold/join.token",
     "The tokens of the cluster's members, one on each line. Any of them is accepted, and the first is sent."
 );
 key!(
@@ -28,7 +28,7 @@ key!(
     CALLER_TOKEN_FILE,
     "route.token_file",
     Kind::File,
-    unset "callers need no token" e.g. "/etc/leasehold/caller.token",
+    unset "callers need no token, and beyond loopback the gateway only forwards" e.g. "/etc/leasehold/caller.token",
     "The bearer tokens of the gateway's callers, one on each line. Commands with --gateway send the first."
 );
 key!(

@@ -38,7 +38,6 @@ pub(crate) const OF_COMMAND_LINE: &[&str] = &[
     "LEASEHOLD_ONCE",
     "LEASEHOLD_IGNORE_BROKEN_LINKS",
     "LEASEHOLD_MAX_SESSIONS",
-    "LEASEHOLD_HIDE_METRIC_KEYS",
 ];
 
 /// The variables of `up` that have no prefix, because platforms set them.

@@ -1,11 +1,9 @@
-# Recommended for your own service: three managers on your PostgreSQL that are also witnesses, and gateways that probe
-# the service's pods and forward to them. See docs/outages.md. deploy/kubernetes/example has such a service.
+# Recommended for your own service: three managers on your PostgreSQL that are also witnesses, and gateways that forward
+# to the service's pods. See docs/outages.md. deploy/kubernetes/example has such a service.
 # A release of values-service.yaml can upgrade to this.
 manager:
   replicas: 3
   witnesses: true
-  # How long a former primary may go on committing. This fits Patroni's defaults.
-  demotionTime: 30s
   config:
     # Name a Service that follows the primary, or every server: postgres://leasehold@db1:5432,db2:5432/leasehold
     store.url: postgres://leasehold@postgres:5432/leasehold
@@ -21,14 +19,12 @@ gateway:
   config:
     # If your service serves TLS, use https, and set route.server_name to a name in its certificate.
     route.forward: http
-    route.check_hosts: true
     # Where a request has its key. This is the example's route.
     route.key: path:/visits/{key}
-    # Recommended. Without it, a caller can name any other key in the header Leasehold-Key:
-    # route.trust_key_header: false
     # Sends requests without a key, such as a login, to any ready pod. The gateway's own routes move to port 7493:
     # route.keyless: any
-    # The caller token takes the header Authorization. If your service checks its callers itself, turn the token off:
+    # The caller token takes the header Authorization. If your service checks its callers itself, turn the token off.
+    # The gateway then only forwards, and refuses its own /v1 routes:
     # route.token_file: ""
 
 networkPolicy:

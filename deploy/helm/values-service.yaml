@@ -19,11 +19,10 @@ gateway:
     route.forward: http
     # Where a request has its key. This is the example's route.
     route.key: path:/visits/{key}
-    # Recommended. Without it, a caller can name any other key in the header Leasehold-Key:
-    # route.trust_key_header: false
     # Sends requests without a key, such as a login, to any ready pod. The gateway's own routes move to port 7493:
     # route.keyless: any
-    # The caller token takes the header Authorization. If your service checks its callers itself, turn the token off:
+    # The caller token takes the header Authorization. If your service checks its callers itself, turn the token off.
+    # The gateway then only forwards, and refuses its own /v1 routes:
     # route.token_file: ""
 
 networkPolicy:

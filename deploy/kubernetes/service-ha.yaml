@@ -291,7 +291,6 @@ spec:
             - {name: LEASEHOLD__LISTEN__GRPC, value: "0.0.0.0:7490"}
             - {name: LEASEHOLD__LISTEN__HTTP, value: "0.0.0.0:7491"}
             - {name: LEASEHOLD__LOG__FORMAT, value: "json"}
-            - {name: LEASEHOLD__ROUTE__CHECK_HOSTS, value: "true"}
             - {name: LEASEHOLD__ROUTE__FORWARD, value: "http"}
             - {name: LEASEHOLD__ROUTE__KEY, value: "path:/visits/{key}"}
             - {name: LEASEHOLD__ROUTE__MANAGERS, value: "leasehold-manager:7470"}
@@ -384,7 +383,6 @@ spec:
             - {name: LEASEHOLD__CLUSTER__NAME, value: "leasehold"}
             - {name: LEASEHOLD__CLUSTER__SHARD_COUNT, value: "1024"}
             - {name: LEASEHOLD__LEADERSHIP__ADDRESS, value: "$(POD_NAME).$(POD_NAMESPACE).svc:7470"}
-            - {name: LEASEHOLD__LEADERSHIP__DEMOTION_TIME, value: "30s"}
             - {name: LEASEHOLD__LEADERSHIP__STANDBY_GRPC, value: "redirect"}
             - {name: LEASEHOLD__LEADERSHIP__STANDBYS, value: "true"}
             - {name: LEASEHOLD__LEASE__PROFILE, value: "wan"}

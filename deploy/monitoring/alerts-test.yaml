@@ -237,51 +237,51 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'leasehold_problems{job="leasehold-good",sort="turn stuck",kind="cart",key="ann"}', values: _x80 1 stale}
-      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart",key="ann"}', values: 1x90}
-      - {series: 'leasehold_problems{job="leasehold-bad",sort="turn stuck",kind="cart",key="ann"}', values: _x70 1x19}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="turn stuck",kind="cart"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="turn stuck",kind="cart"}', values: _x70 1x19}
       - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
       - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
     promql_expr_test:
-      - expr: count by (job, kind, key) (ALERTS{alertname="LeaseholdTurnStuck",alertstate="firing"})
+      - expr: count by (job, kind) (ALERTS{alertname="LeaseholdTurnStuck",alertstate="firing"})
         eval_time: 80m
-        exp_samples: [{labels: '{job="leasehold-bad",kind="cart",key="ann"}', value: 1}]
+        exp_samples: [{labels: '{job="leasehold-bad",kind="cart"}', value: 1}]
 
   - interval: 1m
     input_series:
-      - {series: 'leasehold_problems{job="leasehold-good",sort="key held",kind="cart",key="ann"}', values: _x80 1 stale}
-      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart",key="ann"}', values: 1x90}
-      - {series: 'leasehold_problems{job="leasehold-bad",sort="key held",kind="cart",key="ann"}', values: _x70 1x19}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="key held",kind="cart"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="key held",kind="cart"}', values: _x70 1x19}
       - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
       - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
     promql_expr_test:
-      - expr: count by (job, kind, key) (ALERTS{alertname="LeaseholdKeyHeld",alertstate="firing"})
+      - expr: count by (job, kind) (ALERTS{alertname="LeaseholdKeyHeld",alertstate="firing"})
         eval_time: 80m
-        exp_samples: [{labels: '{job="leasehold-bad",kind="cart",key="ann"}', value: 1}]
+        exp_samples: [{labels: '{job="leasehold-bad",kind="cart"}', value: 1}]
 
   - interval: 1m
     input_series:
-      - {series: 'leasehold_problems{job="leasehold-good",sort="alarm stopped",kind="cart",key="ann"}', values: _x80 1 stale}
-      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart",key="ann"}', values: 1x90}
-      - {series: 'leasehold_problems{job="leasehold-bad",sort="alarm stopped",kind="cart",key="ann"}', values: _x70 1x19}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="alarm stopped",kind="cart"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="alarm stopped",kind="cart"}', values: _x70 1x19}
       - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
       - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
     promql_expr_test:
-      - expr: count by (job, kind, key) (ALERTS{alertname="LeaseholdAlarmFailing",alertstate="firing"})
+      - expr: count by (job, kind) (ALERTS{alertname="LeaseholdAlarmFailing",alertstate="firing"})
         eval_time: 80m
-        exp_samples: [{labels: '{job="leasehold-bad",kind="cart",key="ann"}', value: 1}]
+        exp_samples: [{labels: '{job="leasehold-bad",kind="cart"}', value: 1}]
 
   - interval: 1m
     input_series:
-      - {series: 'leasehold_problems{job="leasehold-good",sort="timer failing",kind="cart",key="ann"}', values: _x80 1 stale}
-      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart",key="ann"}', values: 1x90}
-      - {series: 'leasehold_problems{job="leasehold-bad",sort="timer failing",kind="cart",key="ann"}', values: _x70 1x19}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="timer failing",kind="cart"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="timer failing",kind="cart"}', values: _x70 1x19}
       - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
       - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
     promql_expr_test:
-      - expr: count by (job, kind, key) (ALERTS{alertname="LeaseholdMessageFailing",alertstate="firing"})
+      - expr: count by (job, kind) (ALERTS{alertname="LeaseholdMessageFailing",alertstate="firing"})
         eval_time: 80m
-        exp_samples: [{labels: '{job="leasehold-bad",kind="cart",key="ann"}', value: 1}]
+        exp_samples: [{labels: '{job="leasehold-bad",kind="cart"}', value: 1}]
 
   - interval: 1m
     input_series:
@@ -322,10 +322,9 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'leasehold_problems{job="leasehold-good",sort="task waiting",kind="chat",key="a"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="task waiting",kind="chat"}', values: _x80 1 stale}
       - {series: 'leasehold_problems{job="leasehold-good",sort="another"}', values: 1x90}
-      - {series: 'leasehold_problems{job="leasehold-bad",sort="task waiting",kind="chat",key="a"}', values: _x70 1x7 stale}
-      - {series: 'leasehold_problems{job="leasehold-bad",sort="task waiting",kind="chat",key="b"}', values: _x78 1x11}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="task waiting",kind="chat"}', values: _x70 1x19}
       - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
       - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
     promql_expr_test:

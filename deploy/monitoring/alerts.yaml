@@ -63,17 +63,17 @@ groups:
 
       - alert: LeaseholdTurnStuck
         expr: >-
-          max by (job, sort, kind, key) (leasehold_problems{sort="turn stuck"}
+          max by (job, sort, kind) (leasehold_problems{sort="turn stuck"}
           and on (job, instance) (leasehold_is_leader == 1)) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: A turn holds up its key.
-          runbook: Run shard-manager objects show KIND KEY. Draining or restarting the owner cancels the turn.
+          runbook: Run shard-manager status for the key, and then shard-manager objects show KIND KEY. Draining or restarting the owner cancels the turn.
 
       - alert: LeaseholdKeyHeld
         expr: >-
-          max by (job, sort, kind, key) (leasehold_problems{sort="key held"}
+          max by (job, sort, kind) (leasehold_problems{sort="key held"}
           and on (job, instance) (leasehold_is_leader == 1)) > 0
         for: 1m
         labels: {severity: critical}
@@ -83,23 +83,23 @@ groups:
 
       - alert: LeaseholdAlarmFailing
         expr: >-
-          max by (job, sort, kind, key) (leasehold_problems{sort=~"alarm failing|alarm stopped"}
+          max by (job, sort, kind) (leasehold_problems{sort=~"alarm failing|alarm stopped"}
           and on (job, instance) (leasehold_is_leader == 1)) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: An object's alarm keeps failing, or is stopped.
-          runbook: Read the owner's log and fix the cause. Then run shard-manager objects retry KIND KEY, or drop the alarm.
+          runbook: Run shard-manager status for the key, read the owner's log and fix the cause. Then run shard-manager objects retry KIND KEY, or drop the alarm.
 
       - alert: LeaseholdMessageFailing
         expr: >-
-          max by (job, sort, kind, key) (leasehold_problems{sort=~"message failing|timer failing|task failing|task failed|message backlog"}
+          max by (job, sort, kind) (leasehold_problems{sort=~"message failing|timer failing|task failing|task failed|message backlog"}
           and on (job, instance) (leasehold_is_leader == 1)) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: An object's message, timer or task keeps failing, or its backlog is full.
-          runbook: Run shard-manager objects show KIND KEY for the error. Fix the cause, or drop the message.
+          runbook: Run shard-manager status for the key, and shard-manager objects show KIND KEY for the error. Fix the cause, or drop the message.
 
       - alert: LeaseholdPasswordRefused
         expr: >-
@@ -131,7 +131,6 @@ groups:
           summary: A method's messages keep waiting.
           runbook: Run shard-manager status for the method. Make it faster, or add executors.
 
-      # Without the key, since the object that stands for a waiting task may change.
       - alert: LeaseholdTaskWaiting
         expr: >-
           max by (job, sort, kind) (leasehold_problems{sort="task waiting"}

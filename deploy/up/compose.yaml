@@ -7,7 +7,6 @@ services:
       # Trusts X-Forwarded-* headers from the private network.
       LEASEHOLD__ROUTE__TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
       FORWARDED_ALLOW_IPS: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
-      LEASEHOLD__ROUTE__UNDERSCORES_IN_HEADERS: drop
       LEASEHOLD_STATE_DIR: /var/tmp
     # Keeps the lock files, so that a restarted container need not wait for the lease.
     volumes: [/var/tmp]

@@ -23,7 +23,6 @@ spec:
           env:
             - {name: LEASEHOLD_STATE_DIR, value: /var/lib/leasehold}
             - {name: LEASEHOLD_EXIT_ON_REFUSED_PASSWORD, value: "true"}
-            - {name: LEASEHOLD__ROUTE__UNDERSCORES_IN_HEADERS, value: drop}
           volumeMounts: [{name: state, mountPath: /var/lib/leasehold}]
           # A stopping unit is left out after 2 s. It keeps its port open for 5 s.
           readinessProbe:

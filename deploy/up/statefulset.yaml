@@ -27,7 +27,6 @@ spec:
             - {name: LEASEHOLD_PEERS, value: "visits-0.visits-peers,visits-1.visits-peers,visits-2.visits-peers"}
             - {name: LEASEHOLD_STATE_DIR, value: /var/lib/leasehold}
             - {name: LEASEHOLD_EXIT_ON_REFUSED_PASSWORD, value: "true"}
-            - {name: LEASEHOLD__ROUTE__UNDERSCORES_IN_HEADERS, value: drop}
           volumeMounts: [{name: state, mountPath: /var/lib/leasehold}]
           # A stopping unit is left out after 2 s. It keeps its port open for 5 s.
           readinessProbe:

@@ -19,7 +19,6 @@
 mod assignments;
 mod calls;
 mod connection;
-mod identity_folder;
 mod listener;
 mod lock;
 mod membership;

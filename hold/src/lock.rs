@@ -1,40 +1,14 @@
-//! File locks, by which holders on one machine notice each other, and the names of their files in the temporary folder.
+//! File locks, by which holders on one machine notice each other.
 
 use crate::Error;
 use leasehold_actors::succession::Wait;
+use leasehold_actors::temporary::{self, try_lock};
 use rustix::fs::{Mode, OFlags};
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// How the names of this user's entries in the temporary folder begin.
-pub(crate) fn prefix() -> String {
-    format!("leasehold-{}-", rustix::process::geteuid().as_raw())
-}
-
-/// The name of this user's entry for `key`.
-pub(crate) fn name(key: &str, extension: &str) -> String {
-    format!("{}{:016x}.{extension}", prefix(), xxhash_rust::xxh3::xxh3_64(key.as_bytes()))
-}
-
-/// This user's entry for `key` in the temporary folder.
-pub(crate) fn temporary(key: &str, extension: &str) -> PathBuf {
-    std::env::temp_dir().join(name(key, extension))
-}
-
-/// Locks `file` until it is closed. `false` if another process has locked it, or has removed it since it was opened.
-pub(crate) fn try_lock(file: &File, path: &Path) -> io::Result<bool> {
-    match file.try_lock() {
-        Ok(()) => {
-            let locked = file.metadata()?;
-            Ok(fs::symlink_metadata(path).is_ok_and(|it| it.ino() == locked.ino()))
-        }
-        Err(TryLockError::WouldBlock) => Ok(false),
-        Err(TryLockError::Error(error)) => Err(error),
-    }
-}
 
 /// Opens or creates a file, and locks it. While another process has the lock, `wait` decides how long to try.
 ///
@@ -69,7 +43,7 @@ impl AddressLock {
     /// Takes the lock for `address`. `None` if the temporary folder cannot be used, which is harmless: the lock only
     /// reports a mistake, and safety does not rest on it.
     pub(crate) async fn take(managers: &str, address: &str, join_timeout: Duration) -> Result<Option<Self>, Error> {
-        let path = temporary(&format!("{managers} {address}"), "lock");
+        let path = temporary::path(&format!("{managers} {address}"), "lock");
         let is_leaving = |file: &File| file.metadata().is_ok_and(|it| it.len() > 0);
         let emptied = match locked(&path, Wait::new(address, join_timeout), is_leaving).await {
             Ok(Ok(file)) => file.set_len(0).map(|()| file),

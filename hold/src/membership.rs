@@ -4,16 +4,18 @@
 //! serving under an earlier holder. Then it reaches the store, joins, and stays until it is told to leave.
 
 use crate::Error;
-use crate::identity_folder::{self, IdentityFolder};
 use crate::lock::AddressLock;
 use crate::objects::{Connected, Objects};
 use crate::options::Options;
-use crate::predecessor::{ApplicationFile, Record};
+use crate::predecessor::{self, ApplicationFile, Record};
 use crate::relay::Relay;
 use futures::future::OptionFuture;
 use leasehold_actors::extension::{BuilderExt, ShardsExt};
+use leasehold_actors::identity_folder::{self, IdentityFolder};
 use leasehold_shards::Shards;
 use rustix::process::Pid;
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
@@ -176,10 +178,23 @@ impl Membership {
 }
 
 async fn take_folder(options: &Options) -> Option<IdentityFolder> {
-    let folder = IdentityFolder::take(options.folder_key.as_ref()?, &options.socket).await;
+    let folder = take_folder_of(options.folder_key.as_ref()?, &options.socket).await;
     identity_folder::remove_stale(&std::env::temp_dir()).await;
     if let Err(error) = &folder {
         tracing::warn!(%error, "no temporary folder for the identity file; set identity_file for quick restarts");
     }
     folder.ok()
+}
+
+async fn take_folder_of(key: &str, socket: &Path) -> io::Result<IdentityFolder> {
+    let folder = IdentityFolder::take(key)?;
+
+    // The record from `predecessor` names the application that may still be serving under the old identity. If it is
+    // missing, freeing the old shards early would be unsafe, so the identity is discarded.
+    if !predecessor::path(&folder.identity_file()).exists() {
+        folder.forget_identity()?;
+    }
+
+    folder.link_socket(socket).await?;
+    Ok(folder)
 }

@@ -5,10 +5,11 @@
 //! unit's key, by which the next unit finds it. If the identity file in the folder proves that its executor has ended,
 //! the next unit deregisters that executor.
 
-use crate::identity_folder::{self, IdentityFolder};
-use crate::{lock, predecessor};
+use crate::predecessor;
 use futures::future::join_all;
 use leasehold_actors::identity_file::{Proof, alive_file, prove_end};
+use leasehold_actors::identity_folder::{self, IdentityFolder};
+use leasehold_actors::temporary;
 use leasehold_model::error::CallError;
 use leasehold_model::refusal::Class;
 use leasehold_rpc::manager::Manager;
@@ -48,7 +49,7 @@ impl UnitFolders {
     /// Makes a folder. `None` if that is possible nowhere.
     #[must_use]
     pub fn create(&self) -> Option<UnitFolder> {
-        let name = lock::name(&self.key, &uuid::Uuid::new_v4().as_fields().0.to_string());
+        let name = temporary::name(&self.key, &uuid::Uuid::new_v4().as_fields().0.to_string());
         for parent in &self.parents {
             match UnitFolder::create(&parent.join(&name)) {
                 Ok(folder) => return Some(folder),
@@ -63,7 +64,7 @@ impl UnitFolders {
     /// Deregisters each earlier executor as crashed, once it is proven to have ended. Folders that are created after
     /// this call are left alone.
     pub fn deregister_predecessors<M: Manager>(&self, leader: M) -> impl Future<Output = ()> + use<M> {
-        let prefix = lock::name(&self.key, "");
+        let prefix = temporary::name(&self.key, "");
         let parents = self.parents.clone();
         let entries = parents.iter().flat_map(|parent| identity_folder::entries(parent));
         let own = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()));

@@ -18,8 +18,7 @@ pub struct Settings {
     pub scheme: Option<Scheme>,
     /// The places in which a request's key is looked for, in order. The first place that has a key is used.
     pub keys: Vec<KeySource>,
-    /// Whether a caller's `Leasehold-Key` is ignored unless [`Self::keys`] lists it. By default, that header takes
-    /// precedence.
+    /// Whether a caller's `Leasehold-Key` is ignored although [`Self::keys`] is empty. No request has a key then.
     pub distrusts_key_header: bool,
     /// Peers whose `X-Forwarded-*` headers are kept.
     pub trusted_proxies: Vec<IpNet>,
@@ -29,8 +28,9 @@ pub struct Settings {
     pub server_name: Option<String>,
     /// Where requests without a key go.
     pub keyless: Keyless,
-    /// Whether new connections to a host with middleware are probed first.
-    pub check_hosts: bool,
+    /// Whether each host is probed regularly, so that an unreachable one loses its shards. A new connection begins with a
+    /// probe in any case.
+    pub probes_regularly: bool,
     /// The origins whose pages may read the gateway's errors, as browsers write them.
     pub cors_origins: Vec<String>,
     /// Whether each forwarded request is logged.

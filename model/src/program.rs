@@ -74,6 +74,25 @@ impl Program {
             _ => Ok(()),
         }
     }
+
+    /// Refuses this host if other hosts are `running`, and none of them names its service.
+    pub(crate) fn check_service_among<'a>(
+        &self,
+        running: impl Iterator<Item = &'a ServiceName>,
+    ) -> Result<(), InvalidValue> {
+        let Some(ours) = &self.service else { return Ok(()) };
+        let mut running = running.peekable();
+        let Some(&theirs) = running.peek() else { return Ok(()) };
+        if running.any(|service| service == ours) {
+            return Ok(());
+        }
+
+        let accepted = format!(
+            "{theirs}, the service of the running executors. Give each service its own cluster. If this is the same \
+             service, set the option `service` to that name, or set the managers' cluster.service to *"
+        );
+        Err(InvalidValue::new(SERVICE, ours, accepted))
+    }
 }
 
 /// The numbers with which a version begins: `[0, 1, 7]` for `0.1.7+3fa9c1d2e4b5`.

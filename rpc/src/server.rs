@@ -22,7 +22,7 @@ mod services;
 mod undecodable;
 mod whole_tables;
 
-pub use access::{Accepted, Access, Peer, Requester};
+pub use access::{Accepted, Access, GatewayListeners, Peer, Requester};
 pub use agent::AgentServer;
 pub use executor::ExecutorServer;
 pub use health::Health;

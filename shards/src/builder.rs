@@ -304,7 +304,7 @@ impl Builder {
     }
 
     /// A file on a local disk that the process creates and locks. After a crash, the next process on this machine
-    /// uses it to free the shards at once. Default: none, so the shards wait for the old lease to end.
+    /// uses it to free the shards at once. Default: a file in the temporary folder.
     pub fn identity_file(self, path: impl Into<PathBuf>) -> Self {
         Self { identity_file: Some(path.into()), ..self }
     }
@@ -435,7 +435,17 @@ impl Builder {
 
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
-        Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file, presence, unit })
+        Ok(LeaseThread {
+            host,
+            keeper,
+            settings,
+            dialer,
+            managers,
+            identity_file,
+            identity_folder: None,
+            presence,
+            unit,
+        })
     }
 
     /// Waits until no other process with this name has the port, and marks the name as in use on this machine. Returns

@@ -22,6 +22,7 @@ use leasehold_actors::holder::lease_holder::{HolderParts, LeaseHolder, Progresse
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{Cleared, Fenced, FromHost, Recover, Sweep};
 use leasehold_actors::identity_file::IdentityFile;
+use leasehold_actors::identity_folder::{self, IdentityFolder};
 use leasehold_actors::lease_key::fresh_follower;
 use leasehold_actors::quotas::QuotasExt;
 use leasehold_model::backoff::Backoff;
@@ -39,7 +40,9 @@ use leasehold_model::{Address, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::platform::Platform;
 use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -61,6 +64,8 @@ pub(crate) struct LeaseThread<H: Handler> {
     pub(crate) dialer: Dialer,
     pub(crate) managers: Vec<Address>,
     pub(crate) identity_file: Option<Arc<IdentityFile>>,
+    /// The temporary folder of the identity file, if the service has named no file.
+    pub(crate) identity_folder: Option<IdentityFolder>,
     pub(crate) presence: Option<Presence>,
     pub(crate) unit: Option<Unit>,
 }
@@ -70,11 +75,40 @@ impl<H: Handler> LeaseThread<H> {
         let failed = |error| Error::Failed(format!("cannot start the lease thread: {error}"));
         let thread = std::thread::Builder::new().name("lease-holder".to_owned()).spawn(move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => LocalSet::new().block_on(&runtime, self.run()),
+                Ok(runtime) => {
+                    LocalSet::new().block_on(&runtime, async { self.with_identity_file().await.run().await })
+                }
                 Err(error) => drop(self.host.member.left.set(Err(failed(error)))),
             }
         });
         thread.map(drop).map_err(failed)
+    }
+
+    /// Takes an identity file in the temporary folder, unless there is one already. If that fails, the process joins
+    /// without one, which only delays its successor after a crash.
+    async fn with_identity_file(mut self) -> Self {
+        // On a platform without a boot id, an identity file proves nothing.
+        if self.identity_file.is_some() || Platform::current().boot_id().is_none() {
+            return self;
+        }
+
+        if let Err(error) = self.take_temporary_identity_file().await {
+            tracing::warn!(%error, "no temporary folder for the identity file; set identity_file for quick restarts");
+        }
+        identity_folder::remove_stale(&std::env::temp_dir()).await;
+        self
+    }
+
+    async fn take_temporary_identity_file(&mut self) -> io::Result<()> {
+        // The key differs from a holder's, because the application of a killed holder may still run.
+        let identity = &self.host.member.identity;
+        let key = format!("library {} {} {}", self.settings.managers, identity.cluster, identity.name);
+        let folder = IdentityFolder::take(&key)?;
+
+        let file = IdentityFile::lock(&folder.identity_file(), Some(std::process::id()), Duration::ZERO).await?;
+        self.identity_file = Some(Arc::new(file));
+        self.identity_folder = Some(folder);
+        Ok(())
     }
 
     /// Holds the lease until the process leaves, and follows the routing table until the last handle is dropped.
@@ -88,13 +122,19 @@ impl<H: Handler> LeaseThread<H> {
         let other_managers = OptionFuture::from(other_managers);
         let unit = OptionFuture::from(self.unit.take().map(|unit| unit.follow(&stopped.0)));
 
+        let folder = self.identity_folder.take();
+
         let membership = async {
             // `unit` is dropped when `hold` returns. That closes its connection, which tells the unit that the executor
             // has left.
             let left = tokio::select! {
                 left = self.hold() => left,
                 Some(never) = unit => match never {},
+                Some(never) = OptionFuture::from(folder.as_ref().map(IdentityFolder::keep_fresh)) => match never {},
             };
+            if let Some(folder) = folder {
+                folder.release(member.joined.initialized());
+            }
             member.left.set(left).ok();
             member.dropped.wait().await;
         };

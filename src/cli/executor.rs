@@ -8,7 +8,7 @@ use super::oplog::{self, OplogArgs};
 use super::target::{Interrupted, TargetArgs, until_signal};
 use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, patiently, show};
 use crate::serve::certificate;
-use crate::serve::gateway::{GatewayProcess, service_dialer};
+use crate::serve::gateway::{self, GatewayProcess, service_dialer};
 use clap::{Parser, Subcommand};
 use leasehold_config::{ExecutorConfig, GatewayConfig, typed};
 use leasehold_gateway::router::{MayHaveRun, WITHIN_MOST};
@@ -135,6 +135,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
                 let loaded = options.load::<GatewayConfig>(Vec::new())?;
                 let security = Security::load(&loaded.security)?;
                 certificate::check_gateway(&security, loaded.config.tunnels.as_ref())?;
+                gateway::access(&loaded.config, &security)?;
                 service_dialer(&loaded, &security)?;
             }
             config::run::<GatewayConfig>(&options, &command)

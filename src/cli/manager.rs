@@ -37,6 +37,8 @@ use leasehold_objects_storage::limits;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::Security;
+use leasehold_rpc::security::rules::Role;
+use leasehold_rpc::server::Access;
 use serde::Serialize;
 
 /// Decides which executor owns which shard.
@@ -191,7 +193,9 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
 /// Runs the configuration checks of [`serve`], without starting a manager.
 fn check(options: &ConfigOptions) -> Result<(), Failure> {
     let leasehold_config::Loaded { config, security, .. } = options.load::<ManagerConfig>(Vec::new())?;
-    certificate::check_manager(&Security::load(&security)?, config.leadership.as_ref(), config.listen.grpc)?;
+    let security = Security::load(&security)?;
+    certificate::check_manager(&security, config.leadership.as_ref(), config.listen.grpc)?;
+    Access::for_listeners(Role::Manager, &security, config.listen.grpc, config.listen.http)?;
     match &config.leadership {
         None => manager::configured(&config).and_then(|()| manager::check_folder(&config)),
         Some(leadership) => ElectionStore::new(&config, leadership).map(drop),

@@ -50,7 +50,7 @@ pub(super) async fn gather(
     };
     let mut findings = vec![ask((format!("manager {leader}"), leader)).await];
 
-    // A cluster on loopback without security has nothing to report, so its members are not waited for.
+    // A cluster without security is on loopback and has nothing to report, so its members are not waited for.
     let ask_members = findings[0].status != SecurityStatus::default() || dialer.security().settings().is_set();
     let mut others = Vec::new();
     if ask_members {

@@ -9,6 +9,8 @@ use leasehold_config::{BlobStorage, ExecutorConfig, Loaded, StorageUrl};
 use leasehold_model::archive::ArchiveUrl;
 use leasehold_model::holder;
 use leasehold_rpc::security::Security;
+use leasehold_rpc::security::rules::Role;
+use leasehold_rpc::server::Access;
 use std::path::Path;
 
 /// Runs an executor with the shipped agent types.
@@ -52,7 +54,9 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
 /// Exit code 78, naming the key.
 pub(super) async fn check(options: &ConfigOptions) -> Result<(), Failure> {
     let Loaded { config, security, .. } = options.load::<ExecutorConfig>(Vec::new())?;
-    certificate::check_executor(&Security::load(&security)?, &config)?;
+    let security = Security::load(&security)?;
+    certificate::check_executor(&security, &config)?;
+    Access::for_listeners(Role::Executor, &security, config.listen.grpc, config.listen.http)?;
     configured(AgentTypes::new(shipped()).with_uses(&config.uses), &config).await?;
     if let StorageUrl::Sqlite(folder) = &config.oplog.url {
         check_can_be_folder("oplog.url", folder)?;

@@ -7,7 +7,7 @@ use crate::cli::{Exit, Failure};
 use crate::http::UnitMetrics;
 use crate::serve::gateway::{GatewayProcess, Public};
 use crate::serve::manager::ManagerProcess;
-use crate::unit::{GATEWAY_DEFAULTS, Settings, Statuses};
+use crate::unit::{Settings, Statuses, UNIT_DEFAULTS};
 use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, Loaded, ManagerConfig, Sources};
 use leasehold_model::{ClusterName, ExecutorName};
 use leasehold_rpc::security::Security;
@@ -53,11 +53,10 @@ impl Setup {
 
         settings.set_defaults([("lease.profile", "fast"), ("rebalance.settle", "300ms")]);
         if self.program.is_some() {
-            settings.set_defaults(GATEWAY_DEFAULTS);
+            settings.set_defaults(UNIT_DEFAULTS);
         } else {
             let keyless = if self.keyless { "any" } else { "off" };
-            let trusting = [("route.trust_key_header", "true"), ("route.check_hosts", "true")];
-            settings.set_defaults([("route.forward", "http"), ("route.keyless", keyless)].into_iter().chain(trusting));
+            settings.set_defaults([("route.forward", "http"), ("route.keyless", keyless)]);
         }
         settings.defaults.extend_from_slice(defaults);
 
@@ -92,8 +91,8 @@ impl Setup {
         }
     }
 
-    /// Starts the gateway. If `dev` runs an application, the gateway does not probe the executors. An executor that is
-    /// paused at a breakpoint would fail the probes, and lose its shards.
+    /// Starts the gateway. If `dev` runs an application, the gateway probes only its new connections. An executor that
+    /// is paused at a breakpoint would fail regular probes, and lose its shards.
     pub(super) async fn gateway(
         &self,
         plan: &Plan,
@@ -106,7 +105,8 @@ impl Setup {
             let fixed = [("route.managers", manager), ("listen.grpc", grpc), ("listen.http", http)];
             let fixed = fixed.map(|(key, address)| (key, address.to_string()));
             let api = (self.keyless || self.program.is_some()).then(|| ("listen.api", api.to_string()));
-            let loaded = self.load(plan, api.as_slice(), &fixed)?;
+            let mut loaded = self.load::<GatewayConfig>(plan, api.as_slice(), &fixed)?;
+            loaded.config.forwarding.probes_regularly = self.program.is_none();
 
             let started = Arc::clone(copies);
             let not_ready = move || started.get().is_none().then(|| "the application is starting".to_owned());

@@ -77,10 +77,10 @@ impl ExecutorProcess {
         let uplink = loaded.config.uplink.as_ref();
         let types = configured(types.with_uses(&loaded.config.uses), config).await?;
         certificate::check_executor(security, config)?;
+        let access = Access::for_listeners(Role::Executor, security, config.listen.grpc, config.listen.http)?;
 
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
-        let access = Access::for_listeners(Role::Executor, security, grpc, http);
         let resolved = uplink::resolve(&config.executor, uplink, grpc);
         let (name, address) = resolved.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
 

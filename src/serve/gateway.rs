@@ -29,7 +29,7 @@ use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
-use leasehold_rpc::server::{Access, AgentServer, Limits};
+use leasehold_rpc::server::{Access, AgentServer, GatewayListeners, Limits};
 use leasehold_rpc::tunnel::Carrier;
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
@@ -105,6 +105,7 @@ impl GatewayProcess {
         let config = &loaded.config;
         let tunnels = loaded.config.tunnels.as_ref();
         certificate::check_gateway(security, tunnels)?;
+        let access = access(config, security)?;
         let services = service_dialer(loaded, security)?;
         check_buffer_folder(loaded)?;
         let cores = if public.is_some() { Cores::shared_beside_application() } else { Cores::shared() };
@@ -112,14 +113,13 @@ impl GatewayProcess {
 
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
-        let api = if let Keyless::Any { api } = loaded.config.forwarding.keyless { Some(api) } else { None };
-        let api_listener = OptionFuture::from(api.map(|api| bind("listen.api", api))).await.transpose()?;
+        let api_listener =
+            OptionFuture::from(api_address(config).map(|api| bind("listen.api", api))).await.transpose()?;
         let api = api_listener.as_ref().map_or(http, |(_, api)| *api);
 
         // With `public`, the HTTP port has access rules of its own, so the gateway's rules do not cover it.
-        let exposed = if http.ip().is_loopback() || public.is_some() { api } else { http };
-        let access = Access::for_gateway(security, grpc, exposed, tunnels.map(|tunnels| tunnels.listen));
         let of_callers = public.as_ref().map_or_else(|| access.clone(), |it| Access::new(Role::Gateway, &it.security));
+        let at_http = if public.is_some() { of_callers.clone() } else { access.at(http) };
 
         let settings = RouterSettings::with_calls(config.limits.calls as usize);
         let settings = RouterSettings { cluster: config.cluster.clone(), ..settings };
@@ -142,7 +142,7 @@ impl GatewayProcess {
             router: router.clone(),
             dialer: dialer.clone(),
             services,
-            access: of_callers.clone(),
+            access: of_callers,
             settings: loaded.config.forwarding.clone(),
             deadline,
             limit: config.limits.calls,
@@ -160,18 +160,18 @@ impl GatewayProcess {
         let operations = operations(&router, &forwarder, &places, tunnels.as_ref(), security, public.as_ref());
         let routes = http::routes(router.clone(), reservations, deadline, operations);
 
-        let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
+        let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access.at(grpc));
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
 
         if let Some((listener, _)) = api_listener {
-            let routes = Guarded::new(routes.clone(), &access);
+            let routes = Guarded::new(routes.clone(), &access.at(api));
             let places = Places::new(connections);
             servers.serve("listen.api", crate::http::serve(listener, routes, places, servers.shutdown(), closing));
         }
 
         let routes = public.map_or(routes, |public| public.routes(router.clone()));
-        let routes = Guarded::forwarding(routes, &of_callers, Arc::clone(&forwarder), cores);
+        let routes = Guarded::forwarding(routes, &at_http, Arc::clone(&forwarder), cores);
         let routes = routes.with_idle_timeout(loaded.config.forwarding.idle_timeout);
         servers.serve("HTTP", crate::http::serve(http_listener, routes, places, servers.shutdown(), closing));
 
@@ -218,6 +218,30 @@ impl GatewayProcess {
         }
         stopped.await;
     }
+}
+
+/// `listen.api`, if the gateway's own routes are there.
+const fn api_address(config: &GatewayConfig) -> Option<SocketAddr> {
+    match config.forwarding.keyless {
+        Keyless::Any { api } => Some(api),
+        Keyless::Gateway => None,
+    }
+}
+
+/// The gateway's access control. Both a start and `config check` call this.
+///
+/// # Errors
+/// Exit code 78 if other machines could use a listener without its token.
+pub(crate) fn access(config: &GatewayConfig, security: &Security) -> Result<Access, Failure> {
+    let api = api_address(config);
+    let listeners = GatewayListeners {
+        grpc: config.listen.grpc,
+        http: config.listen.http,
+        api,
+        tunnels: config.tunnels.as_ref().map(|tunnels| tunnels.listen),
+        forwards: config.forwarding.scheme.is_some() || !config.forwarding.keys.is_empty() || api.is_some(),
+    };
+    Ok(Access::for_gateway(security, &listeners)?)
 }
 
 /// The dialer for services that have no tunnel, if `route.forward` is on. Over TLS it presents the gateway's

@@ -73,6 +73,7 @@ pub(super) fn settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
                 loaded.config.service.clone(),
                 Some(crate::VERSION.parse().expect("the version is short ASCII text")),
             ),
+            accepts_any_service: loaded.config.accepts_any_service,
             placement: loaded.config.placement,
             membership: loaded.config.membership,
             witnesses: loaded.config.witnesses.clone(),
@@ -148,10 +149,10 @@ impl ManagerProcess {
         let config = &loaded.config;
         configured(config)?;
         certificate::check_manager(security, None, config.listen.grpc)?;
+        let access = Access::for_listeners(Role::Manager, security, config.listen.grpc, config.listen.http)?;
 
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
-        let access = Access::for_listeners(Role::Manager, security, grpc, http);
 
         let failed = |error: StoreError| store_failure(config, &error);
         let own_config = config.clone();

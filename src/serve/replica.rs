@@ -148,10 +148,10 @@ impl ReplicaProcess {
         let leadership = leadership(config)?;
         let store = ElectionStore::new(config, leadership)?;
         certificate::check_manager(security, Some(leadership), config.listen.grpc)?;
+        let access = Access::for_listeners(Role::Manager, security, config.listen.grpc, config.listen.http)?;
 
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
-        let access = Access::for_listeners(Role::Manager, security, grpc, http);
         let address = leadership.reached_at(grpc).map_err(|it| Failure::new(Exit::BadConfiguration, it.to_string()))?;
 
         let mut servers = Servers::default();

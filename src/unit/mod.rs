@@ -47,7 +47,7 @@ pub(crate) use copies::{Copies, Statuses};
 pub(crate) use folder::restore_folder;
 pub(crate) use obstacle::CUT_OFF;
 pub(crate) use service::ServiceCheck;
-pub(crate) use settings::{GATEWAY_DEFAULTS, Settings, join_options};
+pub(crate) use settings::{Settings, UNIT_DEFAULTS, join_options};
 pub(crate) use status::Status;
 pub(crate) use stop_times::StopTimes;
 pub(crate) use twins::TwinCheck;

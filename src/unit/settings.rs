@@ -8,9 +8,14 @@ use leasehold_model::Address;
 use leasehold_model::forwarding::Scheme;
 use leasehold_model::unit::{JoinOptions, ServiceTls};
 
-/// The defaults of a gateway in front of an application: it forwards every request, and no caller's header chooses the key.
-pub(crate) const GATEWAY_DEFAULTS: [(&str, &str); 3] =
-    [("route.forward", "http"), ("route.trust_key_header", "false"), ("route.keyless", "any")];
+/// The defaults of a unit that runs an application. Its gateway forwards every request, and no caller's header chooses
+/// the key. Its manager leaves the service to the unit, which also knows the application's kinds.
+pub(crate) const UNIT_DEFAULTS: [(&str, &str); 4] = [
+    ("cluster.service", "*"),
+    ("route.forward", "http"),
+    ("route.trust_key_header", "false"),
+    ("route.keyless", "any"),
+];
 
 /// The defaults that a command has chosen, and the user's sources, which override them.
 #[derive(Clone)]

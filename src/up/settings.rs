@@ -9,7 +9,7 @@ use super::secret::{self, Local};
 use crate::cli::{Exit, Failure, key_source, number};
 use crate::open_files;
 use crate::serve::election_store::check_built_in;
-use crate::unit::{GATEWAY_DEFAULTS, HungAfter, Settings, StopTimes, find_program};
+use crate::unit::{HungAfter, Settings, StopTimes, UNIT_DEFAULTS, find_program};
 use clap::builder::BoolishValueParser;
 use leasehold_config::{GatewayConfig, Loaded, ManagerConfig, Sources, StorageUrl, show_duration, typed};
 use leasehold_hold::unit_folders::UnitFolders;
@@ -21,14 +21,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The settings that the manual recommends, beyond [`GATEWAY_DEFAULTS`].
-const RECOMMENDED: [(&str, &str); 6] = [
+/// The settings that the manual recommends, beyond [`UNIT_DEFAULTS`].
+const RECOMMENDED: [(&str, &str); 5] = [
     ("lease.profile", "lan"),
     ("store.request_timeout", "2s"),
     ("leadership.standbys", "true"),
     ("leadership.leader_lease_ttl", "5s"),
     ("leadership.standby_grpc", "redirect"),
-    ("route.check_hosts", "true"),
 ];
 /// The database sessions that a leading unit keeps beside those of its application.
 const OWN_SESSIONS: u16 = 3;
@@ -49,7 +48,7 @@ const SECOND_COPY: u16 = 4;
 /// What to run, and where.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
-    /// The service's name. Each service on one database needs its own [default: leasehold]
+    /// The service's name. Each service on one database needs its own [required]
     #[arg(long, env = "LEASEHOLD_NAME")]
     name: Option<String>,
     /// PostgreSQL, as postgres://USER@HOST/DATABASE [default: DATABASE_URL]
@@ -212,7 +211,7 @@ impl Options {
 
         let mut settings = Settings::new("up", sources);
         settings.set_defaults(RECOMMENDED);
-        settings.set_defaults(GATEWAY_DEFAULTS);
+        settings.set_defaults(UNIT_DEFAULTS);
         settings.set_defaults([("store.url", store)]);
         for (key, name) in secret::TOKENS {
             settings.set_defaults([(key, secret::token_file(token_folder, name).display().to_string())]);
@@ -247,7 +246,7 @@ impl Plan {
 
         // The configuration is loaded twice. The first load gives the cluster's name, which is needed to set up access
         // to the database and then to find the unit's address (`Place`).
-        let first_load = settings.load::<ManagerConfig>(&[])?.config;
+        let first_load = named(settings.load(&[])?)?;
         check_built_in(&first_load)?;
         let cluster = first_load.cluster;
         let values = secret::values(&store, &cluster)?;
@@ -337,6 +336,17 @@ impl Plan {
     }
 }
 
+/// The configuration in `loaded`, if the operator has named the cluster (A9). Under a default name, two services on one
+/// database would form one cluster.
+fn named(loaded: Loaded<ManagerConfig>) -> Result<ManagerConfig, Failure> {
+    if loaded.is_set("cluster.name") {
+        return Ok(loaded.config);
+    }
+    let why = "--name (or LEASEHOLD_NAME): not set; give each service a name of its own. A service that has run without a \
+               name has its data under `--name leasehold`";
+    Err(Failure::new(Exit::BadConfiguration, why))
+}
+
 fn list(addresses: &[Address]) -> String {
     Vec::from_iter(addresses.iter().map(Address::as_str)).join(",")
 }
@@ -378,9 +388,9 @@ mod tests {
         let rows = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
         let cells = rows.skip(2).map(|row| Vec::from_iter(row.split('|').map(|cell| cell.trim().trim_matches('`'))));
         let listed = BTreeMap::from_iter(cells.map(|cells| (cells[1], cells[2])));
-        assert_eq!(listed, BTreeMap::from_iter(RECOMMENDED.into_iter().chain(GATEWAY_DEFAULTS)));
+        assert_eq!(listed, BTreeMap::from_iter(RECOMMENDED.into_iter().chain(UNIT_DEFAULTS)));
         let guide = page("docs/run/separate-processes.md").replace('"', "");
-        for (key, value) in listed.into_iter().filter(|(key, _)| *key != "route.keyless") {
+        for (key, value) in RECOMMENDED {
             assert!(
                 guide.contains(&format!("\n{key} = {value}\n")),
                 "the guide for separate processes lacks {key} = {value}"

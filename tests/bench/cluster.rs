@@ -110,6 +110,7 @@ pub async fn manage(
             settle,
             max_moves: 1024,
             program: Default::default(),
+            accepts_any_service: false,
             placement: Default::default(),
             membership: Default::default(),
             witnesses: None,

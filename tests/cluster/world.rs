@@ -201,6 +201,7 @@ impl World {
                 settle: self.terms.settle,
                 max_moves: self.terms.max_moves,
                 program: Default::default(),
+                accepts_any_service: false,
                 placement: Default::default(),
                 membership: Default::default(),
                 witnesses: None,

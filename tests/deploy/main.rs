@@ -162,11 +162,15 @@ fn a_misspelt_variable_in_the_compose_file_would_be_refused() {
 #[test]
 fn the_binaries_accept_the_configuration_files_beside_the_units() {
     for (service, file) in [("manager", "manager.toml"), ("executor", "executor-1.toml"), ("gateway", "gateway.toml")] {
-        // Who installs the units makes the folder first.
+        // Who installs the units makes the folder and the tokens first.
         let made = tempfile::tempdir().unwrap();
+        for token in ["join.token", "admin.token", "caller.token"] {
+            assert!(output(Command::new(MANAGER).args(["token", token]).current_dir(&made)).status.success());
+        }
         let text = fs::read_to_string(deploy("systemd").join(file)).unwrap();
         let here = made.path().join(file);
-        fs::write(&here, text.replace("/var/lib/leasehold", made.path().to_str().unwrap())).unwrap();
+        let folder = made.path().to_str().unwrap();
+        fs::write(&here, text.replace("/var/lib/leasehold", folder).replace("/etc/leasehold/secrets", folder)).unwrap();
         let checked = output(config_check(service).arg("--config").arg(&here));
         assert!(checked.status.success(), "{file}: {}", said(&checked));
     }

@@ -13,9 +13,9 @@ fn read(file: &str) -> String {
 }
 
 /// The line of `up --show` for `key`.
-fn setting(key: &str, variables: &[(&str, &str)]) -> String {
+fn setting(key: &str) -> String {
     let mut command = Command::new(MANAGER);
-    command.env_clear().envs(variables.iter().copied());
+    command.env_clear().env("LEASEHOLD_NAME", "visits");
     command.args(["up", "--store", "postgres://app@127.0.0.1/app", "--address", "127.0.0.1", "--show"]);
 
     let shown = said(&output(&mut command));
@@ -25,7 +25,7 @@ fn setting(key: &str, variables: &[(&str, &str)]) -> String {
 
 /// The default of a time under `up`.
 fn default_seconds(key: &str) -> u64 {
-    let line = setting(key, &[]);
+    let line = setting(key);
     let time = line.split(['"', ' ']).find(|word| word.starts_with(|c: char| c.is_ascii_digit())).unwrap();
     match time.strip_suffix('m') {
         Some(minutes) => 60 * minutes.parse::<u64>().unwrap(),
@@ -62,12 +62,8 @@ fn our_nginx_closes_an_idle_connection_before_the_unit_does() {
 
 #[test]
 fn f12_our_files_drop_the_names_with_underscores() {
-    const VARIABLE: &str = "LEASEHOLD__ROUTE__UNDERSCORES_IN_HEADERS";
-
+    assert!(setting("route.underscores_in_headers").contains("drop"));
     for file in MANIFESTS.into_iter().chain(["compose.yaml", "visits.service"]) {
-        let is_set = read(file).lines().any(|line| line.contains(VARIABLE) && line.contains("drop"));
-        assert!(is_set, "{file}");
+        assert!(!read(file).contains("UNDERSCORES"), "{file} need not set a default");
     }
-
-    assert!(setting("route.underscores_in_headers", &[(VARIABLE, "drop")]).contains("drop"));
 }

@@ -22,9 +22,6 @@ fn registered() -> BTreeSet<String> {
         let plain = first_arguments(&source, ".register").into_iter().map(str::to_owned);
         let timed = first_arguments(&source, ".register_with_unit").into_iter().map(|name| format!("{name}_seconds"));
         let collected = first_arguments(&source, ".encode_descriptor").into_iter().map(str::to_owned);
-        // The collector of the busiest shards and agents is registered under the executor's prefix.
-        let busiest = source.split("encode_top(&mut").skip(1).filter_map(|rest| rest.split('"').nth(1));
-        names.extend(busiest.map(|name| format!("leasehold_executor_{name}")));
         for name in plain.chain(timed).chain(collected) {
             let name = match name.strip_prefix("leasehold_") {
                 Some(_) => name,

@@ -20,7 +20,7 @@ const FIXED: [(&str, &str); 15] = [
     ("outages.md", "deploy/helm/values.yaml"),
     ("python.md", "clients/python/pyproject.toml"),
     ("quotas.md", "config/samples/shard-manager.toml"),
-    ("security.md", "rpc/src/server/access/mod.rs"),
+    ("security.md", "deploy/systemd/manager.toml"),
     ("stores.md", "config/samples/shard-manager.toml"),
     ("tunnels.md", "deploy/helm/values.yaml"),
     ("typescript.md", "src/cli/dev.rs"),

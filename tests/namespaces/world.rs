@@ -21,6 +21,10 @@ pub const SLACK: Duration = Duration::from_secs(3);
 /// The text whose words are counted.
 const TEXT: &str = "/usr/share/common-licenses/GPL-3";
 const MANAGERS: usize = 3;
+/// The variables that give each of our processes the tokens that a listener beyond loopback needs.
+const TOKENS: [(&str, &str); 2] =
+    [("LEASEHOLD__CLUSTER__JOIN_TOKEN_FILE", TOKEN_FILE), ("LEASEHOLD__ROUTE__TOKEN_FILE", TOKEN_FILE)];
+const TOKEN_FILE: &str = "token";
 
 /// How many of each there are, and how etcd is started.
 pub struct Plan {
@@ -71,6 +75,7 @@ impl World {
             load: None,
             plan,
         };
+        fs::write(world.folder().join(TOKEN_FILE), "the-token-of-this-test").unwrap();
         for member in 0..MANAGERS {
             world.start_etcd(member);
         }
@@ -122,7 +127,7 @@ impl World {
     fn spawn(&self, name: &str, mut command: Command) -> Process {
         let log = self.log(name);
         let out = log.try_clone().unwrap();
-        command.current_dir(self.folder.path()).stdin(Stdio::null()).stdout(out).stderr(log);
+        command.envs(TOKENS).current_dir(self.folder.path()).stdin(Stdio::null()).stdout(out).stderr(log);
         Process::start(name, &mut command)
     }
 
@@ -271,7 +276,7 @@ impl World {
     /// What a command prints, run beside the gateway.
     fn json(&self, binary: &str, args: &[&str]) -> Option<Value> {
         let mut command = self.gateway_host().command(binary);
-        let output = command.current_dir(self.folder.path()).args(args).arg("--json").output().unwrap();
+        let output = command.envs(TOKENS).current_dir(self.folder.path()).args(args).arg("--json").output().unwrap();
         serde_json::from_slice(&output.stdout).ok()
     }
 
@@ -308,7 +313,7 @@ impl World {
         command.args(["load", TEXT, "--gateway", &gateway, "--json", "--timeout", "60s", "--repeat", "1000000"]);
         command.args(["--concurrency", "4", "--progress", "progress.json"]);
         let out = File::create(self.folder.path().join("load.json")).unwrap();
-        command.current_dir(self.folder.path()).stdin(Stdio::null()).stdout(out).stderr(self.log("load"));
+        command.envs(TOKENS).current_dir(self.folder.path()).stdin(Stdio::null()).stdout(out).stderr(self.log("load"));
         self.load = Some(Process::start("load", &mut command));
         wait_until("the load to begin", PATIENCE, || self.folder.path().join("progress.json").exists());
     }

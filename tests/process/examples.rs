@@ -14,7 +14,6 @@ use serde_json::json;
 use std::error::Error;
 use std::net::TcpStream;
 use std::thread::{self, JoinHandle};
-use tempfile::TempPath;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -27,8 +26,6 @@ struct Service {
     address: String,
     stop: Option<oneshot::Sender<()>>,
     thread: JoinHandle<Result<(), String>>,
-    /// Removes the file that `carts` leaves.
-    _identity: TempPath,
 }
 
 impl Service {
@@ -45,8 +42,7 @@ impl Service {
         wait_for("the service to listen", || {
             (thread.is_finished() || TcpStream::connect(&address).is_ok()).then_some(())
         });
-        let identity = std::env::temp_dir().join(format!("carts-{address}.identity"));
-        Self { address, stop: Some(stop), thread, _identity: TempPath::try_from_path(identity).unwrap() }
+        Self { address, stop: Some(stop), thread }
     }
 
     fn carts(manager: &str, database: &str) -> Self {

@@ -259,7 +259,7 @@ fn each_server_sent_event_arrives_before_the_next_is_made() {
 #[test]
 fn a_websocket_waits_out_a_hand_over_carries_both_directions_and_ends_with_its_caller() {
     for way in WAYS {
-        let cluster = Cluster::start(way, &["route.key=path:/rooms/{key}"]);
+        let cluster = Cluster::start(way, &["route.key=path:/rooms/{key},header:Leasehold-Key"]);
         let stream = TcpStream::connect(&cluster.http).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let (mut socket, _) = tungstenite::client("ws://shop.test/rooms/a/socket", stream).unwrap();

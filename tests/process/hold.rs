@@ -22,7 +22,8 @@ struct Sidecar {
 impl Sidecar {
     fn start() -> Self {
         let place = Place::new();
-        let mut manager = place.manager_with(&["--set", "cluster.shard_count=1", "--set", "lease.duration=60s"]);
+        let mut manager =
+            place.manager_with(&["--set=cluster.shard_count=1", "--set=lease.duration=60s", "--set=cluster.service=*"]);
         let address = manager.address();
         Self { holder: place.begin(&["hold", "--socket", "holder.sock"]), manager: (manager, address), place }
     }

@@ -42,7 +42,7 @@ fn behind_a_gateway_an_entered_request_runs_once_and_a_stop_closes_sockets_with_
         let (manager, tunnels) = (manager.address(), free_address());
         let args = format!(
             "route --manager {manager} --grpc 127.0.0.1:0 --http 127.0.0.1:0 --set route.forward=http \
-             --set route.check_hosts=true --set route.key=query:key --set tunnels.address={tunnels}"
+             --set route.key=query:key --set tunnels.address={tunnels}"
         );
         let mut gateway = place.begin(&Vec::from_iter(args.split(' ')));
         let http = gateway.logged("routing", "http");

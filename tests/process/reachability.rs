@@ -47,8 +47,7 @@ fn c3_an_unreachable_host_is_emptied_and_an_unreachable_new_version_fails_no_cal
     let [a, _b] = ["a", "b"].map(|name| Host::join(&runtime, &manager, name));
     a.listen(&runtime);
     place.served(&manager, 2);
-    let mut gateway =
-        gateway(&place, &manager, &format!("--set route.check_hosts=true --set tunnels.address={tunnels}"));
+    let mut gateway = gateway(&place, &manager, &format!("--set tunnels.address={tunnels}"));
     let http = gateway.logged("routing", "http");
     let call_all = || {
         for key in 0..16 {
@@ -75,7 +74,7 @@ fn c3_executors_of_agents_are_probed_too() {
     let place = Place::new();
     let mut manager = place.manager_with(&["--set=lease.duration=1h"]);
     let manager = manager.address();
-    let _gateway = gateway(&place, &manager, "--set route.check_hosts=true");
+    let _gateway = gateway(&place, &manager, "");
     let _a = place.executor(&manager, "a", &[]);
     place.served(&manager, 1);
     let _c = place.executor(&manager, "c", &[&format!("--set=executor.address={}", free_address())]);

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use tokio::runtime::Runtime;
 
 const LAN: &str = "--set=lease.profile=lan";
+const ANY_SERVICE: &str = "--set=cluster.service=*";
 
 /// Counts its hand-overs.
 #[derive(Debug, Default)]
@@ -32,9 +33,28 @@ fn start(runtime: &Runtime, builder: Builder) -> Result<Shards<Flushes>, Error> 
 }
 
 #[test]
+fn a1_without_a_setting_only_the_service_of_the_running_executors_may_join() {
+    let (place, runtime) = (Place::new(), Runtime::new().unwrap());
+    let mut manager = place.manager_with(&[LAN]);
+    let address = manager.address();
+    let host = |name, service| start(&runtime, join(&address).name(name).service(service));
+    let chats = ["a", "b"].map(|name| host(name, "chat").unwrap());
+
+    let error = host("c", "hotel").unwrap_err();
+    assert!(matches!(&error, Error::Rejected(why) if why.contains("chat, the service of the running")), "{error}");
+    assert_eq!(place.executor(&address, "agents", &[]).ended().code(), Some(78));
+
+    for chat in chats {
+        runtime.block_on(chat.leave()).unwrap();
+    }
+    place.served_by_nobody(&address);
+    let _successor = host("c", "hotel").unwrap();
+}
+
+#[test]
 fn status_notes_a_mix_of_services_without_failing_also_after_a_manager_restart() {
     let (place, runtime, address) = (Place::new(), Runtime::new().unwrap(), free_address());
-    let mut manager = place.manager_at(&address, &[LAN]);
+    let mut manager = place.manager_at(&address, &[LAN, ANY_SERVICE]);
     let _copies = ["a", "b"].map(|name| start(&runtime, join(&address).name(name)).unwrap());
     assert_eq!(place.served(&address, 2)["notes"], json!([]));
     let _other = start(&runtime, join(&address).name("c").service("rooms")).unwrap();
@@ -51,6 +71,7 @@ fn status_notes_a_mix_of_services_without_failing_also_after_a_manager_restart()
     };
     check();
     manager.kill();
+    // Executors that run already stay, also under a manager that would not let them join.
     let _manager = place.manager_at(&address, &[LAN]);
     check();
 }
@@ -58,7 +79,7 @@ fn status_notes_a_mix_of_services_without_failing_also_after_a_manager_restart()
 #[test]
 fn a_manager_with_a_service_refuses_others_and_those_that_joined_before_flush_and_leave() {
     let (place, runtime, address) = (Place::new(), Runtime::new().unwrap(), free_address());
-    let mut manager = place.manager_at(&address, &[LAN]);
+    let mut manager = place.manager_at(&address, &[LAN, ANY_SERVICE]);
     let host = |service| start(&runtime, join(&address).name(service).service(service));
     let (carts, rooms) = (host("carts").unwrap(), host("rooms").unwrap());
     wait_for("even shares", || (carts.held().len() == 8 && rooms.held().len() == 8).then_some(()));

@@ -11,6 +11,8 @@ use tokio::runtime::Runtime;
 
 /// Long enough for a busy machine.
 const LEASE: Duration = Duration::from_secs(8);
+/// The test runs an agent executor beside a library host.
+const ANY_SERVICE: &str = "--set=cluster.service=*";
 
 #[test]
 fn secured_hosts_keep_their_shards_and_slots_while_the_store_is_down_and_witnesses_restart() {
@@ -18,7 +20,8 @@ fn secured_hosts_keep_their_shards_and_slots_while_the_store_is_down_and_witness
     let (addresses, runtime) = ([(); 3].map(|()| free_address()), Runtime::new().unwrap());
     let all = addresses.join(",");
     let witnesses = [format!("--set=witness.managers={all}"), format!("--set=witness.lease={LEASE:?}")];
-    let flags = [REDIRECT, &MEMBER, &[&witnesses[0], &witnesses[1], "--set=quota.jobs.concurrency=1"]].concat();
+    let flags =
+        [REDIRECT, &MEMBER, &[&witnesses[0], &witnesses[1], "--set=quota.jobs.concurrency=1", ANY_SERVICE]].concat();
     let mut managers = addresses.each_ref().map(|address| cluster.begin(address, &flags));
     let (executor, file) = (cluster.place.executor(&all, "agents", &MEMBER), |name| cluster.place.path().join(name));
     let builder = join(&all).name("library").join_token_file(file("join")).tls_ca_file(file("certs/ca.pem"));

@@ -176,7 +176,8 @@ def manager_environment(chart, pod):
 def check_witness_addresses() -> None:
     say("each witness advertises its listed address, which leads to its pod alone, ready or not")
     for name, values, count, demotion in [
-        ("service-ha", {}, 3, "30s"),
+        ("service-ha", {}, 3, None),
+        ("service-ha", manager_config({"leadership.demotion_time": ""}), 3, ""),
         ("service-ha", {"ipv6": True, "manager": {"replicas": 1, "demotionTime": "1m"}}, 1, "1m"),
         ("etcd", {"manager": {"replicas": 5, "witnesses": True}}, 5, None),
     ]:
@@ -292,10 +293,9 @@ def check_mistakes() -> None:
         ("replicas: must be 1, 3 or 5", "service-ha", {"manager": {"replicas": 2}}),
         ("config.witness.managers:", "service-ha", manager_config({"witness.managers": "a:7470"})),
         ("config.leadership.address:", "service-ha", manager_config({"leadership.address": "a:7470"})),
-        ("demotionTime: needs manager.witnesses", "service-ha", {"manager": {"witnesses": False}}),
         ("demotionTime: must be a time", "service-ha", {"manager": {"demotionTime": 30}}),
         ("demotionTime: is for PostgreSQL", "etcd", {"manager": {"witnesses": True, "demotionTime": "30s"}}),
-        ("strictValues: must be", "service", {"strictValues": "always"}),
+        ("strictValues: an unknown value always fails", "service", {"strictValues": False}),
         ("gateway.podLabels:", "service", {"gateway": {"podLabels": {"app.kubernetes.io/name": "shop"}}}),
         ("executor.enabled:", "service", {"executor": {"enabled": "never"}}),
         ("networkPolicy.members:", "service", {"networkPolicy": {"members": []}}),
@@ -307,18 +307,19 @@ def check_mistakes() -> None:
         refused(reason, partial(layout, name, values))
 
 
-def check_numeric_tag_is_not_rendered_as_a_float() -> None:
-    say("a tag that YAML reads as a number keeps its digits")
-    for values, expected, warned in [
-        ("image: {tag: 20261228}", {"20261228"}, ["image.tag"]),
-        ("manager: {image: {tag: 20261228205959}}", {"20261228205959", VERSION}, ["manager.image.tag"]),
-        ("image: {tag: 1.10}", {"1.1"}, ["image.tag"]),
-        ('image: {tag: "1.10"}', {"1.10"}, []),
-    ]:
-        manifests = render("--values=-", stdin=values)
+def check_demotion_time_needs_no_witnesses() -> None:
+    say("managers without witnesses take a demotion time too")
+    found = manager_environment(layout("service", {"manager": {"demotionTime": "1m"}}), "leasehold-manager-0")
+    expect(found.get("LEASEHOLD__LEADERSHIP__DEMOTION_TIME") == "1m", f"the variables are {found}")
+
+
+def check_numeric_tag_is_refused() -> None:
+    say("a tag that YAML reads as a number is refused, because it may have lost digits")
+    for values, path in [("image: {tag: 1.10}", "image.tag"), ("manager: {image: {tag: 20261228}}", "manager.image.tag")]:
+        refused(f"{path} was read as the number", partial(render, "--values=-", stdin=values))
+    for manifests, tag in [(render("--values=-", stdin='image: {tag: "1.10"}'), "1.10"), (render("--set=image.tag=7"), "7")]:
         tags = set(re.findall(r"image: localhost/leasehold:(.*)", manifests))
-        expect(tags == expected, f"{values}: the tags are {tags}")
-        expect(re.findall(r"WARNING: (\S+)", manifests) == warned, f"{values}: expected warnings for {warned}")
+        expect(tags == {tag}, f"the tags are {tags}, not {tag}")
 
 
 def sections(values, prefix=""):
@@ -329,17 +330,10 @@ def sections(values, prefix=""):
             yield from sections(value, f"{prefix}{key}.")
 
 
-def check_misspelt_value_is_named() -> None:
-    say("a misspelt value installs with a warning that names it, and strictValues refuses it")
-    paths = sorted(f"{prefix}replcas" for prefix in sections(yaml.safe_load((CHART / "values.yaml").read_text())))
-    mistakes = [f"--set={path}=1" for path in paths]
-    for command in ("template", "install", "upgrade"):
-        named = re.findall(r'WARNING: unknown value "(.*?)"', run("helm", command, "leasehold", CHART, *mistakes))
-        expect(sorted(named) == paths, f"helm {command} warns of {named}, not {paths}")
-    run("helm", "uninstall", "leasehold")
-    run("helm", "lint", "--strict", CHART, *mistakes)
-    validate(render(*mistakes))
-    refused('unknown value "gateway.replcas"', lambda: render("--set=strictValues=true,gateway.replcas=1"))
+def check_misspelt_value_fails() -> None:
+    say("a misspelt value fails, and the error names it")
+    for prefix in sections(yaml.safe_load((CHART / "values.yaml").read_text())):
+        refused(f'unknown value "{prefix}replcas"', partial(render, f"--set={prefix}replcas=1"))
     for values in CHART.glob("values*.yaml"):
         render(f"--values={values}", "--values=-", "--set=strictValues=true,global.a=b", stdin=json.dumps(OPTIONS))
 
@@ -535,9 +529,10 @@ def check_chart(check):
     check_keyless()
     check_gateway_pod()
     check_mistakes()
-    check_numeric_tag_is_not_rendered_as_a_float()
+    check_demotion_time_needs_no_witnesses()
+    check_numeric_tag_is_refused()
     check_pods_take_labels_and_annotations()
-    check_misspelt_value_is_named()
+    check_misspelt_value_fails()
     check_adding_standbys()
     check_switching_witnesses()
     check_upgrade(check)

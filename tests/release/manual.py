@@ -231,7 +231,8 @@ def objects_on_postgres(machines):
 
 
 def agents_on_etcd(machines):
-    first, counter = machines.first, "curl -sX POST http://10.0.0.2:7491/v1/agents/counter/hello"
+    first = machines.first
+    counter = 'curl -H "Authorization: Bearer $(head -1 caller.token)" -sX POST http://10.0.0.2:7491/v1/agents/counter/hello'
     first.shell("systemctl start postgresql")
     machines.follow(SEPARATE, "Three machines", "1. PostgreSQL", "2. Managers", "etcd for the managers")
     machines.follow(AGENTS, "Set it up", "Restart")

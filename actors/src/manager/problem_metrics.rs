@@ -1,6 +1,5 @@
 //! Shows the problems that `status` lists as a metric. That list is bounded, and so is the number of series.
 
-use crate::labels::shows_keys;
 use leasehold_model::poison::abort_or_recover;
 use leasehold_model::problem::ProblemStatus;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -10,12 +9,11 @@ use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// A problem that concerns no object has an empty kind and key.
+/// A problem that concerns no object has an empty kind. The key is no label: it may be a secret, and metrics need no token.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
 struct Labels {
     sort: String,
     kind: String,
-    key: String,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -36,9 +34,8 @@ impl ProblemMetrics {
     pub fn show(&self, listed: &[ProblemStatus]) {
         let mut counts = BTreeMap::new();
         for ProblemStatus { problem, .. } in listed {
-            let (kind, key) = problem.object.clone().map(|it| (it.kind, it.key)).unwrap_or_default();
-            let key = if shows_keys() { key } else { String::new() };
-            *counts.entry(Labels { sort: problem.what.clone(), kind, key }).or_default() += 1;
+            let kind = problem.object.as_ref().map(|it| it.kind.clone()).unwrap_or_default();
+            *counts.entry(Labels { sort: problem.what.clone(), kind }).or_default() += 1;
         }
 
         let mut shown = self.shown.lock().unwrap_or_else(abort_or_recover);

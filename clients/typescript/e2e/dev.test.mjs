@@ -21,7 +21,7 @@ async function up(t, script, ...flags) {
   const processes = new Processes(t, {});
   const [store, port] = [await processes.postgres(), await freePorts(6)];
   const where = ["--store", store, "--address", "127.0.0.1", "--port", port, "--cluster-port", port + 1];
-  const args = ["up", ...where, "--copies", 2, ...flags, "--", process.execPath, inPackage(script)];
+  const args = ["up", "--name", "e2e", ...where, "--copies", 2, ...flags, "--", process.execPath, inPackage(script)];
   processes.start(MANAGER, args, { signal: "SIGTERM" });
   const gateway = `http://127.0.0.1:${port}`;
   await processes.until("the unit", async () => (await fetch(`${gateway}/readyz`).catch(() => undefined))?.ok);

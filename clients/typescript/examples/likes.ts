@@ -127,7 +127,7 @@ await pool.query(SCHEMA);
 // Rows are stored by shard, so another shard count would not find them. The first start records the count.
 const shardCount = (await pool.query("SELECT shard_count FROM like_cluster")).rows[0]?.shard_count;
 const identityFile = `${tmpdir()}/likes-${address}.identity`;
-const shards = await join(managers, { address, handler, shardCount, identityFile });
+const shards = await join(managers, { address, service: "likes", handler, shardCount, identityFile });
 const counted = await pool.query(COUNT, [shards.shardCount]);
 if (counted.rowCount === 0) {
   throw new Error("the database belongs to a cluster with another shard count");

@@ -94,8 +94,6 @@ metadata:
   {{- end }}
 {{- else if ne $enabled "false" }}
 {{- fail (printf "manager.witnesses: must be true or false, not %s" $enabled) }}
-{{- else if $own.demotionTime }}
-{{- fail "manager.demotionTime: needs manager.witnesses; to switch both off, set it to \"\"" }}
 {{- end }}
 {{- end }}
 

@@ -1,4 +1,4 @@
-//! Checks who listens at an executor's address before a request goes there (`route.check_hosts`).
+//! Checks who listens at an executor's address before a request goes there.
 //!
 //! Addresses are reused, so another process, a *stranger*, may listen where the executor did. Each new connection
 //! therefore begins with a probe, which Leasehold's middleware answers with the executor's id. A service without that
@@ -91,7 +91,7 @@ pub(super) fn note_mark(Destination { owner, host, .. }: &Destination) {
     if !host.identifies() && !host.hides_probes.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             executor = %owner.name,
-            "route.check_hosts cannot check this host: let GET {PROBE_PATH} reach its Leasehold middleware"
+            "the gateway cannot check who answers at this host: let GET {PROBE_PATH} reach its Leasehold middleware"
         );
     }
 }

@@ -61,7 +61,8 @@ impl KeptConnection {
 
 pub(crate) struct Services {
     dialer: Dialer,
-    /// Whether new connections are probed first (`route.check_hosts`).
+    /// Whether new connections are probed first. A gateway's are. A method call needs no probe, because only the
+    /// middleware serves its path.
     checks_hosts: bool,
     idle: [Arc<Mutex<Idle>>; LANES],
 }

@@ -1,7 +1,7 @@
 //! Finds the key of a request, which decides its owner.
 //!
-//! The key is in the header `Leasehold-Key`, or in one of the *sources* that `route.key` lists: a header, the path, the
-//! query or a cookie. The gateway copies it to `Leasehold-Key`, so that later hops need not search.
+//! The key is in one of the *sources* that `route.key` lists: a header, the path, the query or a cookie. Without that
+//! setting, it is in the header `Leasehold-Key`. The gateway copies it to that header, so that later hops need not search.
 
 use axum::http::{HeaderMap, Uri};
 use leasehold_model::InvalidValue;
@@ -15,29 +15,36 @@ const ENCODED: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
 
 /// The places in which the key of one request is looked for.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Sources<'a> {
-    /// Whether [`KEY`] is read first, before the listed sources.
-    trusts_header: bool,
-    listed: &'a [KeySource],
+pub(super) enum Sources<'a> {
+    /// Only the header [`KEY`].
+    Header,
+    /// Only these, in order.
+    Listed(&'a [KeySource]),
 }
 
 impl<'a> Sources<'a> {
-    /// For a request whose key another gateway has found.
-    pub(super) const HEADER: Self = Self { trusts_header: true, listed: &[] };
-
     /// For a caller's request, whose key is where the operator's settings say.
     pub(super) fn of(settings: &'a Settings) -> Self {
-        Self { trusts_header: !settings.distrusts_key_header, listed: &settings.keys }
+        if settings.keys.is_empty() && !settings.distrusts_key_header {
+            Self::Header
+        } else {
+            Self::Listed(&settings.keys)
+        }
+    }
+
+    const fn listed(self) -> &'a [KeySource] {
+        match self {
+            Self::Header => &[],
+            Self::Listed(listed) => listed,
+        }
     }
 
     /// Tries the sources in order, and returns the first key that it finds.
     fn find(self, uri: &'a Uri, headers: &'a HeaderMap) -> Option<EncodedKey<'a>> {
-        if self.trusts_header
-            && let Some(key) = EncodedKey::in_header(headers)
-        {
-            return Some(key);
+        match self {
+            Self::Header => EncodedKey::in_header(headers),
+            Self::Listed(listed) => listed.iter().find_map(|source| EncodedKey::at(source, uri, headers)),
         }
-        self.listed.iter().find_map(|source| EncodedKey::at(source, uri, headers))
     }
 
     pub(super) fn is_present(self, uri: &Uri, headers: &HeaderMap) -> bool {
@@ -47,7 +54,8 @@ impl<'a> Sources<'a> {
     /// Whether the request has the header [`KEY`], and that header is one of the sources.
     pub(super) fn is_in_header(self, headers: &HeaderMap) -> bool {
         let is_header = |source: &KeySource| matches!(source, KeySource::Header(name) if KEY == name.as_str());
-        (self.trusts_header || self.listed.iter().any(is_header)) && EncodedKey::in_header(headers).is_some()
+        let is_source = matches!(self, Self::Header) || self.listed().iter().any(is_header);
+        is_source && EncodedKey::in_header(headers).is_some()
     }
 
     /// The request's key. It is decoded as a web framework would decode the part of the request that holds it.
@@ -57,10 +65,9 @@ impl<'a> Sources<'a> {
 
     /// The error for a request that needs a key and has none.
     pub(super) fn absent(self) -> InvalidValue {
-        if self.trusts_header {
-            InvalidValue::new("leasehold-key", "absent", "a key in percent-encoded UTF-8")
-        } else {
-            InvalidValue::new("key", "absent", "a key in a place that route.key lists")
+        match self {
+            Self::Header => InvalidValue::new("leasehold-key", "absent", "a key in percent-encoded UTF-8"),
+            Self::Listed(_) => InvalidValue::new("key", "absent", "a key in a place that route.key lists"),
         }
     }
 
@@ -68,7 +75,7 @@ impl<'a> Sources<'a> {
     /// random key can be enough to get access.
     pub(super) fn path_without_key(self, uri: &Uri, headers: &HeaderMap) -> String {
         let path = uri.path();
-        let by_patterns = Vec::from_iter(self.listed.iter().filter_map(|source| in_path(source, path)));
+        let by_patterns = Vec::from_iter(self.listed().iter().filter_map(|source| in_path(source, path)));
         // A key from a header, a query or a cookie may appear in the path too.
         let key = self.read(uri, headers).ok().flatten();
         let is_key = |segment: &str| key.as_ref().is_some_and(|key| percent_decode(segment.as_bytes()).eq(key.bytes()));
@@ -121,11 +128,11 @@ mod tests {
             }
             let (mut head, ()) = request.body(()).unwrap().into_parts();
             let listed = [vector["source"].as_str().unwrap().parse().unwrap()];
-            match (Sources { trusts_header: false, listed: &listed }).read(&head.uri, &head.headers) {
+            match Sources::Listed(&listed).read(&head.uri, &head.headers) {
                 Ok(key) => {
                     assert_eq!(Some(&serde_json::json!(key)), vector.get("key"), "{vector}");
                     write(&mut head.headers, key.as_deref());
-                    assert_eq!(Sources::HEADER.read(&head.uri, &head.headers).unwrap(), key, "{vector}");
+                    assert_eq!(Sources::Header.read(&head.uri, &head.headers).unwrap(), key, "{vector}");
                 }
                 Err(invalid) => assert_eq!(Some(&*invalid.field), vector["invalid"].as_str(), "{vector}"),
             }
@@ -142,18 +149,18 @@ mod tests {
             ("/streams/", "/streams/"),
             ("/login", "/login"),
         ] {
-            let sources = Sources { trusts_header: false, listed: &listed };
+            let sources = Sources::Listed(&listed);
             assert_eq!(sources.path_without_key(&target.parse().unwrap(), &HeaderMap::new()), shown);
         }
     }
 
     #[test]
     fn f9_a_key_header_that_is_repeated_unchanged_is_one_key() {
-        let listed = ["header:X-Tenant".parse().unwrap()];
+        let listed = ["header:Leasehold-Key", "header:X-Tenant"].map(|it| it.parse().unwrap());
         for name in ["leasehold-key", "x-tenant"] {
             let key = |values: &[&str]| {
                 let headers = values.iter().map(|it| (HeaderName::from_static(name), it.parse().unwrap())).collect();
-                Sources { trusts_header: true, listed: &listed }.read(&Uri::default(), &headers)
+                Sources::Listed(&listed).read(&Uri::default(), &headers)
             };
             assert_eq!(key(&["a", "a", "a"]).unwrap().as_deref(), Some("a"));
             assert!(key(&["a", "a", "b"]).is_err() && key(&["a", "", "a"]).is_err());
@@ -166,13 +173,13 @@ mod tests {
             ["header:X-Tenant", "path:/v1/*/rooms/{key}", "query:room", "cookie:sid"].map(|it| it.parse().unwrap());
         let key = |uri: &str, header: (&str, &str)| {
             let request = Request::get(uri).header(header.0, header.1).body(()).unwrap();
-            Sources { trusts_header: true, listed: &sources }
+            Sources::Listed(&sources)
                 .read(request.uri(), request.headers())
                 .unwrap_or_else(|it| Some(format!("bad {}", it.field)))
         };
         let none = ("accept", "*/*");
         for (uri, header, expected) in [
-            ("/?room=a", ("leasehold-key", "caf%C3%A9"), Some("café")),
+            ("/?room=a", ("leasehold-key", "caf%C3%A9"), Some("a")),
             ("/?room=a", ("x-tenant", "50%25"), Some("50%25")),
             ("/v1/eu/rooms/a%2Fb+c/messages?room=x", none, Some("a/b+c")),
             ("/v1/eu/rooms/", none, None),

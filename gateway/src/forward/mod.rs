@@ -118,7 +118,7 @@ pub struct Forwarder {
     access: Access,
     settings: Settings,
     hops: Hops,
-    /// Reaches services for the probes that show an overload. `None` without `route.check_hosts`.
+    /// Reaches services for the probes that show an overload. `None` unless the gateway probes regularly.
     probe_dialer: Option<Dialer>,
     /// `None` without `route.buffer_uploads`.
     spool: Option<Spool>,
@@ -190,10 +190,10 @@ impl Forwarder {
 
         let prober = Prober { router: router.clone(), executors: dialer.clone(), services: services.clone() };
         let links = unit.as_ref().and_then(|unit| unit.links.clone());
-        let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober), links);
+        let _reporting = reachability::start(router.clone(), settings.probes_regularly.then_some(prober), links);
 
-        let probe_dialer = services.clone().filter(|_| settings.check_hosts);
-        let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
+        let probe_dialer = services.clone().filter(|_| settings.probes_regularly);
+        let services = services.map(|dialer| Services::new(dialer, true));
         let hops = Hops::new(router.clone(), dialer, access.security().clone(), services);
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));
         let spool = settings.buffer_space_mib.map(Spool::new);
@@ -394,7 +394,7 @@ impl Forwarder {
         } else {
             head.headers.remove(UPGRADE);
         }
-        let sources = self.key_sources(port, sender);
+        let sources = self.key_sources(sender);
         let key = sources.read(&head.uri, &head.headers)?;
 
         // Rewrite the head for the service.
@@ -470,12 +470,10 @@ impl Forwarder {
         (deadline, Body::new(upload.map_frame(note_progress)))
     }
 
-    /// Where the key of a request is looked for. The tunnel port normally reads only `Leasehold-Key`. But callers can
-    /// reach that port too. So if the settings distrust the header, it is trusted only from another gateway, at either
-    /// port.
-    fn key_sources(&self, port: Port, sender: Sender) -> Sources<'_> {
-        let is_header_enough = sender == Sender::Gateway || (port != Port::Http && !self.settings.distrusts_key_header);
-        if is_header_enough { Sources::HEADER } else { Sources::of(&self.settings) }
+    /// Where the key of a request is looked for. Only another gateway has found it already. Callers can reach the
+    /// tunnel port too, so the port makes no difference.
+    fn key_sources(&self, sender: Sender) -> Sources<'_> {
+        if sender == Sender::Gateway { Sources::Header } else { Sources::of(&self.settings) }
     }
 
     fn sender(&self, port: Port, peer: &Peer, headers: &HeaderMap, is_relayed: bool) -> Sender {

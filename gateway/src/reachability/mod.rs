@@ -1,6 +1,6 @@
 //! Tells the leader which hosts this gateway cannot reach.
 //!
-//! Failed calls are always reported. With `route.check_hosts` the gateway also probes each host that it connects to.
+//! Failed calls are always reported. Except under `dev`, the gateway also probes each host that it connects to.
 //! A *finding* is the result of a probe that did not fail. `leasehold_model::host_verdict` has the rules.
 
 mod probes;
@@ -49,7 +49,7 @@ pub trait UnitLinks: Send + Sync {
 
 /// Starts the task that probes and reports. It runs until the returned handle is dropped.
 ///
-/// `prober` is `None` without `route.check_hosts`.
+/// `prober` is `None` unless the gateway probes regularly.
 pub(crate) fn start(router: Router, prober: Option<Prober>, unit: Option<Arc<dyn UnitLinks>>) -> RemoteHandle<()> {
     let (task, handle) = run(router, prober.map(Arc::new), unit).remote_handle();
     tokio::spawn(task);

@@ -94,6 +94,8 @@ pub struct Settings {
     pub placement: plan::Settings,
     /// This manager's version, and `cluster.service`.
     pub program: Program,
+    /// Whether hosts of different services may hold shards at the same time.
+    pub accepts_any_service: bool,
     /// The settings for gateways that accept tunnels.
     pub membership: membership::Settings,
 }

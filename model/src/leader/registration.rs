@@ -159,6 +159,7 @@ impl Leader {
             return differs(Mismatch::HashScheme, HASH_SCHEME.to_owned(), registration.hash_scheme.clone());
         }
         self.settings.program.accept(&registration.program)?;
+        self.screen_service(registration)?;
 
         if registration.tunnel_hash.is_some() && registration.kind == ExecutorKind::Dialled {
             let accepted = "the id of a follower, because no set is pushed through a tunnel";
@@ -170,6 +171,19 @@ impl Leader {
             Some(other) if other != count => differs(Mismatch::ShardCount, count.to_string(), other.to_string()),
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Without `cluster.service`, refuses a new process whose service is not that of the running executors.
+    ///
+    /// A process that only registers anew was a member already, so this check never ends a running executor.
+    fn screen_service(&self, registration: &Registration) -> Result<(), Refusal> {
+        let is_configured = self.settings.accepts_any_service || self.settings.program.service.is_some();
+        if is_configured || registration.previous_life.is_some() {
+            return Ok(());
+        }
+
+        let running = self.records.iter().filter_map(|(_, record)| record.program.as_ref()?.service.as_ref());
+        registration.program.check_service_among(running).map_err(Refusal::InvalidField)
     }
 
     /// The executor that has the name in `registration`. If a registration under that name is being written, it takes

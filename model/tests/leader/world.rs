@@ -31,6 +31,7 @@ pub fn settings() -> Settings {
         settle: Duration::ZERO,
         max_moves: 10_000,
         program: Default::default(),
+        accepts_any_service: false,
         placement: Default::default(),
         membership: Default::default(),
         witnesses: None,

@@ -112,11 +112,11 @@ async fn k7_a_slow_callback_is_named_and_keeps_its_slot() {
     it.set("c", it.counts.now()).await;
     let slow = it.running().await;
     assert!(it.running().await.is_empty());
-    assert!(it.has_metric(r#"alarm_running_seconds{kind="count",key="a\"b"}"#));
+    assert!(!it.has_metric("key="));
     assert!(it.has_metric("alarms_slow{kind=\"count\"} 1"));
     drop(slow);
     assert_eq!(it.calls.recv().await.unwrap().0, "c");
-    assert!(!it.has_metric("alarm_running_seconds{"));
+    assert!(it.has_metric("alarms_slow{kind=\"count\"} 0"));
 }
 
 #[tokio::test(start_paused = true)]

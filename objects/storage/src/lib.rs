@@ -114,8 +114,6 @@ pub struct Storage {
     marks: marks::Shared,
     breakers: breaker::Breakers,
     holds: strikes::Holds,
-    /// Limits the slow alarms that the metrics name to [`slow::MAX_NAMED`].
-    slow_names: Semaphore,
     /// Counts how often the database was found to have lost commits.
     restores: watch::Sender<u64>,
     failing_alarms: FailingAlarms,
@@ -139,7 +137,6 @@ impl Storage {
             marks: marks::Shared::start(&store, &namespace),
             breakers: breaker::Breakers::default(),
             holds: strikes::Holds::new(settings.holds_keys),
-            slow_names: Semaphore::new(slow::MAX_NAMED),
             inbox: inbox::Inbox::start(&store, &namespace),
             partitions: Partition::all(&store),
             store,

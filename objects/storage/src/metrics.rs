@@ -7,7 +7,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
 use std::sync::Arc;
 
-type Labelled<M, const N: usize> = Family<[(&'static str, Arc<str>); N], M>;
+type ByKind<M> = Family<[(&'static str, Arc<str>); 1], M>;
 
 pub(crate) struct StorageMetrics {
     pub loads: Counter,
@@ -15,12 +15,11 @@ pub(crate) struct StorageMetrics {
     pub commit_time: Histogram,
     pub restores: Counter,
     pub alarm_lateness: Histogram,
-    alarm_backlog: Labelled<Gauge, 1>,
-    pub alarm_failures: Labelled<Counter, 1>,
-    pub alarms_stopped: Labelled<Gauge, 1>,
+    alarm_backlog: ByKind<Gauge>,
+    pub alarm_failures: ByKind<Counter>,
+    pub alarms_stopped: ByKind<Gauge>,
     pub keys_held: Gauge,
-    pub alarms_slow: Labelled<Gauge, 1>,
-    pub alarm_running: Labelled<Gauge, 2>,
+    pub alarms_slow: ByKind<Gauge>,
 }
 
 impl StorageMetrics {
@@ -36,7 +35,6 @@ impl StorageMetrics {
             alarms_stopped: Family::default(),
             keys_held: Gauge::default(),
             alarms_slow: Family::default(),
-            alarm_running: Family::default(),
         };
 
         registry.register("leasehold_objects_loads", "Objects that were loaded", metrics.loads.clone());
@@ -67,13 +65,6 @@ impl StorageMetrics {
             "leasehold_objects_alarms_slow",
             "Slow callbacks that still run",
             metrics.alarms_slow.clone(),
-        );
-        let help = "How long each slow callback has been running";
-        registry.register_with_unit(
-            "leasehold_objects_alarm_running",
-            help,
-            Unit::Seconds,
-            metrics.alarm_running.clone(),
         );
         metrics
     }

@@ -48,7 +48,7 @@ pub struct Error {
 }
 
 impl Error {
-    fn new(key: &'static str, why: impl std::fmt::Display) -> Self {
+    pub(crate) fn new(key: &'static str, why: impl std::fmt::Display) -> Self {
         Self { key, why: why.to_string(), certificate_refused: false }
     }
 
@@ -165,8 +165,8 @@ impl Security {
         self.0.tls.as_ref().map(|tls| tls.current().expiries.clone()).unwrap_or_default()
     }
 
-    /// What to warn of at the start: secret files that every user can read, short tokens, and a certificate that
-    /// some peers may refuse.
+    /// What to warn of at the start: secret files that every user can read, and a certificate that some peers may
+    /// refuse.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let settings = self.settings();
@@ -175,9 +175,8 @@ impl Security {
         let readable = secrets.filter(|file| file.mode().is_some_and(|mode| mode & 0o004 != 0));
         let readable = readable.map(|file| file.error("is readable by others; run chmod o-r on it").to_string());
 
-        let short = TokenKind::ALL.into_iter().filter_map(|kind| self.tokens(kind)?.current().warning(kind));
         let doubtful_certificate = self.0.tls.as_ref().and_then(|tls| tls.current().warning());
-        readable.chain(short).chain(doubtful_certificate).collect()
+        readable.chain(doubtful_certificate).collect()
     }
 
     /// The current configuration for listeners. `None` without a certificate.

@@ -11,7 +11,7 @@ use serde::Serialize;
 /// The answer to `GetSecurityStatus`. The default means that there is nothing to report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct SecurityStatus {
-    /// One sentence for each listener that other machines can use without credentials.
+    /// One sentence for each listener that other machines can use without credentials, as in a transition.
     pub open: Vec<String>,
     /// Whether `security.transition` is on.
     pub transition: bool,

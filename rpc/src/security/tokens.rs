@@ -16,8 +16,8 @@ use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 const MAX_TOKENS: usize = 256;
 /// The most bytes of one token.
 const MAX_LENGTH: usize = 1024;
-/// A shorter token gets a warning.
-const SAFE_LENGTH: usize = 16;
+/// The fewest bytes of one token. A shorter line is a token that can be guessed, or stray text such as a Markdown fence.
+const MIN_LENGTH: usize = 16;
 /// Bytes of a fingerprint: enough to tell tokens apart.
 const FINGERPRINT: usize = 9;
 const BEARER: &[u8] = b"Bearer ";
@@ -87,7 +87,6 @@ pub(super) struct Tokens {
     digests: Vec<Digest>,
     first: HeaderValue,
     first_as_bearer: HeaderValue,
-    has_short: bool,
 }
 
 impl Tokens {
@@ -102,9 +101,10 @@ impl Tokens {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            if line.len() > MAX_LENGTH || !line.iter().all(u8::is_ascii_graphic) {
+            if !is_token(line) {
                 return Err(file.error(format_args!(
-                    "has no valid token in line {number}; expected 1 to {MAX_LENGTH} ASCII characters without spaces"
+                    "has no valid token in line {number}; expected {MIN_LENGTH} to {MAX_LENGTH} ASCII characters without \
+                     spaces. Remove that line, or make a token with `shard-manager token FILE`"
                 )));
             }
             tokens.push(line);
@@ -123,7 +123,6 @@ impl Tokens {
             digests: tokens.iter().map(|token| digest(&SHA256, token)).collect(),
             first: header(b""),
             first_as_bearer: header(BEARER),
-            has_short: tokens.iter().any(|token| token.len() < SAFE_LENGTH),
         })
     }
 
@@ -144,9 +143,9 @@ impl Tokens {
     pub(super) fn header_value(&self, kind: TokenKind) -> HeaderValue {
         if kind == TokenKind::Join { self.first.clone() } else { self.first_as_bearer.clone() }
     }
+}
 
-    pub(super) fn warning(&self, kind: TokenKind) -> Option<String> {
-        let advice = "`shard-manager token FILE` makes one that cannot be guessed";
-        self.has_short.then(|| format!("{}: a token is shorter than {SAFE_LENGTH} characters; {advice}", kind.key()))
-    }
+fn is_token(line: &[u8]) -> bool {
+    let is_fence = line.starts_with(b"```");
+    (MIN_LENGTH..=MAX_LENGTH).contains(&line.len()) && line.iter().all(u8::is_ascii_graphic) && !is_fence
 }

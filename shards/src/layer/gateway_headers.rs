@@ -41,7 +41,7 @@ pub(super) fn keyed<B>(request: &Request<B>) -> Option<KeyedRequest> {
 /// Returns `key`, unless the gateway has routed the request by a different one (F9). An access check in front of the
 /// service may have approved only the gateway's key, so the service must not act on another.
 pub(super) fn check_routed_by(key: String, head: &Parts) -> Result<String, InvalidValue> {
-    const ACCEPTED: &str = "the key that the service reads; check the gateway's route.key and route.trust_key_header";
+    const ACCEPTED: &str = "the key that the service reads; check the gateway's route.key";
     match EncodedKey::in_header(&head.headers).map(EncodedKey::decode).transpose()? {
         Some(other) if other != key => Err(InvalidValue::new("leasehold-key", other, ACCEPTED)),
         Some(_) | None => Ok(key),

@@ -109,6 +109,7 @@ pub fn cluster_by(shards: u32, by: By, test: impl AsyncFnOnce(&World)) {
                 settle: Duration::ZERO,
                 max_moves: 1024,
                 program: Default::default(),
+                accepts_any_service: false,
                 placement,
                 membership: Default::default(),
                 witnesses: None,

@@ -51,7 +51,7 @@ class OutageCluster(NetworkCluster):
         self.start_gateway()
 
     def start_gateway(self) -> None:
-        self.forwarding_gateway(GATEWAY, "route.check_hosts=true")
+        self.forwarding_gateway(GATEWAY)
 
     def start_host(self, name: str, *flags: str) -> None:
         program = (*self.host_program, name, self.host(name), self.manager_grpc)

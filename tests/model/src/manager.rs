@@ -34,6 +34,7 @@ pub(crate) fn settings(lease: Ttl) -> Settings {
         settle: Duration::ZERO,
         max_moves: 2,
         program: Default::default(),
+        accepts_any_service: false,
         placement: Default::default(),
         membership: Default::default(),
         witnesses: None,

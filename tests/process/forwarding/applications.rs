@@ -25,7 +25,7 @@ impl Cluster {
     }
 }
 
-const BY_PATH: &str = "route.key=path:/rooms/{key}";
+const BY_PATH: &str = "route.key=path:/rooms/{key},header:Leasehold-Key";
 
 fn close_code(mut socket: Socket) -> u16 {
     let Message::Close(Some(frame)) = socket.read().unwrap() else { panic!("no close frame") };

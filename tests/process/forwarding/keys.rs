@@ -28,15 +28,25 @@ fn f9_a_callers_key_header_is_dropped_unless_it_is_trusted() {
 }
 
 #[test]
-fn f9_without_the_setting_the_key_header_wins_and_the_gateway_warns() {
-    let cluster = Cluster::start(Way::Direct, &["route.key=path:/carts/{key}"]);
-    assert_eq!(cluster.keys("/carts/alice", "Leasehold-Key: dave"), "dave");
-    cluster.processes[1].wait_for_log("set route.trust_key_header to false");
+fn a11_with_route_key_only_the_listed_places_count() {
+    for way in [Way::Direct, Way::Tunnel, Way::Relay] {
+        let cluster = Cluster::start(way, &["route.key=path:/visits/{key}"]);
+        assert_eq!(cluster.keys("/visits/mallory", "Leasehold-Key: alice"), "mallory", "{way:?}");
+    }
+}
+
+#[test]
+fn a11_header_names_with_underscores_are_dropped_unless_the_operator_lets_them_pass() {
+    for (settings, arrives) in [(&[][..], false), (&["route.underscores_in_headers=pass"], true)] {
+        let cluster = Cluster::start(Way::Direct, settings);
+        let (_, seen) = cluster.heads("GET / HTTP/1.1|Host: a|Leasehold-Key: k|X_Auth_User: admin");
+        assert_eq!(seen.contains("x_auth_user: admin"), arrives, "{seen}");
+    }
 }
 
 #[test]
 fn f9_a_listed_key_header_counts_at_its_place_in_the_list() {
-    let cluster = Cluster::start(Way::Direct, &["route.key=header:X-Tenant,header:Leasehold-Key", DISTRUST]);
+    let cluster = Cluster::start(Way::Direct, &["route.key=header:X-Tenant,header:Leasehold-Key"]);
     assert_eq!(cluster.keys("/", "X-Tenant: alice|Leasehold-Key: dave"), "alice");
     assert_eq!(cluster.keys("/", "Leasehold-Key: dave"), "dave");
 }
@@ -44,7 +54,7 @@ fn f9_a_listed_key_header_counts_at_its_place_in_the_list() {
 #[test]
 fn f9_an_untrusted_key_header_counts_at_no_port_and_for_no_probe() {
     let tunnels = free_address();
-    let mut cluster = Cluster::start_at(Way::Tunnel, &tunnels, &["route.key=path:/carts/{key}", DISTRUST]);
+    let mut cluster = Cluster::start_at(Way::Tunnel, &tunnels, &["route.key=path:/carts/{key}"]);
     let keyless =
         |cluster: &Cluster, path| cluster.send(&format!("GET {path} HTTP/1.1|Host: a|Leasehold-Key: dave")).until("\n");
     assert_eq!(cluster.keys("/carts/alice", "Leasehold-Key: dave"), "alice");

@@ -112,7 +112,10 @@ fn unusable_settings_end_with_78_and_name_the_key_but_no_secret() {
     let place = credentials::place();
     write(&place, "empty", &[]);
     write(&place, "spaced", &["a hunter2"]);
-    let rows: [(&[&str], &str); 9] = [
+    write(&place, "short", &["a-token-that-is-long-enough", "hunter2"]);
+    write(&place, "fenced", &["```", "a-token-that-is-long-enough", "```"]);
+    write(&place, "titled", &["```text,title=admin.token", "a-token-that-is-long-enough"]);
+    let rows: [(&[&str], &str); 12] = [
         (&[CERT], "tls.key_file: not set"),
         (&[CERT, KEY, MUTUAL], "tls.ca_file: not set"),
         (&[CA, MUTUAL], "tls.cert_file: not set"),
@@ -122,6 +125,9 @@ fn unusable_settings_end_with_78_and_name_the_key_but_no_secret() {
         (&["--set=cluster.join_token_file=absent.token"], "cluster.join_token_file: absent.token cannot be read"),
         (&["--set=admin.token_file=empty"], "admin.token_file: empty has 0 tokens"),
         (&["--set=admin.token_file=spaced"], "line 1"),
+        (&["--set=admin.token_file=short"], "line 2; expected 16 to"),
+        (&["--set=cluster.join_token_file=fenced"], "line 1"),
+        (&["--set=admin.token_file=titled"], "line 1"),
     ];
     for (flags, says) in rows {
         refused(&manager_command(&place, "config check", flags), 78, &[says]);
@@ -132,16 +138,15 @@ fn unusable_settings_end_with_78_and_name_the_key_but_no_secret() {
 }
 
 #[test]
-fn secrets_that_others_can_read_and_short_tokens_get_a_warning() {
+fn secrets_that_others_can_read_get_a_warning() {
     let place = credentials::place();
     assert!(!succeeded(&manager_command(&place, "config check", &MEMBER)).contains("warning"));
-    write(&place, "join", &["short"]);
     for file in ["join", "certs/node.key"] {
         std::fs::set_permissions(place.path().join(file), PermissionsExt::from_mode(0o644)).unwrap();
     }
     let mut manager = place.manager_with(&MEMBER);
     manager.address();
-    for warning in ["join is readable by others", "node.key is readable by others", "shorter than 16"] {
+    for warning in ["join is readable by others", "node.key is readable by others"] {
         assert!(manager.log().contains(warning), "{warning}");
     }
 }

@@ -5,6 +5,7 @@ mod client;
 mod commands;
 pub mod credentials;
 mod files;
+mod listeners;
 mod quota_commands;
 mod rotation;
 mod routes;

@@ -73,6 +73,7 @@ impl Cluster {
             max_moves: 128,
             placement,
             program,
+            accepts_any_service: false,
             membership,
             witnesses: None,
             demotion_time: None,

@@ -40,7 +40,7 @@ class Deployment:
         """Returns when every shard has clients at work."""
         self.application = application
         self.world.cluster(SHARDS, lease=lease)
-        settings = ("route.check_hosts=true", "route.keyless=any", "listen.api=127.0.0.1:0")
+        settings = ("route.keyless=any", "listen.api=127.0.0.1:0")
         self.gateway = self.world.gateway(*settings, key=application.route_key)
         for _ in range(COPIES):
             self.start_copy(free_address())

@@ -13,8 +13,7 @@ class Row(enum.Enum):
     """The rows of the manual's tables, by their first cell."""
 
     OWN_HEADERS = "Any request"
-    UNDERSCORES = "A header's name has an underscore or a dot"
-    BOTH_SPELLINGS = "`X-Name` and `X_Name` have different values"
+    DOTS = "A header's name has a dot"
     FORWARDING_HEADERS = "A caller sends `Forwarded`, `X-Real-IP` or another `X-Forwarded-*` header"
     KEY_HEADER = "A request has a key, or `Leasehold-Key`"
     HOP_BY_HOP = "A header is meant for one connection"

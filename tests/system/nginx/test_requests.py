@@ -104,11 +104,10 @@ SERVED = {
     "many headers": Served(get(*(f"X-Tag-{number}: a" for number in range(200)))),
     "a login": Served(get("Authorization: Basic YTpi")),
     "a range and an encoding": Served(get("Range: bytes=0-0", "Accept-Encoding: br")),
-    "an underscore": Served(get("Api_Key: 1"), only_at_unit(Row.UNDERSCORES, "request api_key", "1")),
-    "a dot": Served(get("Api.Key: 1"), only_at_unit(Row.UNDERSCORES, "request api.key", "1")),
-    "f12: both spellings with one value": Served(
-        get("Api_Key: 1", "Api-Key: 1"), only_at_unit(Row.UNDERSCORES, "request api_key", "1")
-    ),
+    "an underscore": Served(get("Api_Key: 1")),
+    "a dot": Served(get("Api.Key: 1"), only_at_unit(Row.DOTS, "request api.key", "1")),
+    "f12: both spellings": Served(get("X_Auth_User: admin", "X-Auth-User: ada")),
+    "f12: a mixed spelling": Served(get("X-Auth-User: ada", "X-Auth_User: admin")),
     "f12: forwarding headers with underscores": Served(get("X_Forwarded_For: 192.0.2.1", "X-Real_IP: 192.0.2.1")),
     "f12: our headers with underscores": Served(get("Leasehold_Key: a", "Leasehold_Member: a", "Leasehold_Timeout: 1")),
     "a forged address and scheme": Served(
@@ -152,8 +151,6 @@ SERVED = {
 REFUSED = {
     "two Host headers": Refused(get("Host: other.example"), 400, 400, protocols=HTTP_1),
     "a length that is no number": Refused(get("Content-Length: x"), 400, 400, protocols=HTTP_1),
-    "f12: both spellings": Refused(get("X_Auth_User: admin", "X-Auth-User: ada"), PASSED, 400, Row.BOTH_SPELLINGS),
-    "f12: a mixed spelling": Refused(get("X-Auth-User: ada", "X-Auth_User: admin"), PASSED, 400, Row.BOTH_SPELLINGS),
     "quotes in a query": Refused(Request('/answer?q="<a>"'), PASSED, RESET, Row.RAW_CHARACTERS, (Protocol.HTTP_2,)),
     "TRACE": Refused(Request(method="TRACE"), 405, PASSED, Row.UNUSUAL),
     "a bad escape": Refused(Request("/a%zz"), 400, PASSED, Row.UNUSUAL),
@@ -291,18 +288,8 @@ def test_a_websocket_works_through_both(pair: Pair) -> None:
 
 
 @pytest.mark.slow
-def test_f12_with_the_setting_a_unit_drops_underscores_as_nginx_does(units: LocalUnits) -> None:
-    pair = beside(units, units.up("a", *APP, LEASEHOLD__ROUTE__UNDERSCORES_IN_HEADERS="drop"))
-    requests = [get("X_Auth_User: admin"), get("X_Auth_User: admin", "X-Auth-User: ada"), get("X-Auth_User: admin")]
-
-    for request in requests:
-        for protocol in Protocol:
-            assert "admin" not in str(compare_served(pair, Served(request), protocol))
-
-
-@pytest.mark.slow
 def test_f12_a_caller_behind_a_trusted_proxy_cannot_forge_its_address_with_underscores(units: LocalUnits) -> None:
-    pair = beside(units, units.up("a", "--set=route.trusted_proxies=127.0.0.1", *APP))
+    pair = beside(units, units.up("a", "--set=route.trusted_proxies=127.0.0.1", "--set=route.underscores_in_headers=pass", *APP))
     request = get("X_Forwarded_For: forged", "X-Forwarded-For: 192.0.2.7", "X_Real_IP: forged", "Leasehold_Key: forged")
 
     for protocol in Protocol:

@@ -121,23 +121,12 @@ def test_k7_an_alarm_that_falls_due_now_does_not_wait_for_a_backlog(fresh: Clust
 
 @pytest.mark.slow
 @pytest.mark.only("sqlite")
-def test_v6_a_variable_hides_the_key_of_a_slow_callback(fresh: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("LEASEHOLD_HIDE_METRIC_KEYS", "true")
-    app, key = fresh.boot(), fresh.key()
-    with fresh.holding(key):
-        app.change(key, alarm=now_ms())
-        wait_for("a slow callback", lambda: app.metric("alarms_slow"), 0.25)
-        assert key not in app.metrics()
-
-
-@pytest.mark.slow
-@pytest.mark.only("sqlite")
 def test_k7_a_slow_callback_is_named_and_not_cancelled(shared: Cluster) -> None:
     app, key = shared.owner, shared.key()
     with shared.holding(key):
         app.change(key, alarm=now_ms())
-        wait_for("its name", lambda: app.metric("alarm_running_seconds", kind="counter", key=key) >= 10, 0.25)
-        assert app.metric("alarms_slow", kind="counter") == 1
+        wait_for("a slow callback", lambda: app.metric("alarms_slow", kind="counter") == 1, 0.25)
+        assert key not in app.metrics()
         wait_for("a warning", lambda: re.search(f"is slow.*{key}", app.log.read_text()))
     assert shared.alarm_ends(key) == 1
     app.reports("alarms_slow", 0)

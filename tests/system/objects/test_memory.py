@@ -97,8 +97,6 @@ def test_metrics_count_each_outcome_and_are_those_of_the_manual(fresh: Cluster) 
     wait_for("the end of a task", lambda: app.metric("task_attempts_total", outcome="succeeded") == 1)
     text = app.metrics()
     documented = re.findall(r"`(leasehold_objects_\w+?)(?:_total)?`", (ROOT / "docs/reference/metrics.md").read_text())
-    # It has series only while a callback is slow; test_alarms.py waits for one.
-    documented.remove("leasehold_objects_alarm_running_seconds")
     # These appear only if a kind is live, and this application has no such kind.
     documented.remove("leasehold_objects_live_instances")
     documented.remove("leasehold_objects_live_connections")

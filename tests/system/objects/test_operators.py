@@ -292,7 +292,7 @@ def test_u9_dropping_a_stopped_alarm_ends_its_problem_and_lets_the_next_alarm_ru
 @pytest.mark.only("sqlite")
 def test_u9_a_stuck_turn_shows_in_status_and_the_leaders_metric_until_it_ends(fresh: Cluster) -> None:
     app, key = fresh.boot(), 'a "key"'
-    series = r'leasehold_problems{sort="turn stuck",kind="counter",key="a \"key\""} 1'
+    series = 'leasehold_problems{sort="turn stuck",kind="counter"} 1'
     with fresh.holding("stuck"):
         began, running = now_ms(), app.begin(key, "stuck")
         wait_for("the problem", lambda: fresh.problems() == [("turn stuck", key)], 0.5)

@@ -56,7 +56,7 @@ def test_k3_a_hand_over_refuses_waiting_turns_and_lets_the_running_one_commit(sh
 
 
 def test_k3_the_gateway_repeats_a_waiting_turn_at_the_next_owner(shared: Cluster) -> None:
-    app, key, gateway = shared.owner, shared.key(), shared.gateway()
+    app, key, gateway = shared.owner, shared.key(), shared.gateway(key="header:Leasehold-Key")
     with shared.holding(key):
         running = app.begin(key, key, add=1)
         waiting = send(gateway, "POST /turn", {"key": key, "add": 10}, Leasehold_Key=key)

@@ -140,12 +140,12 @@ def test_v6_the_scope_chooses_the_parts_of_a_scrape(pair: LocalUnits, accept: st
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("hides", [False, True])
-def test_v6_a_variable_keeps_keys_out_of_labels(units: LocalUnits, hides: bool) -> None:
-    unit = start(units, "python", LEASEHOLD_HIDE_METRIC_KEYS=hides)
-    make_calls(units, (2, "send_ends", 'private "#"\n} 1', ["failed", 1]))
+@pytest.mark.parametrize("variables", [{}, {"LEASEHOLD_HIDE_METRIC_KEYS": "true"}], ids=["default", "earlier variable"])
+def test_a11_metrics_have_no_keys_in_their_labels(units: LocalUnits, variables: dict[str, str]) -> None:
+    unit = start(units, "python", **variables)
+    make_calls(units, (2, "send_ends", "k7Qz9secretRoomKey", ["failed", 1]))
     await_sum(unit, 2, "problems", sort="message failing", kind="job")
-    assert Scrape(unit).text.count("private") == (0 if hides else 2)
+    assert "secretRoomKey" not in Scrape(unit).text + Scrape(unit, "", "manager_http").text
     assert "LEASEHOLD_HIDE_METRIC_KEYS" not in unit.output()
 
 

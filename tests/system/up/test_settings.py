@@ -92,9 +92,22 @@ def test_u1_set_config_and_variables_reach_the_keys_of_manager_and_gateway(offli
 def test_u1_an_empty_variable_is_not_set(offline):
     names = re.findall(r"\[env:\s+(\w+)", offline.attempt("shard-manager", "up", "--help").stdout)
     empty = dict.fromkeys([*names, "LEASEHOLD_SECRET", "LEASEHOLD__LEASE__PROFILE"], "")
-    settings = shown(offline, "--address", "127.0.0.1", **empty, DATABASE_URL=offline.store)
-    assert [settings[it][0] for it in ("cluster.name", "lease.profile")] == ["leasehold", "lan"]
+    settings = shown(offline, "--name", "shop", "--address", "127.0.0.1", **empty, DATABASE_URL=offline.store)
+    assert settings["lease.profile"][0] == "lan"
     assert settings["up.public"][0].endswith(":8080")
+
+
+@pytest.mark.parametrize("name", [None, ""], ids=["unset", "empty"])
+@pytest.mark.parametrize("flags", [(), ("--worker",), ("--show",)], ids=str)
+def test_a9_a_unit_without_a_name_does_not_start(offline: LocalUnits, name: str | None, flags: tuple[str, ...]) -> None:
+    unit = offline.up("a", *flags, "--", "touch", "started", LEASEHOLD_NAME=name)
+    assert "--name leasehold" in unit.refusal(78)
+    assert not (offline.folder / "started").exists()
+
+
+@pytest.mark.parametrize("flag", ["--name=leasehold", "--set=cluster.name=leasehold"])
+def test_a9_the_former_default_is_a_name_like_any_other(offline: LocalUnits, flag: str) -> None:
+    assert shown(offline, flag, LEASEHOLD_NAME=None)["cluster.name"][0] == "leasehold"
 
 
 @pytest.mark.parametrize(("open_files", "places"), [("1024:1024", "384"), ("1024:10000", "4488")])

@@ -60,7 +60,7 @@ def offline() -> Iterator[dict[str, str]]:
     reserved, address = unused_address()
     with reserved:
         url = f"postgres://app:hunter2@{address}/shop"
-        yield {"DATABASE_URL": url, "LEASEHOLD_ADDRESS": "127.0.0.1", "LEASEHOLD_MANAGER": address}
+        yield {"DATABASE_URL": url, "LEASEHOLD_NAME": "shop", "LEASEHOLD_ADDRESS": "127.0.0.1", "LEASEHOLD_MANAGER": address}
 
 
 def command(line: str, variables: dict[str, str]) -> CompletedProcess[str]:

@@ -35,9 +35,9 @@ class LocalCluster(Cluster):
         return ["--timeout", f"{PATIENCE:g}s"]
 
     def cluster(self, shards: int, *settings: str, lease: float = LONG) -> None:
-        """Starts the manager."""
+        """Starts the manager. Tests run different programs in one cluster, so it accepts any service."""
         times = (f"lease.duration={lease:g}s", f"lease.call_deadline_floor={min(lease / 6, 10):g}s")
-        basics = ("store.url=memory:", f"cluster.shard_count={shards}", "rebalance.settle=0s")
+        basics = ("store.url=memory:", f"cluster.shard_count={shards}", "rebalance.settle=0s", "cluster.service=*")
         self.manager_grpc = self.serve("manager", "shard-manager", "serve", *basics, *times, *settings)
         self.shards = shards
 

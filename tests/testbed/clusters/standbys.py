@@ -4,6 +4,7 @@ import os
 
 from testbed.checks import Failed
 from testbed.clusters.agents import AgentCluster
+from testbed.commands import run
 from testbed.network import CONTROL, Network, enter
 from testbed.ports import free_address
 from testbed.stores.etcd import Etcd
@@ -80,6 +81,7 @@ class NetworkCluster(HaCluster):
         enter(self.network.namespace(CONTROL))
         super().__init__(options, folder, store)
         self.resources.callback(self.network.end)
+        run(self.bin / "shard-manager", "token", self.folder / "token")
 
     def host(self, name):
         return self.network.address(name)
@@ -93,4 +95,7 @@ class NetworkCluster(HaCluster):
     def serve(self, name, binary, command, *settings):
         host, port = self.host(name), PORTS[name.partition("-")[0]]
         ports = f"listen.grpc={host}:{port}", f"listen.http={host}:{port + 1}"
-        return super().serve(name, binary, command, *settings, *ports)
+        # A listener beyond loopback needs its token. The transition admits the script and its hosts without one.
+        keys = ["cluster.join_token_file", *(["route.token_file"] if command == "route" else [])]
+        tokens = [f"{key}={self.folder / 'token'}" for key in keys]
+        return super().serve(name, binary, command, *settings, *ports, *tokens, "security.transition=true")

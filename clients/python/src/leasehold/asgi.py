@@ -261,7 +261,7 @@ class ShardMiddleware:
         if key is not None and request.is_from_gateway and gateway_key(scope) not in (None, key):
             raise BadKey(
                 "leasehold-key: it differs from the key that the service reads; "
-                "check the gateway's route.key and route.trust_key_header"
+                "check the gateway's route.key"
             )
         return key
 

@@ -209,7 +209,7 @@ export class Middleware<S, L> {
     if (isFromGateway && key !== undefined && (gatewayKey(request) ?? key) !== key) {
       throw new InvalidKey(
         "leasehold-key: it differs from the key that the service reads; " +
-          "check the gateway's route.key and route.trust_key_header",
+          "check the gateway's route.key",
       );
     }
 

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 const MS: Duration = Duration::from_millis(1);
 
 async fn probing() -> World {
-    World::new(|settings| settings.check_hosts = true).await
+    World::new(|settings| settings.probes_regularly = true).await
 }
 
 fn fault(world: &World) -> Option<Fault> {
@@ -123,7 +123,7 @@ impl UnitLinks for Links {
 #[tokio::test(start_paused = true)]
 async fn b3_a_units_gateway_probes_the_executors_of_other_units_only_when_they_are_new_or_calls_fail() {
     let links = Arc::new(Links::default());
-    let world = World::linked_unit(Some(links.clone()), |settings| settings.check_hosts = true).await;
+    let world = World::linked_unit(Some(links.clone()), |settings| settings.probes_regularly = true).await;
     sleep(60 * SECOND).await;
     assert!(world.host(0).probes > 5);
     assert_eq!((world.host(1).probes, world.host(2).probes), (1, 1));
@@ -142,7 +142,7 @@ async fn b3_a_units_gateway_probes_the_executors_of_other_units_only_when_they_a
 
 #[tokio::test(start_paused = true)]
 async fn b1_a_units_gateway_does_not_report_a_full_server() {
-    let world = World::linked_unit(Some(Arc::new(Links::default())), |settings| settings.check_hosts = true).await;
+    let world = World::linked_unit(Some(Arc::new(Links::default())), |settings| settings.probes_regularly = true).await;
     world.host(0).server = Server::RefusesProbes(503);
     assert_eq!(world.ask(request("POST", 0)).await.1["reason"], "UNREACHABLE");
     assert!(world.leader().reports.iter().all(|it| it.unreachable.is_empty()));
@@ -150,7 +150,7 @@ async fn b1_a_units_gateway_does_not_report_a_full_server() {
 
 /// A host that does one thing at a time, and needs `cost` for a request.
 async fn with_one_loop(cost: Duration) -> World {
-    let world = World::roomy(|settings| settings.check_hosts = true).await;
+    let world = World::roomy(|settings| settings.probes_regularly = true).await;
     world.host(0).script = vec![Act::Compute(cost)];
     world
 }
@@ -198,7 +198,7 @@ async fn b4_a_request_whose_caller_has_left_the_queue_is_not_sent() {
 #[tokio::test(start_paused = true)]
 async fn b4_a_service_that_is_slow_by_nature_is_not_throttled_after_a_burst_of_cancelled_calls() {
     for probe_ms in [0, 60, 150, 250, 600] {
-        let world = World::roomy(|settings| settings.check_hosts = true).await;
+        let world = World::roomy(|settings| settings.probes_regularly = true).await;
         world.host(0).script = vec![Act::Answer(1)];
         world.host(0).probe_time = probe_ms * MS;
 
@@ -222,7 +222,7 @@ async fn b4_a_burst_of_patient_callers_is_not_held_back() {
 
 #[tokio::test(start_paused = true)]
 async fn b4_long_polls_are_no_load_even_if_their_callers_keep_leaving() {
-    let world = World::roomy(|settings| settings.check_hosts = true).await;
+    let world = World::roomy(|settings| settings.probes_regularly = true).await;
     world.host(0).script = vec![Act::Hang];
     flood(&world, 100, 10, 2 * SECOND).await;
     assert_eq!(world.runs()[0], 1000);

@@ -6,8 +6,10 @@ use tokio::time::sleep;
 
 #[tokio::test(start_paused = true)]
 async fn f7_a_stranger_at_the_owners_address_gets_no_request() {
-    for (server, checks) in [(Server::Stranger, true), (Server::AnotherMember, true), (Server::AnotherMember, false)] {
-        let world = World::new(|settings| settings.check_hosts = checks).await;
+    for (server, probes) in
+        [Server::Stranger, Server::AnotherMember].into_iter().flat_map(|it| [(it, true), (it, false)])
+    {
+        let world = World::new(|settings| settings.probes_regularly = probes).await;
         assert_eq!(world.ask(request("POST", 0).header("leasehold-member", "forged")).await.0, 200);
         sleep(5 * SECOND).await;
         world.host(0).server = server;
@@ -17,13 +19,12 @@ async fn f7_a_stranger_at_the_owners_address_gets_no_request() {
         sleep(SECOND).await;
         world.reroute(owned_by(1), Some(0));
         assert_eq!((waiting.await.0, world.runs()), (200, [1, 1, 0]));
-        assert_eq!(world.host(0).probes > 0, checks);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn f7_a_host_whose_outer_middleware_answers_the_probe_is_still_served() {
-    let world = World::start(|settings| settings.check_hosts = true);
+    let world = World::start(|settings| settings.probes_regularly = true);
     world.host(0).server = Server::Guarded;
     for _ in 0..3 {
         assert_eq!(world.ask(request("POST", 0)).await.0, 200);

@@ -7,7 +7,7 @@ use leasehold_model::reachability::{Finding, Report};
 use tokio::time::{sleep, timeout};
 
 async fn probing(first: Server) -> World {
-    let world = World::start(|settings| settings.check_hosts = true);
+    let world = World::start(|settings| settings.probes_regularly = true);
     world.host(0).server = first;
     sleep(SECOND).await;
     world
@@ -41,7 +41,7 @@ async fn c3_a_host_that_fails_its_probes_is_reported_until_it_passes_one() {
 #[tokio::test(start_paused = true)]
 async fn c3_a_host_without_middleware_is_reachable_and_is_served_also_if_no_leader_hears_reports() {
     for is_old in [false, true] {
-        let world = World::start(|settings| settings.check_hosts = true);
+        let world = World::start(|settings| settings.probes_regularly = true);
         (world.host(0).server, world.leader().is_old) = (Server::Stranger, is_old);
         assert_eq!(timeout(SECOND / 2, world.ask(request("POST", 0))).await.unwrap().0, 200);
         sleep(30 * SECOND).await;
@@ -126,7 +126,7 @@ async fn c3_a_probe_is_excused_while_the_host_identifies_itself_on_the_connectio
 
 #[tokio::test(start_paused = true)]
 async fn f7_a_request_keeps_its_place_at_a_busy_host_that_gives_its_id_on_another_connection() {
-    let world = World::start(|settings| settings.check_hosts = true);
+    let world = World::start(|settings| settings.probes_regularly = true);
     world.host(0).server = Server::Busy(2);
     sleep(SECOND).await;
     world.host(0).server = Server::Busy(5);
@@ -148,7 +148,7 @@ async fn c3_a_gateway_that_is_cut_off_blames_nobody_also_while_its_network_retur
 }
 
 #[tokio::test(start_paused = true)]
-async fn c3_without_check_hosts_failed_calls_are_reported_but_not_one_slow_shard() {
+async fn c3_without_regular_probes_failed_calls_are_reported_but_not_one_slow_shard() {
     let world = World::scripted(&[]).await;
     let ask = |shard| world.ask(request("POST", shard).header("leasehold-timeout", "4s"));
     world.reroute(owned_by(1), None);
@@ -165,13 +165,13 @@ async fn c3_without_check_hosts_failed_calls_are_reported_but_not_one_slow_shard
     sleep(2 * SECOND).await;
     assert_eq!(faults(&world), [(2, true, false)]);
     sleep(30 * SECOND).await;
-    assert_eq!((faults(&world), world.host(1).probes), (vec![], 0));
+    assert_eq!(faults(&world), []);
 }
 
 #[tokio::test(start_paused = true)]
 async fn f7_a_stranger_does_not_get_a_gateways_first_request() {
     let running = probing(Server::Member).await;
-    let new = World::start(|settings| settings.check_hosts = true);
+    let new = World::start(|settings| settings.probes_regularly = true);
     new.leader().identified.push(owner(0).executor);
     for world in [new, running] {
         world.host(0).server = Server::Stranger;

@@ -100,7 +100,7 @@ async fn f3_a_new_owner_is_tried_even_when_there_is_no_time_for_another_slow_ref
 async fn random_request(seed: u64) -> (Option<bool>, usize) {
     use Act::{Answer, CloseIfReused, Crash, Hang, NoShard, Refuse, RefuseAnotherShard, Withhold};
     let rng = &mut StdRng::seed_from_u64(seed);
-    let world = World::new(|settings| settings.check_hosts = rng.random()).await;
+    let world = World::new(|settings| settings.probes_regularly = rng.random()).await;
     join_all((0..3).map(|shard| world.ask(request("GET", shard)))).await;
     let (refusals, others) = (
         [LOADING, Refuse("WRONG_OWNER", 1), Refuse("SHARDING_NOT_READY", 2), NoShard],

@@ -318,8 +318,10 @@ async fn connect(hosts: Hosts, to: Address) -> io::Result<tokio::io::DuplexStrea
     hosts[number].lock().unwrap().connections += 1;
     let ((near, far), used) = (tokio::io::duplex(1 << 20), Mutex::new(false));
     let has_raised = Arc::new(AtomicBool::new(false));
-    let service = hyper::service::service_fn(move |request| {
-        let (hosts, reused) = (Arc::clone(&hosts), std::mem::replace(&mut *used.lock().unwrap(), true));
+    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+        // The probe that begins each connection is no use of it.
+        let reused = std::mem::replace(&mut *used.lock().unwrap(), request.uri() != PROBE_PATH);
+        let hosts = Arc::clone(&hosts);
         let has_raised = Arc::clone(&has_raised);
         async move {
             if has_raised.load(Ordering::Relaxed) {

@@ -265,9 +265,9 @@ async fn a_caller_is_not_blamed_when_one_gateway_refuses_another() {
         Security::load(&settings).unwrap()
     };
     let mut world = World::default();
-    world.security = secured("shared");
+    world.security = secured("the-shared-caller-token");
     let _gateways = start(&world).await;
-    for (token, status) in [("shared", 200), ("other", 503)] {
+    for (token, status) in [("the-shared-caller-token", 200), ("another-caller-token", 503)] {
         world.security = secured(token);
         let front = forwarder(&world, "front", world.router("front").await);
         let request = Request::get("/").header("leasehold-key", "a").header("authorization", format!("Bearer {token}"));

@@ -60,11 +60,11 @@ async fn a_relayed_call_needs_a_peer_credential_or_a_caller_token_and_else_the_j
         let file =
             |token| std::fs::write(folder.path().join(token), token).map(|()| folder.path().join(token)).unwrap();
         let mut settings = SecuritySettings::default();
-        (settings.join_token_file, settings.caller_token_file) = (Some(file("join")), caller.map(file));
+        (settings.join_token_file, settings.caller_token_file) = (Some(file("the-only-join-token")), caller.map(file));
         Security::load(&settings).unwrap()
     };
     let mut world = World::default();
-    world.security = secured(Some("one"));
+    world.security = secured(Some("the-first-caller-token"));
     let (g1, caller) = (world.gateway("g1").await, world.router("cli").await);
     world.security = secured(None);
     let g2 = world.gateway("g2").await;
@@ -75,7 +75,9 @@ async fn a_relayed_call_needs_a_peer_credential_or_a_caller_token_and_else_the_j
     call(&caller, 1, 0).await.unwrap();
 
     let forged = PeerCredential::new(&LeaseKey([1; 32]));
-    for (gateway, number, security) in [("g1", 0, secured(Some("other"))), ("g2", 1, Security::default())] {
+    for (gateway, number, security) in
+        [("g1", 0, secured(Some("another-caller-token"))), ("g2", 1, Security::default())]
+    {
         let client = AgentClient::new(world.dialer("cli").secured(&security).dial(&address(gateway)));
         let client = client.relayed(life(number).executor, Some(&forged)).unwrap();
         let refused = client.invoke(invocation(g1.router(), number, 0), SECOND).await;

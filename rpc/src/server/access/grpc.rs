@@ -71,7 +71,7 @@ impl<F: Future<Output = Result<Response<Body>, E>>, E> Future for Admitted<F> {
         // the refusal only here, and logs it now.
         let code = response.headers().get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
         if code == Some(Code::PermissionDenied) {
-            call.access.0.refusals.log(call.peer, call.uri.path(), "BAD_LEASE_KEY");
+            call.access.shared.refusals.log(call.peer, call.uri.path(), "BAD_LEASE_KEY");
         }
 
         let response = match call.held.take() {
@@ -89,9 +89,9 @@ impl SecurityService for Access {
         _: tonic::Request<wire::GetSecurityStatusRequest>,
     ) -> Result<tonic::Response<wire::GetSecurityStatusResponse>, Status> {
         Ok(tonic::Response::new(wire::GetSecurityStatusResponse {
-            open: self.0.open.clone(),
-            transition: self.0.security.settings().transition,
-            insecure_callers: self.0.insecure_callers.list(),
+            open: self.shared.open.clone(),
+            transition: self.shared.security.settings().transition,
+            insecure_callers: self.shared.insecure_callers.list(),
         }))
     }
 }

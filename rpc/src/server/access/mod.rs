@@ -2,7 +2,7 @@
 //!
 //! Each route has a [`Rule`], which says what credential it demands if that credential is configured. The *transition*
 //! (`security.transition`) lets a running cluster turn security on: callers that lack a credential are still admitted,
-//! and the status lists them.
+//! and the status lists them. A listener that other machines can reach must have its credential: see [`open`].
 
 mod audit;
 mod grpc;
@@ -12,11 +12,13 @@ mod transition;
 
 pub use audit::Requester;
 pub(super) use grpc::Checked;
+pub use open::GatewayListeners;
 pub use stream::{Accepted, Peer};
 
 use crate::security::rules::{Role, Rule};
-use crate::security::{Denied, HeldTokens, Security, TokenKind};
+use crate::security::{Denied, Error, HeldTokens, Security, TokenKind};
 use audit::RefusalLog;
+use open::Listener;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tonic::codegen::http::HeaderMap;
@@ -24,13 +26,17 @@ use transition::InsecureCallers;
 
 /// The access control of one process. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Access(Arc<Shared>);
+pub struct Access {
+    shared: Arc<Shared>,
+    /// Whether the routes that need a caller token are refused to everybody, because there is no such token.
+    is_closed_to_callers: bool,
+}
 
 #[derive(Debug)]
 struct Shared {
     role: Role,
     security: Security,
-    /// One sentence for each listener that other machines can use without credentials.
+    /// One sentence for each listener that the transition leaves open to other machines.
     open: Vec<String>,
     insecure_callers: InsecureCallers,
     refusals: RefusalLog,
@@ -50,57 +56,76 @@ impl Access {
         Self::with_open(role, security, Vec::new())
     }
 
-    /// As [`Self::new`], for a process with these listeners. Warns once if other machines can use
-    /// them without credentials.
-    #[must_use]
-    pub fn for_listeners(role: Role, security: &Security, grpc: SocketAddr, http: SocketAddr) -> Self {
-        Self::with_warning(role, security, open::describe(role, security, grpc, http, None))
+    /// As [`Self::new`], for a manager or an agent executor with these listeners.
+    ///
+    /// # Errors
+    /// Other machines could use a listener without credentials. The error names the cure.
+    pub fn for_listeners(role: Role, security: &Security, grpc: SocketAddr, http: SocketAddr) -> Result<Self, Error> {
+        Self::guarding(role, security, &Listener::of_member(role, grpc, http))
     }
 
-    /// As [`Self::for_listeners`], for a gateway, which may also listen for tunnels.
-    #[must_use]
-    pub fn for_gateway(security: &Security, grpc: SocketAddr, http: SocketAddr, tunnels: Option<SocketAddr>) -> Self {
-        Self::with_warning(Role::Gateway, security, open::describe(Role::Gateway, security, grpc, http, tunnels))
-    }
-
-    fn with_warning(role: Role, security: &Security, open: Vec<String>) -> Self {
-        if security.settings().transition {
-            tracing::warn!(
-                "security.transition is on: callers without TLS or tokens are accepted. \
-                 Turn it off when `shard-manager status` lists none"
-            );
-        } else if !open.is_empty() {
-            tracing::warn!("{}. Set up TLS and tokens: see docs/security.md", open.join("; "));
+    /// As [`Self::for_listeners`], for a gateway. Serve its own routes with [`Self::at`].
+    ///
+    /// # Errors
+    /// Other machines could use a listener without credentials. A gateway that forwards needs no caller token.
+    pub fn for_gateway(security: &Security, gateway: &GatewayListeners) -> Result<Self, Error> {
+        let mut listeners = Listener::of_gateway(gateway);
+        if gateway.forwards && !security.has(TokenKind::Caller) {
+            listeners.retain(|listener| !listener.is_for_callers());
         }
-        Self::with_open(role, security, open)
+        Self::guarding(Role::Gateway, security, &listeners)
+    }
+
+    /// The access control for a gateway's own routes at `address`. If other machines could use them without credentials,
+    /// it refuses them, so that the gateway only forwards there.
+    #[must_use]
+    pub fn at(&self, address: SocketAddr) -> Self {
+        let is_closed_to_callers = open::is_unguarded(address, TokenKind::Caller, self.security());
+        Self { shared: Arc::clone(&self.shared), is_closed_to_callers }
+    }
+
+    fn guarding(role: Role, security: &Security, listeners: &[Listener]) -> Result<Self, Error> {
+        for listener in listeners {
+            listener.check(security)?;
+        }
+        if !security.settings().transition {
+            return Ok(Self::new(role, security));
+        }
+
+        tracing::warn!(
+            "security.transition is on: callers without TLS or tokens are accepted. \
+             Turn it off when `shard-manager status` lists none"
+        );
+        Ok(Self::with_open(role, security, listeners.iter().filter_map(Listener::describe).collect()))
     }
 
     fn with_open(role: Role, security: &Security, open: Vec<String>) -> Self {
-        Self(Arc::new(Shared {
+        let shared = Shared {
             role,
             security: security.clone(),
             open,
             insecure_callers: InsecureCallers::default(),
             refusals: RefusalLog::default(),
-        }))
+        };
+        Self { shared: Arc::new(shared), is_closed_to_callers: false }
     }
 
     /// The credentials that callers are checked against.
     #[must_use]
     pub fn security(&self) -> &Security {
-        &self.0.security
+        &self.shared.security
     }
 
-    /// Whether it has neither TLS nor tokens, and so refuses nobody.
+    /// Whether it refuses nobody, because it has neither TLS nor tokens, and no closed routes.
     #[must_use]
     pub fn admits_everybody(&self) -> bool {
-        !self.0.security.settings().is_set()
+        !self.shared.security.settings().is_set() && !self.is_closed_to_callers
     }
 
     /// The rule for a route of this process. `None`: the route must not be served.
     #[must_use]
     pub fn rule(&self, route: &str) -> Option<Rule> {
-        Rule::of(self.0.role, route).or_else(|| self.admits_everybody().then_some(Rule::Client))
+        Rule::of(self.shared.role, route).or_else(|| self.admits_everybody().then_some(Rule::Client))
     }
 
     /// The rule that replaces `rule` at a gateway's tunnel port. That port faces other networks. So if no token that
@@ -108,7 +133,7 @@ impl Access {
     /// only the join token.
     #[must_use]
     pub fn at_tunnel_port(&self, rule: Rule, from_gateway: bool) -> Rule {
-        if from_gateway || demanded_token(&self.0.security, rule).is_none() { Rule::Member } else { rule }
+        if from_gateway || demanded_token(&self.shared.security, rule).is_none() { Rule::Member } else { rule }
     }
 
     /// Decides on one call, and logs a refusal.
@@ -119,11 +144,11 @@ impl Access {
         match self.decide(rule, peer, headers) {
             Ok(None) => Ok(()),
             Ok(Some(lack)) => {
-                self.0.insecure_callers.note(peer, route, lack);
+                self.shared.insecure_callers.note(peer, route, lack);
                 Ok(())
             }
             Err(denied) => {
-                self.0.refusals.log(peer, route, denied.reason());
+                self.shared.refusals.log(peer, route, denied.reason());
                 Err(denied)
             }
         }
@@ -132,7 +157,7 @@ impl Access {
     /// The tokens that a request was admitted with, so that a stream or a tunnel can end when they are removed.
     #[must_use]
     pub fn held_tokens(&self, rule: Rule, headers: &HeaderMap) -> HeldTokens {
-        let security = &self.0.security;
+        let security = &self.shared.security;
         // A request that the transition has admitted without a token has none to hold.
         let needed = |kind: &TokenKind| !security.settings().transition || kind.find(headers).is_some();
         let demanded = demanded_token(security, rule).filter(needed);
@@ -143,12 +168,14 @@ impl Access {
     /// Decides on one call. `Ok(None)` admits it. `Ok(Some(_))` admits it only because of the transition, and names
     /// what the caller lacks.
     fn decide(&self, rule: Rule, peer: &Peer, headers: &HeaderMap) -> Result<Option<Denied>, Denied> {
-        let security = &self.0.security;
+        let security = &self.shared.security;
         let settings = security.settings();
 
         let accepted = |kind: TokenKind| kind.find(headers).is_some_and(|token| security.accepts(kind, token));
-        let bad_token = demanded_token(security, rule)
-            .filter(|kind| !(accepted(*kind) || (rule == Rule::Reader && accepted(TokenKind::Admin))));
+        let is_closed = self.is_closed_to_callers && rule == Rule::Caller;
+        let demanded = if is_closed { Some(TokenKind::Caller) } else { demanded_token(security, rule) };
+        let bad_token =
+            demanded.filter(|kind| !(accepted(*kind) || (rule == Rule::Reader && accepted(TokenKind::Admin))));
 
         let lack = if settings.cert_file.is_some() && !peer.has_tls() {
             Some(Denied::Tls)

@@ -1,65 +1,96 @@
-//! Finds the listeners that other machines can use without credentials, for the warning at the
-//! start and for the status.
+//! Keeps a process from serving other machines without credentials.
+//!
+//! A listener is *exposed* if its address is not loopback. It then needs the token of its routes, or mutual TLS. Health
+//! and metrics never need a token, and neither do the requests that a gateway forwards to a service.
 
-use super::demanded_token;
-use crate::security::Security;
-use crate::security::rules::{Role, Rule};
+use crate::security::rules::Role;
+use crate::security::{Error, Security, TokenKind};
 use std::net::SocketAddr;
 
-/// What a listener lets its callers do, each with the rule that guards it.
-type Actions = &'static [(Rule, &'static str)];
-
-/// One sentence for each open listener.
-pub(super) fn describe(
-    role: Role,
-    security: &Security,
-    grpc: SocketAddr,
-    http: SocketAddr,
-    tunnels: Option<SocketAddr>,
-) -> Vec<String> {
-    const METRICS: (Rule, &str) = (Rule::Client, "read metrics");
-    const CALLS: (Rule, &str) = (Rule::Caller, "call and delete agents");
-    const OVER_TUNNELS: Actions = &[(Rule::Member, "reach the managers and join as an executor")];
-    let (over_grpc, over_http): (Actions, Actions) = match role {
-        Role::Manager => (
-            &[(Rule::Member, "register as an executor, read the routing table"), (Rule::Admin, "drain executors")],
-            &[(Rule::Reader, "look up owners"), METRICS],
-        ),
-        Role::Executor => (&[(Rule::Member, "list, call and delete agents")], &[METRICS]),
-        Role::Gateway => (&[CALLS], &[CALLS, METRICS]),
-    };
-
-    let settings = security.settings();
-    let is_open = |rule| {
-        // Metrics never need a token. So once the operator has set up any security, open metrics cause no warning.
-        let needless = rule == Rule::Client && settings.is_set();
-        settings.transition || !(needless || settings.require_client_cert || demanded_token(security, rule).is_some())
-    };
-
-    let mut listeners = vec![("listen.grpc", grpc, over_grpc), ("listen.http", http, over_http)];
-    if let Some(address) = tunnels {
-        listeners.push(("tunnels.listen", address, OVER_TUNNELS));
-    }
-
-    let mut sentences = Vec::new();
-    for (key, address, actions) in listeners {
-        let open: Vec<_> = actions.iter().filter(|(rule, _)| is_open(*rule)).map(|(_, action)| *action).collect();
-        if !open.is_empty() && !address.ip().to_canonical().is_loopback() {
-            sentences.push(format!("{key} = {address} is open: anybody who reaches it can {}", open.join(", ")));
-        }
-    }
-    sentences
+/// Where a gateway listens.
+#[derive(Debug, Clone, Copy)]
+pub struct GatewayListeners {
+    /// `listen.grpc`.
+    pub grpc: SocketAddr,
+    /// `listen.http`.
+    pub http: SocketAddr,
+    /// `listen.api`, if the gateway's own routes are there.
+    pub api: Option<SocketAddr>,
+    /// `tunnels.listen`, if the gateway accepts tunnels.
+    pub tunnels: Option<SocketAddr>,
+    /// Whether the gateway is set up to forward requests to a service.
+    pub forwards: bool,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// A listener with routes that a token guards.
+pub(super) struct Listener {
+    key: &'static str,
+    address: SocketAddr,
+    token: TokenKind,
+    /// What its callers can do.
+    allows: &'static str,
+}
 
-    #[test]
-    fn an_open_tunnel_port_is_reported_like_any_listener() {
-        let (local, any) = (SocketAddr::from(([127, 0, 0, 1], 7490)), SocketAddr::from(([0, 0, 0, 0], 7492)));
-        let open = |tunnels| describe(Role::Gateway, &Security::default(), local, local, Some(tunnels)).concat();
-        assert!(open(any).starts_with("tunnels.listen = 0.0.0.0:7492 is open"));
-        assert_eq!(open(local), "");
+impl Listener {
+    /// The listeners of a manager or an agent executor. The latter's HTTP port has only health and metrics.
+    pub(super) fn of_member(role: Role, grpc: SocketAddr, http: SocketAddr) -> Vec<Self> {
+        let for_members = |key, address, allows| Self { key, address, token: TokenKind::Join, allows };
+        match role {
+            Role::Manager => vec![
+                for_members("listen.grpc", grpc, "register as an executor, read the routing table, drain executors"),
+                for_members("listen.http", http, "look up owners"),
+            ],
+            Role::Executor | Role::Gateway => vec![for_members("listen.grpc", grpc, "list, call and delete agents")],
+        }
     }
+
+    pub(super) fn of_gateway(gateway: &GatewayListeners) -> Vec<Self> {
+        let for_callers =
+            |key, address| Self { key, address, token: TokenKind::Caller, allows: "call and delete agents" };
+        let own_routes = match gateway.api {
+            Some(api) => for_callers("listen.api", api),
+            None => for_callers("listen.http", gateway.http),
+        };
+
+        let mut listeners = vec![for_callers("listen.grpc", gateway.grpc), own_routes];
+        if let Some(address) = gateway.tunnels {
+            let allows = "reach the managers and join as an executor";
+            listeners.push(Self { key: "tunnels.listen", address, token: TokenKind::Join, allows });
+        }
+        listeners
+    }
+
+    pub(super) fn is_for_callers(&self) -> bool {
+        self.token == TokenKind::Caller
+    }
+
+    /// Refuses this listener if it is exposed, and nothing guards it (A10).
+    pub(super) fn check(&self, security: &Security) -> Result<(), Error> {
+        let Self { key, address, token, allows } = self;
+        if !is_unguarded(*address, *token, security) {
+            return Ok(());
+        }
+
+        let why = format!(
+            "not set, so anybody who reaches {key} = {address} could {allows}. Name a file that `shard-manager token FILE` \
+             has made, or listen on 127.0.0.1. In a running cluster, also set security.transition = true until everybody \
+             has the token"
+        );
+        Err(Error::new(token.key(), why))
+    }
+
+    /// What the status says of this listener while `security.transition` lets everybody in. `None` unless it is exposed.
+    pub(super) fn describe(&self) -> Option<String> {
+        let Self { key, address, allows, .. } = self;
+        is_exposed(*address).then(|| format!("{key} = {address} is open: anybody who reaches it can {allows}"))
+    }
+}
+
+/// Whether other machines can reach `address`, and `security` has neither `token` nor mutual TLS to check them with.
+pub(super) fn is_unguarded(address: SocketAddr, token: TokenKind, security: &Security) -> bool {
+    is_exposed(address) && !security.has(token) && !security.settings().require_client_cert
+}
+
+fn is_exposed(address: SocketAddr) -> bool {
+    !address.ip().to_canonical().is_loopback()
 }

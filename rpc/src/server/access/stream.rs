@@ -95,7 +95,7 @@ impl Access {
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let peer = Peer(Arc::new(Connection { address, ..Connection::default() }));
-        let state = match self.0.security.server_tls() {
+        let state = match self.shared.security.server_tls() {
             Some(config) => {
                 let handshake = self.clone().handshake(Box::new(io), config, peer.clone());
                 State::Handshaking(Box::pin(async { tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await? }))
@@ -116,7 +116,7 @@ impl Access {
 
         let stream = TlsAcceptor::from(config).accept(io).await.inspect_err(|error| {
             if error.kind() == io::ErrorKind::InvalidData {
-                self.0.refusals.log(&peer, "TLS handshake", &error.to_string());
+                self.shared.refusals.log(&peer, "TLS handshake", &error.to_string());
             }
         })?;
 

@@ -78,6 +78,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
             settle: Duration::from_millis(300),
             max_moves: 1024,
             program: Default::default(),
+            accepts_any_service: false,
             placement: Default::default(),
             membership: super::gateway::MEMBERSHIP,
             witnesses: config.terms(),

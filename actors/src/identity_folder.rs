@@ -1,11 +1,11 @@
-//! The default place of the identity file, for a holder that its application has started.
+//! The default place of the identity file, for a Rust executor and for a holder that its application has started.
 //!
-//! The identity file lets a new holder free the shards of a killed one at once. So it lives in a private temporary
+//! The identity file lets a new process free the shards of a killed one at once. So it lives in a private temporary
 //! folder, whose name the next process of the same member can compute. The folder is locked while it is in use.
 //!
 //! Removing an identity file is always safe: the shards then stay unserved until the lease lapses.
 
-use crate::{lock, predecessor};
+use crate::temporary;
 use rustix::fs::{Mode, OFlags};
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder, DirEntry, File};
@@ -18,57 +18,69 @@ use tokio::net::UnixStream;
 /// The most folders for one member. A process that starts while its predecessor still runs needs a second one.
 const MAX_FOLDERS: usize = 4;
 const TOUCH_EVERY: Duration = Duration::from_secs(600);
-/// A folder or an address lock that no holder has used for this long is removed.
+/// A folder or an address lock that no process has used for this long is removed.
 const STALE_AFTER: Duration = Duration::from_secs(3600);
 /// The name of a symlink in the folder that points to the holder's socket. It lets a later holder find and remove the
 /// socket that a killed holder has left behind.
 const SOCKET_LINK: &str = "socket";
 
-pub(crate) struct IdentityFolder {
+/// A folder for one identity file, locked until this value is dropped.
+pub struct IdentityFolder {
     path: PathBuf,
     lock: File,
 }
 
 impl IdentityFolder {
     /// Takes a folder of the member `key`, if possible one that a killed process has left.
-    pub(crate) async fn take(key: &str, socket: &Path) -> io::Result<Self> {
-        let mut paths = Vec::from_iter((0..MAX_FOLDERS).map(|number| lock::temporary(key, &number.to_string())));
+    ///
+    /// # Errors
+    /// The temporary folder cannot be written, or none of the member's folders is free.
+    pub fn take(key: &str) -> io::Result<Self> {
+        let mut paths = Vec::from_iter((0..MAX_FOLDERS).map(|number| temporary::path(key, &number.to_string())));
         paths.sort_by_cached_key(|path| !path.exists());
 
         for path in paths {
             ignoring(ErrorKind::AlreadyExists, DirBuilder::new().mode(0o700).create(&path))?;
-            let Some(folder) = Self::lock(&path) else { continue };
-            // The record from `predecessor` names the application that may still be serving under the old identity. If
-            // it is missing, freeing the old shards early would be unsafe, so the identity is discarded.
-            if !predecessor::path(&folder.identity_file()).exists() {
-                folder.forget_identity()?;
+            if let Some(folder) = Self::lock(&path) {
+                return Ok(folder);
             }
-
-            remove_dead_socket(&folder.path).await;
-            ignoring(ErrorKind::NotFound, fs::remove_file(folder.path.join(SOCKET_LINK)))?;
-            symlink(std::path::absolute(socket)?, folder.path.join(SOCKET_LINK))?;
-            return Ok(folder);
         }
         Err(io::Error::other("each of its folders is in use or not private"))
     }
 
+    /// Records where a holder's `socket` is, and removes the socket of a killed holder that had this folder.
+    ///
+    /// # Errors
+    /// The folder cannot be written.
+    pub async fn link_socket(&self, socket: &Path) -> io::Result<()> {
+        remove_dead_socket(&self.path).await;
+        ignoring(ErrorKind::NotFound, fs::remove_file(self.path.join(SOCKET_LINK)))?;
+        symlink(std::path::absolute(socket)?, self.path.join(SOCKET_LINK))
+    }
+
     /// Locks an existing folder. `None` if it is in use or not private.
-    pub(crate) fn lock(path: &Path) -> Option<Self> {
+    #[must_use]
+    pub fn lock(path: &Path) -> Option<Self> {
         Some(Self { lock: lock_private(path)?, path: path.to_owned() })
     }
 
-    pub(crate) fn identity_file(&self) -> PathBuf {
+    /// Where the identity file is.
+    #[must_use]
+    pub fn identity_file(&self) -> PathBuf {
         self.path.join("identity")
     }
 
     /// Removes the identity file. The last process's shards can then not be freed before its lease lapses.
-    pub(crate) fn forget_identity(&self) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// The file exists, and cannot be removed.
+    pub fn forget_identity(&self) -> io::Result<()> {
         ignoring(ErrorKind::NotFound, fs::remove_file(self.identity_file()))
     }
 
-    /// Updates the folder's modification time regularly. Otherwise, if the holder is killed, its folder could be
+    /// Updates the folder's modification time regularly. Otherwise, if the process is killed, its folder could be
     /// removed as stale before a successor has used it.
-    pub(crate) async fn keep_fresh(&self) -> Infallible {
+    pub async fn keep_fresh(&self) -> Infallible {
         loop {
             if let Err(error) = self.lock.set_modified(SystemTime::now()) {
                 tracing::debug!(path = %self.path.display(), %error, "cannot touch the identity folder");
@@ -78,11 +90,11 @@ impl IdentityFolder {
     }
 
     /// Removes the folder. If this process has never joined, a predecessor's identity stays for the next one to use.
-    pub(crate) fn release(&self, has_joined: bool) {
+    pub fn release(&self, has_joined: bool) {
         let is_needed = !has_joined && self.identity_file().exists();
         // The lock is checked again, because a cleaner may have removed the folder. The path may then be another
-        // holder's.
-        if !is_needed && lock::try_lock(&self.lock, &self.path).unwrap_or(false) {
+        // process's.
+        if !is_needed && temporary::try_lock(&self.lock, &self.path).unwrap_or(false) {
             remove(&self.path);
         }
     }
@@ -90,13 +102,13 @@ impl IdentityFolder {
 
 /// All entries of `parent`, since a limit would hide the same ones at each start. A folder that cannot be read counts
 /// as empty.
-pub(crate) fn entries(parent: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+pub fn entries(parent: &Path) -> impl Iterator<Item = DirEntry> + use<> {
     fs::read_dir(parent).into_iter().flatten().flatten()
 }
 
 /// Removes the folders and address locks of killed processes that never came back.
-pub(crate) async fn remove_stale(parent: &Path) {
-    let prefix = lock::prefix();
+pub async fn remove_stale(parent: &Path) {
+    let prefix = temporary::prefix();
     for entry in entries(parent) {
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if entry.file_name().to_str().and_then(|name| name.strip_prefix(&prefix)).is_some_and(is_ours)
@@ -109,7 +121,7 @@ pub(crate) async fn remove_stale(parent: &Path) {
     }
 }
 
-/// Whether the rest of a name, after [`lock::prefix`], has the form that a holder gives it.
+/// Whether the rest of a name, after [`temporary::prefix`], has the form that we give it.
 fn is_ours(ending: &str) -> bool {
     ending.split_once('.').is_some_and(|(hash, extension)| {
         let is_hash = hash.len() == 16 && u64::from_str_radix(hash, 16).is_ok();
@@ -124,7 +136,7 @@ fn lock_private(path: &Path) -> Option<File> {
     let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
     let metadata = file.metadata().ok()?;
     let is_private = metadata.uid() == rustix::process::geteuid().as_raw() && metadata.mode() & 0o077 == 0;
-    if is_private && lock::try_lock(&file, path).ok()? { Some(file) } else { None }
+    if is_private && temporary::try_lock(&file, path).ok()? { Some(file) } else { None }
 }
 
 /// Removes the socket that a killed holder has left behind, and the socket's folder.

@@ -29,17 +29,13 @@ gateway.tunnels.: [enabled, serviceType]
 {{- end }}
 {{- end }}
 
-{{/* A line for each likely mistake in the values. It takes the root. */}}
-{{- define "leasehold.warnings" -}}
+{{/* A line for each mistake in the values. It takes the root. */}}
+{{- define "leasehold.mistakes" -}}
 {{- $known := include "leasehold.knownValues" . | fromYaml }}
-{{- $unknown := include "leasehold.unknownValues" (dict "known" $known "prefix" "" "values" .Values) }}
-{{- $strict := .Values.strictValues | default false | toString }}
-{{- if not (has $strict (list "true" "false")) }}
-  {{- fail (printf "strictValues: must be true or false, not %s" $strict) }}
-{{- else if and $unknown (eq $strict "true") }}
-  {{- fail (print "strictValues: " (trim $unknown)) }}
+{{- include "leasehold.unknownValues" (dict "known" $known "prefix" "" "values" .Values) }}
+{{- if and (hasKey .Values "strictValues") (ne (toString .Values.strictValues) "true") }}
+  {{- print "strictValues: an unknown value always fails; remove it, or upgrade with --reset-then-reuse-values\n" }}
 {{- end }}
-{{- $unknown }}
 {{- range $prefix, $own := dict "" .Values "manager." .Values.manager "executor." .Values.executor "gateway." .Values.gateway }}
   {{- if kindIs "float64" ($own.image).tag }}
     {{- printf "%simage.tag was read as the number %s; quote it, or 1.10 becomes 1.1\n" $prefix (toJson $own.image.tag) }}

@@ -1,0 +1,3 @@
+{{- with include "leasehold.mistakes" . | trim }}
+{{- fail . }}
+{{- end }}
