@@ -42,7 +42,8 @@ impl Authority {
     /// Names the file that cannot be written.
     pub fn create(folder: &Path, validity: Range<SystemTime>) -> Result<Self, Failure> {
         let authority = Self { folder: folder.to_owned(), key: KeyPair::generate().map_err(failed)? };
-        let certificate = with_validity(authority.params(), validity).self_signed(&authority.key).map_err(failed)?;
+        let params = with_validity(authority_params(&authority.key), validity);
+        let certificate = params.self_signed(&authority.key).map_err(failed)?;
         authority.save(CA, &certificate, &authority.key)?;
         Ok(authority)
     }
@@ -65,7 +66,7 @@ impl Authority {
         // `create` derives the authority's name from its key. So if no certificate in the file contains that name, the
         // file was not made by `create` for this key.
         let pem = read(&cert_file)?;
-        let name = authority.name();
+        let name = authority_name(&authority.key);
         let mut certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
         if !certificates.any(|der| der.windows(name.len()).any(|bytes| bytes == name.as_bytes())) {
             return Err(unusable(&cert_file, "made by another tool, or for another key"));
@@ -81,16 +82,9 @@ impl Authority {
     pub fn issue(&self, name: &str, hosts: &[&str], validity: Range<SystemTime>) -> Result<SecuritySettings, Failure> {
         check(name, hosts)?;
 
-        let names: Vec<_> = hosts.iter().map(|host| (*host).to_owned()).collect();
-        let mut params = with_validity(CertificateParams::new(names).map_err(failed)?, validity);
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = if hosts.is_empty() { vec![ClientAuth] } else { vec![ServerAuth, ClientAuth] };
-
+        let params = with_validity(holder_params(name, hosts)?, validity);
         let key = KeyPair::generate().map_err(failed)?;
-        let certificate = params.signed_by(&key, &Issuer::new(self.params(), &self.key)).map_err(failed)?;
+        let certificate = params.signed_by(&key, &issuer(&self.key)).map_err(failed)?;
         self.save(name, &certificate, &key)?;
 
         let [cert_file, key_file] = files(&self.folder, name);
@@ -103,25 +97,41 @@ impl Authority {
         Ok(settings)
     }
 
-    /// The authority's name. It is derived from the key, so that two authorities in one `tls.ca_file` have different
-    /// names.
-    fn name(&self) -> String {
-        format!("Leasehold CA {:016x}", xxh3_64(self.key.public_key_raw()))
-    }
-
-    fn params(&self) -> CertificateParams {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, self.name());
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params
-    }
-
     fn save(&self, name: &str, certificate: &rcgen::Certificate, key: &KeyPair) -> Result<(), Failure> {
         let [cert_file, key_file] = files(&self.folder, name);
         write_private(&key_file, &key.serialize_pem())?;
         write_private(&cert_file, &certificate.pem())
     }
+}
+
+/// The name of the authority that has `key`. Two authorities in one `tls.ca_file` must have different names.
+fn authority_name(key: &KeyPair) -> String {
+    format!("Leasehold CA {:016x}", xxh3_64(key.public_key_raw()))
+}
+
+pub(crate) fn authority_params(key: &KeyPair) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, authority_name(key));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+/// The authority that has `key`, for signing.
+pub(crate) fn issuer(key: &KeyPair) -> Issuer<'static, &KeyPair> {
+    Issuer::new(authority_params(key), key)
+}
+
+/// Describes the certificate of a client, which is also that of a server at `hosts`.
+pub(crate) fn holder_params(name: &str, hosts: &[impl AsRef<str>]) -> Result<CertificateParams, Failure> {
+    let names = Vec::from_iter(hosts.iter().map(|host| host.as_ref().to_owned()));
+    let mut params = CertificateParams::new(names).map_err(failed)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = if hosts.is_empty() { vec![ClientAuth] } else { vec![ServerAuth, ClientAuth] };
+    Ok(params)
 }
 
 fn check(name: &str, hosts: &[&str]) -> Result<(), Failure> {
@@ -146,7 +156,7 @@ fn with_validity(mut params: CertificateParams, validity: Range<SystemTime>) -> 
     params
 }
 
-fn failed(error: rcgen::Error) -> Failure {
+pub(crate) fn failed(error: rcgen::Error) -> Failure {
     Failure::new(Exit::Failed, format!("cannot make a certificate: {error}"))
 }
 

@@ -184,6 +184,9 @@ pub trait Membership<L, R>: Send + Sync {
     /// Records that the service has declared this kind of object. A unit identifies the service by its kinds.
     fn declare(&self, kind: &str);
 
+    /// Records that the service has the layer that answers calls, which checks their signatures.
+    fn declare_call_layer(&self);
+
     /// Records how many partitions the objects database has, so that the leader keeps the shards of each together.
     fn declare_partitions(&self, count: usize);
 
@@ -229,6 +232,9 @@ pub trait ShardsExt<L, R> {
 
     /// Whether a leader is granting leases, as far as this process knows.
     fn has_leader(&self) -> bool;
+
+    /// The keys under which middleware accepts a gateway's proof. `None` if requests need no proof.
+    fn proof_keys(&self) -> Option<Vec<String>>;
 
     /// Like `Shards::failed`, but also reports to the leader what is known of the failure.
     fn failed_with(&self, why: &str, failure: Option<Failure>);
@@ -291,6 +297,10 @@ pub trait BuilderExt {
     /// valid until the result is dropped.
     #[must_use]
     fn announce(&self) -> Option<UnixStream>;
+
+    /// Sets the file through which a unit gives this process the keys of proofs, and has it use derived TLS.
+    #[must_use]
+    fn protection_file(self, path: PathBuf) -> Self;
 
     /// Sets the TLS settings with which calls over HTTPS verify other executors.
     #[must_use]

@@ -50,6 +50,7 @@ struct Given {
     tls_cert_file: Option<PathBuf>,
     tls_key_file: Option<PathBuf>,
     tls_server_name: Option<String>,
+    protection_file: Option<PathBuf>,
     store: Option<String>,
     namespace: Option<String>,
     store_timeout_ms: Option<u64>,
@@ -217,6 +218,7 @@ impl Given {
         builder = set(builder, self.join_token_file, Builder::join_token_file);
         builder = set(builder, self.tls_ca_file, Builder::tls_ca_file);
         builder = set(builder, self.tls_server_name, Builder::tls_server_name);
+        builder = set(builder, self.protection_file, Builder::protection_file);
         Ok(builder)
     }
 }

@@ -477,6 +477,9 @@ pub(crate) struct Status {
     /// The number of the latest `drop_cache`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) drop: Option<u64>,
+    /// Set while the middleware must ask each request for a gateway's proof.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) proof_keys: Option<Vec<String>>,
 }
 
 #[derive(Debug, Serialize)]

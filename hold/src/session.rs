@@ -473,6 +473,7 @@ impl<'a> Session<'a> {
             settled: self.shards().is_some_and(Shards::settled),
             left: self.has_left,
             drop: self.membership.objects.get().and_then(Objects::last_drop),
+            proof_keys: self.shards().and_then(ShardsExt::proof_keys),
         };
         let has_news =
             self.told.as_ref() != Some(&status) || (self.assignments.has_changed() && self.shards().is_some());

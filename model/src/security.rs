@@ -27,6 +27,9 @@ pub struct SecuritySettings {
     /// `security.transition`: whether peers without TLS or tokens are still accepted, while security is being switched
     /// on.
     pub transition: bool,
+    /// The file in which a unit (`shard-manager up`) gives its parts the keys of proofs and of its own TLS. It is no key
+    /// of the configuration.
+    pub protection_file: Option<PathBuf>,
 }
 
 impl SecuritySettings {

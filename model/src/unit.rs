@@ -56,6 +56,8 @@ pub struct JoinOptions {
     pub tls_key_file: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_server_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protection_file: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub calls_over_https: bool,
     #[serde(flatten)]
@@ -195,6 +197,9 @@ pub struct Announcement {
     pub application: u32,
     /// The id of the process that has connected: the application, or its holder.
     pub sender: u32,
+    /// Whether the sender reads [`JoinOptions::protection_file`]. The library of 0.1.7 does not.
+    #[serde(default)]
+    pub is_protected: bool,
 }
 
 /// Where an [`Announcement`] goes, if reports go to `unit`.

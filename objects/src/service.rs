@@ -37,6 +37,7 @@ pub struct Service {
     /// `None` stands for the environment variables `HOST` and `PORT`.
     listen: Option<String>,
     key_sources: Vec<String>,
+    open_paths: Vec<String>,
 }
 
 /// Why a [`Service`] could not start, or could not go on. `{:?}` shows its text, so `main` can return it.
@@ -71,6 +72,7 @@ impl Service {
             database: connect_from_env(),
             listen: None,
             key_sources: Vec::new(),
+            open_paths: Vec::new(),
         }
     }
 
@@ -112,6 +114,12 @@ impl Service {
         self
     }
 
+    /// Serves this path also to callers that have not come through a gateway. See [`ShardLayer::open_path`].
+    pub fn open_path(mut self, path: impl Into<String>) -> Self {
+        self.open_paths.push(path.into());
+        self
+    }
+
     /// Starts the service, serves the result of `routes` until SIGTERM or SIGINT, and then stops in order.
     ///
     /// `routes` returns an axum `Router` or another tower service. It needs no layer of Leasehold.
@@ -140,7 +148,7 @@ impl Service {
         let shards = self.cluster.service(self.name).start(()).await?;
         let store = database.start(&shards).await?;
 
-        match prepare(&shards, &store, self.methods, &self.key_sources) {
+        match prepare(&shards, &store, self.methods, &self.key_sources, &self.open_paths) {
             Ok(layer) => Ok(Running { shards, store, layer, listener }),
             Err(error) => {
                 if let Err(error) = shards.leave().await {
@@ -210,10 +218,14 @@ fn prepare(
     store: &Store,
     methods: Methods,
     key_sources: &[String],
+    open_paths: &[String],
 ) -> Result<ShardLayer<()>, ServiceError> {
     let mut layer = shards.layer();
     for source in key_sources {
         layer = layer.key_from(source)?;
+    }
+    for path in open_paths {
+        layer = layer.open_path(path)?;
     }
 
     store.serve(methods)?;

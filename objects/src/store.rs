@@ -136,6 +136,7 @@ impl Store {
 
     /// The middleware through which other processes, and `shard-manager objects`, reach the objects of this one.
     pub fn layer(&self) -> CallLayer {
+        self.shards.declare_call_layer();
         CallLayer(Arc::clone(&self.cache.calls))
     }
 

@@ -13,8 +13,8 @@ pub(crate) use network::Peer;
 pub use resolver::KeptNames;
 pub(crate) use tracked::{Sent, Tracked};
 
-use crate::security::Security;
 use crate::security::client::{Identity, Protocol};
+use crate::security::{PlainTextCheck, Security};
 use crate::tunnel::{CONNECTION_WINDOW, Proxy, STREAM_WINDOW, Timing, Tunnel, Via, headers};
 use crate::{http1, status};
 use futures::{FutureExt, TryFutureExt};
@@ -70,6 +70,8 @@ pub struct Dialer {
     settings: ChannelSettings,
     network: Network,
     identity: Identity,
+    /// Set if the peers may be units. See `to_units`.
+    plain_text_check: Option<PlainTextCheck>,
     /// Set if managers are reached through gateways.
     via: Option<Arc<Via>>,
     proxy: Option<Arc<Proxy>>,
@@ -94,6 +96,7 @@ impl Dialer {
             settings: ChannelSettings::default(),
             network: Network::Tcp(Resolver::system()),
             identity: Identity::default(),
+            plain_text_check: None,
             via: None,
             proxy: None,
             bulk: false,
@@ -132,6 +135,18 @@ impl Dialer {
     #[must_use]
     pub fn secured(mut self, security: &Security) -> Self {
         self.identity.security = security.clone();
+        self
+    }
+
+    /// The same dialer for a command or a worker, whose managers may be those of units (`shard-manager up`). If it has a
+    /// token and no authority, it uses the TLS that derives from the token. A peer without that is reached in plain text
+    /// only if `check` allows it. A dialer that has a check already keeps that.
+    #[must_use]
+    pub fn to_units(mut self, check: PlainTextCheck) -> Self {
+        // Units have no tunnel port, so managers behind gateways are not theirs.
+        if self.is_direct() {
+            self.plain_text_check.get_or_insert(check);
+        }
         self
     }
 
@@ -247,9 +262,14 @@ impl Dialer {
         // After the handshake, the client waits to learn whether the server accepts its certificate. That wait ends at
         // four fifths of the timeout, so that it cannot make a slow connection time out.
         let protocol = Protocol::Http2(Instant::now() + within / 5 * 4);
-        let connect = || peer.connect(within);
-        peer.within(within, async { self.security().secure(&address, protocol, connect().await?, connect()).await })
-            .await
+        let opened = self.security().open(&address, protocol, self.plain_text_check.as_ref(), || peer.connect(within));
+        peer.within(self.with_handshake(within), opened).await
+    }
+
+    /// How long a connection may take in all, if connecting has `within`. Derived TLS gets more, because a link that
+    /// worked without it must still work: its handshake needs the peer's process, and a second connection may follow.
+    fn with_handshake(&self, within: Duration) -> Duration {
+        if self.security().dials_derived_tls(self.plain_text_check.as_ref()) { within * 3 } else { within }
     }
 
     /// Sends one HTTP/1 request on a connection of its own, which ends with the answer's body. It adds no token. Only
@@ -273,8 +293,8 @@ impl Dialer {
             Some(proxy) => proxy.connect(&peer, address, within).boxed(),
             None => peer.connect(within).boxed(),
         };
-        let secured = async { self.security().secure(address, Protocol::Http1, connect().await?, connect()).await };
-        peer.within(within, secured).await
+        let opened = self.security().open(address, Protocol::Http1, self.plain_text_check.as_ref(), connect);
+        peer.within(self.with_handshake(within), opened).await
     }
 
     /// Looks up the name in `address`. This is the first step of each connection, and precedes its connect timeout.

@@ -23,6 +23,8 @@ pub const PROBE_PATH: &str = "/.well-known/leasehold-member";
 pub const CALL_PATH: &str = "/.well-known/leasehold-call";
 /// Shows that a request at [`CALL_PATH`] comes from a process that knows the namespace's secret.
 pub const PROOF: HeaderName = HeaderName::from_static("leasehold-proof");
+/// Shows that a request has come through the gateway of a unit. The middleware hides it from the application.
+pub const GATEWAY_PROOF: HeaderName = HeaderName::from_static("leasehold-gateway-proof");
 
 /// A special value for two headers. In [`MEMBER`], it means that the process has not joined the cluster. In [`SHARD`],
 /// it means that the process has no shard for a new key.

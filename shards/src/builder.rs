@@ -165,6 +165,11 @@ impl BuilderExt for Builder {
         Unit::announce(self.unit.as_ref()?, self.server?)
     }
 
+    fn protection_file(mut self, path: PathBuf) -> Self {
+        self.security.protection_file = Some(path);
+        self
+    }
+
     fn service_tls(self, service_tls: unit::ServiceTls) -> Self {
         Self { service_tls, ..self }
     }
@@ -185,6 +190,7 @@ impl Builder {
         builder.security.cert_file = given.tls_cert_file;
         builder.security.key_file = given.tls_key_file;
         builder.security.server_name = given.tls_server_name;
+        builder.security.protection_file = given.protection_file;
 
         let Some(executor) = given.executor else { return builder };
         Self { name: executor.name, ..builder }

@@ -36,6 +36,10 @@ impl<H: Handler> ShardsExt<Lease, NotMine> for Shards<H> {
         self.host.member.has_leader.load(Ordering::Relaxed)
     }
 
+    fn proof_keys(&self) -> Option<Vec<String>> {
+        self.host.member.security()?.proof_keys()
+    }
+
     fn failed_with(&self, why: &str, failure: Option<Failure>) {
         self.set_unfit(Some(why.to_owned()), Some(Failed(failure)));
     }
@@ -217,6 +221,10 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
             member.left.wait().await;
         }
         .boxed()
+    }
+
+    fn declare_call_layer(&self) {
+        self.0.host.member.has_call_layer.store(true, Ordering::Relaxed);
     }
 
     fn declare_partitions(&self, count: usize) {

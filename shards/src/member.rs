@@ -28,6 +28,7 @@ use leasehold_model::routing::Difference;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::{End, NOT_ADMITTED};
 use leasehold_model::{InvalidValue, ShardEpoch, ShardId, Tick};
+use leasehold_rpc::security::{ProofCheck, Security};
 use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -48,6 +49,9 @@ pub(crate) struct Member {
     pub(crate) identity: Identity,
     /// How this process reaches the others. `None` in a testkit.
     pub(crate) reach: Option<Reach>,
+    pub(crate) proofs: ProofCheck,
+    /// Whether the service has the layer that answers the calls of objects.
+    pub(crate) has_call_layer: AtomicBool,
     /// The id of the current registration.
     pub(crate) life: CurrentLife,
     /// Which shards this process holds, and until when. It can be read without a lock.
@@ -161,6 +165,8 @@ impl Member {
         Self {
             identity,
             reach: None,
+            proofs: ProofCheck::default(),
+            has_call_layer: AtomicBool::new(false),
             life,
             fence,
             quotas: Quotas::new(clock.clone()),
@@ -205,6 +211,11 @@ impl Member {
             answered: Notify::new(),
             failures: Mutex::default(),
         }
+    }
+
+    /// This process's credentials. `None` in a testkit.
+    pub(crate) fn security(&self) -> Option<&Security> {
+        self.reach.as_ref().map(|reach| reach.gateways.security())
     }
 
     /// This process under its current registration, as a routing table would name it.

@@ -66,7 +66,7 @@ impl Unit {
     /// to that process. Keep the returned connection open until the process has left. Without an announcement, the unit
     /// signals the application's whole process group.
     pub(crate) fn announce(socket: &Path, application: u32) -> Option<UnixStream> {
-        let announcement = Announcement { application, sender: std::process::id() };
+        let announcement = Announcement { application, sender: std::process::id(), is_protected: true };
         let sent = UnixStream::connect(announcement_socket(socket)).and_then(|mut stream| {
             stream.write_all((serde_json::to_string(&announcement)? + "\n").as_bytes())?;
             Ok(stream)

@@ -139,7 +139,7 @@ async fn answer(access: &Access, request: Request, next: Next) -> Response {
         Err(Denied::Token(_)) if page::wants_document(&request) => {
             (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], page::document()).into_response()
         }
-        Err(denied @ Denied::Token(_)) if route == "/" => page::refusal(denied).await,
+        Err(denied @ (Denied::Token(_) | Denied::Tls)) if route == "/" => page::refusal(denied).await,
         Err(denied) => leasehold_gateway::http::unauthorized(denied),
     }
 }

@@ -63,7 +63,8 @@ impl Announcements {
         let peer = stream.peer_cred()?.pid();
         let mut lines = BufReader::new(stream.take(MAX_BYTES)).lines();
         let Some(line) = lines.next_line().await? else { return Ok(()) };
-        let Announcement { application, sender } = serde_json::from_str(&line)?;
+        let Announcement { application, sender, is_protected } = serde_json::from_str(&line)?;
+        self.status.send_modify(|status| status.has_old_library = !is_protected);
 
         // If the kernel reports another PID than the sender states, the sender is in another PID namespace. Ignore its
         // announcement, because its PIDs would refer to other processes here.

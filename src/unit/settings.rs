@@ -58,6 +58,7 @@ pub(crate) fn join_options(gateway: &Loaded<GatewayConfig>, cluster: &str, store
         tls_cert_file: absolute(security.cert_file),
         tls_key_file: absolute(security.key_file),
         tls_server_name: security.server_name,
+        protection_file: absolute(security.protection_file),
         calls_over_https: gateway.config.forwarding.scheme == Some(Scheme::Https),
         service_tls: ServiceTls {
             ca_file: absolute(gateway.config.forwarding.ca_file.clone()),

@@ -41,6 +41,8 @@ pub(crate) struct Status {
     pub has_listened: bool,
     /// Whether the application has been ready, in any life.
     pub was_ready: bool,
+    /// Whether the last process that began to join has the Rust library of 0.1.7, which can join only under the waiver.
+    pub has_old_library: bool,
     /// The processes that have announced that they join, and have not ended.
     pub processes: Vec<Pid>,
     /// The process of each announcement whose connection is still open.

@@ -53,7 +53,7 @@ impl TwinCheck {
     async fn has_twin(&self) -> Result<bool, Error> {
         let notes = self.values.notes_of_other_units().await;
         let notes = notes.inspect_err(|error| tracing::debug!(%error, "cannot look for a unit with this address"))?;
-        let is_twin = |note: Note| note.was_ready && note.name.as_ref() == Some(&self.name);
-        Ok(notes.iter().any(|text| serde_json::from_str(text).is_ok_and(is_twin)))
+        let is_twin = |note: &Note| note.was_ready && note.name.as_ref() == Some(&self.name);
+        Ok(notes.iter().any(is_twin))
     }
 }

@@ -11,6 +11,7 @@ mod contact;
 pub(crate) mod database_url;
 mod only_unit;
 mod password;
+pub(crate) mod protection;
 pub(crate) mod secret;
 mod settings;
 
@@ -32,6 +33,7 @@ use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::Security;
+use protection::Protector;
 use secret::{Keeper, TokenFiles};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -88,7 +90,7 @@ impl Unit {
         background_tasks.spawn(plan.identity_folders().deregister_predecessors(plan.dial_managers(&manager_security)));
 
         let managers = plan.dial_managers(&manager_security);
-        let contact = Contact::new(&plan);
+        let contact = Contact::new(&plan, &tokens);
         let mut unit = Self {
             plan,
             manager: None,
@@ -318,7 +320,8 @@ impl Plan {
     /// Finds the cluster's secret, and writes the token files into `folder`.
     async fn start_keeper(&self, folder: &TempDir) -> Result<Keeper, Failure> {
         let cluster = &self.manager.config.cluster;
-        let started = Keeper::start(Arc::clone(&self.values), cluster, self.secret.clone(), folder.path()).await;
+        let values = Arc::clone(&self.values);
+        let started = Keeper::start(values, cluster, self.secret.clone(), folder.path(), Protector::new(self)).await;
         started.map_err(|failure| password::failed_start(self, failure))
     }
 

@@ -8,17 +8,19 @@
 //! A unit that must start while the database is away needs a [`Local`] copy of the secret.
 
 use super::database_url;
+use super::protection::{self, Protector};
 use crate::certificates::{random_token, write_private};
 use crate::cli::{Exit, Failure};
 use crate::unit::restore_folder;
 use leasehold_config::typed;
+use leasehold_model::contact::calls_for_waiver;
 use leasehold_model::{ClusterName, Ttl};
 use leasehold_persistence::cluster::Error;
 use leasehold_persistence::election::{ClusterValues, PostgresOptions};
 use ring::hmac;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -29,6 +31,10 @@ pub(crate) const VARIABLE: &str = "LEASEHOLD_SECRET";
 /// Each token's key in the configuration, and its name.
 pub(crate) const TOKENS: [(&str, &str); 3] =
     [("cluster.join_token_file", "join"), ("admin.token_file", "admin"), ("route.token_file", "caller")];
+
+/// What the log and `status` say while the waiver holds.
+pub(super) const WAIVED: &str = "a unit runs release 0.1.7, or an application with that Rust library. Until it is upgraded, \
+    the applications' ports serve anybody, and its tokens cross the network in plain text";
 
 const MIN_LENGTH: usize = 16;
 pub(super) const READ_EVERY: Duration = Duration::from_secs(2);
@@ -82,14 +88,18 @@ pub(crate) fn token_file(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("{name}.token"))
 }
 
+/// Each of `secrets`, also without its byte order mark. A unit that starts without the database cannot know whether the
+/// stored secret has one.
+fn spellings(secrets: &[&Secret]) -> Vec<Secret> {
+    let mut secrets = Vec::from_iter(secrets.iter().flat_map(|secret| [(*secret).clone(), secret.cleaned()]));
+    secrets.dedup();
+    secrets
+}
+
 /// Writes the token files. A process that uses these files accepts the tokens of all `secrets`, and sends the tokens of
 /// the first.
 pub(crate) fn write_tokens(folder: &Path, cluster: &ClusterName, secrets: &[&Secret]) -> Result<(), Failure> {
-    // Each secret is also accepted without its byte order mark. A unit that starts without the database cannot know
-    // whether the stored secret has one.
-    let mut secrets = Vec::from_iter(secrets.iter().flat_map(|secret| [(*secret).clone(), secret.cleaned()]));
-    secrets.dedup();
-
+    let secrets = spellings(secrets);
     for (_, name) in TOKENS {
         let lines = String::from_iter(secrets.iter().map(|secret| secret.token(cluster, name) + "\n"));
         write_private(&token_file(folder, name), &lines)?;
@@ -97,33 +107,77 @@ pub(crate) fn write_tokens(folder: &Path, cluster: &ClusterName, secrets: &[&Sec
     Ok(())
 }
 
-/// A unit's token files. It remembers their secrets, so that it can write the files again after they were removed.
+/// A unit's token files, and its file of [`protection`]. It remembers what they derive from, so that it can write them again
+/// after they were removed.
 pub(crate) struct TokenFiles {
     folder: PathBuf,
     cluster: ClusterName,
-    /// Locked during a write, so that restoring cannot undo a step of a rotation.
-    secrets: Mutex<Vec<Secret>>,
+    protector: Protector,
+    /// Locked during a write, so that one change cannot undo another.
+    written: Mutex<Written>,
+}
+
+#[derive(Clone, Default)]
+struct Written {
+    secrets: Vec<Secret>,
+    is_waived: bool,
 }
 
 impl TokenFiles {
+    fn lock(&self) -> MutexGuard<'_, Written> {
+        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self, content: &Written) -> Result<(), Failure> {
+        let secrets = Vec::from_iter(&content.secrets);
+        restore_folder(&self.folder)?;
+        write_tokens(&self.folder, &self.cluster, &secrets)?;
+        self.protector.write(&self.folder, &self.cluster, &spellings(&secrets), content.is_waived)
+    }
+
     /// From now on, the files have the tokens of `secrets`. See [`write_tokens`].
     fn replace(&self, secrets: &[&Secret]) -> Result<(), Failure> {
-        let mut current = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
-        restore_folder(&self.folder)?;
-        write_tokens(&self.folder, &self.cluster, secrets)?;
-        *current = secrets.iter().copied().cloned().collect();
+        let mut written = self.lock();
+        let new = Written { secrets: secrets.iter().copied().cloned().collect(), ..*written };
+        self.write(&new)?;
+        *written = new;
+        Ok(())
+    }
+
+    pub(super) fn is_waived(&self) -> bool {
+        self.lock().is_waived
+    }
+
+    /// Tells the unit's parts whether they do without proofs and derived TLS.
+    pub(super) fn waive(&self, is_waived: bool) -> Result<(), Failure> {
+        let mut written = self.lock();
+        if written.is_waived == is_waived {
+            return Ok(());
+        }
+
+        let new = Written { is_waived, ..written.clone() };
+        self.write(&new)?;
+        *written = new;
+        if is_waived {
+            tracing::warn!("{WAIVED}");
+        } else {
+            tracing::info!(
+                "no unit of 0.1.7 is left, so the private ports are protected; run `shard-manager tokens --replace`"
+            );
+        }
         Ok(())
     }
 
     /// Writes the files again if one is missing.
     pub(crate) fn restore(&self) -> Result<(), Failure> {
-        let current = self.secrets.lock().unwrap_or_else(PoisonError::into_inner);
+        let written = self.lock();
         restore_folder(&self.folder)?;
-        if TOKENS.iter().all(|(_, name)| token_file(&self.folder, name).exists()) {
+        let has_tokens = TOKENS.iter().all(|(_, name)| token_file(&self.folder, name).exists());
+        if has_tokens && protection::file(&self.folder).exists() {
             return Ok(());
         }
 
-        write_tokens(&self.folder, &self.cluster, &Vec::from_iter(current.iter()))?;
+        self.write(&written)?;
         tracing::info!(folder = %self.folder.display(), "the token files were removed, and are written again");
         Ok(())
     }
@@ -264,12 +318,15 @@ impl Keeper {
         cluster: &ClusterName,
         local: Local,
         folder: &Path,
+        protector: Protector,
     ) -> Result<Self, Failure> {
         let local_copy = local.read()?;
+        let mut has_database = true;
         let secret = match local_copy.as_ref().map(Secret::cleaned) {
             None => first_secret(&values, cluster).await?,
             Some(own) => stored_or(&values, &own).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "starting without the database, with this unit's own copy of the secret");
+                has_database = false;
                 own
             }),
         };
@@ -289,8 +346,14 @@ impl Keeper {
         {
             accepted.push(local_copy);
         }
-        let files = TokenFiles { folder: folder.to_owned(), cluster: cluster.clone(), secrets: Mutex::default() };
+        let files =
+            TokenFiles { folder: folder.to_owned(), cluster: cluster.clone(), protector, written: Mutex::default() };
         files.replace(&accepted)?;
+
+        // The unit dials others before its first round, so it needs the waiver now. The rounds report a failing table.
+        if has_database && let Ok(notes) = values.notes_of_other_units().await {
+            files.waive(calls_for_waiver(&notes))?;
+        }
 
         Ok(Self { values, local, files: Arc::new(files), secret })
     }

@@ -277,16 +277,10 @@ impl Plan {
             [("listen.http", public), ("listen.grpc", "127.0.0.1:0".to_owned()), ("cluster.name", cluster.to_string())];
 
         let secret = Local::find(!place.peers.is_empty(), options.state_dir.clone(), &cluster)?;
-        Ok(Self {
-            gateway: settings.load(&fixed)?,
-            options,
-            store,
-            values: Arc::new(values),
-            secret,
-            place,
-            times,
-            manager,
-        })
+        let mut gateway = settings.load::<GatewayConfig>(&fixed)?;
+        manager.security.protection_file = Some(super::protection::file(folder));
+        gateway.security.protection_file = Some(super::protection::file(folder));
+        Ok(Self { gateway, options, store, values: Arc::new(values), secret, place, times, manager })
     }
 
     /// The folders for the executors' identity files, in which the next run of this unit finds its predecessors.

@@ -54,7 +54,7 @@ def test_a_suite_imports_only_itself_and_the_harness():
 def test_the_harness_needs_only_the_standard_library():
     needed = {(file.name, suite(name)[0]) for file in SOURCES if HARNESS in file.parents for name in imports(file)}
     others = {it for it in needed if it[1] not in {"testbed", *sys.stdlib_module_names}}
-    assert others == {("sql.py", "asyncpg"), ("marks.py", "pytest")}
+    assert others == {("sql.py", "asyncpg"), ("marks.py", "pytest"), ("capture.py", "hpack")}
 
 
 def test_the_python_tests_are_one_project_without_links():

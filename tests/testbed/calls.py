@@ -67,9 +67,9 @@ def call(to: str | http.client.HTTPConnection, request: str, body: object = None
     return answer(send(to, request, body, **headers))
 
 
-def succeeds(to: str | http.client.HTTPConnection, request: str) -> bool:
+def succeeds(to: str | http.client.HTTPConnection, request: str, **headers: str) -> bool:
     with contextlib.suppress(*BROKEN):
-        return call(to, request).status == 200
+        return call(to, request, **headers).status == 200
     return False
 
 

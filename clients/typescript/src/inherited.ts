@@ -27,6 +27,11 @@ export function inheritedOptions(): Record<string, unknown> {
   return options as Record<string, unknown>;
 }
 
+/** Whether `shard-manager up` has started this process. It does not throw, because `join` reports a broken variable. */
+export function isUnderUp(): boolean {
+  return !pretending.join && Boolean(process.env.LEASEHOLD_JOIN?.includes('"protection_file":'));
+}
+
 /** The error for an unusable `LEASEHOLD_JOIN`. `why` must not quote the variable, which may hold a password. */
 export function brokenVariable(why: string): LeaseholdError {
   return new LeaseholdError("INVALID_OPTION", `LEASEHOLD_JOIN: ${why}. Let shard-manager up or dev set this variable`);

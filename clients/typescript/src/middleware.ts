@@ -3,6 +3,7 @@
 import type { IncomingMessage, Server } from "node:http";
 import type { Lease } from "./handler.js";
 import { Middleware, type MiddlewareOptions } from "./http/middleware.js";
+import { isUnderUp } from "./inherited.js";
 import { type Entry, Shards } from "./shards.js";
 
 /** The entry that the middleware holds for a request. */
@@ -21,7 +22,7 @@ export class ShardMiddleware<State> {
 
   /** If the server listens while the executor joins, pass the promise of `join`, and await it as well. */
   constructor(shards: Shards<State> | Promise<Shards<State>>, options: MiddlewareOptions = {}) {
-    this.#middleware = new Middleware(options);
+    this.#middleware = new Middleware(options, isUnderUp());
     const serve = (joined: Shards<State>): void => this.#middleware.onJoined(Shards.addMiddleware(joined));
 
     if (shards instanceof Shards) {

@@ -290,8 +290,10 @@ export function workerOptions(first: unknown, second: unknown): Resolved<Partial
   if (own.store) delete inherited.secretFile;
 
   const wire = { ...translate(WORKER_OPTIONS, inherited.managers, inherited), ...own };
-  // These two options have no names for users. Only a unit sets them.
-  for (const name of ["calls_ca_file", "calls_server_name"]) if (ofUnit[name]) wire[name] = ofUnit[name];
+  // These options have no names for users. Only a unit sets them.
+  for (const name of ["calls_ca_file", "calls_server_name", "protection_file"]) {
+    if (ofUnit[name]) wire[name] = ofUnit[name];
+  }
 
   if (!inherits && !given.kinds) throw invalid("kinds: expected an array of Kind");
   const hasOneSourceOfSecret = Boolean(wire.store) !== Boolean(wire.secret_file);

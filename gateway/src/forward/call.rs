@@ -172,6 +172,7 @@ impl<'a> Forwarded<'a> {
                 if self.may_have_run && !self.only_reads() {
                     request.headers_mut().insert(REPEAT, HeaderValue::from_static("1"));
                 }
+                self.forwarder.hops.security().prove(&mut request);
                 *sent = true;
                 self.answer_deadline.limit(pin!(self.forwarder.hops.send(to, way, request))).await?
             }

@@ -11,7 +11,7 @@ use crate::time::Tick;
 use std::time::Duration;
 
 /// How long each unit has to reconnect after an outage or a failover, before it can count as cut off.
-const TIME_TO_FIND: Duration = Duration::from_secs(30);
+pub(super) const TIME_TO_FIND: Duration = Duration::from_secs(30);
 /// A reading that takes this long makes the database count as slow, for [`SLOW_FOR`].
 const SLOW_READING: Duration = Duration::from_millis(500);
 const SLOW_FOR: Duration = Duration::from_secs(10);

@@ -51,11 +51,13 @@ mod port;
 mod probe;
 mod service;
 mod view;
+mod waiver;
 
 pub use database::Reading;
 pub use note::{CopyPort, Greeting, Link, LiveUnit, MANAGER, Note, UnitId};
 pub use parts::{CopyState, Lease, Parts};
 pub use probe::{Method, Probe};
+pub use waiver::{Waiver, calls_for_waiver};
 
 use crate::host_verdict::Outcome;
 use crate::ids::Address;

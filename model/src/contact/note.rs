@@ -87,6 +87,8 @@ pub struct Note {
     pub problems: BTreeSet<String>,
     /// Always set. Without it, units of 0.1.7 would probe this one with small greetings.
     pub takes_large_probes: bool,
+    /// Whether the unit uses proofs and derived TLS. Units of 0.1.7 do not, nor those whose application has its library.
+    pub is_protected: bool,
     /// The numbers of its ports that are slow to answer its own probes.
     pub slow_ports: BTreeSet<usize>,
     /// Whether one of its executors has a lease, and a database that works and is not slow.

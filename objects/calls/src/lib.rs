@@ -27,6 +27,7 @@ mod metrics;
 mod outbox;
 mod outcome;
 mod owner;
+mod plain_text;
 mod secret;
 mod split;
 mod tasks;
@@ -39,6 +40,7 @@ pub use metrics::{
 };
 pub use outcome::{NOT_FOUND_CODE, Outcome, is_too_large_outcome};
 pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
+pub use plain_text::plain_text_check;
 pub use secret::{SecretSource, stored_secret};
 pub use split::refuse_other_store;
 pub use tasks::{Attempt, StopReason, TaskDefinition, Tasks};

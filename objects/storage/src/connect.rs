@@ -34,6 +34,12 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The database's URL, which may have a password.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.store
+    }
+
     /// The defaults, for the database at `postgres://USER@HOST/DATABASE` or `sqlite:FILE`.
     #[must_use]
     pub const fn new(store: String) -> Self {

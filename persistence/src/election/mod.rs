@@ -22,12 +22,33 @@ pub use postgres::{ClusterValues, FoundCluster, PostgresElections, PostgresOptio
 use crate::cluster::{Error, StateStore};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use leasehold_model::contact::Note;
 use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::report::{ManagerRole, ManagerStatus, StoreMember};
 use leasehold_model::timeline::switchover::{ManagerList, ManagerNote};
 use leasehold_model::{Address, ClusterName, ShardCount, Ttl};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The notes of the live units (`shard-manager up`) of `cluster` in the database at `url`, for a process that is no
+/// unit. `None` if there is no sign that units run the cluster, as in any database but PostgreSQL.
+///
+/// # Errors
+/// The database does not answer, or the URL is wrong.
+#[cfg_attr(
+    not(feature = "postgres"),
+    allow(unused_variables, clippy::unused_async, reason = "only PostgreSQL is asked")
+)]
+pub async fn look_up_unit_notes(url: &str, cluster: &ClusterName) -> Result<Option<Vec<Note>>, Error> {
+    #[cfg(feature = "postgres")]
+    if url.starts_with("postgres") {
+        const PATIENCE: Duration = Duration::from_secs(5);
+        let ttl = Ttl::from_duration(2 * PATIENCE).expect("it is within the range");
+        let options = PostgresOptions::new(url.to_owned(), ttl, PATIENCE);
+        return ClusterValues::new(&options, cluster)?.look_up_notes().await;
+    }
+    Ok(None)
+}
 
 /// The election of one cluster.
 #[async_trait]

@@ -78,7 +78,15 @@ pub(crate) struct CertificateRefused(String);
 impl CertificateRefused {
     /// If a refused certificate has caused `error`, returns that refusal as an I/O error.
     pub(crate) fn behind(error: &(dyn std::error::Error + 'static)) -> Option<io::Error> {
-        explain_refusal(error, CA_FILE).map(|why| io::Error::other(Self(why)))
+        explain_refusal(error, CA_FILE).map(Self::because)
+    }
+
+    pub(super) fn because(why: impl Into<String>) -> io::Error {
+        io::Error::other(Self(why.into()))
+    }
+
+    pub(super) fn is(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|cause| cause.is::<Self>())
     }
 }
 
@@ -88,6 +96,15 @@ pub(crate) enum Protocol {
     Http1,
     /// HTTP/2. A client with a certificate waits until this time to learn whether the server accepts the certificate.
     Http2(Instant),
+}
+
+impl Protocol {
+    pub(super) const fn alpn(self) -> &'static str {
+        match self {
+            Self::Http1 => "http/1.1",
+            Self::Http2(_) => "h2",
+        }
+    }
 }
 
 /// The host of `address` as a certificate names it.
@@ -111,8 +128,7 @@ impl Security {
             .map_err(|_| io::Error::other(format!("a certificate cannot name {name}; set tls.server_name")))?;
 
         let handshake = async {
-            let alpn = if let Protocol::Http1 = protocol { "http/1.1" } else { "h2" };
-            let stream = TlsConnector::from(config).with_alpn(vec![alpn.into()]).connect(name, io).await?;
+            let stream = TlsConnector::from(config).with_alpn(vec![protocol.alpn().into()]).connect(name, io).await?;
             match protocol {
                 Protocol::Http2(until) if self.settings().cert_file.is_some() => await_acceptance(stream, until).await,
                 Protocol::Http1 | Protocol::Http2(_) => Ok(Box::new(stream) as Box<dyn Io>),

@@ -8,7 +8,9 @@ use leasehold_model::refusal::Credential;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Denied {
     /// The connection is plain.
-    #[error("this listener requires TLS; set tls.ca_file, or use https")]
+    #[error(
+        "this listener requires TLS; set tls.ca_file, or use https. Under `up`, `shard-manager tokens --ca` prints the authority"
+    )]
     Tls,
     /// The client showed no certificate.
     #[error("this listener requires a client certificate; set tls.cert_file and tls.key_file")]

@@ -5,22 +5,28 @@
 
 pub(crate) mod client;
 mod denied;
+mod derived;
 mod files;
 #[cfg(feature = "server")]
 mod held;
 mod own;
 pub mod peer;
 mod preface;
+mod proof;
+mod protection;
 mod report;
 pub mod rules;
 mod tls;
 mod tokens;
 
 pub use denied::Denied;
+pub use derived::{PlainTextCheck, derive_key};
 #[cfg(feature = "server")]
 pub use held::HeldTokens;
 pub use leasehold_model::security::SecuritySettings;
 pub use own::DialledBy;
+pub use proof::ProofCheck;
+pub use protection::{Certificate, ProtectionFile};
 pub use report::{InsecureCaller, SecurityStatus, security_status};
 pub use tokens::TokenKind;
 
@@ -28,6 +34,7 @@ use files::Watched;
 use leasehold_credentials::File;
 use leasehold_model::ClusterName;
 use leasehold_model::poison::abort_or_recover;
+use protection::Protection;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tls::Tls;
@@ -76,6 +83,7 @@ struct Credentials {
     join: Option<Watched<Tokens>>,
     admin: Option<Watched<Tokens>>,
     caller: Option<Watched<Tokens>>,
+    protection: Option<Watched<Protection>>,
     /// Who connects to this process. A reloaded certificate must be acceptable to all of them.
     dialled_by: Mutex<Vec<DialledBy>>,
     /// Notified when a token file has changed.
@@ -108,6 +116,7 @@ impl Security {
             join: tokens(TokenKind::Join)?,
             admin: tokens(TokenKind::Admin)?,
             caller: tokens(TokenKind::Caller)?,
+            protection: settings.protection_file.as_deref().map(Protection::watch).transpose()?,
             ..Credentials::default()
         });
         if let Some(tls) = &credentials.tls {
@@ -136,6 +145,10 @@ impl Security {
                 new.check(self.settings(), &self.0.dialled_by.lock().unwrap_or_else(abort_or_recover))?;
                 new.check_no_worse_than(&tls.current())
             });
+        }
+
+        if let Some(protection) = &self.0.protection {
+            protection.reload(|_| Ok(()));
         }
 
         for tokens in TokenKind::ALL.into_iter().filter_map(|kind| self.tokens(kind)) {
@@ -179,9 +192,8 @@ impl Security {
         readable.chain(doubtful_certificate).collect()
     }
 
-    /// The current configuration for listeners. `None` without a certificate.
-    #[must_use]
-    pub fn server_tls(&self) -> Option<Arc<rustls::ServerConfig>> {
+    /// The configuration of listeners for the operator's certificate, if there is one.
+    fn server_tls(&self) -> Option<Arc<rustls::ServerConfig>> {
         self.0.tls.as_ref()?.current().server.clone()
     }
 
@@ -233,6 +245,10 @@ impl Security {
         Some(self.tokens(kind)?.current().header_value(kind))
     }
 
+    fn protection(&self) -> Option<Arc<Protection>> {
+        self.0.protection.as_ref().map(Watched::current)
+    }
+
     fn tokens(&self, kind: TokenKind) -> Option<&Watched<Tokens>> {
         match kind {
             TokenKind::Join => self.0.join.as_ref(),
@@ -240,6 +256,11 @@ impl Security {
             TokenKind::Caller => self.0.caller.as_ref(),
         }
     }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }
 
 fn keep_reloading(credentials: &Weak<Credentials>) {

@@ -19,8 +19,7 @@ impl PeerCredential {
     /// A credential made of random bytes.
     #[must_use]
     pub fn new(secret: &Secret) -> Self {
-        let text = secret.0.map(|byte| format!("{byte:02x}")).concat();
-        let mut value = HeaderValue::try_from(text).expect("hexadecimal digits");
+        let mut value = HeaderValue::try_from(super::hex(&secret.0)).expect("hexadecimal digits");
         value.set_sensitive(true);
         Self(value)
     }

@@ -88,11 +88,14 @@ fn check(settings: &SecuritySettings) -> Result<(), Error> {
     }
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn server(identity: Arc<SingleCertAndKey>, clients: Option<Arc<RootCertStore>>) -> Result<Arc<ServerConfig>, Error> {
+pub(super) fn server(
+    identity: Arc<SingleCertAndKey>,
+    clients: Option<Arc<RootCertStore>>,
+) -> Result<Arc<ServerConfig>, Error> {
     let verifier = match clients {
         // The handshake refuses an invalid client certificate. It allows a missing one, because health probes have
         // none. All other routes refuse a client without a certificate when they check access.

@@ -84,7 +84,7 @@ impl TokenKind {
 /// The tokens of one file. It has no `Debug`, so it cannot be logged.
 pub(super) struct Tokens {
     /// The digest of each token. Digests all have one length, so comparing them does not reveal a token's length.
-    digests: Vec<Digest>,
+    pub(super) digests: Vec<Digest>,
     first: HeaderValue,
     first_as_bearer: HeaderValue,
 }

@@ -2,9 +2,11 @@
 
 use super::Answer;
 use super::admission::Cut;
+use super::proof::Unproven;
 use http::{HeaderValue, Response, StatusCode, header};
 use leasehold_model::InvalidValue;
 use leasehold_model::error::Refusal;
+use leasehold_rpc::middleware::{NONE, SHARD};
 use leasehold_rpc::problem;
 use leasehold_rpc::status::details;
 use serde_json::json;
@@ -20,6 +22,22 @@ pub(super) fn probe() -> Answer {
 pub(super) fn wrong_member(id: &str) -> Answer {
     let detail = format!("this is member {id}, and the request is meant for another");
     problem::response(StatusCode::MISDIRECTED_REQUEST, "WRONG_MEMBER", &detail, json!({})).map(Into::into)
+}
+
+/// 403, for a request without a gateway's proof. A gateway gets a refusal that makes it send the request again, since its
+/// keys or its waiver may differ from this process's for a moment.
+pub(super) fn unproven(why: Unproven) -> Answer {
+    const DETAIL: &str = "this port serves only the cluster's gateways; send the request to a unit's public port, or \
+        list its path with open_path";
+    let refuse = |status| problem::response(status, "NOT_FROM_GATEWAY", DETAIL, json!({})).map(Into::into);
+    match why {
+        Unproven::Direct => refuse(StatusCode::FORBIDDEN),
+        Unproven::Forwarded => {
+            let mut answer = refuse(StatusCode::MISDIRECTED_REQUEST);
+            answer.headers_mut().insert(SHARD, HeaderValue::from_static(NONE));
+            answer
+        }
+    }
 }
 
 /// 400, for a request whose key cannot be used.

@@ -2,7 +2,7 @@
 //!
 //! A request passes three steps, each a method of [`ShardLayer`]:
 //!
-//! 1. `serve` refuses a request that a gateway meant for another process, and answers probes.
+//! 1. `serve` answers probes, and refuses a request that is meant for another process or lacks a gateway's proof.
 //! 2. `enter` reads the request's key, enters that key's shard, and calls the service.
 //! 3. `check_refusal` checks the answer. A *refusal* ([`NotMine`]) promises that nothing has run, so callers repeat the
 //!    request. If the request has already entered a shard, that promise may be false, so the caller gets a 500 instead.
@@ -13,6 +13,7 @@ mod download;
 mod entered;
 mod extract;
 mod gateway_headers;
+mod proof;
 mod response_body;
 mod upload;
 mod websocket;
@@ -53,6 +54,9 @@ type KeyReader = Arc<dyn Fn(&Parts) -> Option<Result<String, InvalidValue>> + Se
 /// It refuses a request that a gateway meant for another process, and answers the gateway's probe. Once a request has
 /// entered a shard, a [`NotMine`] becomes a logged 500, so that nobody repeats what has run.
 ///
+/// Under `shard-manager up`, it serves only requests that have come through a gateway of the cluster, and those for an
+/// [`open_path`](Self::open_path).
+///
 /// With [`key_from`](Self::key_from) or [`key`](Self::key), it also enters the key's shard until the answer has ended. An
 /// axum handler takes the [`Entry`](crate::Entry) as an argument. Other services call [`Entry::of`](crate::Entry::of).
 ///
@@ -68,12 +72,13 @@ type KeyReader = Arc<dyn Fn(&Parts) -> Option<Result<String, InvalidValue>> + Se
 pub struct ShardLayer<H: Handler> {
     shards: Shards<H>,
     keys: Vec<KeyReader>,
+    open_paths: Vec<String>,
     patience: Duration,
 }
 
 impl<H: Handler> ShardLayer<H> {
     pub(crate) const fn new(shards: Shards<H>) -> Self {
-        Self { shards, keys: Vec::new(), patience: DEFAULT_PATIENCE }
+        Self { shards, keys: Vec::new(), open_paths: Vec::new(), patience: DEFAULT_PATIENCE }
     }
 
     /// Adds a place in the request from which the key is read. `source` has the same syntax as the gateway's
@@ -100,6 +105,18 @@ impl<H: Handler> ShardLayer<H> {
         self
     }
 
+    /// Lets anybody who reaches this process's own port request exactly this path, such as `/metrics`.
+    ///
+    /// # Errors
+    /// `path` does not begin with `/`, or has a `?` or a `*`.
+    pub fn open_path(mut self, path: &str) -> Result<Self, Error> {
+        if !path.starts_with('/') || path.contains(['?', '*']) {
+            return Err(Error::invalid(InvalidValue::new("open_path", path, "one whole path, such as /metrics")));
+        }
+        self.open_paths.push(path.to_owned());
+        Ok(self)
+    }
+
     /// How long a request waits for a shard that is loading, moving or without an owner. The default is 2 s.
     /// A gateway's request waits half a second at most, and is then sent again.
     pub fn patience(self, patience: Duration) -> Self {
@@ -109,7 +126,7 @@ impl<H: Handler> ShardLayer<H> {
     /// Serves a request, unless it names another member, and adds this member's id to the answer (F7).
     async fn serve<E, F>(
         self: Arc<Self>,
-        request: Request<RequestBody>,
+        mut request: Request<RequestBody>,
         call: impl FnOnce(Request<RequestBody>) -> F,
     ) -> Result<Answer, E>
     where
@@ -120,6 +137,8 @@ impl<H: Handler> ShardLayer<H> {
             answers::wrong_member(&id)
         } else if request.method() == Method::GET && request.uri().path() == PROBE_PATH {
             answers::probe()
+        } else if let Err(unproven) = proof::check(&self.shards.host.member, &self.open_paths, &mut request) {
+            answers::unproven(unproven)
         } else {
             // Nested layers share one scope.
             let scope =
@@ -223,7 +242,12 @@ impl<H: Handler, S> Layer<S> for ShardLayer<H> {
 
 impl<H: Handler> Clone for ShardLayer<H> {
     fn clone(&self) -> Self {
-        Self { shards: self.shards.clone(), keys: self.keys.clone(), patience: self.patience }
+        Self {
+            shards: self.shards.clone(),
+            keys: self.keys.clone(),
+            open_paths: self.open_paths.clone(),
+            patience: self.patience,
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use leasehold_gateway::router::WITHIN_MOST;
 use leasehold_model::error::CallError;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::{Address, ClusterName};
+use leasehold_objects_calls::plain_text_check;
 use leasehold_persistence::election::ClusterValues;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
@@ -120,7 +121,8 @@ impl Ask {
             security.join_token_file.get_or_insert_with(|| token_file(folder, "join"));
             security.admin_token_file.get_or_insert_with(|| token_file(folder, "admin"));
         }
-        let dialer = Dialer::tcp().secured(&load_security(&security)?);
+        let check = plain_text_check(store.clone().zip(name.clone()));
+        let dialer = Dialer::tcp().secured(&load_security(&security)?).to_units(check);
 
         let store = store.or_else(|| Some(crate::dev::worker_options(managers.first()).ok()?.store));
         Ok(Asked {

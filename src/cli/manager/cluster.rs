@@ -4,9 +4,9 @@
 //! `shard-manager tokens` is here too, because it prints and replaces that secret.
 
 use crate::certificates::random_token;
-use crate::cli::{Exit, Failure, show};
+use crate::cli::{Exit, Failure, say, show};
 use crate::up::secret::{self, Local, Secret};
-use crate::up::{Options, address, database_url};
+use crate::up::{Options, address, database_url, protection};
 use leasehold_config::typed::variable;
 use leasehold_model::secret::without_password;
 use leasehold_model::{Address, ClusterName};
@@ -144,12 +144,15 @@ pub(super) struct TokensArgs {
     /// Make a new secret. Running units change to its tokens within 30 seconds
     #[arg(long)]
     replace: bool,
+    /// Print the authority of the units' certificates in PEM, for curl and other clients of their private ports
+    #[arg(long, conflicts_with_all = ["replace", "json"])]
+    ca: bool,
     /// For programs
     #[arg(long)]
     json: bool,
 }
 
-pub(super) async fn tokens(TokensArgs { cluster, replace, json }: TokensArgs) -> Result<Exit, Failure> {
+pub(super) async fn tokens(TokensArgs { cluster, replace, ca, json }: TokensArgs) -> Result<Exit, Failure> {
     let (store, name, mut secret) = match cluster.find().await? {
         Cluster { store: Some(store), name: Some(name), secret: Some(secret), .. } => (store, name, secret),
         Cluster { store: None, .. } => {
@@ -159,6 +162,10 @@ pub(super) async fn tokens(TokensArgs { cluster, replace, json }: TokensArgs) ->
             return Err(Failure::new(Exit::Failed, "--store: no `shard-manager up` has used this database"));
         }
     };
+
+    if ca {
+        return say(protection::authority(&secret, &name)?.trim_end()).map(|()| Exit::Fine);
+    }
 
     if replace {
         let values = secret::values(&store, &name)?;

@@ -29,6 +29,7 @@ mod rounds;
 
 pub(super) use probes::Dialers;
 
+use super::secret::{TokenFiles, WAIVED};
 use super::{Plan, only_unit};
 use crate::serve::replica::ReplicaProcess;
 use crate::unit::Statuses;
@@ -81,6 +82,8 @@ struct Shared {
     id: UnitId,
     /// The unit's session with the database.
     values: Arc<ClusterValues>,
+    /// The files through which the unit's parts learn of the waiver.
+    files: Arc<TokenFiles>,
     has_witnesses: bool,
     /// `--ignore-broken-links`.
     ignores_links: bool,
@@ -134,7 +137,7 @@ fn first_note(plan: &Plan) -> Note {
 
 impl Contact {
     /// The first verdict lets the unit neither lead nor take shards. Only the rounds, after [`Self::start`], change that.
-    pub fn new(plan: &Plan) -> Self {
+    pub fn new(plan: &Plan, files: &Arc<TokenFiles>) -> Self {
         let note = first_note(plan);
         let id = UnitId::from(format!("{:016x}", rand::random::<u64>()));
         let core = contact::Contact::new(Arc::clone(&id), note, plan.place.peers.clone());
@@ -143,6 +146,7 @@ impl Contact {
         let shared = Shared {
             id,
             values: Arc::clone(&plan.values),
+            files: Arc::clone(files),
             has_witnesses: plan.manager.config.witnesses.is_some(),
             ignores_links: plan.options.ignore_broken_links,
             state: Mutex::new(State { core, now: Tick::ZERO, advanced_at: Instant::now() }),
@@ -283,6 +287,10 @@ impl HostingUnit for Shared {
 
         if !self.has_witnesses {
             status.notes.push(NO_PEERS.to_owned());
+        }
+
+        if self.files.is_waived() {
+            status.notes.push(WAIVED.to_owned());
         }
 
         // An executor that has stepped aside tells the leader why, so its problem may be listed already.

@@ -4,12 +4,14 @@
 //! *live* while it keeps renewing its row. Rounds are [`ROUND`] apart. The next one comes sooner if the core calls it
 //! *urgent*: a note has changed, or this unit or one of its copies is starting and waits for a verdict.
 //!
+//! The rows also decide the [`Waiver`].
+//!
 //! Rounds are also the probe of the link to the database. Some networks lose only large packets, so some rounds are
 //! *large*: they carry padding both ways.
 
 use super::{STEP, Shared, padding};
 use crate::up::secret;
-use leasehold_model::contact::{LiveUnit, ROUND, Reading};
+use leasehold_model::contact::{LiveUnit, ROUND, Reading, Waiver};
 use leasehold_persistence::cluster::Error;
 use leasehold_persistence::election::UnitRow;
 use std::sync::Arc;
@@ -31,7 +33,14 @@ const LARGE_EVERY: Duration = Duration::from_secs(10);
 
 /// Runs rounds until the task is aborted.
 pub(super) async fn run(shared: Arc<Shared>, managers_have_other_store: bool) {
-    let mut rounds = Rounds { shared, managers_have_other_store, table_failures: 0, urgent_rounds: 0, large_at: None };
+    let mut rounds = Rounds {
+        shared,
+        managers_have_other_store,
+        table_failures: 0,
+        urgent_rounds: 0,
+        large_at: None,
+        waiver: Waiver::default(),
+    };
     loop {
         let began = Instant::now();
         match rounds.exchange_notes().await {
@@ -54,6 +63,7 @@ struct Rounds {
     urgent_rounds: u32,
     /// When the last large round succeeded. The first round is large, so this is `None` until any has succeeded.
     large_at: Option<Instant>,
+    waiver: Waiver,
 }
 
 impl Rounds {
@@ -61,7 +71,8 @@ impl Rounds {
     async fn exchange_notes(&mut self) -> Result<(), Error> {
         let corrupt = |what: String| Error::Corrupt { place: "table units".to_owned(), what };
 
-        let own_note = self.shared.with_core(|core, now| core.note(now));
+        let mut own_note = self.shared.with_core(|core, now| core.note(now));
+        own_note.is_protected = !self.shared.statuses.get().is_some_and(|all| all.any(|it| it.has_old_library));
         let own_note = serde_json::to_string(&own_note).expect("its keys are strings");
         let is_large = self.large_at.is_none_or(|at| at.elapsed() >= LARGE_EVERY);
         let padding = if is_large { padding() } else { Vec::new() };
@@ -79,7 +90,13 @@ impl Rounds {
             let note = serde_json::from_str(&note).map_err(|error| corrupt(error.to_string()))?;
             units.push(LiveUnit { id: id.into(), note });
         }
-        self.shared.with_core(|core, now| core.read(now, reading, &units));
+        let is_waived = self.shared.with_core(|core, now| {
+            core.read(now, reading, &units);
+            self.waiver.read(now, units.iter().map(|unit| &*unit.note))
+        });
+        if let Err(failure) = self.shared.files.waive(is_waived) {
+            tracing::error!("{failure}");
+        }
 
         self.table_failures = 0;
         if is_large {
@@ -113,6 +130,7 @@ impl Rounds {
         tracing::debug!(%error, "this unit's row was not renewed");
         let is_starting = self.shared.with_core(|core, now| {
             core.failed(now);
+            self.waiver.failed(now);
             core.is_starting()
         });
 

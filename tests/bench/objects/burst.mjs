@@ -8,7 +8,7 @@ import { text } from "node:stream/consumers";
 const [url, count] = process.argv.slice(2);
 
 async function poll(number) {
-  const sent = request(`${url}/keyed/k${number}/gather/${count}`, { method: "POST", agent: false }).end();
+  const sent = request(`${url}/keyed/k${number}/gather?count=${count}`, { method: "POST", agent: false }).end();
   const [response] = await once(sent, "response");
   const body = await text(response);
   if (response.statusCode !== 200) throw new Error(`a poll got ${response.statusCode} ${body}`);

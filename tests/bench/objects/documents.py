@@ -68,7 +68,7 @@ def keystrokes(first_edits: int, edits: int) -> list[str]:
 
 def ask(bench: Bench, request: str, body: object = None) -> Any:
     [unit] = bench.world.running()
-    answer = call(connect(unit.address("application"), timeout=PATIENCE_S), request, body)
+    answer = call(connect(unit.address("application"), timeout=PATIENCE_S), request, body, **unit.proof(request))
     assert answer.status == 200, answer.text
     return answer.value
 

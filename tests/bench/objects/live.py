@@ -183,8 +183,9 @@ def memory_growth(bench: Bench) -> Figure:
     sizes = []
     began = time.monotonic()
     for first in range(0, VISIT_STEPS * step, step):
-        assert call(connect(address, timeout=STEP_PATIENCE_S), f"POST /visit/{first}/{first + step}").status == 200
-        wait_for("all instances to end", lambda: call(address, "GET /instances").value == 0)
+        visit = f"POST /visit/{first}/{first + step}"
+        assert call(connect(address, timeout=STEP_PATIENCE_S), visit, **unit.proof(visit)).status == 200
+        wait_for("all instances to end", lambda: call(address, "GET /instances", **unit.proof("GET /instances")).value == 0)
         sizes.append(resident_mib(application))
     bench.say(f"{time.monotonic() - began:.0f} s; MiB of application and holder after each {step:,} rooms: {sizes}")
 

@@ -113,7 +113,8 @@ def stall(trial: LedgerTrial, slot: Slot, seconds: int = FOR_EVER_S) -> None:
     """A request blocks the application's event loop."""
     with awaiting_line(trial, slot.unit, "the ledger stalls"):
         connection = calls.connect(slot.unit.address("application"), timeout=TAKES_EFFECT_S)
-        trial.threads.submit(calls.succeeds, connection, f"POST /stalls/{seconds}")
+        request = f"POST /stalls/{seconds}"
+        trial.threads.submit(calls.succeeds, connection, request, **slot.unit.proof(request))
 
 
 @contextmanager

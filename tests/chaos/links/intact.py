@@ -10,6 +10,8 @@ from chaos.ledger.release import Release
 from chaos.ledger.trial import POLL_S, RETURN_S, LedgerTrial
 from chaos.links.judge import BROKEN_S, STAYS_S, nobody_steps_aside, nothing_restarts
 from testbed import calls
+from testbed.capture import captured, readable
+from testbed.clusters.units import CLUSTER_PORT, PARTS
 from testbed.rows import Finding
 
 AWAY_S, APART_S, OVERLOAD_S = 60, 20, 120
@@ -21,7 +23,7 @@ LOST_SHARE = 0.25
 
 
 def rollout(trial: LedgerTrial, old: Release, peers: bool = False) -> None:
-    """The last release is replaced, and comes back. Each mix runs long enough for a link to count as broken."""
+    """The last release is replaced, then the secret, and the release comes back. Each mix lasts until a link could break."""
     slots = trial.start(peers, release=old)
     with nobody_steps_aside(trial, all_stay_ready=False), trial.no_call_fails():
         for release in (trial.site.release, old):
@@ -29,6 +31,28 @@ def rollout(trial: LedgerTrial, old: Release, peers: bool = False) -> None:
                 faults.roll(trial, slot, release=release)
                 if any(it.release != old for it in slots):
                     trial.wait(BROKEN_S + 10)
+            if release != old:
+                replace_secret(trial)
+
+
+def replace_secret(trial: LedgerTrial) -> None:
+    """Once the last old unit has gone, neither the old tokens nor the new ones are readable at the leader's machine."""
+    site = trial.site
+    units = [slot.unit for slot in site.slots]
+
+    def is_protected() -> bool:
+        return all(calls.call(it.address("application"), "POST /stalls/0").status == 403 for it in units)
+
+    def have_changed() -> bool:
+        return all("the old tokens are refused" in it.output() for it in units)
+
+    trial.until("the applications' ports to be private", is_protected, RETURN_S)
+    with captured(site.network, site.leader().name, range(CLUSTER_PORT, CLUSTER_PORT + len(PARTS))) as seen:
+        old_tokens = site.tokens()
+        site.admin("tokens", "--replace")
+        trial.until("all units to change their tokens", have_changed, RETURN_S)
+        site.admin("rebalance", "resume")
+    trial.expect("no token is readable", bool(seen) and not readable(old_tokens, seen) + readable(site.tokens(), seen))
 
 
 def expect_recovery(trial: LedgerTrial) -> None:
@@ -111,7 +135,7 @@ def slow_loop(trial: LedgerTrial) -> None:
 
     def answers_slowly() -> bool:
         began = time.monotonic()
-        has_answered = calls.succeeds(unit.address("application"), "POST /stalls/0")
+        has_answered = calls.succeeds(unit.address("application"), "POST /stalls/0", **unit.proof("POST /stalls/0"))
         return has_answered and time.monotonic() - began >= faults.SLOW_ITERATION_S
 
     with nobody_steps_aside(trial, all_stay_ready=False), nothing_restarts(trial):

@@ -31,5 +31,5 @@ const server = createServer(async (request, response) => {
   });
   response.end(JSON.stringify({ visits: count }));
 });
-new ShardMiddleware(shards).attach(server);
+new ShardMiddleware(shards, { openPaths: ["/visits/open"] }).attach(server);
 await shards.runUntilSignal(server.listen(Number(process.env.PORT), process.env.HOST));

@@ -147,7 +147,7 @@ def build() -> ShardMiddleware:
         Route("/subprocess", run_subprocess),
         Route("/{path:path}", describe, methods=["GET", "POST"]),
     ]
-    return ShardMiddleware(Starlette(routes=routes), shards)
+    return ShardMiddleware(Starlette(routes=routes), shards, open_paths=["/visits/open"])
 
 
 def serve():

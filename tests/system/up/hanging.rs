@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Ok::<_, Error>(())
     })?;
     let routes = Router::new().route("/visits/{name}", get(visit)).route("/hang/{how}", get(begin_to_hang));
-    let routes = routes.with_state(visits).layer(store.layer()).layer(shards.layer());
+    let routes = routes.with_state(visits).layer(store.layer()).layer(shards.layer().open_path("/visits/open")?);
     let listener = tokio::net::TcpListener::bind((std::env::var("HOST")?, std::env::var("PORT")?.parse()?)).await?;
     Ok(shards.serve_until_signal(listener, routes).await?)
 }

@@ -109,6 +109,17 @@ def test_u2_tls_protects_the_other_ports_and_reaches_the_application(units):
 
 
 @pytest.mark.slow
+def test_t9_in_a_transition_units_with_and_without_the_operators_certificates_work_together(units):
+    for words in (("ca",), ("cert", "unit", "127.0.0.1")):
+        output(units.attempt("shard-manager", "tls", *words))
+    tls = [f"--set=tls.{it}" for it in ("ca_file=certs/ca.pem", "cert_file=certs/unit.pem", "key_file=certs/unit.key")]
+    first = units.up("a", *KEY, *APP).await_ready()
+    second = units.up("b", *tls, "--set=security.transition=true", *KEY, *APP)
+    units.await_start(second)
+    assert [visit(it.public, "ann") for it in (first, second)] == [1, 2]
+
+
+@pytest.mark.slow
 def test_u2_the_public_port_asks_for_a_token_of_the_user_but_not_on_its_health_path(units):
     output(units.attempt("shard-manager", "token", "caller.token"))
     token = (units.folder / "caller.token").read_text().strip()

@@ -1,9 +1,12 @@
 """Units of `shard-manager up`: on loopback, or each on a machine of its own."""
 
 import contextlib
+import hmac
+import itertools
 import json
 import os
 import re
+import secrets
 import signal
 import subprocess
 import time
@@ -26,6 +29,9 @@ PUBLIC_PORT, CLUSTER_PORT, SHARDS = 8080, 7470, 1024
 # The ports from --cluster-port on.
 PARTS = ("manager_grpc", "manager_http", "application", "gateway_http")
 POLL_S = 0.1
+# The parts of the nonces in this process's proofs.
+SENDER = secrets.token_hex(8)
+NUMBERS = itertools.count()
 
 # All that the health path says of a broken link. The log names the link.
 CUT_OFF = "not ready: this unit steps aside, because it is cut off from other units or from the database; see its log"
@@ -54,6 +60,21 @@ class Unit(Child):
 
     def address(self, part: str) -> str:
         return self.at(self.cluster_port + PARTS.index(part))
+
+    def proof(self, request: str) -> dict[str, str]:
+        """The header with which its applications serve a request such as `GET /held` once, at their own ports."""
+        files = Path(self.variables["TMPDIR"]).glob("leasehold-up-*/protection.json")
+        newest = max(files, key=lambda it: it.stat().st_mtime, default=None)
+        if newest is None:  # It is of 0.1.7.
+            return {}
+
+        key = json.loads(newest.read_text())["proof_keys"][0]
+        method, target = request.split()
+        path, _, query = target.partition("?")
+        nonce = f"{SENDER}-{next(NUMBERS)}"
+        # The second line is empty, because the request names no executor.
+        mac = hmac.new(key.encode(), f"{nonce}\n\n{method}\n{path}\n{query}".encode(), "sha256")
+        return {"Leasehold-Gateway-Proof": f"{nonce} {mac.hexdigest()} {path}"}
 
     def health(self) -> str:
         """What its health path says; empty if it does not answer."""

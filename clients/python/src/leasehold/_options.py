@@ -223,7 +223,7 @@ def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
 def for_worker(given: Mapping[str, object]) -> dict[str, Any]:
     """Like `for_holder`, for the options of a worker."""
     checked = _checked(given, _WORKER_TYPES)
-    known = {*_WORKER_TYPES, "calls_ca_file", "calls_server_name"}  # Only a unit sets these two.
+    known = {*_WORKER_TYPES, "calls_ca_file", "calls_server_name", "protection_file"}  # Only a unit sets these.
     inherited = {name: value for name, value in _inherited(checked).items() if name in known}
     if "secret_file" in checked:
         inherited.pop("store", None)

@@ -1,7 +1,7 @@
 """ASGI middleware: it joins at start-up, enters the shard of each request, and drains before the server closes."""
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 from urllib.parse import unquote
 
@@ -12,11 +12,12 @@ from ._core.interface import Lifecycle
 from ._core.not_mine import NotMine, no_shard
 from ._core.responses import PROBLEM_HEADERS, problem_body
 from ._core.watch.work import watch_steps
-from ._http import calls, django, probes, starlette
+from ._http import calls, django, probes, proof, starlette
 from ._http.entered import EnteredRequest
 from ._http.keys import KEY_HEADER, BadKey, gateway_key, header_values, one_key, paths
 from ._http.lifespan import Lifespan, warn_under_daphne
 from ._http.probes import PROBE_PATH
+from ._http.proof import PROOF_HEADER
 from ._http.reply import MEMBER_HEADER, Reply
 from ._http.request import Request, answerable_in
 from ._http.types import App, Receive, Scope, Send
@@ -29,6 +30,7 @@ KeyFunction = Callable[[Scope], str | None]
 
 # If this header has the value `added`, the gateway has added the request's `Expect` header.
 EXPECT_HEADER = b"leasehold-expect"
+GATEWAY_HEADERS = (MEMBER_HEADER, EXPECT_HEADER, PROOF_HEADER)
 # The longest that a request from a gateway waits for its shard. It is short because the gateway retries by itself. For
 # that, the refusal must arrive before the gateway's deadline, and before the gateway begins to send a long body.
 MAX_GATEWAY_PATIENCE_S = 0.5
@@ -130,6 +132,9 @@ class ShardMiddleware:
     the response is a 500 instead. An `ObjectError` becomes its response too. Other processes call methods through this
     middleware, at `POST /.well-known/leasehold-call`.
 
+    Under `shard-manager up`, it serves only requests that have come through a gateway of the cluster, and those for
+    `open_paths`.
+
     If `key` returns a key for a request, the middleware enters that key's shard, and waits up to `patience` for it. The
     request stays inside until the application returns, and its entry is `request.state.entry`. A request that a gateway
     has routed by a different key gets 400.
@@ -149,6 +154,7 @@ class ShardMiddleware:
         linger: float = 1,
         *,
         max_upload_pause: float | None = None,
+        open_paths: Iterable[str] = (),
     ) -> None:
         """Wraps an application.
 
@@ -162,7 +168,9 @@ class ShardMiddleware:
             linger: For how many seconds a stopping server redirects callers after its last shard has gone.
             max_upload_pause: For how many seconds an upload may pause during a hand-over before it is broken off. By
                 default it has the whole grace.
+            open_paths: Whole paths, such as `/metrics`, that anybody who reaches this process's own port may request.
         """
+        self._open_paths = proof.checked_paths(open_paths)
         self._max_upload_pause = (
             math.inf if max_upload_pause is None else milliseconds("max_upload_pause", max_upload_pause) / 1000
         )
@@ -209,6 +217,8 @@ class ShardMiddleware:
                 return
             if calls.is_call(scope) and "store" in self._shards._options:
                 await calls.serve(scope, receive, reply, self._shards._objects.requests.serve)
+            elif not is_nested and not self._may_serve(scope):
+                await proof.refuse(reply, is_from_gateway=request.is_from_gateway)
             else:
                 Latest.caller = now()
 
@@ -218,7 +228,7 @@ class ShardMiddleware:
                 if not membership.serves_any and {MEMBER_HEADER, b"expect"} <= names and b"leasehold-key" not in names:
                     raise no_shard("this process serves no shard now")
 
-                if MEMBER_HEADER in names or EXPECT_HEADER in names:
+                if not names.isdisjoint(GATEWAY_HEADERS):
                     _hide_gateway_headers(scope)
                 if self._key:
                     await self._serve(scope, receive, reply, request)
@@ -250,6 +260,11 @@ class ShardMiddleware:
         elif scope.get("method") == "GET" and scope["path"] in (PROBE_PATH, scope.get("root_path", "") + PROBE_PATH):
             await reply.answer(204, {}, b"")
         return not reply.begun
+
+    def _may_serve(self, scope: Scope) -> bool:
+        """Whether the request has a gateway's proof, or needs none."""
+        keys = self._executor.membership.proof_keys
+        return keys is None or proof.is_proven(scope, keys) or proof.is_open(scope, self._open_paths)
 
     def _key_of(self, scope: Scope, request: Request) -> str | None:
         """The request's key. Raises `BadKey` if a gateway has routed the request by another key.
@@ -304,7 +319,7 @@ def _hide_gateway_headers(scope: Scope) -> None:
     Removing `Expect` is safe: the server has noted it by now, and sends `100 Continue` when the body is first read.
     """
     fields = [(name, value) for name, value in scope["headers"]]
-    hidden = {MEMBER_HEADER, EXPECT_HEADER}
+    hidden = set(GATEWAY_HEADERS)
     if (EXPECT_HEADER, b"added") in fields:
         hidden.add(b"expect")
     scope["headers"] = [(name, value) for name, value in fields if name not in hidden]

@@ -54,6 +54,10 @@ export class Admission<S, L> implements Membership<S, L> {
     return this.#member.id;
   }
 
+  get proofKeys(): readonly string[] | undefined {
+    return this.#member.proofKeys;
+  }
+
   get graceMs(): number {
     return this.#table.graceMs;
   }

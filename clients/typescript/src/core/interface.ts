@@ -16,6 +16,8 @@ export const NOT_JOINED = "none";
 export interface Membership<S = unknown, L = unknown> {
   /** The id by which gateways name this executor, or `NOT_JOINED`. */
   readonly id: string;
+  /** The keys under which a gateway's proof is accepted. It is not set if requests need no proof. */
+  readonly proofKeys: readonly string[] | undefined;
   /** How long a hand-over may take. */
   readonly graceMs: number;
   /** Where to report problems. */

@@ -60,6 +60,7 @@ export class Member<S, L> {
   readonly ended = new Deferred<LeaseholdError | undefined>();
   /** The id by which gateways name this executor. */
   id: string = NOT_JOINED;
+  proofKeys: readonly string[] | undefined;
   shardCount = 0;
   holderReady = false;
   settled = false;
@@ -224,6 +225,8 @@ export class Member<S, L> {
     this.#seen = answer.answer;
     this.shardCount ||= answer.shard_count ?? 0;
     this.id = answer.member ?? NOT_JOINED;
+    // A holder that has not joined knows no keys yet, so those of its predecessor stay.
+    if (answer.member) this.proofKeys = answer.proof_keys;
     this.holderReady = answer.ready ?? false;
     this.settled ||= answer.settled ?? false;
 

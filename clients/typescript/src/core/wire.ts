@@ -45,6 +45,7 @@ export interface Answer {
   left?: boolean;
   /** The number of the holder's latest `drop_cache`. */
   drop?: number;
+  proof_keys?: string[];
 }
 
 export interface Failure {

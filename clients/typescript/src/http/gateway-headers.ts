@@ -6,11 +6,14 @@ import type { KeyedRequest } from "../core/scope.js";
 export const MEMBER_HEADER = "leasehold-member";
 /** With the value `added`, the request's `Expect` is the gateway's own. */
 const EXPECT_HEADER = "leasehold-expect";
-const OWN_HEADERS = [MEMBER_HEADER, EXPECT_HEADER];
+const PROOF_HEADER = "leasehold-gateway-proof";
+const OWN_HEADERS = [MEMBER_HEADER, EXPECT_HEADER, PROOF_HEADER];
 
 export interface GatewayHeaders {
   /** The member that the request is meant for. A direct caller names none. */
   readonly member: string | string[] | undefined;
+  /** Shows that the request has come through a unit's gateway. */
+  readonly proof: string | string[] | undefined;
   /** Whether the body waits for `100 Continue`. */
   readonly expects: boolean;
   /** Whether the gateway added that expectation, and the caller did not ask for it. */
@@ -21,8 +24,13 @@ export interface GatewayHeaders {
 export function takeGatewayHeaders(request: IncomingMessage): GatewayHeaders {
   const { headers } = request;
   const isExpectAdded = headers[EXPECT_HEADER] === "added";
-  const taken = { member: headers[MEMBER_HEADER], expects: "expect" in headers, isExpectAdded };
-  if (taken.member === undefined && !(EXPECT_HEADER in headers)) return taken;
+  const taken = {
+    member: headers[MEMBER_HEADER],
+    proof: headers[PROOF_HEADER],
+    expects: "expect" in headers,
+    isExpectAdded,
+  };
+  if (!OWN_HEADERS.some((name) => name in headers)) return taken;
 
   const hidden = isExpectAdded ? [...OWN_HEADERS, "expect"] : OWN_HEADERS;
   for (const name of hidden) if (name in headers) delete headers[name];

@@ -23,6 +23,7 @@ import { type GatewayHeaders, keyedRequest, takeGatewayHeaders } from "./gateway
 import { intercept, type Method, observeListeners } from "./intercept.js";
 import { gatewayKey, InvalidKey, type KeyFunction } from "./keys.js";
 import { PlainExchange } from "./plain.js";
+import { checkOpenPaths, isProven, pathOf, unproven } from "./proof.js";
 import { UpgradeExchange } from "./upgrade.js";
 import { deferContinue } from "./uploads.js";
 
@@ -52,6 +53,11 @@ export interface MiddlewareOptions {
    * the server closes.
    */
   isLongPoll?: (request: IncomingMessage) => boolean;
+  /**
+   * Whole paths, such as `/metrics`, that anybody who reaches this process's own port may request. Under
+   * `shard-manager up`, any other request must have come through a gateway of the cluster. Default: none.
+   */
+  openPaths?: readonly string[];
 }
 
 /** @internal What the middleware needs of an executor. */
@@ -63,13 +69,18 @@ export interface Served<S, L> {
 /** @internal The implementation of `ShardMiddleware`. That class documents the methods. */
 export class Middleware<S, L> {
   readonly #options: MiddlewareOptions;
+  readonly #openPaths: ReadonlySet<string>;
+  readonly #isUnderUp: boolean;
   readonly #exchanges = new Attachment<Exchange<S, L>>();
   #membership: Membership<S, L> | undefined;
   /** Serves other processes' calls to objects. It is set if the executor has a store. */
   #calls: CallServer | undefined;
 
-  constructor(options: MiddlewareOptions) {
+  /** `isUnderUp` says whether requests need a proof before the executor has joined, and so before it has any key. */
+  constructor(options: MiddlewareOptions, isUnderUp: boolean) {
     checkOptions(options);
+    this.#openPaths = new Set(options.openPaths);
+    this.#isUnderUp = isUnderUp;
     this.#options = { ...options };
   }
 
@@ -196,6 +207,7 @@ export class Middleware<S, L> {
     const isKeylessUpload = exchange.scope.isUnrouted && gateway.expects;
     const memberAnswer = checkMember(request, gateway, receiver.memberId);
     if (memberAnswer) return exchange.answer(memberAnswer);
+    if (!this.#mayServe(request, gateway)) return exchange.answer(unproven(gateway, receiver.logger));
 
     const membership = this.#membership;
     // A gateway can send a long body elsewhere only before it is read. So if no shard is served here, refuse an upload
@@ -223,6 +235,13 @@ export class Middleware<S, L> {
     const waitMs = isFromGateway ? Math.min(patienceMs, MAX_GATEWAY_PATIENCE_MS) : patienceMs;
     const call = membership.admit(shard) ?? (await membership.admitLater(shard, waitMs));
     if (exchange.hold(key, call, membership.stall)) exchange.begin(callListeners);
+  }
+
+  /** Whether the request has a gateway's proof, or needs none. */
+  #mayServe(request: IncomingMessage, gateway: GatewayHeaders): boolean {
+    const keys = this.#membership?.proofKeys;
+    const needsProof = this.#membership ? keys !== undefined : this.#isUnderUp;
+    return !needsProof || isProven(request, gateway, keys ?? []) || this.#openPaths.has(pathOf(request));
   }
 
   #key(request: IncomingMessage): string | undefined {
@@ -259,9 +278,12 @@ function keepUntilClosed<S, L>(open: InFlight<Exchange<S, L>>, exchange: Exchang
 
 function checkOptions(options: MiddlewareOptions): void {
   if (typeof options !== "object" || !options) throw new TypeError("options: expected an object, such as { key }");
-  for (const [name, value] of Object.entries(options)) {
+  const { openPaths = [], ...others } = options;
+  checkOpenPaths(openPaths);
+  for (const [name, value] of Object.entries(others)) {
     const type = OPTION_TYPES[name];
-    if (!type) throw new TypeError(`${name}: there is no such option; expected key, patienceMs or isLongPoll`);
+    if (!type)
+      throw new TypeError(`${name}: there is no such option; expected key, patienceMs, isLongPoll or openPaths`);
     if (value === undefined || typeof value === type) continue;
     throw new TypeError(`${name}: ${inspect(value)} is not accepted; expected a ${type}`);
   }

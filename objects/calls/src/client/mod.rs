@@ -136,7 +136,13 @@ impl Client {
     ///
     /// # Errors
     /// The source of the secret is wrong.
-    pub async fn for_worker(reach: Reach, secret: SecretSource) -> Result<Self, Error> {
+    pub async fn for_worker(mut reach: Reach, secret: SecretSource) -> Result<Self, Error> {
+        let database = match &secret {
+            SecretSource::Store(settings) => Some((settings.url().to_owned(), reach.cluster.clone())),
+            SecretSource::File(_) | SecretSource::Given(_) => None,
+        };
+        reach.managers.0 = reach.managers.0.to_units(crate::plain_text_check(database));
+
         let secret = Arc::new(Secret::of_worker(secret, reach.cluster.to_string()));
         match secret.key(false).await {
             Ok(_) => {}

@@ -5,9 +5,11 @@
 //! row is live, because locks are not copied.
 
 use super::ClusterValues;
+use super::database::Database;
+use super::values::look_up;
 use crate::cluster::Error;
 use crate::postgres::schema::Table;
-use leasehold_model::contact::LIVE_FOR;
+use leasehold_model::contact::{LIVE_FOR, Note};
 use sqlx::query_as;
 
 pub(super) const UNITS: Table = (
@@ -15,6 +17,12 @@ pub(super) const UNITS: Table = (
     "id TEXT PRIMARY KEY, cluster TEXT NOT NULL, note TEXT NOT NULL, started TIMESTAMPTZ NOT NULL, \
      seen TIMESTAMPTZ NOT NULL",
 );
+
+/// Selects the notes of the live units of the cluster $1, whose rows stay live for $2 seconds.
+const NOTES: &str = "WITH recent AS MATERIALIZED (SELECT id, note FROM leasehold.units WHERE cluster = $1 \
+     AND seen > now() - make_interval(secs => $2) ORDER BY started LIMIT 1024) \
+     SELECT note FROM recent \
+     WHERE NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold unit ' || id, 0))";
 
 /// The row of a live unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +35,11 @@ pub struct UnitRow {
     pub seen_ms: i64,
     /// The server's process id for the session that has read the row.
     pub read_by: i32,
+}
+
+/// A note that cannot be parsed is left out. The units report it in their rounds.
+fn parse_notes(rows: Vec<(String,)>) -> Vec<Note> {
+    rows.into_iter().filter_map(|(note,)| serde_json::from_str(&note).ok()).collect()
 }
 
 impl ClusterValues {
@@ -69,14 +82,35 @@ impl ClusterValues {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn notes_of_other_units(&self) -> Result<Vec<String>, Error> {
-        const NOTES: &str = "WITH recent AS MATERIALIZED (SELECT id, note FROM units WHERE cluster = $1 \
-             AND seen > now() - make_interval(secs => $2) ORDER BY started LIMIT 1024) \
-             SELECT note FROM recent \
-             WHERE NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold unit ' || id, 0))";
-
+    pub async fn notes_of_other_units(&self) -> Result<Vec<Note>, Error> {
         let notes = query_as::<_, (String,)>(NOTES).bind(self.database.cluster.as_str()).bind(LIVE_FOR.as_secs_f64());
-        Ok(self.fetch_from(&self.units, notes).await?.into_iter().map(|(note,)| note).collect())
+        Ok(parse_notes(self.fetch_from(&self.units, notes).await?))
+    }
+
+    /// The notes of the live units, for a process that is no unit. `None` if this role sees no sign that units run the
+    /// cluster. It changes nothing, and keeps no session.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub(crate) async fn look_up_notes(&self) -> Result<Option<Vec<Note>>, Error> {
+        const READABLE: &str = "SELECT count(*) = 2 FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+             WHERE nspname = 'leasehold' AND relname IN ('units', 'cluster_values') \
+             AND has_schema_privilege(pg_namespace.oid, 'USAGE') AND has_table_privilege(pg_class.oid, 'SELECT')";
+        // Only units store such values, and they stay when all units have stopped.
+        const HAS_UNITS: &str = "SELECT EXISTS (SELECT FROM leasehold.cluster_values WHERE cluster = $1)";
+
+        let Database { server, cluster, .. } = &*self.database;
+        let mut session = server.connect_briefly().await.map_err(|failed| server.refused(&failed))?;
+        let find = async {
+            for condition in [query_as(READABLE), query_as(HAS_UNITS).bind(cluster.as_str())] {
+                if look_up::<(bool,)>(&mut session.connection, condition).await? != [(true,)] {
+                    return Ok(None);
+                }
+            }
+            let notes = query_as::<_, (String,)>(NOTES).bind(cluster.as_str()).bind(LIVE_FOR.as_secs_f64());
+            Ok(Some(parse_notes(look_up(&mut session.connection, notes).await?)))
+        };
+        Ok(server.bounded(find).await.map_err(|failed| server.refused(&failed))?)
     }
 
     /// Sends `padding` to the server and back. It needs no table.

@@ -240,7 +240,7 @@ impl ClusterValues {
 
 /// Runs a query in one transaction, without preparing it. Nothing stays on the session, so this works through any
 /// pooler.
-async fn look_up<T>(connection: &mut PgConnection, query: Query<'_, T>) -> sqlx::Result<Vec<T>>
+pub(super) async fn look_up<T>(connection: &mut PgConnection, query: Query<'_, T>) -> sqlx::Result<Vec<T>>
 where
     T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
 {

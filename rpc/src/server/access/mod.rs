@@ -177,7 +177,11 @@ impl Access {
         let bad_token =
             demanded.filter(|kind| !(accepted(*kind) || (rule == Rule::Reader && accepted(TokenKind::Admin))));
 
-        let lack = if settings.cert_file.is_some() && !peer.has_tls() {
+        // With derived TLS, health and metrics stay plain, and so may a token that does not leave this machine.
+        let exposes_token = || !rule.tokens().is_empty() && !peer.host().is_some_and(|host| host.is_loopback());
+        let needs_tls = || settings.cert_file.is_some() || (exposes_token() && security.keeps_tokens_private());
+
+        let lack = if !peer.has_tls() && needs_tls() {
             Some(Denied::Tls)
         } else if settings.require_client_cert && rule != Rule::Probe && peer.certificate().is_none() {
             Some(Denied::Certificate)

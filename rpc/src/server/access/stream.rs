@@ -9,6 +9,7 @@ use crate::channel::Io;
 use futures::future::BoxFuture;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
+use rustls::server::Acceptor;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -16,7 +17,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tonic::codegen::http::{Extensions, HeaderValue};
 use tonic::transport::server::Connected;
 
@@ -95,7 +96,7 @@ impl Access {
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let peer = Peer(Arc::new(Connection { address, ..Connection::default() }));
-        let state = match self.shared.security.server_tls() {
+        let state = match self.shared.security.server_tls_for(None) {
             Some(config) => {
                 let handshake = self.clone().handshake(Box::new(io), config, peer.clone());
                 State::Handshaking(Box::pin(async { tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await? }))
@@ -114,7 +115,12 @@ impl Access {
             return Ok(Box::new(io));
         }
 
-        let stream = TlsAcceptor::from(config).accept(io).await.inspect_err(|error| {
+        let accept = async {
+            let begun = LazyConfigAcceptor::new(Acceptor::default(), io).await?;
+            let config = self.shared.security.server_tls_for(begun.client_hello().server_name()).unwrap_or(config);
+            begun.into_stream(config).await
+        };
+        let stream = accept.await.inspect_err(|error| {
             if error.kind() == io::ErrorKind::InvalidData {
                 self.shared.refusals.log(&peer, "TLS handshake", &error.to_string());
             }

@@ -11,13 +11,15 @@ const compute = counters.method("compute", (counter) => {
 const waiting = [];
 
 app.post("/any/:key/compute", ({ params }) => compute.with({ timeoutMs: 1500 }).call(params.key));
-app.post("/keyed/:key/gather/:count", ({ params }, reply) => {
+app.post("/keyed/:key/gather", ({ query }, reply) => {
   waiting.push(reply);
-  if (waiting.length < Number(params.count)) return;
+  if (waiting.length < Number(query.count)) return;
 
   const nowMs = Date.now();
   for (const it of waiting.splice(0)) it.header("Connection", "close").send(nowMs);
 });
 
-new ShardMiddleware(await join({ kinds: [counters] })).attach(app.server);
+// nginx sends the polls straight to this port.
+const openPaths = Array.from({ length: 4000 }, (_, number) => `/keyed/k${number}/gather`);
+new ShardMiddleware(await join({ kinds: [counters] }), { openPaths }).attach(app.server);
 await app.listen({ port: Number(process.env.PORT), host: process.env.HOST });

@@ -1,7 +1,7 @@
 """A service under `up`, for load.py.
 
 POST /any/KEY/compute      calls a method that computes for 2 ms, with a timeout of 1.5 s
-POST /keyed/KEY/gather/N   waits until N such requests are there, and answers with that time in milliseconds
+POST /keyed/KEY/gather?count=N   waits until N such requests are there, and answers with that time in milliseconds
 """
 
 import asyncio
@@ -33,7 +33,7 @@ async def call_compute(key: str) -> Response:
         return Response(str(error), 503)
 
 
-@app.post("/keyed/{key}/gather/{count}")
+@app.post("/keyed/{key}/gather")
 async def gather(count: int) -> Response:
     waiting.append(gathered := asyncio.get_running_loop().create_future())
     if len(waiting) == count:
@@ -44,5 +44,7 @@ async def gather(count: int) -> Response:
     return Response(str(await gathered), headers={"Connection": "close"})
 
 
-app.add_middleware(ShardMiddleware, shards=leasehold.join(kinds=[counters]))
+# nginx sends the polls straight to this port.
+polls = [f"/keyed/k{number}/gather" for number in range(4000)]
+app.add_middleware(ShardMiddleware, shards=leasehold.join(kinds=[counters]), open_paths=polls)
 uvicorn.run(app, host=os.environ["HOST"], port=int(os.environ["PORT"]), access_log=False)

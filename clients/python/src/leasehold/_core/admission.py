@@ -60,6 +60,10 @@ class Admission:
         return self._member.id
 
     @property
+    def proof_keys(self) -> list[bytes] | None:
+        return self._member.proof_keys
+
+    @property
     def loop(self) -> asyncio.AbstractEventLoop:
         return self._member.loop
 

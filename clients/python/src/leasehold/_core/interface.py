@@ -8,7 +8,7 @@ asks the holder whether it still has its shards, and work waits for the answer.
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
@@ -108,6 +108,10 @@ class Membership(Protocol):
     @property
     def id(self) -> str | None:
         """The id by which gateways know this process, once the holder has told it."""
+
+    @property
+    def proof_keys(self) -> Sequence[bytes] | None:
+        """The keys under which a gateway's proof is accepted, or `None` if requests need no proof."""
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:

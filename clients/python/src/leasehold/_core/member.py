@@ -83,6 +83,8 @@ class Member:
         self.shard_count = 0
         self.writer = ""
         self.id: str | None = None
+        # Under `shard-manager up`, no proof is accepted until the holder has sent the keys.
+        self.proof_keys: list[bytes] | None = [] if "protection_file" in options else None
         self.ready = False
         self.settled = False
         # The number of the last answer that was applied.
@@ -304,6 +306,8 @@ class Member:
     def _update_status(self, answer: Message) -> None:
         if answer.get("shard_count") and not answer.get("left"):
             self.id = answer.get("member")
+            keys = answer.get("proof_keys")
+            self.proof_keys = None if keys is None else [key.encode() for key in keys]
         self.ready = bool(answer.get("ready"))
         self.settled |= bool(answer.get("settled"))
 
