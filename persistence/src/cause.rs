@@ -20,6 +20,8 @@ pub enum Cause {
     PoolerFull,
     /// A pooler gives one session to several clients.
     TransactionMode,
+    /// Row-level security could hide rows of our tables.
+    RowSecurity,
 }
 
 impl Cause {
@@ -33,6 +35,7 @@ impl Cause {
             Self::NoConnection => "too many connections",
             Self::PoolerFull => "pooler full",
             Self::TransactionMode => "pooler in transaction mode",
+            Self::RowSecurity => "row-level security",
         }
     }
 
@@ -52,6 +55,9 @@ impl Cause {
             Self::TransactionMode => {
                 "connect to PostgreSQL itself, or use session mode (pgbouncer: pool_mode = session). Under `up`, \
                  LEASEHOLD_STORE can have another URL than DATABASE_URL"
+            }
+            Self::RowSecurity => {
+                "give Leasehold's role BYPASSRLS, or let it own its tables and run ALTER TABLE … NO FORCE ROW LEVEL SECURITY"
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A setting of the server that the store tolerates, but that an operator should change.
+/// A setting of the server that an operator should change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Warning {
     /// PostgreSQL's `fsync` or `full_page_writes` is off.
@@ -14,6 +14,8 @@ pub enum Warning {
         /// Redis' setting `save`. If it is empty, Redis keeps nothing on disk.
         save: String,
     },
+    /// Redis hides its settings, but says that it keeps no append-only file.
+    RedisAppendOnlyOff,
     /// Redis' `appendfsync` is not `always`.
     RedisFsync(String),
     /// Redis' `no-appendfsync-on-rewrite` is on.
@@ -42,6 +44,10 @@ impl fmt::Display for Warning {
                 f,
                 "the Redis server keeps snapshots only (appendonly no, save {save:?}): a crash loses what was acknowledged since the \
                  last one; set appendonly yes and appendfsync always"
+            ),
+            Self::RedisAppendOnlyOff => f.write_str(
+                "the Redis server keeps no append-only file (aof_enabled:0): a crash loses acknowledged entries; set appendonly yes and \
+                 appendfsync always",
             ),
             Self::RedisFsync(how) => write!(
                 f,

@@ -26,6 +26,11 @@ async fn open(server: &Redis) -> Result<RedisOplogStore, Error> {
     RedisOplogStore::open(&server.url(), &cluster(), Default::default()).await
 }
 
+async fn open_unsynced(server: &Redis) -> RedisOplogStore {
+    let url = format!("{}?allow_unsynced=true", server.url());
+    RedisOplogStore::open(&url, &cluster(), Default::default()).await.unwrap()
+}
+
 /// Through a proxy, giving up soon, but not while the server syncs an append.
 async fn hasty(server: &Redis, proxy: &Proxy) -> Arc<RedisOplogStore> {
     let settings = Settings { silence: Duration::from_secs(3), ..Settings::default() };
@@ -376,22 +381,37 @@ async fn wrong_credentials_and_urls_are_refused_without_showing_them() {
 }
 
 #[tokio::test]
-async fn settings_that_lose_what_was_acknowledged_are_warned_about() {
+async fn a8_a_server_that_does_not_sync_each_write_is_refused_unless_the_url_allows_it() {
     let server = Redis::start();
     assert_eq!(open(&server).await.unwrap().warnings(), []);
-    server.command(&["CONFIG", "SET", "appendfsync", "everysec"]);
-    let warnings = open(&server).await.unwrap().warnings().to_vec();
-    assert_eq!(warnings, [Warning::RedisFsync("everysec".into())]);
-    assert!(warnings[0].to_string().contains("set appendfsync always"));
-    server.command(&["CONFIG", "SET", "appendonly", "no"]);
-    server.command(&["CONFIG", "SET", "save", "60 1000"]);
-    let warnings = open(&server).await.unwrap().warnings().to_vec();
-    assert_eq!(warnings, [Warning::RedisNoAppendOnly { save: "60 1000".into() }]);
-    let rules = ["ACL", "SETUSER", "agents", "on", ">pw", "~*", "+@all", "-config"];
-    server.command(&rules);
+
+    for (setting, weak, safe, warning) in [
+        ("appendfsync", "everysec", "always", Warning::RedisFsync("everysec".into())),
+        ("no-appendfsync-on-rewrite", "yes", "no", Warning::RedisNoFsyncOnRewrite),
+        ("appendonly", "no", "yes", Warning::RedisNoAppendOnly { save: String::new() }),
+    ] {
+        server.command(&["CONFIG", "SET", setting, weak]);
+        let error = refused(&server).await;
+        assert!(matches!(error, Error::Invalid(_)), "{error}");
+        says(&error, &[&format!("set {setting} {safe}"), "allow_unsynced=true"]);
+
+        assert_eq!(open_unsynced(&server).await.warnings(), [warning]);
+        RedisAudit::open(&server.url(), &cluster(), Default::default()).await.expect("a tool may read it");
+        server.command(&["CONFIG", "SET", setting, safe]);
+    }
+}
+
+#[tokio::test]
+async fn a8_a_server_that_hides_its_settings_is_refused_only_if_it_says_that_it_has_no_append_only_file() {
+    let server = Redis::start();
+    server.command(&["ACL", "SETUSER", "agents", "on", ">pw", "~*", "+@all", "-config"]);
     let url = format!("redis://agents:pw@127.0.0.1:{}", server.port());
     let store = RedisOplogStore::open(&url, &cluster(), Default::default()).await.unwrap();
     assert!(matches!(store.warnings(), [Warning::SettingsUnreadable(_)]), "{:?}", store.warnings());
+
+    server.command(&["CONFIG", "SET", "appendonly", "no"]);
+    let error = RedisOplogStore::open(&url, &cluster(), Default::default()).await.unwrap_err();
+    says(&error, &["aof_enabled:0", "allow_unsynced=true"]);
 }
 
 #[tokio::test]
@@ -426,7 +446,7 @@ async fn what_was_acknowledged_is_there_after_the_server_was_killed() {
 #[tokio::test]
 async fn a_server_that_forgot_everything_fences_whoever_had_an_oplog_open() {
     let mut server = Redis::start_with(&[("appendonly", "no")]);
-    let (store, agent) = (open(&server).await.unwrap(), agent("a"));
+    let (store, agent) = (open_unsynced(&server).await, agent("a"));
     assert_eq!(store.warnings(), [Warning::RedisNoAppendOnly { save: String::new() }]);
     fill(&store, &agent, writer(5), 3).await;
     server.restart();
@@ -441,7 +461,7 @@ async fn a_server_that_forgot_everything_fences_whoever_had_an_oplog_open() {
 #[tokio::test]
 async fn chunks_remembered_from_before_a_loss_are_not_read_for_those_that_are_there() {
     let (mut server, agent) = (Redis::start_with(&[("appendonly", "no")]), agent("a"));
-    let store = Layered::in_list(Arc::new(open(&server).await.unwrap()));
+    let store = Layered::in_list(Arc::new(open_unsynced(&server).await));
     let all = Upto { index: EntryIndex(99), least: 1 };
     fill(&store, &agent, writer(5), 3).await;
     assert_eq!(store.archive(&agent, SHARD, writer(5), all).await.unwrap().entries, 3);
@@ -591,11 +611,4 @@ async fn what_cannot_be_right_is_told_with_its_place() {
     }
     let error = store.append(one(&agent("index"), writer(5), 3, "3")).await.expect_err("damage");
     assert!(matches!(error, Error::Corrupt { .. }), "{error}");
-}
-
-#[tokio::test]
-async fn a_server_that_skips_fsync_during_rewrites_is_warned_about() {
-    let server = Redis::start();
-    server.command(&["CONFIG", "SET", "no-appendfsync-on-rewrite", "yes"]);
-    assert_eq!(open(&server).await.unwrap().warnings(), [Warning::RedisNoFsyncOnRewrite]);
 }

@@ -3,7 +3,7 @@
 use crate::election_conformance::{Candidate, LONG};
 use crate::election_postgres::eventually;
 use crate::oplogs::{PATIENCE, SHARD, agent, fill, writer};
-use crate::writes::{SHARDS, cluster, count};
+use crate::writes::{SHARDS, cluster, count, raise};
 use leasehold_harness::{Postgres, Proxy, Relay};
 use leasehold_model::election::Kept;
 use leasehold_persistence::cluster::{self, PostgresClusterStore};
@@ -11,7 +11,8 @@ use leasehold_persistence::conformance::objects::{NAMESPACE, acquire, commit, fe
 use leasehold_persistence::objects::{self, Found, ObjectStore, Read, Written};
 use leasehold_persistence::oplog::postgres::PostgresAudit;
 use leasehold_persistence::oplog::{self, PostgresOplogStore};
-use leasehold_persistence::{OplogStore, StoreUrl};
+use leasehold_persistence::{OplogStore, StateStore, StoreUrl};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -227,4 +228,90 @@ async fn objects_add_a_session_for_a_caller_that_waits_and_give_it_back_when_the
         (count("true") == "1").then_some(())
     })
     .await;
+}
+
+/// Makes each write to `table` record the `synchronous_commit` under which it commits.
+fn record_commits(server: &Postgres, table: &str) {
+    server.sql(&format!(
+        "CREATE TABLE public.commits (number SERIAL, setting TEXT); \
+         CREATE FUNCTION public.record() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+             INSERT INTO public.commits (setting) VALUES (current_setting('synchronous_commit')); RETURN NULL; END $$; \
+         CREATE CONSTRAINT TRIGGER record AFTER INSERT OR UPDATE ON {table} INITIALLY DEFERRED \
+             FOR EACH ROW EXECUTE FUNCTION public.record()"
+    ));
+}
+
+/// Reloads the server with other values of `synchronous_commit`, while `write` keeps writing to `table`.
+async fn follows_reloads(server: &Postgres, table: &str, write: impl AsyncFn(u64)) {
+    record_commits(server, table);
+    let writes = Cell::new(0);
+    let next_commit = async || {
+        write(writes.replace(writes.get() + 1)).await;
+        server.sql("SELECT setting FROM public.commits ORDER BY number DESC LIMIT 1")
+    };
+
+    for (of_server, expected) in [("off", "on"), ("remote_apply", "remote_apply"), ("off", "on")] {
+        server.set("synchronous_commit", of_server);
+        eventually(async || (server.sql("SHOW synchronous_commit") == of_server).then_some(())).await;
+        eventually(async || (next_commit().await == expected).then_some(())).await;
+    }
+    assert_eq!(server.sql("SELECT count(*) FROM public.commits WHERE setting = 'off'"), "0");
+}
+
+#[tokio::test]
+async fn a8_commits_of_objects_follow_a_reload_but_never_to_off() {
+    let server = Postgres::start();
+    let store = objects_at(&server.url(), HOUR).await;
+    let write = async |number: u64| assert_eq!(create(&*store, &number.to_string()).await, Ok(vec![Written::Applied]));
+    follows_reloads(&server, "leasehold_objects.objects", write).await;
+}
+
+#[tokio::test]
+async fn a8_commits_of_oplogs_follow_a_reload_but_never_to_off() {
+    let server = Postgres::start();
+    let store = oplogs(&server.url()).await.unwrap();
+    let write = async |number: u64| fill(&store, &agent(&format!("a{number}")), writer(1), 1).await;
+    follows_reloads(&server, "leasehold_oplogs.entries", write).await;
+}
+
+#[tokio::test]
+async fn a8_commits_of_a_manager_follow_a_reload_but_never_to_off() {
+    let server = Postgres::start();
+    let store = manager(&server.url()).await.unwrap();
+    let write = async |_| {
+        let state = store.load(&cluster(), count(SHARDS)).await.unwrap();
+        store.commit(&raise(&state).0).await.unwrap();
+    };
+    follows_reloads(&server, "leasehold.head", write).await;
+}
+
+#[tokio::test]
+async fn a8_row_level_security_fails_every_store_by_name_until_its_cure_is_followed() {
+    let (server, url) = with_set_role();
+    for (schema, table) in [("leasehold", "head"), ("leasehold_oplogs", "clusters"), ("leasehold_objects", "namespaces")] {
+        try_store(schema, &url).await.unwrap();
+        end_sessions(&server);
+
+        server.sql(&format!("ALTER TABLE {schema}.{table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY"));
+        let said = try_store(schema, &url).await.unwrap_err();
+        assert!(said.contains("row-level security: give") && !said.contains("GRANT"), "{said}");
+        end_sessions(&server);
+
+        server.sql(&format!("ALTER TABLE {schema}.{table} NO FORCE ROW LEVEL SECURITY"));
+        try_store(schema, &url).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a8_an_object_that_a_policy_hides_is_not_read_as_absent() {
+    let (server, url) = with_set_role();
+    let store = objects_at(&url, HOUR).await;
+    create(&*store, "a").await.unwrap();
+
+    server.sql("ALTER TABLE leasehold_objects.objects ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY");
+    let said = version(&*store, "a", 100).await.unwrap_err().to_string();
+    assert!(said.contains("row-level security: give"), "{said}");
+
+    server.sql("ALTER ROLE owner BYPASSRLS");
+    assert_eq!(version(&*store, "a", 100).await, Ok(1));
 }

@@ -47,7 +47,7 @@ fn a_killed_executors_counters_go_on_at_the_other_one_on_redis() {
 fn a_server_that_may_lose_what_it_acknowledged_is_warned_about_in_the_log() {
     let (place, server) = (Place::new(), Redis::start_with(&[("appendfsync", "everysec")]));
     let mut manager = place.manager_with(&[]);
-    let url = format!("oplog.url={}", server.url());
+    let url = format!("oplog.url={}?allow_unsynced=true", server.url());
     let mut executor = place.executor(&manager.address(), "executor-1", &["--set", &url]);
     assert!(executor.logged("oplog.url", "warning").contains("set appendfsync always"));
 }

@@ -1,10 +1,10 @@
 //! Finds the [`Cause`] of a failure, and remembers it for `status`.
 
-use super::error::{Failed, LOCK_NOT_AVAILABLE, NOT_OUR_SESSION, OF_ANOTHER_SESSION, READ_ONLY, state};
+use super::error::{DENIED, Failed, LOCK_NOT_AVAILABLE, NOT_OUR_SESSION, OF_ANOTHER_SESSION, READ_ONLY, state};
 use super::session::fetch_as_login;
 use crate::cause::Cause;
 use leasehold_model::poison::abort_or_recover;
-use sqlx::postgres::PgConnection;
+use sqlx::postgres::{PgConnection, PgDatabaseError};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -33,6 +33,7 @@ pub(crate) fn cause_of(failed: &Failed) -> Option<Cause> {
         "53100" => Some(Cause::DiskFull),
         "53300" => Some(Cause::NoConnection),
         LOCK_NOT_AVAILABLE => Some(Cause::Locked),
+        DENIED if is_of_row_security(error) => Some(Cause::RowSecurity),
         code if code == NOT_OUR_SESSION || OF_ANOTHER_SESSION.contains(&code) => Some(Cause::TransactionMode),
         "08P01" | "XX000" => {
             let message = error.as_database_error()?.message().to_lowercase();
@@ -40,6 +41,13 @@ pub(crate) fn cause_of(failed: &Failed) -> Option<Cause> {
         }
         _ => None,
     }
+}
+
+/// Whether a policy would have applied to the statement. That has the SQLSTATE of a missing privilege, and PostgreSQL
+/// may translate its message. So the routine that has failed identifies it.
+fn is_of_row_security(error: &sqlx::Error) -> bool {
+    let said = error.as_database_error().and_then(|it| it.try_downcast_ref::<PgDatabaseError>());
+    said.is_some_and(|said| said.routine() == Some("check_enable_rls"))
 }
 
 /// The one cause to report for the failures of several hosts.

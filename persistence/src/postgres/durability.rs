@@ -1,4 +1,8 @@
 //! What a commit waits for, and the server's settings that weaken it.
+//!
+//! A reload of the server's configuration can turn `synchronous_commit` off between any two statements. So each session
+//! sets a value of its own, which a reload does not change. A reload can also ask for more than that value, so a session
+//! that lives long sets it again from time to time.
 
 use super::{Error, Server};
 use crate::warning::Warning;
@@ -14,14 +18,16 @@ pub(super) const WAITS_FOR_REPLICA: &str = "(current_setting('synchronous_standb
 /// own disk is only a cache, so its settings for that disk weaken nothing.
 const IS_NEON: &str = "coalesce(current_setting('neon.tenant_id', true), '') <> ''";
 
-/// SQL that makes a session's commits wait for the server's disk.
-pub(super) const WAIT_FOR_DISK: &str =
-    "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
-
-/// SQL that makes a session's commits wait for the synchronous replicas too. It always sets a value, so that a reload
-/// of the server's configuration cannot weaken it.
-pub(super) const WAIT_FOR_REPLICAS: &str = "SELECT set_config('synchronous_commit', \
-    CASE WHEN setting IN ('local', 'off') THEN 'on' ELSE setting END, false) FROM current_setting('synchronous_commit') AS setting";
+/// SQL that gives a session the server's present `synchronous_commit` as its own value, but `on` in place of `off`. With
+/// `always_replicate`, `on` replaces `local` too.
+pub(super) fn set_synchronous_commit(always_replicate: bool) -> String {
+    let too_weak = if always_replicate { "'off', 'local'" } else { "'off'" };
+    format!(
+        "RESET synchronous_commit; SELECT set_config('synchronous_commit', \
+         CASE WHEN setting IN ({too_weak}) THEN 'on' ELSE setting END, false) \
+         FROM current_setting('synchronous_commit') AS setting"
+    )
+}
 
 const IGNORES_REPLICA: &str = "synchronous_commit is local, so commits do not wait for the synchronous replica and a failover can lose them; \
     set synchronous_commit = on for this role";

@@ -1,13 +1,11 @@
 //! One host of a URL, and how a connection to it is made.
 
-use super::error::{NOT_AUTHORIZED, is_failed_authentication, state};
 use super::pooler::Claim;
 use super::relay::{Relay, socket_folder};
-use super::trust::{self, Encryption};
 use leasehold_credentials::tls_error;
 use sqlx::ConnectOptions;
-use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
-use std::sync::{Arc, Once};
+use sqlx::postgres::{PgConnectOptions, PgConnection};
+use std::sync::Arc;
 
 /// One host of a URL.
 #[derive(Clone)]
@@ -29,55 +27,24 @@ impl Host {
 
     /// Connects and logs in. Only [`super::gate`] calls this, and it bounds the time.
     pub(super) async fn connect(&self) -> sqlx::Result<PgConnection> {
-        let may_be_plain = self.relay.tls.policy.encryption == Encryption::Preferred;
-        match self.connect_as_configured().await {
-            Err(error) if may_be_plain && trust::is_refused_by_libpq_too(&error) => {
-                self.connect_without_tls(error).await
-            }
-            connected => connected,
-        }
-    }
-
-    async fn connect_as_configured(&self) -> sqlx::Result<PgConnection> {
         // The driver would take an IPv6 address in brackets for a name, and try to resolve it.
         let driver = self.driver.clone().host(self.driver.get_host().trim_matches(['[', ']']));
+        let is_tcp = socket_folder(&driver).is_none();
 
-        if self.claim.is_none() && !self.relay.is_needed(socket_folder(&driver).is_none()) {
-            match driver.connect().await {
-                // The driver cannot parse some certificates, such as those of version 1, even though it verifies none.
-                // The relay can, so try that.
-                Err(error) if matches!(tls_error(&error), Some(rustls::Error::InvalidCertificate(_))) => {}
-                connected => return connected,
-            }
+        if self.claim.is_some() || self.relay.is_needed(is_tcp) {
+            return self.relay.connect(&driver, self.claim.clone()).await;
         }
-        self.relay.connect(&driver, self.claim.clone()).await
-    }
+        if is_tcp && self.relay.may_bind() {
+            return self.relay.connect_if_encrypted(driver).await;
+        }
 
-    /// Falls back to a connection without TLS, as libpq does under `sslmode=prefer` after refusing the server's
-    /// certificate.
-    async fn connect_without_tls(&self, refusal: sqlx::Error) -> sqlx::Result<PgConnection> {
-        static WARNING: Once = Once::new();
-
-        let mut plain = self.clone();
-        plain.relay.tls.policy.encryption = Encryption::Never;
-        plain.driver = plain.driver.ssl_mode(PgSslMode::Disable);
-
-        match plain.connect_as_configured().await {
-            Ok(connection) => {
-                WARNING.call_once(|| {
-                    tracing::warn!(
-                        server = self.endpoint(),
-                        tls = self.relay.tls.policy.summary,
-                        why = trust::explain(&refusal),
-                        "connections to the database are not encrypted, because its certificate is refused"
-                    );
-                });
-                Ok(connection)
+        match driver.connect().await {
+            // The driver cannot parse some certificates, such as those of version 1, even though it verifies none. The
+            // relay can, so try that.
+            Err(error) if matches!(tls_error(&error), Some(rustls::Error::InvalidCertificate(_))) => {
+                self.relay.connect(&driver, None).await
             }
-            // The server or the URL insists on TLS, so report the refused certificate, which is what must be fixed.
-            Err(sqlx::Error::Configuration(_)) => Err(refusal),
-            Err(error) if state(&error) == Some(NOT_AUTHORIZED) && !is_failed_authentication(&error) => Err(refusal),
-            Err(error) => Err(error),
+            connected => connected,
         }
     }
 }

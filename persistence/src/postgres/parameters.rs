@@ -233,8 +233,8 @@ impl<'a> Parameters<'a> {
     pub fn channel_binding(&self) -> Result<ChannelBinding, String> {
         Ok(match self.choice("channel_binding", "PGCHANNELBINDING", &["disable", "prefer", "require"])? {
             Some("require") => ChannelBinding::Require,
-            Some("prefer") => ChannelBinding::Prefer,
-            _ => ChannelBinding::Disable,
+            Some("disable") => ChannelBinding::Disable,
+            _ => ChannelBinding::Prefer,
         })
     }
 

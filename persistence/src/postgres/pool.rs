@@ -28,6 +28,12 @@ use tokio::time::{Instant, timeout_at};
 /// server would have an unknown outcome.
 const ASK_AFTER: Duration = Duration::from_secs(1);
 
+/// A busy session is checked too, so that it follows a reload of the server's configuration. The pause is this many
+/// times as long as the last check took, so that a distant server costs no more than a near one. It is at least
+/// [`ASK_AFTER`], and at most [`LONGEST_CHECK_PAUSE`].
+const CHECK_PAUSE_FACTOR: u32 = 200;
+const LONGEST_CHECK_PAUSE: Duration = Duration::from_secs(30);
+
 /// How often the pool checks whether a lost session has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
@@ -71,6 +77,8 @@ struct Member {
     /// The value of [`Server::read_only_sessions`] just before this session was last checked. If that count has risen
     /// since, the session must be checked again.
     checked_after: u64,
+    /// When the session is checked again, even if it is never idle.
+    check_due: Instant,
     /// The timeline of the lease grant against which this session was last checked.
     granted: Option<Timeline>,
     _counted: Counted,
@@ -353,7 +361,8 @@ impl Pool {
         // A read does not fail on a read-only server. So a session that only reads would never notice that its server
         // has become read-only. Therefore a session is also checked whenever another session has turned out to be
         // read-only.
-        let is_trusted = member.used.elapsed() < ASK_AFTER && member.checked_after == self.server.read_only_sessions();
+        let is_recent = member.used.elapsed() < ASK_AFTER && Instant::now() < member.check_due;
+        let is_trusted = is_recent && member.checked_after == self.server.read_only_sessions();
         let granted = self.granted();
         if !is_trusted && self.check(&mut member).boxed().await.is_err() {
             return None;
@@ -391,8 +400,9 @@ impl Pool {
         server.bounded(raw_sql(AssertSqlSafe(self.purpose.settings())).execute(&mut *connection)).await?;
         let backend = server.bounded(Backend::of(connection)).await?;
 
-        let mut member =
-            Member { session, backend, used: Instant::now(), checked_after: 0, granted: self.granted(), _counted };
+        let now = Instant::now();
+        let granted = self.granted();
+        let mut member = Member { session, backend, used: now, checked_after: 0, check_due: now, granted, _counted };
         self.check(&mut member).await?;
 
         // A grant's timeline is *binding* if it forbids grants on earlier timelines. Only then is a new session on an
@@ -408,7 +418,12 @@ impl Pool {
     /// reads may be stale.
     async fn check(&self, member: &mut Member) -> Result<(), Failed> {
         member.checked_after = self.server.read_only_sessions();
-        match self.server.check_writable(&mut member.session, self.server.timeouts().silence).await {
+        let began = Instant::now();
+        let checked = self.server.check_writable(&mut member.session, self.server.timeouts().silence).await;
+        let pause = (began.elapsed() * CHECK_PAUSE_FACTOR).clamp(ASK_AFTER, LONGEST_CHECK_PAUSE);
+        member.check_due = Instant::now() + pause;
+
+        match checked {
             Err(Failed::Found(Cause::ReadOnly, _)) if self.purpose == Purpose::Inspection => Ok(()),
             checked => checked,
         }

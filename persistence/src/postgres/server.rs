@@ -2,20 +2,19 @@
 
 use super::address::Address;
 use super::causes::{RecentCauses, cause_of};
-use super::durability::{WAIT_FOR_DISK, WAIT_FOR_REPLICAS};
+use super::durability::set_synchronous_commit;
 use super::error::{DENIED, NOT_AUTHORIZED, OF_ANOTHER_SESSION, WRONG_PASSWORD};
 use super::error::{code, is_damage, is_misconfiguration, is_rolled_back, is_tls, refused};
 use super::history::History;
 use super::pooler::Pooler;
 use super::primary::Primary;
-use super::session::is_read_only;
+use super::session::{IS_READ_ONLY, fetch_last};
 use super::trust::Encryption;
 use super::{Error, Failed, Schema, Session, timeline, within};
 use crate::cause::Cause;
 use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
 use sqlx::postgres::PgConnection;
-use sqlx::{Row, raw_sql};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -161,6 +160,9 @@ impl Server {
 
     /// Sets a session's schema, timeouts and durability.
     ///
+    /// With `row_security` off, a statement fails if a policy applies to it. A row that a policy hid would pass for one
+    /// that was never stored.
+    ///
     /// `idle_session_timeout` exists from PostgreSQL 14 on, and `transaction_timeout` from 17 on. Either would end the
     /// session, and with it a manager's lock.
     pub async fn set_up(&self, connection: &mut PgConnection) -> Result<(), Failed> {
@@ -172,20 +174,19 @@ impl Server {
         let idle_transaction = millis(timeouts.idle_transaction);
         let Keepalives { idle, interval, count } = timeouts.keepalives;
         let unacknowledged = 1000 * (idle + interval * count);
-        let durability = if *always_replicate { WAIT_FOR_REPLICAS } else { WAIT_FOR_DISK };
+        let durability = set_synchronous_commit(*always_replicate);
 
         let sql = format!(
             "SET search_path TO {schema}; SET lock_timeout = {lock}; SET statement_timeout = {statement}; \
              SET idle_in_transaction_session_timeout = {idle_transaction}; SET default_transaction_isolation = 'read committed'; \
              SET tcp_keepalives_idle = {idle}; SET tcp_keepalives_interval = {interval}; SET tcp_keepalives_count = {count}; \
-             SET tcp_user_timeout = {unacknowledged}; {durability}; \
+             SET tcp_user_timeout = {unacknowledged}; SET row_security = off; {durability}; \
              SELECT set_config('idle_session_timeout', '0', false) WHERE current_setting('idle_session_timeout', true) IS NOT NULL; \
              SELECT set_config('transaction_timeout', '0', false) WHERE current_setting('transaction_timeout', true) IS NOT NULL; \
              SELECT current_user::text"
         );
 
-        let rows = self.bounded(raw_sql(sqlx::AssertSqlSafe(sql)).fetch_all(connection)).await?;
-        let role = rows.last().map_or(Err(sqlx::Error::RowNotFound), |row| row.try_get(0)).map_err(Failed::Sql)?;
+        let role = self.bounded(fetch_last(connection, sql)).await?;
         self.role.get_or_init(|| role);
         Ok(())
     }
@@ -213,9 +214,12 @@ impl Server {
         self.primary.replaced(session.timeline).is_none()
     }
 
-    /// Fails unless `session` answers within `limit`, and accepts writes.
+    /// Fails unless `session` answers within `limit`, and accepts writes. In the same round trip, the session catches up
+    /// with the server's `synchronous_commit`.
     pub async fn check_writable(&self, session: &mut Session, limit: Duration) -> Result<(), Failed> {
-        if within(limit, is_read_only(&mut session.connection)).await? {
+        let durability = set_synchronous_commit(self.setup.always_replicate);
+        let sql = format!("{durability}; SELECT {IS_READ_ONLY}");
+        if within(limit, fetch_last(&mut session.connection, sql)).await? {
             self.note_read_only();
             return Err(Failed::Found(Cause::ReadOnly, format!("{} is read-only", session.endpoint)));
         }
@@ -293,6 +297,7 @@ impl Server {
         let tls = &policy.summary;
         let advice = match code(failed) {
             _ if is_tls(failed) => format!(" ({tls})"),
+            _ if cause_of(failed) == Some(Cause::RowSecurity) => format!("; {}", Cause::RowSecurity),
             Some(WRONG_PASSWORD) => format!("; {password_advice}"),
             // No line of pg_hba.conf fits. The server does not say whether one would fit with TLS.
             Some(NOT_AUTHORIZED) if policy.encryption == Encryption::Never => {
@@ -330,7 +335,7 @@ impl Server {
 
     /// The remedy for "permission denied". Empty for any other failure.
     fn missing_grant(&self, failed: &Failed) -> String {
-        if code(failed) != Some(DENIED) {
+        if code(failed) != Some(DENIED) || cause_of(failed) == Some(Cause::RowSecurity) {
             return String::new();
         }
 

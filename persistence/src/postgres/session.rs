@@ -3,8 +3,11 @@
 use super::error::Failed;
 use crate::silence;
 use sqlx::postgres::{PgConnection, PgRow};
-use sqlx::{AssertSqlSafe, FromRow, Row, raw_sql};
+use sqlx::{AssertSqlSafe, Decode, FromRow, Postgres, Row, Type, raw_sql};
 use std::time::Duration;
+
+/// SQL for whether the session is read-only.
+pub(super) const IS_READ_ONLY: &str = "current_setting('transaction_read_only')::boolean";
 
 /// A connection, and the server that it reaches.
 pub(crate) struct Session {
@@ -39,7 +42,16 @@ pub(crate) async fn is_true(connection: &mut PgConnection, condition: &str) -> s
 /// Whether the session is read-only. The query is not prepared, so that it also works through a pooler that refuses
 /// prepared statements. Such a pooler is refused later, with advice.
 pub(crate) async fn is_read_only(connection: &mut PgConnection) -> sqlx::Result<bool> {
-    is_true(connection, "current_setting('transaction_read_only')::boolean").await
+    is_true(connection, IS_READ_ONLY).await
+}
+
+/// Runs `statements` in one round trip, and returns the first value of the last row.
+pub(super) async fn fetch_last<T>(connection: &mut PgConnection, statements: String) -> sqlx::Result<T>
+where
+    T: for<'r> Decode<'r, Postgres> + Type<Postgres>,
+{
+    let rows = raw_sql(AssertSqlSafe(statements)).fetch_all(connection).await?;
+    rows.last().ok_or(sqlx::Error::RowNotFound)?.try_get(0)
 }
 
 /// The first row of `query`, which runs with the rights of the role that logged in.

@@ -4,9 +4,11 @@ import contextlib
 import itertools
 import os
 import shutil
+import socket
 import ssl
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -163,6 +165,49 @@ def test_t10_a_certificate_as_postgresqls_manual_makes_it_is_accepted_until_it_i
     # This root has the name of the real one, and another key.
     database.files.make("namesake", "namesake", AUTHORITY, subject="private")
     assert "is not trusted" in database.our_refusal(Case("sslmode=verify-ca&sslrootcert=namesake.crt"))
+
+
+def test_a11_a_certificate_that_the_root_file_refuses_is_not_followed_by_a_session_without_tls(
+    database: Database,
+) -> None:
+    database.files.make("self-made", "self-made", NAMED)
+    database.serve("self-made")
+
+    assert not database.our_refusal(Case("sslmode=disable", user="either"))
+    assert not database.our_refusal(Case("sslrootcert=self-made.crt", user="either"))
+    for case in (Case("sslrootcert=private.crt", user="either"), Case(home="with-private", user="either")):
+        assert "is not trusted" in database.our_refusal(case), case
+
+
+def read_login(listener: socket.socket, context: ssl.SSLContext) -> bytes:
+    """Plays a server that offers SCRAM with and without channel binding. Returns the client's first answer."""
+    plain, _ = listener.accept()
+    with plain:
+        plain.recv(8)
+        plain.sendall(b"S")
+        with context.wrap_socket(plain, server_side=True) as encrypted, encrypted.makefile("rb") as reader:
+            reader.read(int.from_bytes(reader.read(4), "big") - 4)
+            offer = (10).to_bytes(4, "big") + b"SCRAM-SHA-256-PLUS\0SCRAM-SHA-256\0\0"
+            encrypted.sendall(b"R" + (len(offer) + 4).to_bytes(4, "big") + offer)
+            return reader.read(int.from_bytes(reader.read(5)[1:], "big") - 4)
+
+
+@pytest.mark.parametrize(("query", "is_bound"), [("", True), ("channel_binding=disable", False)])
+def test_a11_a_login_is_bound_to_the_servers_certificate_unless_that_is_disabled(
+    database: Database, query: str, is_bound: bool
+) -> None:
+    files = database.files
+    files.make("bound", "private", NAMED)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(files.folder / "bound.crt", files.folder / "bound.key")
+
+    with ThreadPoolExecutor() as pool:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            listener.settimeout(60)
+            client = pool.submit(database.our_refusal, Case(query, host="127.0.0.1", port=listener.getsockname()[1]))
+            answer = read_login(listener, context)
+        assert client.result()
+    assert (b"p=tls-server-end-point" in answer) == is_bound
 
 
 def test_t10_the_root_file_may_hold_only_an_intermediate_authority(database: Database) -> None:
@@ -340,7 +385,7 @@ def compare(database: Database, case: Case, cure: str = "", may_accept_more: boo
 
 
 def cases_of(files: Certificates, name: str) -> Iterator[Case]:
-    """Each mode with each root file, and the modes that check names or fall back also with another host or role."""
+    """Each mode with each root file, and the mode that checks names also with another host."""
     path = [f"{it}.crt" for it in files.path(name)]
     files.join("bundle.crt", "unrelated.crt", *path[1:])
     files.join("with-root/.postgresql/root.crt", path[-1])
@@ -351,7 +396,6 @@ def cases_of(files: Certificates, name: str) -> Iterator[Case]:
     for mode in MODES[1:]:
         yield Case(f"sslmode={mode}", home="with-root")
     yield Case(f"sslmode=verify-full&sslrootcert={path[-1]}", host="127.0.0.1")
-    yield Case("sslrootcert=unrelated.crt", user="either")
 
 
 @pytest.mark.psql
@@ -435,6 +479,7 @@ SETTINGS = {
         "",
     ),
     Case("sslcert=impostor.crt&sslkey=impostor.key", user="either"): "refuses this process's certificate",
+    Case("sslrootcert=unrelated.crt", user="either"): "is not trusted",
     Case("sslmode=allow"): "expected disable, prefer",
     Case("", user="plain"): "use sslmode=disable",
     Case("sslmode=require&sslrootcert=absent.crt"): "absent.crt cannot be read",

@@ -42,13 +42,19 @@ pub(super) fn rejoin(title: Title, writer: i64) -> RawSql {
 ///
 /// NULL in `$7`, `$24` or `$25` keeps the stored value. The result is the number of changed rows, without those of the
 /// history. `$more` adds steps, and `$more_rows` adds their counts.
+///
+/// The writer's session lives long, so `condition` also looks up the server's present `synchronous_commit`, which
+/// setting it to NULL does. If that value waits for replicas, this commit uses it in place of the session's own.
 macro_rules! write_statement {
     ($more:literal, $more_rows:literal) => {
         concat!("\
 WITH condition AS ( \
     UPDATE head SET revision = $5, tag = $6, shard_count = coalesce($7, shard_count), \
         oplog_mark = coalesce($24, oplog_mark), oplog_location = coalesce($25, oplog_location) \
-    WHERE id = $1 AND owner = $2 AND writer = $3 AND revision = $4 RETURNING id \
+    WHERE id = $1 AND owner = $2 AND writer = $3 AND revision = $4 RETURNING id, ( \
+        SELECT set_config('synchronous_commit', CASE WHEN set_config('synchronous_commit', NULL, true) IN ('off', 'local') \
+            THEN own ELSE current_setting('synchronous_commit') END, true) \
+        FROM current_setting('synchronous_commit') AS own) \
 ), removed AS ( \
     DELETE FROM executors USING condition WHERE executors.cluster = condition.id AND executors.id = ANY($8) RETURNING 1 \
 ), executor AS ( \

@@ -169,12 +169,12 @@ impl PostgresRoster {
         Ok(removed.is_empty() && age <= silence)
     }
 
-    /// Why writes fail on a server that accepts them: a locked table or a full disk. A probe writes nothing, so only
-    /// this process's own failed writes show a full disk.
+    /// Why writes fail on a server that accepts them: a locked table, a full disk or row-level security. A probe writes
+    /// nothing, so only this process's own failed writes show the last two.
     fn obstacle(&self, probes: &[Probe]) -> Option<String> {
         let lock = probes.iter().find_map(|it| it.writable()?.lock.clone());
         let causes = self.database.server.causes.lasting();
-        let cause = causes.into_iter().find(|it| matches!(it, Cause::DiskFull | Cause::Locked));
+        let cause = causes.into_iter().find(|it| matches!(it, Cause::DiskFull | Cause::Locked | Cause::RowSecurity));
         let why = lock.or(cause.map(|it| it.to_string()))?;
         Some(format!("PostgreSQL: {why}"))
     }

@@ -244,7 +244,7 @@ pub(super) async fn look_up<T>(connection: &mut PgConnection, query: Query<'_, T
 where
     T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
 {
-    raw_sql("BEGIN; SET LOCAL lock_timeout = '5s'").execute(&mut *connection).await?;
+    raw_sql("BEGIN; SET LOCAL lock_timeout = '5s'; SET LOCAL row_security = off").execute(&mut *connection).await?;
     let rows = query.persistent(false).fetch_all(&mut *connection).await?;
     raw_sql("COMMIT").execute(connection).await.map(|_| rows)
 }

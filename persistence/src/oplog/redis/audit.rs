@@ -157,7 +157,8 @@ impl RedisAudit {
         let prefix = format!("leasehold:{cluster}:");
         let name = format!("Redis {}, cluster {cluster}", without_password(url));
         let schema = format!("{prefix}schema");
-        let place = Arc::new(Place { client, settings, name, schema });
+        // An audit acknowledges no write.
+        let place = Arc::new(Place { client, settings, name, schema, allows_unsynced: true });
 
         require_schema_key(&place).await?;
         let link = Link::new(Arc::clone(&place));
@@ -216,7 +217,7 @@ impl RedisAudit {
 /// Fails if the cluster has never stored anything here. This uses its own connection, because opening a `Link` would
 /// create the key `schema`, which is the key that this looks for.
 async fn require_schema_key(place: &Place) -> Result<(), Error> {
-    let Place { client, settings, name, schema } = place;
+    let Place { client, settings, name, schema, .. } = place;
     let limit = settings.connect_timeout;
     let config = AsyncConnectionConfig::new().set_connection_timeout(Some(limit)).set_response_timeout(Some(limit));
     let connected = client.last().get_multiplexed_async_connection_with_config(&config).await;

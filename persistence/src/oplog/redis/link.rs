@@ -28,6 +28,8 @@ pub(super) struct Place {
     pub name: String,
     /// The key of the layout's version.
     pub schema: String,
+    /// Whether a server that does not sync each write may be used.
+    pub allows_unsynced: bool,
 }
 
 impl Place {
@@ -136,7 +138,7 @@ impl Link {
         let client = self.place.client.fresh().await;
         let mut fresh = client.get_multiplexed_async_connection_with_config(&config).await?;
         let number = Cmd::new().arg("CLIENT").arg("ID").query_async::<i64>(&mut fresh).await?;
-        let (run, warnings) = server::inspect(&mut fresh).await?;
+        let (run, warnings) = server::inspect(&mut fresh, self.place.allows_unsynced).await?;
 
         // A restarted server has none of our calls under way, and may have given the old id to another client.
         if let Some((last, _)) = state.known.as_ref().filter(|(_, of)| *of == run) {

@@ -8,7 +8,7 @@
 //!
 //! # What Redis keeps
 //! An acknowledged write is only as durable as the server's settings make it. With `appendonly yes` and
-//! `appendfsync always` it is on disk, and anything less causes a warning when the store is opened.
+//! `appendfsync always` it is on disk, and anything less is refused unless the URL has `allow_unsynced=true`.
 //!
 //! Writes do not wait for replicas. A failover to a lagging replica loses acknowledged writes, and may bring an old
 //! record back. The same can happen if a restart loses the writes that were not yet synced to disk. Later owners get
@@ -116,13 +116,14 @@ impl RedisOplogStore {
     /// Needs a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when the URL or the credentials are wrong, when the server is in Cluster mode, evicts keys or
-    /// is too old, or when a newer build has written to it; [`Error::Unavailable`] otherwise.
+    /// [`Error::Invalid`] when the URL or the credentials are wrong, when the server is in Cluster mode, evicts keys,
+    /// does not sync each write or is too old, or when a newer build has written to it; [`Error::Unavailable`] otherwise.
     pub async fn open(url: &str, cluster: &ClusterName, settings: Settings) -> Result<Self, Error> {
         let client = trust::client(url, settings.ca_file.as_deref())?;
         let prefix = format!("leasehold:{cluster}:");
         let name = format!("Redis {}, cluster {cluster}", without_password(url));
-        let place = Arc::new(Place { client, settings, name, schema: format!("{prefix}schema") });
+        let schema = format!("{prefix}schema");
+        let place = Arc::new(Place { client, settings, name, schema, allows_unsynced: server::allows_unsynced(url) });
 
         let links: Vec<_> = (0..LINKS).map(|_| Arc::new(Link::new(Arc::clone(&place)))).collect();
         let mut warnings = Vec::new();

@@ -1,5 +1,5 @@
-//! Inspects a Redis server when a connection is made. A server that could break the fence is refused, and one that
-//! could lose acknowledged writes causes warnings.
+//! Inspects a Redis server when a connection is made. A server that could break the fence is refused. So is one that
+//! could lose acknowledged writes, unless the URL allows that.
 
 use crate::oplog::Warning;
 use redis::aio::MultiplexedConnection;
@@ -12,6 +12,14 @@ const OLDEST_VERSION: u32 = 7;
 
 /// The version of the layout of keys. A build refuses every version but its own.
 const SCHEMA: u32 = 4;
+
+/// The parameter of a URL by which an operator accepts a server that does not sync each write.
+const ALLOW_UNSYNCED: &str = "allow_unsynced=true";
+
+/// Whether `url` accepts a server that does not sync each write.
+pub(super) fn allows_unsynced(url: &str) -> bool {
+    url.rsplit_once('?').is_some_and(|(_, query)| query.split('&').any(|parameter| parameter == ALLOW_UNSYNCED))
+}
 
 /// Why a server is not used.
 pub(super) enum Unfit {
@@ -36,12 +44,37 @@ fn lines(info: &str) -> HashMap<&str, &str> {
 
 /// Refuses an unusable server. Otherwise returns its `run_id`, which changes when it restarts, and the warnings about
 /// its settings.
-pub(super) async fn inspect(connection: &mut MultiplexedConnection) -> Result<(String, Vec<Warning>), Unfit> {
+pub(super) async fn inspect(
+    connection: &mut MultiplexedConnection,
+    allows_unsynced: bool,
+) -> Result<(String, Vec<Warning>), Unfit> {
     let text: String = Cmd::new().arg("INFO").query_async(connection).await?;
     let info = lines(&text);
     check_server(&info)?;
-    let run = info.get("run_id").copied().unwrap_or_default().to_owned();
 
+    let warnings = read_settings(connection, &info).await?;
+    if !allows_unsynced && let Some(unsynced) = warnings.iter().find(|it| is_unsynced(it)) {
+        return Err(Unfit::Never(format!("{unsynced}, or accept the loss with ?{ALLOW_UNSYNCED} in the URL")));
+    }
+    Ok((info.get("run_id").copied().unwrap_or_default().to_owned(), warnings))
+}
+
+/// Whether `warning` says that the server answers before a write is on its disk.
+const fn is_unsynced(warning: &Warning) -> bool {
+    matches!(
+        warning,
+        Warning::RedisNoAppendOnly { .. }
+            | Warning::RedisAppendOnlyOff
+            | Warning::RedisFsync(_)
+            | Warning::RedisNoFsyncOnRewrite
+    )
+}
+
+/// Reads and checks the server's settings. Hosted servers often hide them, and then only `info` is known.
+async fn read_settings(
+    connection: &mut MultiplexedConnection,
+    info: &HashMap<&str, &str>,
+) -> Result<Vec<Warning>, Unfit> {
     let mut settings = HashMap::new();
     for name in ["appendonly", "appendfsync", "no-appendfsync-on-rewrite", "save", "maxmemory-policy"] {
         let asked: RedisResult<HashMap<String, String>> =
@@ -49,12 +82,17 @@ pub(super) async fn inspect(connection: &mut MultiplexedConnection) -> Result<(S
         match asked {
             Ok(found) => settings.extend(found),
             Err(error) if error.is_io_error() => return Err(error.into()),
-            Err(error) => return Ok((run, vec![Warning::SettingsUnreadable(error.to_string())])),
+            Err(error) => {
+                let mut warnings = vec![Warning::SettingsUnreadable(error.to_string())];
+                if info.get("aof_enabled") == Some(&"0") {
+                    warnings.push(Warning::RedisAppendOnlyOff);
+                }
+                return Ok(warnings);
+            }
         }
     }
 
-    let get = |name: &str| settings.get(name).cloned().unwrap_or_default();
-    Ok((run, check_settings(&get)?))
+    check_settings(&|name| settings.get(name).cloned().unwrap_or_default())
 }
 
 /// Refuses a server that has the wrong mode, version or role, or is still loading.

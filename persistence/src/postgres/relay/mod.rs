@@ -18,6 +18,7 @@ pub(super) use socket::Keepalives;
 pub(super) use tls::Tls;
 
 use super::pooler::Claim;
+use super::trust::Encryption;
 use rustls::pki_types::CertificateDer;
 use socket::Listener;
 use sqlx::ConnectOptions;
@@ -54,23 +55,49 @@ impl Relay {
     pub fn is_needed(&self, is_tcp: bool) -> bool {
         let is_needed_for_tcp = self.keepalives != Keepalives::default()
             || !self.tls.suits_driver()
-            || self.binding != ChannelBinding::Disable;
+            || self.binding == ChannelBinding::Require;
 
         (is_tcp && is_needed_for_tcp) || self.methods.is_some() || stringprep::saslprep(&self.password).is_err()
+    }
+
+    /// Whether a login over TCP would be bound to the server's certificate, if the server has one.
+    pub fn may_bind(&self) -> bool {
+        self.binding != ChannelBinding::Disable
+            && self.tls.policy.encryption != Encryption::Never
+            && !self.password.is_empty()
     }
 
     /// A connection to the server that `driver` names. A task of the current runtime serves it until either side
     /// closes.
     pub async fn connect(&self, driver: &PgConnectOptions, claim: Option<Arc<Claim>>) -> sqlx::Result<PgConnection> {
-        let host = driver.get_host();
         let port = driver.get_port();
-        let (mut server, certificate): Negotiated = match socket_folder(driver) {
+        let negotiated: Negotiated = match socket_folder(driver) {
             Some(folder) => (Box::new(UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await?), None),
-            None => self.connect_by_tcp(host, port).await?,
+            None => self.connect_by_tcp(driver.get_host(), port).await?,
         };
+        self.log_in(driver, negotiated, claim).await
+    }
 
+    /// As [`Self::connect`] over TCP, but leaves a server without TLS to the driver. A login there has nothing to be
+    /// bound to, and the relay would only slow each statement down.
+    pub async fn connect_if_encrypted(&self, driver: PgConnectOptions) -> sqlx::Result<PgConnection> {
+        let (server, certificate) = self.connect_by_tcp(driver.get_host(), driver.get_port()).await?;
+        if certificate.is_some() {
+            return self.log_in(&driver, (server, certificate), None).await;
+        }
+
+        drop(server);
+        driver.ssl_mode(PgSslMode::Disable).connect().await
+    }
+
+    async fn log_in(
+        &self,
+        driver: &PgConnectOptions,
+        (mut server, certificate): Negotiated,
+        claim: Option<Arc<Claim>>,
+    ) -> sqlx::Result<PgConnection> {
         // The driver logs in through the local socket, while the relay serves that login.
-        let listener = Listener::bind(port)?;
+        let listener = Listener::bind(driver.get_port())?;
         let local = driver.clone().socket(listener.folder()).ssl_mode(PgSslMode::Disable);
         let serve = async {
             let mut client = listener.accept().await?;

@@ -9,8 +9,7 @@ const SYSTEM: &str = "system";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Encryption {
     Never,
-    /// TLS is tried first. The connection falls back to plain TCP if the server has no TLS, or if its certificate is
-    /// refused.
+    /// TLS is used unless the server says that it has none.
     Preferred,
     Required,
 }

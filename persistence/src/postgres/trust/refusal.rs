@@ -77,12 +77,6 @@ fn refusal_in(error: &sqlx::Error) -> Option<&Refusal> {
     other.0.downcast_ref()
 }
 
-/// Whether our verifier has refused the server for a reason for which libpq would refuse it too.
-pub(crate) fn is_refused_by_libpq_too(error: &sqlx::Error) -> bool {
-    let Some(refusal) = refusal_in(error) else { return false };
-    !matches!(refusal, Refusal::NeedsDirectRoot | Refusal::NeedsAlternativeName | Refusal::Algorithm)
-}
-
 /// The cause and the cure, if `error` comes from a handshake that one side has refused.
 pub(crate) fn explain(error: &sqlx::Error) -> Option<String> {
     if let Some(refusal) = refusal_in(error) {

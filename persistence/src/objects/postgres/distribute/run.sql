@@ -2,6 +2,7 @@
 -- path has no other. The session keeps the plan. The settings are those of the store's own sessions, which no worker inherits.
 CREATE FUNCTION leasehold_partitions.run(number INTEGER, hash TEXT, statement TEXT, arguments TEXT[]) RETURNS SETOF record
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET lock_timeout = 2000 SET plan_cache_mode = force_generic_plan SET jit = off
+SET row_security = off
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET enable_mergejoin = off SET enable_nestloop = on AS $$
 DECLARE
     plan CONSTANT TEXT := hash || '_' || leasehold_partitions.hold_in_place(number);
@@ -11,9 +12,8 @@ BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'default_transaction_isolation must be read committed on each node';
     END IF;
-    IF current_setting('synchronous_commit') = 'off' THEN
-        ignored := set_config('synchronous_commit', 'on', true);
-    END IF;
+    -- The value is always set, so that a reload before the commit cannot change it.
+    ignored := set_config('synchronous_commit', coalesce(nullif(current_setting('synchronous_commit'), 'off'), 'on'), true);
     -- The setting spares the look at the view. A rollback removes the setting, and keeps the plan.
     IF current_setting('leasehold.' || plan, true) IS DISTINCT FROM 'prepared' THEN
         IF NOT EXISTS (SELECT FROM pg_prepared_statements WHERE name = plan) THEN
