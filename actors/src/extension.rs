@@ -190,6 +190,10 @@ pub trait Membership<L, R>: Send + Sync {
     /// Records how many partitions the objects database has, so that the leader keeps the shards of each together.
     fn declare_partitions(&self, count: usize);
 
+    /// Says why the database of objects must not be served from, or with `None` that it may. Meanwhile the process is
+    /// unfit, whatever the service says.
+    fn refuse_database(&self, why: Option<&str>);
+
     /// The metrics that the service can read.
     fn metrics(&self) -> MutexGuard<'_, Registry>;
 

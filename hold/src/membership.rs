@@ -111,14 +111,10 @@ impl Membership {
     }
 
     /// Joins the cluster. It connects to the store first, so that an application takes no shard if its store is
-    /// unreachable or is the wrong one.
+    /// unreachable.
     async fn join(&self, options: Options, relay: Relay) -> Result<Shards<Relay>, Error> {
         let store = match options.store {
-            Some(store) => {
-                // If `reach` fails, an option is wrong, which `start` reports below.
-                let cluster = options.builder.reach().ok();
-                Some(Connected::to(store, cluster).await?)
-            }
+            Some(store) => Some(Connected::to(store).await?),
             None => None,
         };
 

@@ -45,6 +45,8 @@ pub enum Command {
     WithOplogStore(OplogStoreRef, Box<Self>),
     /// Switches the cluster to the oplog store that this mark identifies. Refused while an executor is registered.
     SetOplogStore(StoreMark),
+    /// Records the mark of the database of objects, unless the cluster has one.
+    OfferDatabaseMark(StoreMark),
     /// Removes a life that has released all its shards.
     Deregister(ExecutorId),
     /// Removes lives whose lease has ended. Unknown ids are ignored.
@@ -288,6 +290,7 @@ impl Draft {
                 Ok(outcome)
             }
             Command::SetOplogStore(mark) => self.set_oplog_store(*mark),
+            Command::OfferDatabaseMark(mark) => Ok(self.state.offer_database_mark(*mark)),
             Command::Deregister(id) => match self.remove(&[*id], Cause::Deregistered) {
                 Outcome::Changed => Ok(Outcome::Changed),
                 Outcome::Unchanged => Err(Refusal::UnknownExecutor),

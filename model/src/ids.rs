@@ -103,8 +103,8 @@ macro_rules! uuid_id {
 }
 
 uuid_id! {
-    /// Identifies an oplog store. It is drawn when the store is first opened and kept inside it, so a restored backup
-    /// has the same one.
+    /// Identifies an oplog store or a database of objects. It is drawn when the store is first used and kept inside it,
+    /// so a restored backup has the same one.
     StoreMark
 }
 

@@ -62,6 +62,7 @@ pub mod backoff;
 pub mod command;
 pub mod commits;
 pub mod contact;
+mod database_mark;
 mod deadlines;
 mod departures;
 pub mod election;

@@ -15,6 +15,7 @@ mod table;
 
 pub use table::Table;
 
+use crate::database_mark::DatabaseMark;
 use crate::departures::{Forgotten, LifeDrain};
 use crate::ids::ExecutorId;
 use crate::quota::Ledger;
@@ -180,6 +181,7 @@ pub(crate) struct Records {
     pub(crate) pins: Table<Pin>,
     pub(crate) pauses: Table<Pause>,
     pub(crate) parked: Table<Parked>,
+    pub(crate) database_mark: Table<DatabaseMark>,
     /// Records of tables that only a newer manager knows. They stay as they are.
     unknown: Arc<BTreeMap<String, String>>,
     pub(crate) members: crate::membership::Members,
@@ -203,6 +205,7 @@ impl ClusterState {
         self.records.pins = Table::load(stored)?;
         self.records.pauses = Table::load(stored)?;
         self.records.parked = Table::load(stored)?;
+        self.records.database_mark = Table::load(stored)?;
         self.records.members = crate::membership::Members::load(stored)?;
 
         // Each table has taken its records out of `stored`. The rest belong to tables of a newer manager.
@@ -239,6 +242,7 @@ impl Records {
         changes.add(&before.pins, &self.pins);
         changes.add(&before.pauses, &self.pauses);
         changes.add(&before.parked, &self.parked);
+        changes.add(&before.database_mark, &self.database_mark);
         changes.add(&before.members.gateways, &self.members.gateways);
         changes.add(&before.members.tunnels, &self.members.tunnels);
 

@@ -6,7 +6,6 @@ use crate::hangs::watcher;
 use crate::{Error, Store};
 use futures::future::BoxFuture;
 use leasehold_actors::extension::{ShardsExt, options_from_env};
-use leasehold_objects_calls::refuse_other_store;
 use leasehold_objects_storage::{self as storage, Settings};
 use leasehold_shards::{Handler, Shards};
 use std::fmt;
@@ -116,18 +115,12 @@ impl Database {
     /// Starts the store for the objects of `shards`. It runs until the process leaves the cluster. Call it only once
     /// for each `shards`. Do not drop `shards`, because the store alone does not keep the process in the cluster.
     ///
+    /// While the database is not the one that the cluster remembers, this process is unfit and serves no object.
+    ///
     /// # Errors
-    /// The namespace has data of another shard count, or the database has gone away. If the other executors use another
-    /// database, this process also leaves the cluster.
+    /// The namespace has data of another shard count, or the database has gone away.
     pub async fn start<H: Handler>(self, shards: &Shards<H>) -> Result<Store, Error> {
         let own = shards.membership();
-        let checked = refuse_other_store(&self.reached, own.reach(), Some(own.executor())).await;
-        if let Err(why) = checked {
-            shards.unfit(&why);
-            shards.leave().await.unwrap_or_else(|error| tracing::warn!(%error, "the cluster was not left in order"));
-            return Err(why);
-        }
-
         let settings = self.reached.settings().clone();
         let storage = self.reached.start(&own).await?;
         let store = Store::start(storage, own.clone(), self.cache);

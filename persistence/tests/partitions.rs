@@ -17,7 +17,8 @@ use sqlx::{Connection, PgConnection};
 use std::sync::Arc;
 
 const EMPTY: &str = "TRUNCATE shards, objects, results, lives, \
-     ended_lives, stored_entries, messages, outcomes, begun_work, crash_marks, inbox, namespaces, secrets, breakers";
+     ended_lives, stored_entries, messages, outcomes, begun_work, crash_marks, inbox, namespaces, secrets, breakers, \
+     database_marks";
 
 /// Its URL.
 async fn empty_database() -> (String, Option<Postgres>) {

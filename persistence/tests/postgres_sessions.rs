@@ -288,7 +288,9 @@ async fn a8_commits_of_a_manager_follow_a_reload_but_never_to_off() {
 #[tokio::test]
 async fn a8_row_level_security_fails_every_store_by_name_until_its_cure_is_followed() {
     let (server, url) = with_set_role();
-    for (schema, table) in [("leasehold", "head"), ("leasehold_oplogs", "clusters"), ("leasehold_objects", "namespaces")] {
+    for (schema, table) in
+        [("leasehold", "head"), ("leasehold_oplogs", "clusters"), ("leasehold_objects", "namespaces")]
+    {
         try_store(schema, &url).await.unwrap();
         end_sessions(&server);
 

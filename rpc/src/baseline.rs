@@ -221,6 +221,13 @@ impl ManagerService for BareServer {
         absent()
     }
 
+    async fn agree_on_database(
+        &self,
+        _: Request<wire::AgreeOnDatabaseRequest>,
+    ) -> Result<Response<wire::AgreeOnDatabaseResponse>, Status> {
+        absent()
+    }
+
     async fn get_history(
         &self,
         _: Request<wire::GetHistoryRequest>,

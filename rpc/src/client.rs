@@ -6,7 +6,7 @@ use crate::api::ExecutorApi;
 use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
 use crate::channel::{Channel, Sent, Tracked};
 use crate::invoker::Invoker;
-use crate::manager::{Manager, Pushes};
+use crate::manager::{DATABASE_MARKS, Manager, Pushes};
 use crate::routing::{LastRouting, Updates};
 use crate::security::client::Relayed;
 use crate::security::peer::PeerCredential;
@@ -37,7 +37,7 @@ use leasehold_model::{Address, AgentId, ExecutorId, ExecutorName, InvalidValue, 
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 /// Sends one request by `call` and waits for at most `within`.
 pub(crate) async fn send<Q, A, F>(
@@ -263,6 +263,21 @@ impl Manager for ManagerClient {
         let message = wire::SetOplogStoreRequest { mark: mark.as_bytes().to_vec() };
         let call = move |request| async move { client.set_oplog_store(request).await };
         send(message, self.deadline, call).await.map(drop)
+    }
+
+    async fn agree_on_database(&self, offered: Option<StoreMark>) -> Result<Option<StoreMark>, CallError> {
+        let mut client = self.client.clone();
+        let message = wire::AgreeOnDatabaseRequest { offered: encode::mark(offered) };
+        let call = move |request| async move {
+            // A manager of 0.1.7 answers with a bare UNIMPLEMENTED, which would count as an unknown outcome.
+            match client.agree_on_database(request).await {
+                Err(status) if status.code() == Code::Unimplemented => {
+                    Err(status::refused(&Refusal::UnknownMethod { what: DATABASE_MARKS.to_owned() }))
+                }
+                answer => answer,
+            }
+        };
+        decode::mark("mark", send(message, self.deadline, call).await?.mark.as_deref()).map_err(unusable)
     }
 
     async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {

@@ -20,6 +20,9 @@ use leasehold_model::steering::Steer;
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use std::sync::Arc;
 
+/// What a manager lacks that does not know `AgreeOnDatabase`.
+pub(crate) const DATABASE_MARKS: &str = "the mark of the database of objects";
+
 /// The stream of `FollowShards`. Each item is the whole set of shards that the executor is to hold.
 pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
 
@@ -166,6 +169,12 @@ pub trait Manager: Send + Sync + 'static {
     /// `SetOplogStore`: moves the cluster to the oplog store with this mark. Refused while an executor is registered.
     async fn set_oplog_store(&self, _mark: StoreMark) -> Result<(), CallError> {
         Err(unknown_method("setting the oplog store"))
+    }
+
+    /// `AgreeOnDatabase`: the mark of the cluster's database of objects. A cluster that has none first commits the
+    /// `offered` one. A manager of 0.1.7 refuses with `UNKNOWN_METHOD`.
+    async fn agree_on_database(&self, _offered: Option<StoreMark>) -> Result<Option<StoreMark>, CallError> {
+        Err(unknown_method(DATABASE_MARKS))
     }
 
     /// `GetQuotas`: with a name, returns that quota and the executors that hold parts of it. Without a name, returns

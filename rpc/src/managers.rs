@@ -612,6 +612,10 @@ impl Manager for Managers {
         self.of_all(|manager| async move { manager.set_oplog_store(mark).await }).await
     }
 
+    async fn agree_on_database(&self, offered: Option<StoreMark>) -> Result<Option<StoreMark>, CallError> {
+        self.of_all(|manager| async move { manager.agree_on_database(offered).await }).await
+    }
+
     async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
         let query = &query;
         self.of_all(|manager| async move { manager.history(query.clone()).await }).await

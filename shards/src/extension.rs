@@ -231,6 +231,10 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
         self.0.host.member.partitions.send_replace(u32::try_from(count).ok().and_then(NonZeroU32::new));
     }
 
+    fn refuse_database(&self, why: Option<&str>) {
+        self.0.host.member.refuse_database(why);
+    }
+
     fn declare(&self, kind: &str) {
         let mut kinds = lock(&self.0.host.member.kinds);
         if kinds.len() < MAX_KINDS && !kinds.contains(kind) {

@@ -68,6 +68,8 @@ pub(crate) struct Member {
     pub(crate) executors_changed: Notify,
     /// Why the service has declared itself unfit, if it has.
     pub(crate) unfit: watch::Sender<Option<String>>,
+    /// Why the database of objects is refused, if it is. That makes the process unfit too.
+    database_refusal: Mutex<Option<String>>,
     /// Whether the unit has yet to admit this process. Until then, the process is unfit.
     pub(crate) awaits_admission: AtomicBool,
     /// Why the unit has ordered this process to step aside, if it has. That makes the process unfit too.
@@ -176,6 +178,7 @@ impl Member {
             changed: Notify::new(),
             executors_changed: Notify::new(),
             unfit: watch::Sender::new(None),
+            database_refusal: Mutex::default(),
             awaits_admission: AtomicBool::new(false),
             aside: watch::Sender::new(None),
             calls_early: SetOnce::new(),
@@ -234,10 +237,22 @@ impl Member {
         if own_reason.is_some() {
             return own_reason.clone();
         }
+        if let Some(why) = &*lock(&self.database_refusal) {
+            return Some(why.clone());
+        }
         if self.awaits_admission.load(Ordering::Acquire) {
             return Some(NOT_ADMITTED.to_owned());
         }
         self.aside.borrow().clone()
+    }
+
+    /// Records why the database of objects is refused, or that it is not.
+    pub(crate) fn refuse_database(&self, why: Option<&str>) {
+        // The lease thread wakes at a change, and then reads `why_unfit` again.
+        self.unfit.send_if_modified(|_| {
+            let before = std::mem::replace(&mut *lock(&self.database_refusal), why.map(str::to_owned));
+            before.as_deref() != why
+        });
     }
 
     /// Records that the unit lets this process take shards.

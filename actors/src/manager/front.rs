@@ -18,6 +18,7 @@ use leasehold_model::history::{Entry, Query};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::ShardExplanation;
 use leasehold_model::plan::{Preview, Question};
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::problem::ObjectName;
 use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
@@ -31,7 +32,7 @@ use leasehold_rpc::greeting::Greeter;
 use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::{LastRouting, Updates};
 use leasehold_rpc::witness::Witnesses;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 /// A leadership of this process.
@@ -90,6 +91,8 @@ pub struct ManagerFront {
     witness: Option<Arc<Witness>>,
     table: KeptTable,
     unit: Option<Arc<dyn HostingUnit>>,
+    /// The mark of the database of objects that this process has last answered with.
+    database_mark: Arc<Mutex<Option<StoreMark>>>,
 }
 
 impl ManagerFront {
@@ -103,6 +106,7 @@ impl ManagerFront {
             witness: None,
             table: KeptTable::default(),
             unit: None,
+            database_mark: Arc::default(),
         }
     }
 
@@ -260,6 +264,17 @@ impl Manager for ManagerFront {
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
         self.leadership()?.handle.set_oplog_store(mark).await
+    }
+
+    async fn agree_on_database(&self, offered: Option<StoreMark>) -> Result<Option<StoreMark>, CallError> {
+        // If the store was emptied together with the objects, an executor that has started since knows no mark. So this
+        // process writes back the one that it knows.
+        let known = *self.database_mark.lock().unwrap_or_else(abort_or_recover);
+        let agreed = self.leadership()?.handle.agree_on_database(known.or(offered)).await?;
+        if agreed.is_some() {
+            *self.database_mark.lock().unwrap_or_else(abort_or_recover) = agreed;
+        }
+        Ok(agreed)
     }
 
     async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {

@@ -4,7 +4,7 @@ use super::current_leader::{CurrentLeader, LeaderAccess};
 use super::history::{LOADING, Recorded, SharedHistory};
 use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, ReportReachability};
-use super::leader::objects::RetryObject;
+use super::leader::objects::{OfferDatabaseMark, RetryObject};
 use super::leader::placement::{AskPreviewer, SteerPlacement};
 use super::leader::polling::AwaitYield;
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
@@ -324,6 +324,18 @@ impl Manager for ManagerHandle {
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
         let _permit = self.take_permit()?;
         self.ask(|reply| SetOplogStore(mark, reply)).await
+    }
+
+    async fn agree_on_database(&self, offered: Option<StoreMark>) -> Result<Option<StoreMark>, CallError> {
+        // A stored mark never changes, so the published state is as good as the leader's.
+        let stored = || self.published().state.database_mark();
+        if let Some(mark) = offered
+            && stored().is_none()
+        {
+            let _permit = self.take_permit()?;
+            self.ask(|reply| OfferDatabaseMark { mark, reply }).await?;
+        }
+        Ok(stored())
     }
 
     async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {

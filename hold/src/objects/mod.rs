@@ -14,8 +14,7 @@ use crate::Error;
 use crate::connection::Connection;
 use crate::protocol::Reply;
 use drops::SpeakingTime;
-use leasehold_actors::extension::Reach;
-use leasehold_objects_calls::{Calls, refuse_other_store};
+use leasehold_objects_calls::Calls;
 use leasehold_objects_storage::strikes::{Culprit, store_strike};
 use leasehold_objects_storage::{AnyShards, Database, Settings, Storage};
 use server::{Arrival, Server};
@@ -63,16 +62,11 @@ pub(crate) struct Connected {
 }
 
 impl Connected {
-    pub(crate) async fn to(store: Settings, cluster: Option<Reach>) -> Result<Self, Error> {
+    pub(crate) async fn to(store: Settings) -> Result<Self, Error> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("objects").enable_all().build();
         let thread = Thread(Some(runtime.map_err(|error| Error::Failed(format!("no thread for the store: {error}")))?));
 
-        let connect = async move {
-            let database = store.connect().await?;
-            refuse_other_store(&database, cluster, None).await?;
-            Ok(database)
-        };
-        Ok(Self { database: thread.run(connect).await?, thread })
+        Ok(Self { database: thread.run(store.connect()).await?, thread })
     }
 
     /// Begins to serve the objects of `shards`.
@@ -80,9 +74,6 @@ impl Connected {
         let Self { database, thread } = self;
         let (connections, arriving) = mpsc::channel(MAX_ARRIVING);
         let start = async move {
-            // The store is checked again, because there may have been no leader to ask before the join.
-            refuse_other_store(&database, shards.reach(), Some(shards.executor())).await?;
-
             let storage = database.start(&shards).await?;
             let speaking = SpeakingTime::default();
             let restores = storage.restores();

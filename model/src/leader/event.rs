@@ -155,6 +155,8 @@ pub enum Event {
     RetryObject(RequestId, ObjectName),
     /// An operator moves the cluster to the oplog store with this mark.
     SetOplogStore(RequestId, StoreMark),
+    /// An executor offers the mark of its database of objects, for a cluster that has none.
+    OfferDatabaseMark(RequestId, StoreMark),
     /// The store answered [`Effect::Confirm`].
     Confirmed(Confirmation),
     /// This witness answered [`Effect::Poll`].

@@ -76,6 +76,7 @@ fn losers(state: &ClusterState, command: &Command) -> Vec<ExecutorId> {
         Command::RaiseEpoch { shard, .. } => Vec::from_iter(state.shard(*shard).and_then(|row| row.state.owner())),
         Command::Deregister(id) => vec![*id],
         Command::SetOplogStore(_)
+        | Command::OfferDatabaseMark(_)
         | Command::ConfirmRelease { .. }
         | Command::Members(_)
         | Command::Quota(_)

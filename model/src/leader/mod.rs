@@ -324,6 +324,9 @@ impl Leader {
             Event::SetOplogStore(request, mark) => {
                 self.commit(Purpose::Answer(request), vec![Command::SetOplogStore(mark)], out);
             }
+            Event::OfferDatabaseMark(request, mark) => {
+                self.commit(Purpose::Answer(request), vec![Command::OfferDatabaseMark(mark)], out);
+            }
             Event::Confirmed(confirmation) => self.on_confirmed(now, confirmation, out),
             Event::Polled(id, witness, answer) => self.on_polled(now, id, witness, &answer, out),
             Event::Gateway(request, call, key_hash) => self.on_gateway(now, request, call, key_hash, out),
@@ -358,6 +361,7 @@ impl Leader {
             | Event::RetryObject(request, _)
             | Event::Steer { request, .. }
             | Event::SetOplogStore(request, _)
+            | Event::OfferDatabaseMark(request, _)
             | Event::SetDraining { request, .. } => {
                 out.push(Effect::Reply(request, Reply::Refused(Refusal::NotLeader { leader: None })));
             }

@@ -29,7 +29,6 @@ mod outcome;
 mod owner;
 mod plain_text;
 mod secret;
-mod split;
 mod tasks;
 mod wire;
 
@@ -42,7 +41,6 @@ pub use outcome::{NOT_FOUND_CODE, Outcome, is_too_large_outcome};
 pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
 pub use plain_text::plain_text_check;
 pub use secret::{SecretSource, stored_secret};
-pub use split::refuse_other_store;
 pub use tasks::{Attempt, StopReason, TaskDefinition, Tasks};
 pub use wire::{
     Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operation, OutputRead, Query, RunningTurn, State,
@@ -97,10 +95,6 @@ impl Calls {
         let listen = Arc::clone(&owner.watches).listen();
         let work = futures::future::join3(Arc::clone(&outbox).run(), Arc::clone(&owner).wake_after_restores(), listen);
         tokio::spawn(futures::future::select(work.boxed(), shards.left()));
-        tokio::spawn(futures::future::select(
-            split::report_other_store(Arc::clone(storage), shards.clone()).boxed(),
-            shards.left(),
-        ));
 
         Arc::new(Self { storage: Arc::clone(storage), secret, owner, client, outbox, tasks })
     }

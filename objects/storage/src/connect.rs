@@ -144,7 +144,7 @@ impl Database {
             )));
         }
 
-        let storage = Storage::start(store, namespace.into(), &settings, shards);
+        let storage = Storage::start(store, namespace.into(), &settings, shards).await;
         if looks_for_restores {
             tokio::spawn(select(Arc::clone(&storage).look_for_restores().boxed(), shards.left()));
         }

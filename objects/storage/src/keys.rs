@@ -1,5 +1,6 @@
 //! Lists the keys of a kind. Any process can do that, because it needs no shard.
 
+use crate::database_mark::MarkGuard;
 use crate::{Error, Storage, limits, shard};
 use leasehold_persistence::objects::Error as StoreError;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ impl Storage {
     /// The first `limit` keys of `kind` after `after`, in byte order.
     ///
     /// # Errors
-    /// A field is wrong, or the database was away until the deadline.
+    /// A field is wrong, the database is not the cluster's, or it was away until the deadline.
     pub async fn keys(
         &self,
         kind: &str,
@@ -18,6 +19,9 @@ impl Storage {
         deadline: Instant,
     ) -> Result<Vec<Arc<str>>, Error> {
         limits::check_listing(kind, after, limit)?;
+        if let Some(mismatch) = self.mark_guard.as_ref().and_then(MarkGuard::mismatch) {
+            return Err(Error::StoreUnavailable(format!("the keys of {kind} cannot be read: {mismatch}")));
+        }
 
         let mut why = "the database has not answered".to_owned();
         let mut failures = 0;

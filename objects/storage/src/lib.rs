@@ -16,6 +16,7 @@
 //! | --- | --- |
 //! | is unavailable, or the row is locked | Tries again until the deadline. |
 //! | has another fence | Acquires the shard again. If another owner is recorded, the shard is lost. For missing writes, see `restores`. |
+//! | is not this cluster's | Waits for a fence in vain. See `database_mark`. |
 //! | has another version of the row, or refuses a value | Fails. The rest of its batch is not affected. |
 //! | has failed over to another server | Acquires the shard again, and checks that the new server has the commit's base. |
 //! | does not answer a write | Acquires a new generation, so that the write cannot land later. Then it looks the write up, and repeats it if need be. |
@@ -27,6 +28,7 @@ mod breaker;
 mod causes;
 mod clock;
 mod connect;
+mod database_mark;
 mod draft;
 mod due;
 pub mod entries;
@@ -62,12 +64,13 @@ pub use leasehold_persistence::objects::evidence::{ErrorReport, Evidence};
 pub use leasehold_persistence::objects::messages::Routine;
 pub use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Row, Stamp};
 pub use marks::{Ending, MessageMark, RETRIED};
-pub use partitions::recorded_epochs;
 pub use timetable::Timetable;
 
 use alarms::Schedule;
 use batches::Batches;
+use database_mark::MarkGuard;
 use failing_alarms::FailingAlarms;
+use futures::future::OptionFuture;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::Membership;
 use leasehold_persistence::objects::entries::PageRead;
@@ -99,6 +102,8 @@ pub struct Storage {
     makes_secret: bool,
     /// The shards of this process, by number and epoch. Each stays until its lease is over.
     shards: Mutex<BTreeMap<(u32, u64), Arc<Shard>>>,
+    /// `None` in a testkit.
+    mark_guard: Option<MarkGuard>,
     acquisitions: Batches<Fence>,
     reads: Batches<Read>,
     pages: Batches<PageRead>,
@@ -124,9 +129,16 @@ pub struct Storage {
 }
 
 impl Storage {
-    fn start(store: Arc<dyn ObjectStore>, namespace: Arc<str>, settings: &Settings, shards: &AnyShards) -> Arc<Self> {
+    async fn start(
+        store: Arc<dyn ObjectStore>,
+        namespace: Arc<str>,
+        settings: &Settings,
+        shards: &AnyShards,
+    ) -> Arc<Self> {
         shards.declare_partitions(store.partitions().len());
+        let mark_guard = MarkGuard::start(&store, &namespace, shards).await;
         let storage = Arc::new(Self {
+            mark_guard,
             acquisitions: Batches::start(&store, &namespace),
             reads: Batches::start(&store, &namespace),
             pages: Batches::start(&store, &namespace),
@@ -171,6 +183,7 @@ impl Storage {
                 () = causes::report_refusals(&*own.store, &report) => {}
                 () = causes::report_clock(&*own.store, &report) => {}
                 () = own.sweep() => {}
+                Some(()) = OptionFuture::from(own.mark_guard.as_ref().map(MarkGuard::run)) => {}
                 never = own.follow_holds(&shards) => match never {},
             }
         });

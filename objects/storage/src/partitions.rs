@@ -5,13 +5,13 @@
 
 use crate::restores::Checks;
 use crate::{Storage, StoreError};
-use futures::future::{BoxFuture, join_all, try_join_all};
+use futures::future::{BoxFuture, join_all};
 use leasehold_persistence::objects::ObjectStore;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// Once a partition has been away this long, its requests are refused at once. Waiting ones would fill the memory that
 /// the requests of all partitions share.
@@ -27,18 +27,6 @@ pub(crate) fn stores(store: &Arc<dyn ObjectStore>) -> &[Arc<dyn ObjectStore>] {
 /// Picks the value for `shard` from `all`, which has one for each partition.
 pub(crate) fn of_shard<T>(all: &[T], shard: u32) -> &T {
     &all[shard as usize % all.len()]
-}
-
-/// Each shard that has a record in any partition, with its epoch.
-///
-/// # Errors
-/// A partition has not answered.
-pub async fn recorded_epochs(store: &Arc<dyn ObjectStore>, namespace: &str) -> Result<Vec<(u32, u64)>, StoreError> {
-    if store.partitions().is_empty() {
-        return store.epochs(namespace).await;
-    }
-    let all = timeout(EPOCHS_WITHIN, try_join_all(store.partitions().iter().map(|it| it.epochs(namespace)))).await;
-    Ok(all.map_err(|_| StoreError::Unavailable("a partition has not answered".to_owned()))??.concat())
 }
 
 pub(crate) struct Partition {

@@ -87,6 +87,12 @@ impl Storage {
 
             let shards = self.shards_in(partition);
             let failure = self.check_all(partition, &shards).await;
+            if failure.is_some()
+                && let Some(guard) = &self.mark_guard
+            {
+                guard.doubt();
+            }
+
             let is_refused = self.store.refuses_password().await;
             let reporting_lease = shards.first().map(|shard| &shard.lease);
             outage.note_password(if is_refused { reporting_lease } else { None });

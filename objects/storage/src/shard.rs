@@ -190,8 +190,13 @@ impl Shard {
         let mut failures = 0;
         *lock(&self.failure) = None;
         loop {
-            let answer =
-                storage.acquisitions.call(fence.shard, fence.clone(), Some(&self.lease), storage.deadline()).await;
+            let acquire = async {
+                storage.acquisitions.call(fence.shard, fence.clone(), Some(&self.lease), storage.deadline()).await
+            };
+            let answer = match &storage.mark_guard {
+                Some(guard) => guard.acquire(acquire).await,
+                None => acquire.await,
+            };
             let is_outage = matches!(answer, Err(Error::Unavailable(_) | Error::Unknown(_)));
             self.meets_outage.store(is_outage, Ordering::Release);
 

@@ -2,10 +2,12 @@
 #![allow(clippy::unwrap_used, missing_docs, reason = "tests")]
 
 use crate::objects::Written::{Applied, Conflict, OtherFence};
+use crate::objects::database_mark::IfMarked;
 use crate::objects::marks::{Entry, Marked, Scope, Survey, Work};
 use crate::objects::{
     Acquired, Change, Commit, Encoded, Fence, Found, ObjectId, ObjectStore, Read, Row, Wanted, Write, Written,
 };
+use leasehold_model::StoreMark;
 
 /// Makes a tokio test of every conformance test. The argument gives an empty store, and what must live as long.
 #[macro_export]
@@ -22,6 +24,7 @@ macro_rules! object_store_conformance {
             k7_marks_need_the_fence_and_a_watched_key,
             k7_watching_pages_through_equal_times_and_keeps_marks,
             k12_a_record_counts_batches_and_generations_and_refuses_an_owner_that_has_counted_more,
+            a7_a_namespace_keeps_its_first_mark_until_that_is_replaced,
         }
         $crate::effects_conformance!($open);
     };
@@ -263,4 +266,20 @@ pub async fn k12_a_record_counts_batches_and_generations_and_refuses_an_owner_th
     for (epoch, generation, writes) in [(5, 1, 2), (5, 2, 3), (5, 2, 3), (5, 4, 0), (5, 4, 0), (5, 5, 1), (6, 1, 0)] {
         assert_eq!(acquire(store, Fence { epoch, generation, ..counted(0, 9) }).await, Acquired::Yes { writes });
     }
+}
+
+pub async fn a7_a_namespace_keeps_its_first_mark_until_that_is_replaced(store: &dyn ObjectStore) {
+    let [first, second] = [1, 2].map(StoreMark::from_u128);
+    assert_eq!(store.database_mark(NAMESPACE).await, Ok(None));
+    assert_eq!(store.store_database_mark(NAMESPACE, first, IfMarked::Keep).await, Ok(first));
+    assert_eq!(store.store_database_mark(NAMESPACE, second, IfMarked::Keep).await, Ok(first));
+    assert_eq!(store.database_mark("other").await, Ok(None));
+    assert_eq!(store.store_database_mark(NAMESPACE, second, IfMarked::Replace).await, Ok(second));
+    assert_eq!(store.database_mark(NAMESPACE).await, Ok(Some(second)));
+
+    acquire(store, fence(0, 5)).await;
+    assert_eq!(store.has_objects(NAMESPACE).await, Ok(false));
+    write(store, [commit("a", 0, save("1"))]).await;
+    assert_eq!(store.has_objects(NAMESPACE).await, Ok(true));
+    assert_eq!(store.has_objects("other").await, Ok(false));
 }

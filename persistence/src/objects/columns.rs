@@ -8,7 +8,8 @@ use super::entries::Logs;
 use super::evidence::Evidence;
 use super::messages::{Message, Note, Pair, Routine, Waiting};
 use super::tasks::{Task, TaskChange};
-use super::{Alarm, Change, Encoded, Fence, Found, ObjectId, Row, Wanted};
+use super::{Alarm, Change, Encoded, Error, Fence, Found, ObjectId, Row, Wanted};
+use leasehold_model::StoreMark;
 use std::sync::Arc;
 
 /// The column `generation` packs two numbers. The low `WRITES_BITS` bits are the fence's count of writes, and the bits
@@ -245,6 +246,21 @@ pub(super) const BREAKERS: &str = "SELECT kind, method, state FROM breakers WHER
 /// the old state. Returns a row if it has stored the new one.
 pub(super) const SWAP_BREAKER: &str = "INSERT INTO breakers AS b VALUES ($1, $2, coalesce($3, ''), $4) \
      ON CONFLICT (namespace, kind, method) DO UPDATE SET state = excluded.state WHERE b.state = $5 RETURNING 1";
+
+/// The mark of the namespace $1.
+pub(super) const DATABASE_MARK: &str = "SELECT mark FROM database_marks WHERE namespace = $1";
+
+/// Gives the namespace $1 the mark $2, if it has none or $3 is true. Returns the mark that it has then.
+pub(super) const STORE_DATABASE_MARK: &str = "INSERT INTO database_marks AS m VALUES ($1, $2) \
+     ON CONFLICT (namespace) DO UPDATE SET mark = CASE WHEN $3 THEN $2 ELSE m.mark END RETURNING mark";
+
+/// Returns one row if the namespace $1 has any object.
+pub(super) const ANY_OBJECT: &str = "SELECT 1 FROM objects WHERE namespace = $1 ORDER BY kind, key LIMIT 1";
+
+/// Decodes the column `mark`.
+pub(super) fn database_mark(text: &str) -> Result<StoreMark, Error> {
+    text.parse().map_err(|error| Error::Invalid(format!("database_marks.mark: {error}")))
+}
 
 /// Decodes a row of [`BREAKERS`]. The breaker of a kind's alarms is stored with an empty method.
 pub(super) fn breaker(row: (String, String, String)) -> (Routine, String) {

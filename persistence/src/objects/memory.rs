@@ -1,5 +1,6 @@
 //! Objects in memory, for tests. It can lose answers and deliver writes late.
 
+mod database_mark;
 mod effects;
 mod inbox;
 mod marks;
@@ -14,6 +15,7 @@ use super::{
     SecretChange, Wanted, Write, Written,
 };
 use async_trait::async_trait;
+use leasehold_model::StoreMark;
 use leasehold_model::poison::abort_or_recover;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -69,6 +71,7 @@ type Alarms = BTreeMap<(i64, Arc<str>), Alarm>;
 #[derive(Default)]
 struct Namespace {
     shard_count: Option<u32>,
+    database_mark: Option<StoreMark>,
     fences: BTreeMap<u32, Fence>,
     objects: BTreeMap<ObjectId, Stored>,
     /// An index of the alarms of `objects`, by kind and shard.

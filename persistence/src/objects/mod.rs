@@ -9,6 +9,7 @@
 
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 mod columns;
+pub mod database_mark;
 pub mod effects;
 pub mod entries;
 pub mod evidence;
@@ -387,6 +388,7 @@ pub enum Error {
 #[async_trait]
 pub trait ObjectStore:
     marks::MarkStore
+    + database_mark::DatabaseMarkStore
     + entries::EntryStore
     + messages::MessageStore
     + operations::OperationStore

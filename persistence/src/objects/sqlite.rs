@@ -3,6 +3,7 @@
 //! Only one transaction writes at a time, so a commit simply checks its conditions and then applies its changes,
 //! statement by statement. A process has one connection for writes and one for reads.
 
+mod database_mark;
 mod effects;
 mod entries;
 pub(super) mod inspect;
@@ -108,6 +109,7 @@ pub(super) struct SqliteObjectStore {
     marks: LateTables,
     effects: LateTables,
     breakers: LateTables,
+    database_marks: LateTables,
     task_column: LateTables,
 }
 
@@ -138,6 +140,7 @@ impl SqliteObjectStore {
             marks: LateTables::default(),
             effects: LateTables::default(),
             breakers: LateTables::default(),
+            database_marks: LateTables::default(),
             task_column: LateTables::default(),
         })
     }

@@ -3,8 +3,10 @@
 use super::database::{Backend, Database};
 use super::reads::Allowance;
 use super::rows::{BUSY_KEY, EXPIRED, FAILING, NOW, OVERDUE, SHARDS};
+use leasehold_model::StoreMark;
 use leasehold_persistence::conformance::effects::{log, message, sends, timer, whole, with};
 use leasehold_persistence::conformance::objects::{NAMESPACE, commit, fence, save};
+use leasehold_persistence::objects::database_mark::IfMarked;
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_persistence::objects::entries::{Collection, PageRead};
 use leasehold_persistence::objects::inbox::Received;
@@ -61,6 +63,10 @@ async fn shards(database: &Database) {
     database.measure("register", store.register(NAMESPACE, SHARDS)).await;
     database.measure("acquire", store.acquire(NAMESPACE, &Vec::from_iter(&fences))).await;
     database.measure("epochs", store.epochs(NAMESPACE)).await;
+    let mark = store.store_database_mark(NAMESPACE, StoreMark::from_u128(1), IfMarked::Keep);
+    database.measure("store_database_mark", mark).await;
+    database.measure("database_mark", store.database_mark(NAMESPACE)).await;
+    database.measure("has_objects", store.has_objects(NAMESPACE)).await;
     database.measure("now_ms", store.now_ms()).await;
     database.measure("reach", store.reach()).await;
 }

@@ -157,6 +157,11 @@ pub(crate) fn managers(wire: wire::ListManagersResponse) -> Decoded<Vec<Address>
     wire.addresses.into_iter().map(|address| Address::new(address).called("addresses")).collect()
 }
 
+/// The mark in `field` of `AgreeOnDatabase` or of its answer.
+pub(crate) fn mark(field: &str, wire: Option<&[u8]>) -> Decoded<Option<StoreMark>> {
+    wire.map(|bytes| StoreMark::from_slice(field, bytes)).transpose()
+}
+
 /// The answer to `ListCrashes`.
 pub(crate) fn crashes(wire: wire::ListCrashesResponse) -> Decoded<Vec<ExecutorId>> {
     wire.executor_ids.into_iter().map(|id| ExecutorId::from_slice("executor_ids", &id)).collect()

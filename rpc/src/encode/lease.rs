@@ -7,7 +7,7 @@ use leasehold_model::message::{Push, PushAnswer};
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::program::Program;
 use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
-use leasehold_model::{Address, Claim, ExecutorId, ShardSet};
+use leasehold_model::{Address, Claim, ExecutorId, ShardSet, StoreMark};
 
 fn set(set: &ShardSet) -> wire::ShardSet {
     let (shards, epochs) = holdings(&set.shards);
@@ -134,6 +134,11 @@ pub(crate) fn push_answer(answer: &PushAnswer) -> wire::AssignShardsResponse {
 /// The answer to `ListManagers`.
 pub(crate) fn managers(addresses: Vec<Address>) -> wire::ListManagersResponse {
     wire::ListManagersResponse { addresses: addresses.into_iter().map(Into::into).collect() }
+}
+
+/// The mark in `AgreeOnDatabase` or in its answer.
+pub(crate) fn mark(mark: Option<StoreMark>) -> Option<Vec<u8>> {
+    mark.map(|mark| mark.as_bytes().to_vec())
 }
 
 /// The answer to `ListCrashes`.

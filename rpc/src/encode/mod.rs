@@ -23,7 +23,7 @@ pub(crate) use agent::{
 pub(crate) use cluster::{draining, explanation, routing_table, shard};
 pub(crate) use follow::{followed, host_report, subscription};
 pub(crate) use history::{history, history_query};
-pub(crate) use lease::{crashes, deregistration, grant, managers, push, push_answer, registration, renewal};
+pub(crate) use lease::{crashes, deregistration, grant, managers, mark, push, push_answer, registration, renewal};
 pub(crate) use status::status;
 
 use crate::wire;

@@ -74,6 +74,7 @@ impl Rule {
             | "/leasehold.v1.SecurityService/GetSecurityStatus" => Self::Member,
             "/leasehold.v1.ManagerService/GetClusterStatus"
             | "/leasehold.v1.MembershipService/GetPresence"
+            | "/leasehold.v1.ManagerService/AgreeOnDatabase"
             | "/leasehold.v1.ManagerService/ExplainShard"
             | "/leasehold.v1.ManagerService/GetHistory"
             | "/leasehold.v1.ManagerService/PreviewPlacement"

@@ -314,6 +314,16 @@ impl ManagerService for Handlers {
         answered(outcome, |()| wire::SetOplogStoreResponse {})
     }
 
+    async fn agree_on_database(
+        &self,
+        request: Request<wire::AgreeOnDatabaseRequest>,
+    ) -> Result<Response<wire::AgreeOnDatabaseResponse>, Status> {
+        let _slot = self.call()?;
+        let offered = decode::mark("offered", request.get_ref().offered.as_deref()).map_err(invalid)?;
+        let agreed = self.api.agree_on_database(offered).await;
+        answered(agreed, |mark| wire::AgreeOnDatabaseResponse { mark: encode::mark(mark) })
+    }
+
     async fn get_history(
         &self,
         request: Request<wire::GetHistoryRequest>,

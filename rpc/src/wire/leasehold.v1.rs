@@ -2924,6 +2924,18 @@ pub struct SetOplogStoreRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetOplogStoreResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AgreeOnDatabaseRequest {
+    /// The mark that the caller has found in its database: 16 bytes. Absent if the caller only asks.
+    #[prost(bytes = "vec", optional, tag = "1")]
+    pub offered: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AgreeOnDatabaseResponse {
+    /// The mark that the cluster remembers: 16 bytes. Absent if it has none, and none was offered.
+    #[prost(bytes = "vec", optional, tag = "1")]
+    pub mark: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDrainingRequest {
     /// Whom, by name: 1 to 128 of letters, digits, '.', '\_', '-'.
     #[prost(string, tag = "1")]
@@ -3779,6 +3791,33 @@ pub mod manager_service_client {
                 .insert(GrpcMethod::new("leasehold.v1.ManagerService", "SetOplogStore"));
             self.inner.unary(req, path, codec).await
         }
+        /// The mark of the cluster's database of objects. A cluster that has none first commits the offered one. Safe to repeat.
+        pub async fn agree_on_database(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AgreeOnDatabaseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AgreeOnDatabaseResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/AgreeOnDatabase",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.v1.ManagerService", "AgreeOnDatabase"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3971,6 +4010,14 @@ pub mod manager_service_server {
             request: tonic::Request<super::SetOplogStoreRequest>,
         ) -> std::result::Result<
             tonic::Response<super::SetOplogStoreResponse>,
+            tonic::Status,
+        >;
+        /// The mark of the cluster's database of objects. A cluster that has none first commits the offered one. Safe to repeat.
+        async fn agree_on_database(
+            &self,
+            request: tonic::Request<super::AgreeOnDatabaseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AgreeOnDatabaseResponse>,
             tonic::Status,
         >;
     }
@@ -4946,6 +4993,52 @@ pub mod manager_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetOplogStoreSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/AgreeOnDatabase" => {
+                    #[allow(non_camel_case_types)]
+                    struct AgreeOnDatabaseSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::AgreeOnDatabaseRequest>
+                    for AgreeOnDatabaseSvc<T> {
+                        type Response = super::AgreeOnDatabaseResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AgreeOnDatabaseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::agree_on_database(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AgreeOnDatabaseSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -266,8 +266,13 @@ class Cluster(LocalCluster):
         self.spare = self.app()
         return self.finish_move()
 
+    def await_mark(self) -> None:
+        """Waits until the database has its mark, which it gets just before the first shard is acquired."""
+        wait_for("the first acquisition", lambda: self.sql("SELECT 1 FROM shards"))
+
     def use_limited_login(self) -> None:
         """Later processes may read and write the tables that exist, and own none."""
+        self.await_mark()
         login = f"limited{self.sql('SELECT pg_backend_pid()')[0][0]}"
         self.sql(f"CREATE ROLE {login} LOGIN")
         self.sql(f"GRANT USAGE ON SCHEMA leasehold_objects TO {login}")

@@ -127,7 +127,9 @@ def test_k7_without_a_crash_no_alarm_is_marked(fresh: Cluster) -> None:
 @pytest.mark.slow
 @pytest.mark.only("rust", "postgres")
 def test_k7_a_login_that_may_not_create_the_tables_of_marks_runs_alarms_and_is_told_the_sql(fresh: Cluster) -> None:
-    fresh.boot(lease=T).kill()
+    fresh.boot(lease=T)
+    fresh.await_mark()
+    fresh.owner.kill()
     fresh.sql("DROP TABLE IF EXISTS begun_work, crash_marks, crash_marks_versions")
     fresh.use_limited_login()
     app = fresh.replace_owner()

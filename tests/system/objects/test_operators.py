@@ -1,7 +1,6 @@
 """Operators can see objects, delete them, and find what fails (U9)."""
 
 import json
-import re
 import subprocess
 from typing import Any
 
@@ -13,7 +12,6 @@ from system.objects.test_new_tables import tables
 from testbed.calls import answer
 from testbed.commands import attempt, output
 from testbed.paths import BIN
-from testbed.ports import free_port
 from testbed.processes import Child
 from testbed.waiting import PATIENCE, wait_for
 
@@ -317,29 +315,3 @@ def test_u9_status_names_a_database_that_stays_away_also_while_nothing_is_writte
     assert "hunter2" not in status.stdout + objects(fresh, "list").stderr
     fresh.relay.away = False
     wait_for("its end", lambda: fresh.run("status").returncode == FINE, 0.2)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("differs", ["store", "namespace"])
-def test_a_newcomer_with_another_store_is_refused_by_name_and_serves_no_object(fresh: Cluster, differs: str) -> None:
-    app = fresh.boot()
-    held = app.change("a", add=1) and app.held()
-    other = fresh.app(**{differs: f"sqlite:{fresh.folder}/other.db" if differs == "store" else "other"})
-    assert other.exit_code() == 1
-    assert f"the executor {app.name} does not keep its objects in this database" in other.log.read_text()
-    app.holds(SHARDS)
-    # Rust joins before it is given the database.
-    assert (app.n("a"), fresh.language == "rust" or app.held() == held) == (1, True)
-
-
-@pytest.mark.slow
-@pytest.mark.only("sqlite", "rust")  # The holder runs the same code.
-def test_u9_an_executor_with_another_file_that_cannot_be_asked_is_named_in_the_log(fresh: Cluster) -> None:
-    fresh.boot(advertise=f"127.0.0.1:{free_port()}")
-    other = fresh.app(store=f"sqlite:{fresh.folder}/other.db")
-    other.holds(SHARDS // 2)
-    last = fresh.app()
-    for app in (other, last):
-        wait_for(f"the error of {app.name}", lambda it=app: "its `store` or" in it.log.read_text(), 0.5)
-    [error] = re.findall("its `store` or.*", last.log.read_text())
-    assert f"{other.name} " in error

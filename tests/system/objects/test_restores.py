@@ -25,6 +25,7 @@ NOTICED_WITHIN = 10
 
 def back_up(cluster: Cluster) -> Callable[[], None]:
     """Returns the function that restores the backup."""
+    cluster.await_mark()
     file = cluster.folder / f"backup-{next(cluster.numbers)}"
     if isinstance(cluster.database, Sqlite):
         live, backup = cluster.database.connection, sqlite3.connect(file)

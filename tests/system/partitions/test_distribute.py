@@ -49,8 +49,8 @@ def test_d5_a_missing_extension_or_privilege_a_running_service_or_a_users_view_i
     assert shop.server.sql(RELATIONS) == ""
     assert "GRANT CREATE" in refusal(shop, *DISTRIBUTE, stranger := new_role(shop, "stranger"))
     shop.start("a")
-    assert "a service is running" in refusal(shop, *DISTRIBUTE, shop.store)
     assert count(shop) == 1
+    assert "a service is running" in refusal(shop, *DISTRIBUTE, shop.store)
     stop(shop)
     shop.sql(f"GRANT CREATE ON DATABASE {shop.database} TO stranger")
     assert "must own the tables" in refusal(shop, *DISTRIBUTE, stranger)

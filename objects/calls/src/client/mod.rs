@@ -445,7 +445,7 @@ impl Client {
 
 /// One key for each executor that owns a shard. Requests are routed by key, so these keys reach every owner. Real
 /// objects are unlikely to have them.
-pub(crate) fn key_of_each_owner(table: &RoutingTable) -> BTreeMap<ExecutorId, Arc<str>> {
+fn key_of_each_owner(table: &RoutingTable) -> BTreeMap<ExecutorId, Arc<str>> {
     /// How many keys are tried for each shard of the cluster. That makes it very unlikely that an owner is missed.
     const TRIES: u32 = 32;
     let mut keys = BTreeMap::new();

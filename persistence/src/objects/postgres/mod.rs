@@ -8,6 +8,7 @@
 //! generation, and by checking that the record has counted at least as many writes.
 
 mod citus;
+mod database_mark;
 pub mod distribute;
 mod effects;
 mod entries;
@@ -90,8 +91,8 @@ static READ: LazyLock<[String; 2]> = LazyLock::new(|| {
 /// The SQL by which an administrator adds the tables that are otherwise made at their first use. It may be run again.
 #[must_use]
 pub fn script() -> String {
-    [marks::TABLES.script(), effects::TABLES.script(), marks::BREAKERS.script(), tasks::ADD_COLUMN.to_owned()]
-        .join("\n\n")
+    let groups = [marks::TABLES, effects::TABLES, marks::BREAKERS, database_mark::TABLES];
+    format!("{}\n\n{}", groups.map(|group| group.script()).join("\n\n"), tasks::ADD_COLUMN)
 }
 
 type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
@@ -105,6 +106,7 @@ pub(super) struct PostgresObjectStore {
     marks: LateTables,
     effects: LateTables,
     breakers: LateTables,
+    database_marks: LateTables,
     /// Whether the last statement on the records of tasks has worked.
     has_task_column: AtomicBool,
     /// For each shard, the server on which it was last acquired. A server is identified by its start time.
@@ -178,6 +180,8 @@ impl PostgresObjectStore {
             marks: LateTables::new(&marks::TABLES, has_all_tables),
             effects: LateTables::new(&effects::TABLES, has_all_tables),
             breakers: LateTables::new(&marks::BREAKERS, has_all_tables),
+            // A database that 0.1.7 has divided into partitions lacks this group.
+            database_marks: LateTables::new(&database_mark::TABLES, false),
             has_task_column: false.into(),
             unsettled: Unsettled::new(),
             acquired_on: Mutex::default(),

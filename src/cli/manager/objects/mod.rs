@@ -1,6 +1,7 @@
 //! `shard-manager objects`: the arguments and the output of its commands. The work itself is in [`crate::operator`],
 //! which the page uses too.
 
+mod accept;
 mod distribute;
 mod drop;
 mod list;
@@ -88,6 +89,8 @@ pub(super) enum ObjectsCommand {
     Retry(retry::RetryArgs),
     /// Store what the kind's `migrate` makes of each object's state; exit code 1 if that fails for any
     Migrate(migrate::MigrateArgs),
+    /// Let the cluster serve from a database that is empty, or has another cluster's objects. It copies no data
+    AcceptDatabase(accept::AcceptArgs),
     /// Divide all objects of a database into partitions on Citus, while the service is stopped. It can be resumed, but not undone
     Distribute(distribute::DistributeArgs),
     /// Print the SQL that adds to PostgreSQL the tables and columns that are made at first use, for a service that may not create them
@@ -107,6 +110,7 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
         ObjectsCommand::Drop(args) => return drop::run(args, options).await,
         ObjectsCommand::Migrate(args) => return migrate::run(args, options).await,
         ObjectsCommand::Retry(retry) => return retry::run(retry, options).await,
+        ObjectsCommand::AcceptDatabase(args) => accept::run(args, options).await?,
         ObjectsCommand::Distribute(args) => distribute::run(args).await?,
         ObjectsCommand::Schema => say(&postgres_script())?,
         ObjectsCommand::Secret(args) => secret::run(args).await?,

@@ -13,9 +13,10 @@
 mod checks;
 mod copy;
 
-use super::{Layout, SCHEMA, TABLES, TIMEOUTS, partitions};
+use super::{Layout, SCHEMA, TABLES, TIMEOUTS, database_mark, partitions};
 use crate::objects::Error;
 use crate::postgres::error::{DENIED, code};
+use crate::postgres::schema::has_table;
 use crate::postgres::{Failed, Server, Setup, Timeouts};
 use sqlx::postgres::{PgArguments, PgConnection, PgRow};
 use sqlx::query::Query;
@@ -125,13 +126,18 @@ impl<'a> Conversion<'a> {
         self.change_schema(concat!(include_str!("set_aside.sql"), include_str!("grants.sql")), count).await
     }
 
-    /// Repairs a database on Citus whose conversion is complete. There are two cases:
+    /// Repairs a database whose conversion is complete. If 0.1.7 has converted it, it may lack the table of marks. On
+    /// Citus, there are two more cases:
     ///
     /// - 0.1.4 has converted it, and made no guards.
     /// - It was restored from a dump. A dump does not say that tables were distributed, so they are on the coordinator.
     async fn repair(&mut self, count: u32) -> Result<(), Error> {
         const OBJECTS: &str = "'leasehold_partitions.objects'::regclass";
-        // Partitions on plain PostgreSQL need no repair.
+        if !self.holds(&has_table("database_marks")).await? {
+            self.execute(&database_mark::TABLES.script()).await?;
+        }
+
+        // Partitions on plain PostgreSQL need no other repair.
         if self.holds(&format!("{OBJECTS} IN (SELECT partrelid FROM pg_partitioned_table)")).await? {
             return Ok(());
         }
