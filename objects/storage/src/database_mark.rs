@@ -33,6 +33,9 @@ use tokio::time::{Instant, sleep, timeout};
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 /// The same, while the executor serves [without a mark](Expected::Unavailable).
 const REPEAT_UNAVAILABLE_AFTER: Duration = Duration::from_secs(10);
+/// How long a failed comparison also answers later callers. Each shard retries by itself, and together they would dial a
+/// database that is away without a pause.
+const FAILURE_KEPT: Duration = Duration::from_millis(50);
 /// How often the executor looks whether it must offer its mark again.
 const OFFER_EVERY: Duration = Duration::from_millis(500);
 const LEADER_PATIENCE: Duration = Duration::from_secs(5);
@@ -97,7 +100,8 @@ enum Occasion {
 
 /// The last comparison.
 struct Verdict {
-    began: Instant,
+    /// It answers whoever has asked before this time.
+    answers_until: Instant,
     result: Result<(), Failure>,
 }
 
@@ -128,7 +132,7 @@ impl MarkGuard {
             expected: Mutex::new(Expected::Unknown),
             agreed_as: Mutex::default(),
             mismatch: Mutex::default(),
-            verdict: Verdict { began: Instant::now(), result: Err(Failure::Undecided) }.into(),
+            verdict: Verdict { answers_until: Instant::now(), result: Err(Failure::Undecided) }.into(),
             doubted: Notify::new(),
         };
         guard.check_routinely().await;
@@ -183,17 +187,27 @@ impl MarkGuard {
     /// Offers the mark until a leader has it, and again whenever the managers' store may have been emptied. Signs of
     /// that are that this process had to register again, and that the database of objects has lost its mark.
     async fn keep_offering(&self) {
+        let mut managers = None;
         loop {
             sleep(OFFER_EVERY).await;
-            let Expected::Mark(mark) = self.expected() else { continue };
             let is_agreed = *lock(&self.agreed_as) == Some(self.shards.executor());
-            if is_agreed && self.mismatch() != Some(Mismatch::Missing) {
-                continue;
-            }
+            let is_needed = !is_agreed || self.mismatch() == Some(Mismatch::Missing);
 
-            if self.offer(mark).await != mark {
-                *lock(&self.expected) = Expected::Disputed;
-                self.doubt();
+            match self.expected() {
+                Expected::Mark(mark) if is_needed => {
+                    if self.offer(managers.get_or_insert_with(|| self.dial()), mark).await != mark {
+                        *lock(&self.expected) = Expected::Disputed;
+                        self.doubt();
+                    }
+                }
+                // No executor keeps a connection to the leader that it does not need.
+                Expected::Mark(_)
+                | Expected::Unknown
+                | Expected::Nothing
+                | Expected::Unavailable
+                | Expected::Disputed => {
+                    managers = None;
+                }
             }
         }
     }
@@ -213,11 +227,11 @@ impl MarkGuard {
         }
     }
 
-    /// The result of a comparison that has begun after this call.
+    /// Compares the marks. It passes only by a comparison that has begun after this call.
     async fn check(&self, occasion: Occasion) -> Result<(), Failure> {
         let asked = Instant::now();
         let mut verdict = self.verdict.lock().await;
-        if verdict.began <= asked || matches!(verdict.result, Err(Failure::Undecided)) {
+        if verdict.answers_until <= asked || matches!(verdict.result, Err(Failure::Undecided)) {
             let began = Instant::now();
             let result = self.compare(occasion).await;
             match &result {
@@ -225,7 +239,9 @@ impl MarkGuard {
                 Err(Failure::Mismatch(mismatch)) => self.note_mismatch(Some(*mismatch)),
                 Err(Failure::Store(_) | Failure::Leader(_) | Failure::Undecided) => {}
             }
-            *verdict = Verdict { began, result };
+
+            let answers_until = if result.is_ok() { began } else { Instant::now() + FAILURE_KEPT };
+            *verdict = Verdict { answers_until, result };
         }
         verdict.result.clone()
     }
@@ -270,7 +286,8 @@ impl MarkGuard {
     /// A mark is in the database before it is offered. So an executor that starts together with another one never finds
     /// the cluster's mark missing in the same database.
     async fn learn(&self, occasion: Occasion) -> Result<Expected, Failure> {
-        match self.agree(None).await {
+        let managers = self.dial();
+        match self.agree(&managers, None).await {
             Ok(Some(mark)) => return Ok(Expected::Mark(mark)),
             Ok(None) => {}
             Err(CallError::Refused(Refusal::UnknownMethod { .. })) => return Ok(Expected::Unavailable),
@@ -288,14 +305,14 @@ impl MarkGuard {
         }
 
         match own {
-            Some(own) => Ok(Expected::Mark(self.offer(own).await)),
+            Some(own) => Ok(Expected::Mark(self.offer(&managers, own).await)),
             None => Ok(Expected::Unavailable),
         }
     }
 
     /// Returns the cluster's mark, or `own` if no leader answers. It is then offered again later.
-    async fn offer(&self, own: StoreMark) -> StoreMark {
-        match self.agree(Some(own)).await {
+    async fn offer(&self, managers: &Managers, own: StoreMark) -> StoreMark {
+        match self.agree(managers, Some(own)).await {
             Ok(agreed) => agreed.unwrap_or(own),
             Err(error) => {
                 // The lease holder logs that no leader answers.
@@ -319,15 +336,16 @@ impl MarkGuard {
         }
     }
 
-    /// Dials for each call, so that no executor keeps a second connection to the leader.
-    async fn agree(&self, offered: Option<StoreMark>) -> Result<Option<StoreMark>, CallError> {
-        let (dialer, addresses) = &self.reach.managers;
-        let managers = Managers::dial(dialer.clone(), addresses).deadline(LEADER_PATIENCE);
+    async fn agree(&self, managers: &Managers, offered: Option<StoreMark>) -> Result<Option<StoreMark>, CallError> {
         let registration = self.shards.executor();
-
         let agreed = managers.agree_on_database(offered).await?;
         *lock(&self.agreed_as) = agreed.map(|_| registration);
         Ok(agreed)
+    }
+
+    fn dial(&self) -> Managers {
+        let (dialer, addresses) = &self.reach.managers;
+        Managers::dial(dialer.clone(), addresses).deadline(LEADER_PATIENCE)
     }
 
     fn expected(&self) -> Expected {

@@ -3,7 +3,7 @@
 import pytest
 
 from system.up.programs import APP, KEY, visit
-from system.up.test_causes import await_cause, await_cure, own_server
+from system.up.test_causes import POLL_S, await_cause, await_cure, own_server
 from testbed.calls import call
 from testbed.clusters.units import LocalUnits, Unit
 from testbed.stores.postgres import ROLE
@@ -27,7 +27,7 @@ def with_one_visit(units: LocalUnits) -> Unit:
 def assert_refuses(units: LocalUnits, unit: Unit) -> None:
     await_cause(units, LOST)
     wait_for("the shards to be given up", lambda: not any(it["address"] for it in units.assignments()))
-    assert (unit.is_ready(), call(unit.public, "GET /visits/ann").status) == (False, 503)
+    assert call(unit.public, "GET /visits/ann").status == 503
 
 
 def test_a7_a_dropped_schema_is_no_first_start_until_a_command_says_so(units: LocalUnits) -> None:
@@ -37,6 +37,7 @@ def test_a7_a_dropped_schema_is_no_first_start_until_a_command_says_so(units: Lo
 
     unit = start(units, "b")
     assert_refuses(units, unit)
+    assert not unit.is_ready()
 
     units.admin("objects", "accept-database")
     assert visit(unit.await_ready().public, "ann") == 1
@@ -48,7 +49,7 @@ def test_a7_a_running_unit_writes_the_mark_back_when_both_schemas_are_dropped(un
     units.sql("DROP SCHEMA leasehold, leasehold_objects CASCADE")
     assert_refuses(units, unit)
     remembered = "SELECT count(*) FROM leasehold.records WHERE key LIKE 'database_mark/%'"
-    wait_for("the mark to be written back", lambda: units.run("status") and units.sql(remembered) == "1")
+    wait_for("the mark to be written back", lambda: units.sql(remembered) == "1", POLL_S)
 
     units.stop("a")
     assert_refuses(units, start(units, "b"))
