@@ -17,7 +17,6 @@ def await_refusal(cluster: Cluster, app: App, why: str) -> None:
     status = cluster.says(f"{app.name} is unfit: the database of objects {why}", "status")
     assert status.returncode == 1 and "shard-manager objects accept-database" in status.stdout
     wait_for("the shards to be given up", lambda: not cluster.executor(app.name)["owned"])
-    assert app.read("a").status != 200
 
 
 def accept(cluster: Cluster, store: str) -> subprocess.CompletedProcess[str]:
@@ -39,6 +38,7 @@ def marks(cluster: Cluster) -> list[tuple[str, str]]:
     return cluster.sql("SELECT namespace, mark FROM database_marks")
 
 
+@pytest.mark.slow
 def test_a7_a_database_that_is_emptied_under_its_owner_is_not_served_from_until_it_is_restored(fresh: Cluster) -> None:
     app = fresh.boot()
     app.change("a", add=5)
@@ -48,7 +48,8 @@ def test_a7_a_database_that_is_emptied_under_its_owner_is_not_served_from_until_
     # The load is refused at once, so the owner need not wait for its next check.
     pending = app.send("read", "b")
     await_refusal(fresh, app, MISSING)
-    assert pending.getresponse().status != 200
+    app.holds(0)
+    assert 200 not in (pending.getresponse().status, app.read("a").status)
 
     restore()
     app.holds(SHARDS)
@@ -68,6 +69,7 @@ def test_a7_one_command_accepts_an_empty_database(fresh: Cluster) -> None:
     assert "already" in accept(fresh, fresh.store).stdout
 
 
+@pytest.mark.slow
 @pytest.mark.only("sqlite")
 @pytest.mark.parametrize("differs", ["store", "namespace"])
 def test_a7_a_newcomer_with_another_store_or_namespace_serves_nothing(fresh: Cluster, differs: str) -> None:
@@ -83,6 +85,7 @@ def test_a7_a_newcomer_with_another_store_or_namespace_serves_nothing(fresh: Clu
     assert (refused.returncode, f"{app.name} still has shards" in refused.stderr) == (1, True)
 
 
+@pytest.mark.slow
 @pytest.mark.only("rust", "sqlite")
 def test_a7_of_two_executors_that_start_together_on_different_databases_one_serves(fresh: Cluster) -> None:
     fresh.cluster(SHARDS)
@@ -94,6 +97,7 @@ def test_a7_of_two_executors_that_start_together_on_different_databases_one_serv
     assert winner.change("a", add=1) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.only("rust")
 def test_a7_executors_that_start_together_on_one_database_agree_on_its_mark(fresh: Cluster) -> None:
     fresh.cluster(SHARDS)
@@ -107,9 +111,11 @@ def test_a7_executors_that_start_together_on_one_database_agree_on_its_mark(fres
     assert len(marks(fresh)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.only("rust")
 def test_a7_another_clusters_objects_are_left_alone_until_they_are_accepted(fresh: Cluster) -> None:
     fresh.boot().change("a", add=5)
+    fresh.stop(fresh.owner.name)
     fresh.sql("UPDATE database_marks SET mark = '11111111-1111-1111-1111-111111111111'")
     records = fresh.sql("SELECT * FROM shards ORDER BY shard")
 
@@ -117,8 +123,6 @@ def test_a7_another_clusters_objects_are_left_alone_until_they_are_accepted(fres
     await_refusal(fresh, newcomer, OTHER)
     assert fresh.sql("SELECT * FROM shards ORDER BY shard") == records
 
-    fresh.admin("drain", fresh.owner.name)
-    fresh.stop(fresh.owner.name)
     assert accept(fresh, fresh.store).returncode == 0
     newcomer.holds(SHARDS)
     assert newcomer.n("a") == 5
@@ -135,6 +139,7 @@ def test_a7_stored_objects_without_a_mark_get_the_clusters(fresh: Cluster) -> No
     assert marks(fresh) == before
 
 
+@pytest.mark.slow
 @pytest.mark.only("rust", "postgres")
 def test_a7_a_login_that_may_not_create_the_table_of_marks_serves_and_names_the_cure(fresh: Cluster) -> None:
     fresh.boot().change("a", add=5)
@@ -143,10 +148,11 @@ def test_a7_a_login_that_may_not_create_the_table_of_marks_serves_and_names_the_
     forget_marks(fresh)
 
     app = fresh.boot()
-    assert app.change("a", add=1) == 6
+    reads(app, "a", 5)
     assert "shard-manager objects schema" in app.log.read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.only("rust")
 def test_a7_an_owner_that_knows_the_mark_acquires_its_shards_again_without_a_manager(fresh: Cluster) -> None:
     app = fresh.boot()

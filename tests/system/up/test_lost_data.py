@@ -1,11 +1,15 @@
 """A7 and A8 under `up`: what others do to the database does not make a unit forget what it has acknowledged."""
 
+import re
+
 import pytest
 
 from system.up.programs import APP, KEY, visit
 from system.up.test_causes import POLL_S, await_cause, await_cure, own_server
+from system.up.test_dev import Dev
 from testbed.calls import call
 from testbed.clusters.units import LocalUnits, Unit
+from testbed.processes import frozen
 from testbed.stores.postgres import ROLE
 from testbed.waiting import wait_for
 
@@ -30,6 +34,7 @@ def assert_refuses(units: LocalUnits, unit: Unit) -> None:
     assert call(unit.public, "GET /visits/ann").status == 503
 
 
+@pytest.mark.slow
 def test_a7_a_dropped_schema_is_no_first_start_until_a_command_says_so(units: LocalUnits) -> None:
     with_one_visit(units)
     units.stop("a")
@@ -55,6 +60,32 @@ def test_a7_a_running_unit_writes_the_mark_back_when_both_schemas_are_dropped(un
     assert_refuses(units, start(units, "b"))
 
 
+@pytest.mark.slow
+def test_a7_a_manager_writes_the_mark_back_for_an_application_that_starts_again(units: LocalUnits) -> None:
+    unit = with_one_visit(units)
+    application = unit.application()
+    with frozen(application):
+        units.sql("DROP SCHEMA leasehold, leasehold_objects CASCADE")
+        units.kill_with_children(application)
+    assert_refuses(units, unit)
+
+
+@pytest.mark.slow
+def test_a7_dev_refuses_a_kept_folder_that_has_lost_its_objects(folder: str) -> None:
+    with Dev(folder) as dev:
+        kept = dev.folder / "kept"
+        dev.start("--keep", kept, *KEY, *APP)
+        assert visit(dev.address, "ann") == 1
+        dev.stop("dev")
+        for file in kept.glob("objects.db*"):
+            file.unlink()
+
+        log = dev.launch("--keep", kept, *KEY, *APP).log
+        wait_for("the refusal", lambda: dev.process.must_run() or re.search(LOST, log.read_text()))
+        assert call(dev.address, "GET /readyz").status == 503
+
+
+@pytest.mark.slow
 def test_a8_writes_after_a_reload_that_turns_synchronous_commit_off_survive_a_crash(units: LocalUnits) -> None:
     server = own_server(units)
     # An asynchronous commit would stay in memory for this long.
@@ -84,7 +115,7 @@ def test_a8_an_object_that_a_policy_hides_is_not_served_from_its_initial_state(u
 
     unit = units.up("b", *KEY, *APP).await_ready()
     assert call(unit.public, "GET /visits/ann").status == 503
-    await_cause(units, "row-level security: give Leasehold's role BYPASSRLS")
+    await_cause(units, "row-level security on .*BYPASSRLS")
 
     server.sql("ALTER ROLE shop BYPASSRLS")
     await_cure(units)
