@@ -274,6 +274,9 @@ pub(crate) enum Reply {
         alarm: Option<i64>,
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         logs: Logs,
+        /// Whether it is a document that was deleted. Only a `load` with `document` is told.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        deleted: bool,
     },
     Result {
         to: u64,
@@ -407,6 +410,8 @@ pub(crate) struct RunLine {
     pub(crate) keep: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) message: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) precedes_deletion: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) holds: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -43,7 +43,7 @@ pub(crate) async fn serve(greeted: Greeted) {
                 Ok(())
             }
             Request::Unknown => Ok(()),
-            Request::Call(..)
+            Request::Call { .. }
             | Request::Alarms { .. }
             | Request::AlarmDone { .. }
             | Request::CacheDropped(_)

@@ -72,13 +72,22 @@ pub struct Problem {
     pub advice: String,
     /// Whether an operator can retry it.
     pub can_retry: bool,
+    /// Whether it is only worth knowing. `status` then shows it among its notes, and not as a failure.
+    #[serde(skip)]
+    pub is_note: bool,
 }
 
 impl Problem {
     /// Cuts and cleans `what` and `advice` to fit a renewal.
     #[must_use]
     pub fn new(what: &str, object: Option<ObjectName>, advice: &str, can_retry: bool) -> Self {
-        Self { what: valid_reason(what), object, advice: valid_reason(advice), can_retry }
+        Self { what: valid_reason(what), object, advice: valid_reason(advice), can_retry, is_note: false }
+    }
+
+    /// Like [`new`](Self::new), for something that is no failure.
+    #[must_use]
+    pub fn note(what: &str, object: Option<ObjectName>, advice: &str) -> Self {
+        Self { is_note: true, ..Self::new(what, object, advice, false) }
     }
 }
 
@@ -97,6 +106,10 @@ impl Problems {
     pub fn new(all: impl ExactSizeIterator<Item = (u64, Problem)>) -> Self {
         let unlisted = u32::try_from(all.len().saturating_sub(MAX_LISTED)).unwrap_or(u32::MAX);
         Self { listed: first_of_each_sort(all.collect(), |(_, problem)| Some(&problem.what)), unlisted }
+    }
+
+    pub(crate) fn count_without_notes(&self) -> usize {
+        self.listed.iter().filter(|(_, problem)| !problem.is_note).count() + self.unlisted as usize
     }
 }
 
@@ -134,7 +147,7 @@ pub struct ProblemStatus {
 
 impl fmt::Display for ProblemStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Problem { what, object, advice, can_retry } = &self.problem;
+        let Problem { what, object, advice, can_retry, .. } = &self.problem;
         let Some(object) = object else { return write!(f, "{what} on {}: {advice}", self.executor) };
         write!(f, "{what}: {object} on {}: {advice}", self.executor)?;
         match (self.retrying, can_retry) {

@@ -136,6 +136,11 @@ impl Object {
         Some(self.row.borrow().as_ref()?.state.as_ref().map_or(0, |state| state.as_bytes().len()))
     }
 
+    /// Whether it is loaded, and has a row.
+    pub fn is_stored(&self) -> bool {
+        self.row.borrow().as_ref().is_some_and(|row| row.version > 0)
+    }
+
     /// Waits for the next turn, in order of arrival.
     pub async fn take_turn(&self, all_waiting: &Gauge) -> Result<TurnGuard, Error> {
         let _waiting = self.count_waiting(all_waiting)?;
@@ -234,6 +239,11 @@ impl Object {
     pub async fn result(&self, idempotency_key: &str, request_line: Option<&str>) -> Result<Option<Arc<str>>, Error> {
         let deadline = self.storage.deadline();
         self.noted(self.calls.result(&self.lease, &self.id, idempotency_key, request_line, deadline).await)
+    }
+
+    /// Whether it is a document that was deleted. Ask in a turn that has found no row.
+    pub async fn is_deleted_document(&self) -> Result<bool, Error> {
+        self.noted(self.storage.is_deleted_document(&self.lease, &self.id).await)
     }
 
     /// The entries of `range`, as they are after a turn's own `changes`.

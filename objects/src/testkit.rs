@@ -30,6 +30,8 @@
 use crate::cache::Bounds;
 use crate::tasks::Attempts;
 use crate::{Client, Database, Error, Kind, Live, Methods, Object, Remote, Store, Subscription, lock};
+use leasehold_objects_storage::KeptMessage as StoredMessage;
+use leasehold_persistence::objects::memos::Sort;
 use leasehold_persistence::objects::messages::{MessageId, Waiting};
 use leasehold_persistence::objects::tasks::task_of;
 use leasehold_persistence::objects::{Fault, MemoryObjectStore};
@@ -63,6 +65,22 @@ pub struct TestStore {
     reported: Mutex<HashSet<(MessageId, u32)>>,
     has_failed_commits: AtomicBool,
     is_exact: bool,
+}
+
+/// A message or a timer that its receiver has rejected. See [`TestStore::kept_messages`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeptMessage {
+    /// The receiver's kind.
+    pub kind: String,
+    /// The receiver's key.
+    pub key: String,
+    /// The method's name.
+    pub method: String,
+    /// The rejection's code. It is `LEASEHOLD_DELETED` if the receiver was deleted after the message was sent.
+    pub code: String,
+    /// The rejection's text.
+    pub reason: String,
 }
 
 impl TestStore {
@@ -137,6 +155,19 @@ impl TestStore {
         let count = self.store.cache.calls.tasks().interrupt(&object);
         until(|| attempts.numbers_of(&object).is_disjoint(&running)).await;
         count
+    }
+
+    /// The messages and timers that were rejected in the last 30 days, the oldest first. A cluster would keep them for an
+    /// operator. They do not fail the test.
+    #[must_use]
+    pub fn kept_messages(&self) -> Vec<KeptMessage> {
+        let stored = StoredMessage::read_all(self.rows.memo_values(Sort::KeptMessage));
+        let public = |kept: StoredMessage| {
+            let to = kept.receiver();
+            let StoredMessage { method, code, reason, .. } = kept;
+            KeptMessage { kind: to.kind.to_string(), key: to.key.to_string(), method: method.to_string(), code, reason }
+        };
+        stored.expect("this build has written them").into_iter().map(public).collect()
     }
 
     fn attempts(&self, ask: fn(&Attempts) -> bool) -> bool {

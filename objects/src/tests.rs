@@ -6,6 +6,7 @@ mod contract;
 mod crashes;
 mod deadlines;
 mod declared;
+mod deletions;
 mod faults;
 #[cfg(feature = "sqlite")]
 mod hangs;

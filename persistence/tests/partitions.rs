@@ -1,14 +1,15 @@
 //! One partition of PostgreSQL as a store of objects. `make trial NAME=citus` runs these on Citus, one at a time.
 
 use leasehold_harness::Postgres;
-use leasehold_persistence::conformance::effects::{log, message, sends, timer, whole, with};
+use leasehold_persistence::conformance::effects::{log, message, sends, timer, whole, with, with_memo};
 use leasehold_persistence::conformance::objects::{NAMESPACE, acquire, commit, fence, save, write};
 use leasehold_persistence::objects::Written::{Applied, Conflict};
 use leasehold_persistence::objects::distribute::{self, Options};
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_persistence::objects::entries::PageRead;
 use leasehold_persistence::objects::inbox::Received;
-use leasehold_persistence::objects::messages::MessageRead;
+use leasehold_persistence::objects::memos::{Action, MemoRead, Sort};
+use leasehold_persistence::objects::messages::{EnvelopeRead, MessageRead};
 use leasehold_persistence::objects::{
     Acquired, Change, Fence, Found, MemoryObjectStore, ObjectStore, Read, Row, Wanted, Write, open,
 };
@@ -142,4 +143,48 @@ async fn d3_an_inbox_takes_an_id_once_and_forgets_it_only_under_the_fence() {
         write(store, [with("a", 0, Change::Keep, sends([message(8, "b")]))]).await;
         assert_eq!(inbox.confirm_gone(NAMESPACE, &[8, 9]).await, Ok(vec![false, true]));
     }
+}
+
+#[tokio::test]
+async fn a5_a_conversion_puts_each_memo_into_the_partition_of_its_shard() {
+    let server = Postgres::start_with(&[("fsync", "off")]);
+    let store = open(&server.url()).await.unwrap();
+    store.register(NAMESPACE, 8).await.unwrap();
+    for shard in 0..8 {
+        acquire(&*store, fence(shard, 5)).await;
+        let (_, deletion) = with_memo(commit("a", 0, Change::Delete), Sort::DeletedDocument, "a", Action::PutTime);
+        assert_eq!(write(&*store, [(fence(shard, 5), deletion)]).await, [Applied]);
+    }
+    drop(store);
+    server
+        .sql("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name LIKE 'leasehold%'");
+
+    distribute::run(&server.url(), Options { partitions: Some(2), without_citus: true }, &|_| ()).await.unwrap();
+    let store = open(&server.url()).await.unwrap();
+    for shard in 0..8 {
+        let read = MemoRead { sort: Sort::DeletedDocument, shard, from: "".into(), limit: 9 };
+        let found = store.partitions()[shard as usize % 2].memos(NAMESPACE, &[&read]).await.unwrap();
+        assert_eq!(found[0].len(), 1, "in shard {shard}");
+    }
+}
+
+#[tokio::test]
+async fn a5_partitions_of_an_older_build_get_store_times_and_their_timers_count_as_older() {
+    let server = Postgres::start_with(&[("fsync", "off")]);
+    distribute::run(&server.url(), Options { partitions: Some(2), without_citus: true }, &|_| ()).await.unwrap();
+    server.sql("ALTER TABLE leasehold_partitions.messages DROP COLUMN stored_at CASCADE");
+    let whole = open(&server.url()).await.unwrap();
+    let store = &*whole.partitions()[0];
+    let have_times = async || {
+        let found = store.envelopes(&[&EnvelopeRead { from: 0, limit: 9 }]).await.unwrap();
+        Vec::from_iter(found[0].iter().map(|it| it.stored_at > 0))
+    };
+
+    acquire(store, fence(0, 5)).await;
+    write(store, [with("a", 0, save("1"), sends([timer(1, 7, None)]))]).await;
+    assert_eq!(have_times().await, [false]);
+
+    whole.record_store_times().await.unwrap();
+    write(store, [with("a", 1, Change::Keep, sends([timer(2, 7, None)]))]).await;
+    assert_eq!(have_times().await, [false, true]);
 }

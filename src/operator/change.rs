@@ -4,7 +4,7 @@
 
 use super::namespace::{HttpsArgs, Namespace};
 use super::text::line;
-use super::{drop, object_id, retry, usage};
+use super::{drop, kept, object_id, retry, usage};
 use crate::cli::{Exit, Failure};
 use leasehold_objects_calls::Operation;
 use leasehold_objects_storage::{Error, ObjectId, limits, problems};
@@ -25,6 +25,8 @@ pub enum Change {
     RetryAll { kind: String, method: Option<String>, task: Option<String> },
     /// Drops the tasks named `task`: those of the object `key`, or without a key those of the whole kind.
     DropTasks { kind: String, task: String, key: Option<String>, only_failed: bool },
+    /// Retries or drops many messages that were rejected.
+    Kept(kept::Verb, kept::Selection),
 }
 
 /// How a change has ended.
@@ -59,6 +61,14 @@ impl Change {
         Ok(Self::DropTasks { only_failed: key.is_none() && !all, kind, task, key })
     }
 
+    pub fn of_kept(verb: kept::Verb, kind: String, method: Option<String>) -> Result<Self, Failure> {
+        limits::check_name("kind", &kind).map_err(usage)?;
+        if let Some(method) = &method {
+            limits::check_name("--method", method).map_err(usage)?;
+        }
+        Ok(Self::Kept(verb, kept::Selection { kind, method }))
+    }
+
     /// Carries the change out. A failure means that nothing has changed, unless its exit code is [`Exit::TryAgain`].
     pub async fn apply(&self, namespace: &Namespace, https: HttpsArgs) -> Result<Changed, Failure> {
         match self {
@@ -75,6 +85,7 @@ impl Change {
                 let selection = TaskSelection { kind, task, key: key.as_deref(), only_failed: *only_failed };
                 drop::tasks(namespace, https, selection).await
             }
+            Self::Kept(verb, selection) => kept::change_all(namespace, https, selection, *verb).await,
         }
     }
 }
@@ -96,7 +107,14 @@ async fn operate(
         Operation::RestartTasks => (format!("each running task of {name}"), "retried"),
     };
 
-    let answer = owners.operate(id.clone(), operation, namespace.ask.timeout).await;
+    let ask = |object| owners.operate(object, operation, namespace.ask.timeout);
+    let mut answer = ask(id.clone()).await;
+    // A rejected message is kept by its receiver, and the operator may have named its sender.
+    if let (Ok(false), Operation::DropMessage(message) | Operation::RetryMessage(message)) = (&answer, operation)
+        && let Some(receiver) = kept::receiver_of(namespace, id, message).await?
+    {
+        answer = ask(receiver).await;
+    }
     let found = answer.map_err(|error| failure(&what, done, &error))?;
 
     let text = match (found, operation) {

@@ -17,7 +17,7 @@ pub struct Listing<T> {
 
 pub async fn kinds(namespace: &Namespace, selection: Selection<'_>) -> Result<Listing<KindCount>, Failure> {
     let mut rows = namespace.inspector.kinds(&namespace.name, one_more(selection)).await.map_err(unread)?;
-    let next = cut(&mut rows, selection.limit, |it| &it.kind);
+    let next = cut(&mut rows, selection.limit, |it| it.kind.clone());
     let listed = Vec::from_iter(rows.iter().map(|it| json!({ "kind": it.kind, "objects": it.objects })));
     let report = json!({ "namespace": namespace.name, "kinds": listed, "next": next });
     Ok(Listing { rows, has_more: next.is_some(), report })
@@ -25,7 +25,7 @@ pub async fn kinds(namespace: &Namespace, selection: Selection<'_>) -> Result<Li
 
 pub async fn keys(namespace: &Namespace, kind: &str, selection: Selection<'_>) -> Result<Listing<Summary>, Failure> {
     let mut rows = namespace.inspector.keys(&namespace.name, kind, one_more(selection)).await.map_err(unread)?;
-    let next = cut(&mut rows, selection.limit, |it| &it.key);
+    let next = cut(&mut rows, selection.limit, |it| it.key.to_string());
     let listed = Vec::from_iter(rows.iter().map(|Summary { key, shard, version, bytes, alarm }| {
         json!({ "key": key, "shard": shard, "version": version, "bytes": bytes, "alarm_ms": alarm })
     }));
@@ -58,7 +58,7 @@ pub async fn rooms(
     rows.sort_by(|one, other| one.key.cmp(&other.key).then(other.connections.cmp(&one.connections)));
     rows.dedup_by(|later, first| later.key == first.key);
 
-    let next = cut(&mut rows, selection.limit, |it| &it.key);
+    let next = cut(&mut rows, selection.limit, |it| it.key.to_string());
     let listed = Vec::from_iter(rows.iter().map(|it| json!({ "key": it.key, "connections": it.connections })));
     let report =
         json!({ "namespace": namespace.name, "kind": kind, "objects": listed, "next": next, "unknown": unknown });
@@ -79,8 +79,8 @@ const fn one_more(selection: Selection<'_>) -> Selection<'_> {
 }
 
 /// Cuts `rows` to `limit`. Returns the name of the last, if more follow.
-fn cut<T>(rows: &mut Vec<T>, limit: u32, name: impl Fn(&T) -> &str) -> Option<String> {
+pub fn cut<T>(rows: &mut Vec<T>, limit: u32, name: impl Fn(&T) -> String) -> Option<String> {
     let has_more = rows.len() > limit as usize;
     rows.truncate(limit as usize);
-    if has_more { rows.last().map(name).map(str::to_owned) } else { None }
+    if has_more { rows.last().map(name) } else { None }
 }

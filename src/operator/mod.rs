@@ -4,6 +4,7 @@
 
 pub mod change;
 mod drop;
+pub mod kept;
 pub mod list;
 pub mod namespace;
 pub mod retry;

@@ -52,7 +52,7 @@ pub async fn object(object: &ObjectName, ask: &Asked) -> Result<String, Failure>
     let leader = ask.answer(manager.status(Detail::Brief)).await?.manager;
     ask.answer(manager.retry_object(object.clone())).await.map_err(|mut failure| {
         if failure.exit == Exit::Usage {
-            failure.message = format!("key: {object} {NOTHING_TO_RETRY}; for a message or a timer, give its sender; for a task that hangs, add --running");
+            failure.message = format!("key: {object} {NOTHING_TO_RETRY}; for a message or a timer, give its sender; for a kept one, add --message; for a task that hangs, add --running");
         }
         failure
     })?;

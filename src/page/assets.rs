@@ -34,6 +34,7 @@ pub(super) async fn file(Path(name): Path<String>) -> Response {
         "objects.css" => (STYLES, include_str!("assets/objects.css")),
         "page.js" => (SCRIPT, include_str!("assets/page.js")),
         "format.js" => (SCRIPT, include_str!("assets/format.js")),
+        "kept.js" => (SCRIPT, include_str!("assets/kept.js")),
         "live.js" => (SCRIPT, include_str!("assets/live.js")),
         "manager.js" => (SCRIPT, include_str!("assets/manager.js")),
         "map.js" => (SCRIPT, include_str!("assets/map.js")),

@@ -10,7 +10,7 @@ from testbed.waiting import wait_for
 
 LINK = re.compile(r"http://(\S+)/#\S*login=(\w+)\n")
 # The requests of the first view.
-OVERVIEW = ("kinds", "counts", "failures", "methods", "problems")
+OVERVIEW = ("kinds", "counts", "failures", "kept", "methods", "problems")
 
 
 def object_view(kind: str, key: str) -> list[str]:

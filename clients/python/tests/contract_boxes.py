@@ -44,6 +44,7 @@ class Boxes:
             "run": method(self.run),
             "run_async": method(self.run_async),
             "run_existing": method(name="run_existing", must_exist=True)(self.run),
+            "run_creating": method(name="run_creating", creates=True)(self.run),
             "keep": method(self.keep),
             "relay": method(self.relay),
         }

@@ -92,6 +92,8 @@ async def perform(test, boxes, rooms, step):
         case {"lose_commits": commits}:
             for stored in commits:
                 test.fail_next_commit(stored=stored)
+        case {"kept": None}:
+            return [[it.key, it.method, it.code, it.reason] for it in test.kept_messages()]
         case {"interrupt": key}:
             return await test.interrupt_tasks(kind, key)
         case {"set": flag}:

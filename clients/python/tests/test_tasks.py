@@ -43,6 +43,7 @@ def a_bad_definition_is_refused_at_once(jobs):
         (lambda: jobs.task(name="a")(lambda: None), "takes a leasehold.Task"),
         (lambda: jobs.task(name="a", then=without_argument)(nothing), "then must take a turn and the result"),
         (lambda: jobs.method(name="a", must_exist="yes")(nothing), "must_exist must be"),
+        (lambda: jobs.method(name="a", must_exist=True, creates=True)(nothing), "exclude each other"),
     ]:
         with pytest.raises(InvalidOption, match=text):
             define()

@@ -25,9 +25,10 @@ import { pretending } from "./pretending.js";
 import type { Shards } from "./shards.js";
 import { MemoryClient, type TestClient } from "./testkit/client.js";
 import { TestHolder } from "./testkit/holder.js";
+import type { KeptMessage } from "./testkit/outbox.js";
 import { type TestQuota, TestQuotas } from "./testkit/quotas.js";
 
-export type { TestClient, TestQuota };
+export type { KeptMessage, TestClient, TestQuota };
 
 /** Longer than any test, so that nothing needs to be renewed. */
 const VALID_MS = 86_400_000;
@@ -274,6 +275,14 @@ export class TestShards<State = undefined> {
     const { waitForTasks: tasks = true } = options;
     if (typeof tasks !== "boolean") throw new TypeError("waitForTasks: expected true or false");
     await this.#holder.advance(ms, { alarms, tasks, timeoutMs: this.#graceMs + this.#timeoutMs });
+  }
+
+  /**
+   * The messages and timers that were rejected in the last 30 days, the oldest first. A cluster would keep them for an
+   * operator. They do not fail the test.
+   */
+  keptMessages(): KeptMessage[] {
+    return this.#holder.keptMessages();
   }
 
   /**

@@ -80,6 +80,7 @@ export class Boxes {
       keep,
       run_async: kind.method("run_async", async (box, script: Script) => play(this.inTurn(box, script), script)),
       run_existing: kind.method("run_existing", { mustExist: true }, plain),
+      run_creating: kind.method("run_creating", { creates: true }, plain),
       relay: kind.method("relay", (box, parts: Uint8Array[]) => {
         box.send(keep, "b", parts);
         echo.start(box, parts);

@@ -65,6 +65,7 @@ function stepsOf(cluster: TestShards, boxes: Boxes, step: Json): Actions {
     clock: () => boxes.sinceStart(kind.now()),
     shard: (how: "revoke" | "lose" | "assign") => cluster[how](0),
     lose_commits: (commits: boolean[]) => commits.map((stored) => cluster.failNextCommit({ stored })),
+    kept: () => cluster.keptMessages().map(({ key, method, code, reason }) => [key, method, code, reason]),
     interrupt: (key) => cluster.interruptTasks(kind, key),
     set: (flag) => boxes.set(flag),
     async marks(count) {

@@ -97,6 +97,7 @@ test("a bad definition of a task is refused by the name of its option", () => {
   assert.throws(() => kind.task("a b", forEver), /task: 'a b'/);
   assert.throws(() => kind.task("a", async function* () {}), /body: /);
   assert.throws(() => kind.method("a", { mustExist: 1 as never }, forEver), /mustExist: 1/);
+  assert.throws(() => kind.method("a", { mustExist: true, creates: true }, forEver), /because mustExist is set/);
   kind.task("a", { tries: 1_000_000, timeoutMs: 604_800_000, limit: 10_000 }, forEver);
   assert.throws(() => kind.task("a", forEver), /task: "chat.a" is defined already/);
 });

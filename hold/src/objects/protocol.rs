@@ -22,8 +22,15 @@ pub(crate) const MAX_LINE: usize = 32 << 20;
 /// A line of the application.
 #[derive(Debug)]
 pub(crate) enum Request {
-    /// A request to the database for one object, with the epoch under which the application has its shard.
-    Call(ObjectId, u64, Call),
+    /// A request to the database for one object.
+    Call {
+        id: ObjectId,
+        /// The epoch under which the application has the object's shard.
+        epoch: u64,
+        /// Whether the application says that the objects of this kind are documents.
+        is_document: bool,
+        call: Call,
+    },
     Alarms {
         kind: Arc<str>,
         max: u32,
@@ -94,7 +101,10 @@ pub(crate) enum Ask {
 
 #[derive(Debug)]
 pub(crate) enum Call {
-    Load,
+    Load {
+        /// Whether the answer must say if the object is a document that was deleted.
+        of_document: bool,
+    },
     /// The result under an idempotency key. `request_line` is the HTTP method and path that the key belongs to.
     Result {
         key: Arc<str>,
@@ -180,6 +190,8 @@ struct Fields {
     alarm: Option<Option<i64>>,
     #[serde(default)]
     delete: bool,
+    #[serde(default)]
+    document: bool,
     idempotency_key: Option<Arc<str>>,
     request_line: Option<String>,
     result: Option<Arc<str>>,
@@ -281,6 +293,7 @@ impl Fields {
         let line = required("line", self.line);
         let epoch = required("epoch", self.epoch);
         let timeout = line.clone().and(required("timeout_ms", self.timeout_ms)).map(Duration::from_millis);
+        let is_document = self.document;
         let ask = move |ask| Ok(Request::Ask(ask, self.attempt));
 
         // The requests to the database give a `Call`. All others return at once.
@@ -336,7 +349,7 @@ impl Fields {
                 return Ok(Request::Figures(Figures { ends: self.ends, live: self.live, live_kinds: self.live_kinds }));
             }
             Type::Operate => Call::Operate(required("run", self.run)?),
-            Type::Load => Call::Load,
+            Type::Load => Call::Load { of_document: is_document },
             Type::Result => Call::Result {
                 key: required("idempotency_key", self.idempotency_key)?,
                 request_line: self.request_line,
@@ -349,7 +362,7 @@ impl Fields {
             }
         };
 
-        let request = Request::Call(id?, epoch?, call);
+        let request = Request::Call { id: id?, epoch: epoch?, is_document, call };
         line?;
         Ok(request)
     }
@@ -471,7 +484,7 @@ impl Fields {
         if version >= i64::MAX.cast_unsigned() {
             return Err(format!("version: {version} is too large"));
         }
-        Ok(Commit { id, version, base, change, result, effects: None })
+        Ok(Commit { base, result, ..Commit::new(id, version, change) })
     }
 }
 
@@ -480,12 +493,12 @@ fn changes(of: &Collection, list: ChangeList) -> Result<Changes, Error> {
 }
 
 /// The answer to a `load`.
-pub(super) fn object(to: u64, row: Row) -> Reply {
+pub(super) fn object(to: u64, row: Row, deleted: bool) -> Reply {
     let Row { version, state, alarm, logs, stamp } = row;
     let (json, bytes) = match state {
         Some(Encoded::Json(json)) => (Some(json), None),
         Some(Encoded::Bytes(bytes)) => (None, Some(BASE64_STANDARD.encode(bytes))),
         None => (None, None),
     };
-    Reply::Object { to, version, stamp: stamp.map(|it| it.to_string()), json, bytes, alarm, logs }
+    Reply::Object { to, version, stamp: stamp.map(|it| it.to_string()), json, bytes, alarm, logs, deleted }
 }

@@ -211,7 +211,12 @@ impl Server {
     fn serve(&mut self, line: Option<u64>, request: Request) -> Result<(), Error> {
         let to = line.unwrap_or_default();
         match request {
-            Request::Call(id, epoch, call) => self.begin(to, id, epoch, call),
+            Request::Call { id, epoch, is_document, call } => {
+                if is_document {
+                    self.storage.declare_documents(&id.kind);
+                }
+                self.begin(to, id, epoch, call)
+            }
             Request::Alarms { kind, max } => self.alarms.subscribe(&self.storage, kind, max),
             Request::CacheDropped(number) => {
                 self.cache_drop.take_if(|asked| asked.is_confirmed_by(number));
@@ -368,10 +373,12 @@ impl Server {
         let storage = Arc::clone(&self.storage);
         let deadline = self.storage.deadline();
         Ok(match call {
-            Call::Load => async move {
+            Call::Load { of_document } => async move {
                 // The application checks the holds once it has the row, so it must get those first.
                 storage.await_holds(&lease).await;
-                Ok(protocol::object(to, storage.load(&lease, &id, deadline).await?))
+                let row = storage.load(&lease, &id, deadline).await?;
+                let is_deleted = of_document && row.version == 0 && storage.is_deleted_document(&lease, &id).await?;
+                Ok(protocol::object(to, row, is_deleted))
             }
             .boxed(),
             Call::Result { key, request_line } => {
@@ -388,7 +395,7 @@ impl Server {
             .boxed(),
             Call::Operate(run) => {
                 let calls = Arc::clone(&self.calls);
-                async move { Ok(protocol::object(to, calls.operate(run, &lease, &id, deadline).await?)) }.boxed()
+                async move { Ok(protocol::object(to, calls.operate(run, &lease, &id, deadline).await?, false)) }.boxed()
             }
             Call::Commit { commit, draft, runs, request_line } => {
                 let runs = runs.into_iter().map(|it| (it.run, it.outcome)).collect();

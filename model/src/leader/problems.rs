@@ -8,7 +8,7 @@ use super::{Effect, Leader, Note, Reply, RequestId};
 use crate::error::Refusal;
 use crate::ids::{ExecutorId, InvalidValue};
 use crate::message::Push;
-use crate::problem::{ObjectName, ProblemStatus, Problems, first_of_each_sort};
+use crate::problem::{ObjectName, Problem, ProblemStatus, Problems, first_of_each_sort};
 use crate::protocol::Renewal;
 use crate::state::ClusterState;
 use crate::time::Tick;
@@ -28,10 +28,19 @@ pub(super) struct ReportedProblems {
 
 /// The problems to show: at most [`MAX_LISTED`](crate::problem::MAX_LISTED), with those that are being retried first.
 pub(super) fn listed(records: &Records, state: &ClusterState) -> Vec<ProblemStatus> {
+    first_reported(records, state, |problem| !problem.is_note)
+}
+
+/// Like [`listed`], for the notes.
+pub(super) fn listed_notes(records: &Records, state: &ClusterState) -> Vec<ProblemStatus> {
+    first_reported(records, state, |problem| problem.is_note)
+}
+
+fn first_reported(records: &Records, state: &ClusterState, is_meant: fn(&Problem) -> bool) -> Vec<ProblemStatus> {
     let mut all = Vec::new();
     for (id, reported) in &records.problems {
         let Some(row) = state.executor(*id) else { continue };
-        let listed = reported.problems.listed.iter();
+        let listed = reported.problems.listed.iter().filter(|(_, problem)| is_meant(problem));
         all.extend(listed.map(|(number, problem)| (reported.retries.contains(number), &row.name, problem)));
     }
 

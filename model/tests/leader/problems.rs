@@ -84,3 +84,14 @@ fn u9_the_metric_hears_of_problems_once_a_second_and_of_their_end_at_once() {
     w.deregister(1);
     assert_eq!(noted(&w), [1, 2, 0]);
 }
+
+#[test]
+fn a4_a_reported_note_is_shown_as_a_note_and_is_no_trouble() {
+    let mut w = two_executors();
+    let problems = Problems::new([(7, Problem::note("message kept", Some(cart(7)), "see the list"))].into_iter());
+    w.ask_to_renew(Renewal { problems, ..w.renewal(1, w.up_to_date_claim(1), u64::MAX) });
+
+    let status = w.full_status();
+    assert_eq!(status.notes, ["message kept: cart \"k7\" on e1: see the list"]);
+    assert_eq!((status.troubles, status.problems), (Vec::new(), Vec::new()));
+}

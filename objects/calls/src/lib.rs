@@ -16,7 +16,8 @@
 //! | with another refusal | has not run, unless an earlier attempt went unanswered | has failed |
 //! | with the method's error | ends with that error | has failed |
 //!
-//! A message that has failed stays in the database, and is delivered again after a pause.
+//! A message that has failed stays in the database, and is delivered again after a pause. One that its method rejects
+//! leaves its queue, and is kept for an operator.
 //!
 //! A *turn* is one run of user code that has an object to itself. An *outcome* is the result or error of a method, as
 //! JSON text. The *reserved path* is the HTTP path at which an owner takes the requests of other processes.
@@ -37,7 +38,7 @@ pub use metrics::{
     BLOCK_STEP, EndCounts, Figures, InstanceChange, InstanceEnd, LastError, LiveCounts, LiveStatus, LiveSummary,
     MethodStatistics, Room, RoomSelection, Sort, StepEnds, StepError, Subject,
 };
-pub use outcome::{NOT_FOUND_CODE, Outcome, is_too_large_outcome};
+pub use outcome::{DELETED_CODE, NOT_FOUND_CODE, Outcome, is_too_large_outcome};
 pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
 pub use plain_text::plain_text_check;
 pub use secret::{SecretSource, stored_secret};
@@ -190,7 +191,7 @@ impl Calls {
             commit.change = Change::Save { state: None, alarm: None };
         }
         let mut effects = self.owner.effects_of(draft)?;
-        self.owner.runs.complete(&commit, runs, &mut effects)?;
+        self.owner.runs.complete(&mut commit, runs, &mut effects, self.storage.now_ms())?;
         effects.outcomes.extend(fingerprint.map(|it| it.0));
 
         // A commit stores a *receipt*, a row that can be looked up if the commit gets no answer. A call's outcome can

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// The code with which a method is rejected if it requires its object and finds none.
 pub const NOT_FOUND_CODE: &str = "LEASEHOLD_NOT_FOUND";
+/// The code with which a message is rejected if it would bring a deleted object back.
+pub const DELETED_CODE: &str = "LEASEHOLD_DELETED";
 
 /// How a method, or the function of a task, has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +64,15 @@ impl<R> Outcome<R> {
 /// Whether `text` begins as the outcome of a method that has returned. A result may be large, so it is not parsed.
 pub(crate) fn is_plain_result(text: &str) -> bool {
     text.starts_with(r#"{"result":"#)
+}
+
+/// The code and the text of the rejection that `text` is, if it is one.
+pub(crate) fn rejection(text: &str) -> Option<(String, String)> {
+    if is_plain_result(text) {
+        return None;
+    }
+    let Ok(Outcome::<IgnoredAny>::Rejected { code, message, .. }) = serde_json::from_str(text) else { return None };
+    Some((code, message))
 }
 
 /// Whether `text` is the outcome of a method that has failed because something was [too large](Error::is_too_large).

@@ -203,9 +203,10 @@ pub enum Operation {
     Delete,
     /// Clears its alarm.
     DropAlarm,
-    /// Removes the message, timer or task with this id, which the object has sent.
+    /// Removes the message, timer or task with this id, which the object has sent or has rejected.
     DropMessage(i64),
-    /// Runs the failing message, timer or task with this id now.
+    /// Runs the message, timer or task with this id now, which the object has sent and which fails, or which it has
+    /// rejected.
     RetryMessage(i64),
     /// Replaces the running attempts of its tasks. That uses no try.
     RestartTasks,

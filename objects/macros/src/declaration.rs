@@ -42,7 +42,7 @@ impl Role {
 
     const fn options(self) -> Known {
         match self {
-            Self::Method => Known { with_value: &["name"], flags: &["must_exist"] },
+            Self::Method => Known { with_value: &["name"], flags: &["must_exist", "creates"] },
             Self::Task => Known {
                 with_value: &["name", "tries", "timeout", "limit", "then", "on_failure", "keep_output"],
                 flags: &["output"],

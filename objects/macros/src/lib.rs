@@ -39,7 +39,7 @@ use syn::{Error, Item, ItemImpl};
 ///
 /// | Attribute | The function | Options |
 /// | --- | --- | --- |
-/// | `#[method]` | plain or `async`; takes `&mut self` or `&self`, and may take `&mut Effects<Self>` | `name`, `must_exist` |
+/// | `#[method]` | plain or `async`; takes `&mut self` or `&self`, and may take `&mut Effects<Self>` | `name`, `must_exist`, `creates` |
 /// | `#[task]` | `async`; takes no `self`, and may take `Task<Self>` | `name`, `tries`, `timeout`, `limit`, `then`, `on_failure`, `output`, `keep_output` |
 /// | `#[alarm]` | `async`; takes the key as a `String`, and may take `Objects<Self>` | `limit` |
 ///

@@ -3,7 +3,7 @@
 //! An instance *stops* in order when it is unused, its shard is handed over, or its `event` or `run` fails. An obsolete one
 //! is ended by its saver. A failed turn, a delete or the end of the grace ends it at once, from any stage.
 
-use super::closing::End;
+use super::closing::{Cause, End};
 use super::handler::{Step, call, caught, code_of};
 use super::instance::Stage;
 use super::outbox::Outbox;
@@ -38,6 +38,10 @@ pub(super) enum Arrival<L: Live> {
 }
 
 impl<L: Live> Arrival<L> {
+    pub const fn is_connection(&self) -> bool {
+        matches!(self, Self::Connect { .. })
+    }
+
     pub fn refuse(self, end: &End) {
         match self {
             Self::Connect { outbox, .. } => outbox.close(end.close.clone()),
@@ -48,12 +52,13 @@ impl<L: Live> Arrival<L> {
 
 pub(super) type Arrivals<L> = mpsc::UnboundedReceiver<Arrival<L>>;
 
-/// The task of one instance. `entry` makes a hand-over wait for it.
+/// The task of one instance. `entry` makes a hand-over wait for it. `is_for_connection` describes its first arrival.
 pub(super) async fn serve<L: Live>(
     registry: Arc<Registry<L>>,
     object: InUse,
     entry: AnyEntry,
     mut arrivals: Arrivals<L>,
+    is_for_connection: bool,
 ) {
     let id = object.id.clone();
     let key = Arc::clone(&id.key);
@@ -69,9 +74,9 @@ pub(super) async fn serve<L: Live>(
         check_hold.await.map_err(End::held)?;
         sleep(registry.back_off.pause_of(&key)).await;
 
-        let load = pin!(saver.load::<L>(&mut loading));
+        let load = pin!(saver.load::<L>(&mut loading, is_for_connection));
         let loaded = registry.kind.cache.polls.watch(code_of(&id, Step::Load.name()), load).await;
-        loaded.map_err(|error| End::of_step(Step::Load, &error))
+        loaded.map_err(|error| End::of_step(Step::Load, &error))?.ok_or_else(End::deleted)
     };
     let loaded = within(&lease, lease.ending(), Box::pin(load)).await;
     let loaded = loaded.unwrap_or_else(|panic| Err(End::of_step(Step::Load, &panic)));
@@ -81,7 +86,12 @@ pub(super) async fn serve<L: Live>(
         Err(end) => {
             let end = end.in_step(Step::Load);
             for arrival in registry.remove(&key, &end, arrivals) {
-                clean_up(&registry, &key, || arrival.refuse(&end));
+                // A route's function may import a deleted document, so it gets an instance of its own.
+                if end.cause == Cause::Deleted && !arrival.is_connection() {
+                    clean_up(&registry, &key, || registry.admit(&key, arrival));
+                } else {
+                    clean_up(&registry, &key, || arrival.refuse(&end));
+                }
             }
             return;
         }
@@ -167,7 +177,7 @@ async fn live<L: Live>(
         tokio::select! {
             biased;
             _ = instance.until(Stage::refusal) => {}
-            end = attended.run_and_stop(arrivals) => return Err(end),
+            end = attended.run_and_stop(saver, arrivals) => return Err(end),
         }
         // The instance is obsolete. Its running handlers go on, but the saver does not wait for them.
         attended.during(pending()).await
@@ -194,9 +204,9 @@ struct Attended<'a, L: Live> {
 }
 
 impl<L: Live> Attended<'_, L> {
-    async fn run_and_stop(&mut self, arrivals: &mut Arrivals<L>) -> End {
+    async fn run_and_stop(&mut self, saver: &Saver, arrivals: &mut Arrivals<L>) -> End {
         let instance = self.instance;
-        let end = self.run(arrivals).await;
+        let end = self.run(saver, arrivals).await;
         instance.enter(Stage::Stopping(end.clone()));
 
         // A handler may outlast the grace, so what clients have seen must not wait for it.
@@ -221,7 +231,7 @@ impl<L: Live> Attended<'_, L> {
     }
 
     /// Takes arrivals, until the instance has been unused for its idle time, has failed, or a hand-over begins.
-    async fn run(&mut self, arrivals: &mut Arrivals<L>) -> End {
+    async fn run(&mut self, saver: &Saver, arrivals: &mut Arrivals<L>) -> End {
         let instance = self.instance;
         loop {
             let is_unused = self.all.is_empty();
@@ -229,15 +239,19 @@ impl<L: Live> Attended<'_, L> {
                 biased;
                 end = instance.until(Stage::end) => return end,
                 () = instance.lease.ending() => return End::moved(&instance.lease),
-                Some(arrival) = arrivals.recv() => self.add(arrival),
+                Some(arrival) = arrivals.recv() => self.add(saver, arrival),
                 Some(()) = self.all.next() => {}
                 () = idle(instance), if is_unused => return End::unused(),
             }
         }
     }
 
-    fn add(&mut self, arrival: Arrival<L>) {
+    fn add(&mut self, saver: &Saver, arrival: Arrival<L>) {
         let instance = self.instance;
+        if arrival.is_connection() && saver.refuses_connections() {
+            return clean_up(&instance.registry, instance.key(), || arrival.refuse(&End::deleted()));
+        }
+
         // Handlers have their own errors. What is left to panic is the `Drop` of a peer, or of a route's result.
         let attending = caught(attend(instance, arrival, self.with_input.subscribe()).map(Ok));
         self.all.push(Box::pin(attending.map(|attended| {

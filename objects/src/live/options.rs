@@ -39,7 +39,7 @@ impl LiveOptions {
         Self { max_message_bytes: MAX_UPDATE_BYTES, ..self }
     }
 
-    /// Refuses connections to an object that is not stored. So no client can bring a deleted object back.
+    /// Refuses connections to an object that is not stored. A deleted document refuses them in any case.
     pub const fn must_exist(self) -> Self {
         Self { must_exist: true, ..self }
     }

@@ -23,6 +23,10 @@ pub(crate) struct Registries(Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>)
 impl Registries {
     pub fn serve<L: Live>(store: &Store, shared: &Shared) -> Result<(), Error> {
         let kind = store.declared(L::Object::KIND)?;
+        if L::document_functions().is_some() {
+            store.cache.storage.declare_documents(&L::Object::KIND.name().into());
+        }
+
         let (instances, connections) = store.cache.metrics.live(L::Object::KIND.name());
         let record = Record::new(&store.cache.figures, L::Object::KIND.name());
         let client = store.client();
@@ -103,9 +107,10 @@ impl<L: Live> Registry<L> {
         match found {
             Ok((object, entry)) => {
                 let (instance, arrivals) = mpsc::unbounded_channel();
+                let is_for_connection = arrival.is_connection();
                 instance.send(arrival).ok();
                 by_key.insert(Arc::clone(&object.id.key), instance);
-                tokio::spawn(lifecycle::serve(Arc::clone(self), object, entry, arrivals));
+                tokio::spawn(lifecycle::serve(Arc::clone(self), object, entry, arrivals, is_for_connection));
             }
             Err(error) => {
                 drop(by_key);

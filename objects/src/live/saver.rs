@@ -38,6 +38,8 @@ pub(super) struct Saver {
     needs_reload: Notify,
     /// After an event has failed, later ones would show the clients a gap.
     has_lost_event: AtomicBool,
+    /// Whether the load has found a document that was deleted.
+    was_deleted: AtomicBool,
 }
 
 impl Saver {
@@ -51,6 +53,7 @@ impl Saver {
             is_stale: AtomicBool::new(false),
             needs_reload: Notify::new(),
             has_lost_event: AtomicBool::new(false),
+            was_deleted: AtomicBool::new(false),
         }
     }
 
@@ -59,7 +62,17 @@ impl Saver {
         self.object.evict();
     }
 
-    pub async fn load<L: Live>(&self, loading: &mut Loading) -> MethodResult<(L, Option<Document<L>>)> {
+    /// Whether the object is a deleted document that nothing has created again. A client would bring its copy back.
+    pub fn refuses_connections(&self) -> bool {
+        self.was_deleted.load(Ordering::Relaxed) && !self.object.is_stored()
+    }
+
+    /// Loads the model. For a connection to a deleted document it gives `None`, because even `load` may create that.
+    pub async fn load<L: Live>(
+        &self,
+        loading: &mut Loading,
+        is_for_connection: bool,
+    ) -> MethodResult<Option<(L, Option<Document<L>>)>> {
         let _turn = self.object.take_turn(&self.kind.cache.metrics.waiting).await?;
         // No commit can happen during this turn. So the instance is told of exactly the commits after its load.
         self.object.tell(&self.notices);
@@ -67,6 +80,12 @@ impl Saver {
         let row = self.object.row().await?;
         if self.options.must_exist && row.version == 0 {
             return Err(MethodError::not_found(self.object.about("it does not exist")));
+        }
+        if L::document_functions().is_some() && row.version == 0 && self.object.is_deleted_document().await? {
+            if is_for_connection {
+                return Ok(None);
+            }
+            self.was_deleted.store(true, Ordering::Relaxed);
         }
 
         let mut turn = Turn::<L::Object>::begin_reading(self.base(row))?;
@@ -81,7 +100,7 @@ impl Saver {
         let opened = turn.end_reading()?;
         *lock(&self.parts) = Parts::new(opened, self.options.has_event);
         self.kind.turns.unchanged.inc();
-        Ok(loaded)
+        Ok(Some(loaded))
     }
 
     /// Handles the notices of other turns as they come, until one ends the instance.

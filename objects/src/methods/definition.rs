@@ -34,7 +34,7 @@ impl<T> Kind<T> {
     /// Defines a method. Its name has the same form as a kind's.
     #[must_use]
     pub const fn method<A, R>(self, name: &'static str) -> Method<T, A, R> {
-        Method { kind: self, name, must_exist: false, signature: PhantomData }
+        Method { kind: self, name, must_exist: false, creates: false, signature: PhantomData }
     }
 
     /// Defines a task. Its name has the same form as a kind's, and may equal the name of a method.
@@ -66,16 +66,24 @@ pub struct Method<T, A = (), R = ()> {
     kind: Kind<T>,
     name: &'static str,
     pub(super) must_exist: bool,
+    pub(super) creates: bool,
     signature: PhantomData<fn(A) -> R>,
 }
 
 impl<T, A, R> Method<T, A, R> {
     /// Makes the method run only on an object that is stored. If the object is not stored, a call fails with
-    /// [`Error::NotFound`], and a message is logged and discarded. The owner's process checks this, so setting it only
+    /// [`Error::NotFound`], and a message is kept as rejected. The owner's process checks this, so setting it only
     /// in the caller has no effect.
     #[must_use]
     pub const fn must_exist(self) -> Self {
         Self { must_exist: true, ..self }
+    }
+
+    /// Lets a message or a timer create the object again, even if it was sent before the object was deleted. Otherwise it
+    /// is kept as rejected. The owner's process checks this, and refuses to serve a method that also must exist.
+    #[must_use]
+    pub const fn creates(self) -> Self {
+        Self { creates: true, ..self }
     }
 
     /// Its kind.

@@ -10,7 +10,12 @@ use std::sync::Arc;
 /// The method that migrates one object: see [`store`].
 pub(crate) fn served(kind: &Arc<Declared>) -> Arc<Served> {
     let method = kind.store_migration;
-    Arc::new(Served { kind: Arc::clone(kind), must_exist: false, bind: Box::new(move |_| Ok(Bound::plain(method))) })
+    Arc::new(Served {
+        kind: Arc::clone(kind),
+        must_exist: false,
+        creates: false,
+        bind: Box::new(move |_| Ok(Bound::plain(method))),
+    })
 }
 
 /// The method of a dry run. Its result says for each of the given states whether [`store`] would change it.
@@ -25,7 +30,7 @@ pub(crate) fn dry_run(kind: &Arc<Declared>) -> Arc<Served> {
             Ok((changes.to_string().into(), Changes::none()))
         }))
     };
-    Arc::new(Served { kind: Arc::clone(kind), must_exist: false, bind: Box::new(bind) })
+    Arc::new(Served { kind: Arc::clone(kind), must_exist: false, creates: false, bind: Box::new(bind) })
 }
 
 /// Stores the migrated state of one object. The result says whether that has changed it.

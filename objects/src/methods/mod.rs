@@ -64,6 +64,7 @@ type ServeObject = fn(&Store, &Shared) -> Result<Methods, Error>;
 pub(crate) struct Served {
     pub kind: Arc<Declared>,
     pub must_exist: bool,
+    pub creates: bool,
     pub bind: Bind,
 }
 
@@ -217,7 +218,11 @@ impl Methods {
     ) -> Self {
         let bind: Bind = Box::new(move |args: &str| method.decode_args(args).map(&bind));
         let serve = move |store: &Store| {
-            Ok(Served { kind: store.declared(method.kind())?, must_exist: method.must_exist, bind })
+            let Method { must_exist, creates, .. } = method;
+            if must_exist && creates {
+                return Err(Error::InvalidField(format!("{method}: `must_exist` and `creates` exclude each other")));
+            }
+            Ok(Served { kind: store.declared(method.kind())?, must_exist, creates, bind })
         };
         self.methods.push(((method.kind().name(), method.name()), Box::new(serve)));
         self

@@ -7,7 +7,7 @@ use crate::object::{Object, Waiting};
 use crate::trace::RunTrace;
 use crate::turn::{Base, Changes};
 use crate::{Error, MethodError};
-use leasehold_objects_calls::{MIGRATE_METHOD, NOT_FOUND_CODE, Run, Successor, WOULD_MIGRATE_METHOD};
+use leasehold_objects_calls::{DELETED_CODE, MIGRATE_METHOD, NOT_FOUND_CODE, Run, Successor, WOULD_MIGRATE_METHOD};
 use leasehold_objects_storage::Row;
 use leasehold_objects_storage::strikes::Sort;
 use std::pin::pin;
@@ -127,6 +127,9 @@ impl Pending {
                 NOT_FOUND_CODE,
                 format!("{} {:?} does not exist", object.id.kind, object.id.key),
             )),
+            Ok(_) if self.run.precedes_deletion && !self.served.creates && base.row.version == 0 => {
+                Err(MethodError::rejected(DELETED_CODE, "the object was deleted after this was sent"))
+            }
             Ok(Bound::Plain(method)) => span.in_scope(|| method(base)),
             Ok(Bound::Async(method)) => method(base).instrument(span).await,
             Err(error) => return (Ended::refused(error), None),

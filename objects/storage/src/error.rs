@@ -65,7 +65,7 @@ pub enum Error {
     /// The caller does not have the namespace's secret.
     #[error("{0}")]
     BadSecret(String),
-    /// A method has refused on purpose. A message that it refuses is consumed.
+    /// A method has refused on purpose. A message that it refuses is kept for an operator.
     #[error("{message}")]
     Rejected {
         /// The method's own name for the reason.

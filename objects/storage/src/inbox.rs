@@ -99,15 +99,6 @@ impl Incoming {
             Self::Foreign(received) => effects.receives.push(Arc::clone(received)),
         }
     }
-
-    /// Whether the commit with these `effects` consumes the message.
-    #[must_use]
-    pub fn is_in(&self, effects: &Effects) -> bool {
-        match self {
-            Self::Local(id) => effects.consumes.contains(id),
-            Self::Foreign(received) => effects.receives.contains(received),
-        }
-    }
 }
 
 pub(super) struct Inbox {

@@ -29,15 +29,18 @@ mod causes;
 mod clock;
 mod connect;
 mod database_mark;
+mod deletions;
 mod draft;
 mod due;
 pub mod entries;
 pub mod error;
 mod failing_alarms;
 mod inbox;
+mod kept;
 mod keys;
 pub mod limits;
 mod marks;
+mod memos;
 mod messages;
 mod metrics;
 mod operations;
@@ -60,6 +63,7 @@ pub use draft::{Draft, NewOutput, Outgoing, TaskId, random_id};
 pub use due::Due;
 pub use error::Error;
 pub use inbox::Incoming;
+pub use kept::KeptMessage;
 pub use leasehold_persistence::objects::evidence::{ErrorReport, Evidence};
 pub use leasehold_persistence::objects::messages::Routine;
 pub use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Row, Stamp};
@@ -74,13 +78,15 @@ use futures::future::OptionFuture;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::Membership;
 use leasehold_persistence::objects::entries::PageRead;
+use leasehold_persistence::objects::memos::MemoRead;
+use leasehold_persistence::objects::messages::EnvelopeRead;
 use leasehold_persistence::objects::{Error as StoreError, Fence, ObjectStore, Read, Wanted, Write};
 use leasehold_shards::{Lease, NotMine};
 use metrics::StorageMetrics;
 use partitions::Partition;
 use request::Request;
 use shard::Shard;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
@@ -108,6 +114,10 @@ pub struct Storage {
     reads: Batches<Read>,
     pages: Batches<PageRead>,
     writes: Batches<Write>,
+    memos: Batches<MemoRead>,
+    envelopes: Batches<EnvelopeRead>,
+    /// The kinds whose objects are documents.
+    document_kinds: Mutex<HashSet<Arc<str>>>,
     messages: messages::Calls,
     inbox: inbox::Inbox,
     tasks: tasks::Calls,
@@ -143,6 +153,9 @@ impl Storage {
             reads: Batches::start(&store, &namespace),
             pages: Batches::start(&store, &namespace),
             writes: Batches::start(&store, &namespace),
+            memos: Batches::start(&store, &namespace),
+            envelopes: Batches::start(&store, &namespace),
+            document_kinds: Mutex::default(),
             messages: messages::Calls::start(&store, &namespace),
             tasks: tasks::Calls::start(&store, &namespace),
             observer: OnceLock::new(),
@@ -324,6 +337,13 @@ impl Storage {
     ) -> Result<Option<Stamp>, Error> {
         limits::check_keys(&commit.id, commit.result.as_ref().map(|(key, _)| &**key))?;
         limits::check_values(commit).map_err(|why| Error::InvalidState(error::about(&commit.id, lease, why)))?;
+
+        let deletion_memos = self.deletion_memos(commit);
+        let commit = if deletion_memos.is_empty() {
+            commit
+        } else {
+            &Commit { memos: [&commit.memos[..], &deletion_memos].concat(), ..commit.clone() }
+        };
 
         let stamp = Request::new(self, lease, &commit.id, commit.bytes(), deadline)?.write(commit).await?;
         if let Some(Some(at)) = commit.change.alarm() {

@@ -9,13 +9,14 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-const SWEEP_EVERY: Duration = Duration::from_secs(60);
-const SWEPT_AT_ONCE: u32 = 1000;
+pub(crate) const SWEEP_EVERY: Duration = Duration::from_secs(60);
+pub(crate) const SWEPT_AT_ONCE: u32 = 1000;
 
 impl Storage {
     /// Keeps sweeping every partition. It does not return.
     pub(super) async fn sweep(self: &Arc<Self>) {
-        join_all(self.partitions.iter().map(|it| self.sweep_partition(it))).await;
+        let partitions = join_all(self.partitions.iter().map(|it| self.sweep_partition(it)));
+        tokio::join!(partitions, self.sweep_deletions());
     }
 
     async fn sweep_partition(self: &Arc<Self>, partition: &Partition) {

@@ -6,7 +6,10 @@ use crate::objects::Written::{Applied, Backlog, Conflict, Expired};
 use crate::objects::effects::{CallOutcome, Effects, Expiry};
 use crate::objects::entries::{Collection, EntryChanges, Page, PageRead, Place};
 use crate::objects::evidence::{ErrorReport, Evidence};
-use crate::objects::messages::{MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead, Waiting};
+use crate::objects::memos::{Action, Memo, MemoChange, MemoRead, Sort};
+use crate::objects::messages::{
+    EnvelopeRead, MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead, Waiting,
+};
 use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure};
 use crate::objects::outputs::{self, Offset, OutputStatus};
 use crate::objects::tasks::{Swapped, TaskChange, TaskRead, TaskSwap};
@@ -19,6 +22,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 macro_rules! effects_conformance {
     ($open:expr) => {
         $crate::effects_conformance! { $open;
+            a4_a_memo_is_stored_with_its_commit_and_taken_once,
+            a5_the_store_orders_messages_and_deletions_and_spares_a_renewed_memo,
             j2_only_the_recorded_attempt_commits_and_none_after_a_deletion,
             j3_a_task_ends_once_and_only_a_cancel_stops_its_result,
             j11_keys_are_listed_by_pages_in_byte_order,
@@ -506,4 +511,61 @@ pub async fn j13_an_output_needs_the_attempt_but_no_version_and_is_swept_once_it
         assert_eq!((count(outputs::items(task)).await, count(outputs::names()).await), left);
     }
     assert_eq!(count(outputs::items(1)).await, 4);
+}
+
+/// `write`, which also changes the memo `id`.
+pub fn with_memo(mut write: Write, sort: Sort, id: &str, action: Action) -> Write {
+    write.1.memos.push(MemoChange { sort, id: id.into(), action });
+    write
+}
+
+async fn memos(store: &dyn ObjectStore, sort: Sort, from: &str, limit: u32) -> Vec<Memo> {
+    let reads = [1, 0].map(|shard| MemoRead { sort, shard, from: from.into(), limit });
+    let mut found = store.memos(NAMESPACE, &reads.each_ref()).await.unwrap();
+    assert_eq!(found[0], [], "of another shard");
+    found.remove(1)
+}
+
+pub async fn a4_a_memo_is_stored_with_its_commit_and_taken_once(store: &dyn ObjectStore) {
+    let change =
+        |key, version, id, action| with_memo(commit(key, version, Change::Keep), Sort::KeptMessage, id, action);
+    let put = |json: &str| Action::Put { json: json.into(), kept_ms: 60_000 };
+    let values = async |from, limit| {
+        let found = memos(store, Sort::KeptMessage, from, limit).await;
+        found.iter().map(|it| &*it.json).collect::<String>()
+    };
+
+    let puts = [change("a", 0, "x", put("1")), change("b", 7, "y", put("2")), change("c", 0, "z", put("3"))];
+    assert_eq!(write(store, puts).await, [Applied, Conflict, Applied]);
+    assert_eq!([values("", 9).await, values("", 1).await, values("z", 9).await], ["13", "1", "3"]);
+    assert_eq!(memos(store, Sort::KeptArguments, "", 9).await, []);
+
+    assert_eq!(write(store, [change("a", 0, "x", Action::Take), change("c", 0, "z", put("4"))]).await, [Applied; 2]);
+    let again = [change("a", 0, "x", Action::Take), change("b", 0, "y", Action::Remove)];
+    assert_eq!(write(store, again).await, [Conflict, Applied]);
+    assert_eq!(values("", 9).await, "4");
+}
+
+pub async fn a5_the_store_orders_messages_and_deletions_and_spares_a_renewed_memo(store: &dyn ObjectStore) {
+    let delete = |effects| with_memo(with("a", 0, Change::Delete, effects), Sort::Deletion, "a", Action::PutTime);
+    // The senders' clocks say the opposite of what happens.
+    write(store, [with("b", 0, save("1"), sends([timer(1, 4_000_000_000_000, None)]))]).await;
+    write(store, [delete(sends([message(2, "a")]))]).await;
+    write(store, [with("b", 1, Change::Keep, sends([timer(3, 0, None), message(4, "a")]))]).await;
+
+    let first = memos(store, Sort::Deletion, "", 9).await;
+    let deleted_at: i64 = first[0].json.parse().unwrap();
+    let reads = [EnvelopeRead { from: i64::MIN, limit: 9 }, EnvelopeRead { from: 2, limit: 1 }];
+    let found = store.envelopes(&reads.each_ref()).await.unwrap();
+    let are_before = Vec::from_iter(found[0].iter().map(|it| (it.id, it.stored_at <= deleted_at)));
+    assert_eq!(are_before, [(1, true), (2, true), (3, false), (4, false)]);
+    assert_eq!(found[1], found[0][1..2]);
+    assert_eq!((&*found[1][0].namespace, &found[1][0].to), (NAMESPACE, &id("a")));
+
+    write(store, [delete(Effects::default())]).await;
+    store.remove_memos(NAMESPACE, Sort::Deletion, &first).await.unwrap();
+    let second = memos(store, Sort::Deletion, "", 9).await;
+    assert_eq!(second.len(), 1);
+    store.remove_memos(NAMESPACE, Sort::Deletion, &second).await.unwrap();
+    assert_eq!(memos(store, Sort::Deletion, "", 9).await, []);
 }

@@ -6,7 +6,7 @@
 use super::effects::Expiry;
 use super::entries::Logs;
 use super::evidence::Evidence;
-use super::messages::{Message, Note, Pair, Routine, Waiting};
+use super::messages::{Envelope, Message, Note, Pair, Routine, Waiting};
 use super::tasks::{Task, TaskChange};
 use super::{Alarm, Change, Encoded, Error, Fence, Found, ObjectId, Row, Wanted};
 use leasehold_model::StoreMark;
@@ -165,6 +165,14 @@ pub(super) fn message(row: MessageColumns) -> (i64, Message) {
         marks: marks.max(0).cast_unsigned(),
     };
     (id, message)
+}
+
+/// The id, the namespace, the receiver's kind and key, and when the row was stored.
+pub(super) type EnvelopeColumns = (i64, String, String, String, i64);
+
+pub(super) fn envelope(row: EnvelopeColumns) -> Envelope {
+    let (id, namespace, kind, key, stored_at) = row;
+    Envelope { id, namespace, to: ObjectId { kind: kind.into(), key: key.into() }, stored_at }
 }
 
 /// [`MessageColumns`], and then the end of the task's pause and its record.

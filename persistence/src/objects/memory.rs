@@ -4,12 +4,14 @@ mod database_mark;
 mod effects;
 mod inbox;
 mod marks;
+mod memos;
 mod message_rows;
 mod messages;
 mod operations;
 
 use super::evidence::Evidence;
 use super::inbox::InboxStore;
+use super::messages::StoreTime;
 use super::{
     Acquired, Alarm, Change, Encoded, Error, Fence, Found, ObjectId, ObjectStore, RESULTS_KEPT_MS, Read, Row,
     SecretChange, Wanted, Write, Written,
@@ -19,6 +21,7 @@ use leasehold_model::StoreMark;
 use leasehold_model::poison::abort_or_recover;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -41,6 +44,12 @@ pub enum Health {
     Slow,
     /// They fail with [`Error::Unavailable`].
     Away,
+}
+
+/// The present time of all stores in memory. Only its order matters, so it is a counter.
+fn store_time() -> StoreTime {
+    static NEXT: AtomicI64 = AtomicI64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 struct Stored {
@@ -213,7 +222,7 @@ impl Namespace {
         }
         let has_result =
             commit.result.as_ref().is_some_and(|(key, _)| self.results.contains_key(&(commit.id.clone(), key.clone())));
-        if !commit.follows(row.version) || has_result {
+        if !commit.follows(row.version) || has_result || self.effects.lacks_taken_memo(fence.shard, &commit.memos) {
             return Written::Conflict;
         }
         if let Some(refusal) = self.effects.refusal(fence.shard, commit) {
@@ -221,6 +230,7 @@ impl Namespace {
         }
 
         self.effects.apply(fence.shard, commit);
+        self.effects.change_memos(fence.shard, &commit.memos);
         let retry = match commit.change {
             Change::Postpone { until, failures, ref error } => {
                 AlarmRetry { until, failures, evidence: error.clone().or(old_retry.evidence) }

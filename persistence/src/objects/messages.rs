@@ -18,6 +18,9 @@ use std::sync::Arc;
 /// database has been restored to an earlier state.
 pub type MessageId = i64;
 
+/// When something was stored, by the database's own clock, in Unix microseconds. It orders messages and deletions.
+pub type StoreTime = i64;
+
 /// Code that runs without a caller: a method of a kind, or the callback of its alarms.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Routine {
@@ -155,6 +158,29 @@ pub struct MessageRead {
     pub max_bytes: usize,
 }
 
+/// Asks for the [`Envelope`]s of all namespaces, in the order of their ids.
+#[derive(Debug, Clone, Copy)]
+pub struct EnvelopeRead {
+    /// The lowest id that is wanted.
+    pub from: MessageId,
+    /// The most rows.
+    pub limit: u32,
+}
+
+/// Whom a message, a timer or a task is for, and since when it is stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Envelope {
+    /// Its id.
+    pub id: MessageId,
+    /// Its namespace.
+    pub namespace: String,
+    /// The receiver.
+    pub to: ObjectId,
+    /// When it was stored. A row from before [`MessageStore::record_store_times`] has no such time. A message then has
+    /// the time at which it was sent, by its sender's clock, and a timer has 0.
+    pub stored_at: StoreTime,
+}
+
 /// A change of one message. Repeating it does no harm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
@@ -208,6 +234,18 @@ pub trait MessageStore {
 
     /// Reads each message, unless it is gone or cancelled.
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error>;
+
+    /// The envelopes that each of `reads` asks for.
+    async fn envelopes(&self, reads: &[&EnvelopeRead]) -> Result<Vec<Vec<Envelope>>, Error>;
+
+    /// Adds the column for [`Envelope::stored_at`] to a table that an older build has made. It does nothing while a long
+    /// transaction uses the table, so call it again from time to time. Call it on the whole store, not on a partition.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the column is missing, and this login may not add it.
+    async fn record_store_times(&self) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Applies all notes in one transaction. Each note must be for a different message. A message that is gone or
     /// locked is not changed, and gets `false`.

@@ -17,6 +17,7 @@ pub mod inbox;
 pub mod inspect;
 pub mod marks;
 mod memory;
+pub mod memos;
 pub mod messages;
 pub mod operations;
 pub mod outputs;
@@ -267,22 +268,31 @@ pub struct Commit {
     pub result: Option<(Arc<str>, Arc<str>)>,
     /// What else the commit stores. It may store entries and timers only if the object has a row after the change.
     pub effects: Option<Arc<Effects>>,
+    /// The memos that it stores or removes.
+    pub memos: Vec<memos::MemoChange>,
 }
 
 impl Commit {
     /// A commit that changes only the row.
     #[must_use]
     pub const fn new(id: ObjectId, version: u64, change: Change) -> Self {
-        Self { id, version, base: None, change, result: None, effects: None }
+        Self { id, version, base: None, change, result: None, effects: None, memos: Vec::new() }
     }
 
-    /// The size of its state, result and effects.
+    /// The size of its state, result, effects and memos.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let state = self.change.state().map_or(0, |it| it.as_bytes().len());
         let result = self.result.as_ref().map_or(0, |(_, result)| result.len());
         let effects = self.effects.as_deref().map_or(0, Effects::bytes);
-        state + result + effects
+        let memos: usize = self.memos.iter().filter_map(|it| it.action.json()).map(str::len).sum();
+        state + result + effects + memos
+    }
+
+    /// Whether this commit writes to the tables of [`effects`].
+    #[cfg(any(feature = "sqlite", feature = "postgres"))]
+    const fn needs_effect_tables(&self) -> bool {
+        self.effects.is_some() || !self.memos.is_empty()
     }
 
     /// Whether this commit starts a task, or belongs to a call that an attempt of a task has made.
@@ -332,7 +342,7 @@ pub enum Written {
     ///
     /// - The row has another version.
     /// - Its result, one of its outcomes, or the id of a message that it receives is stored already.
-    /// - A message that it consumes is gone.
+    /// - A message that it consumes, or a memo that it takes, is gone.
     /// - The attempt of a task that made the call is over.
     Conflict,
     /// Another transaction has locked the object's row, or a message that the commit removes.
@@ -390,6 +400,7 @@ pub trait ObjectStore:
     marks::MarkStore
     + database_mark::DatabaseMarkStore
     + entries::EntryStore
+    + memos::MemoStore
     + messages::MessageStore
     + operations::OperationStore
     + outputs::OutputStore

@@ -8,11 +8,13 @@ mod effects;
 mod entries;
 pub(super) mod inspect;
 mod marks;
+mod memos;
 mod messages;
 mod operations;
 mod outputs;
 mod tasks;
 
+use super::messages::StoreTime;
 use super::{
     Acquired, Alarm, Change, Commit, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, SecretChange, Write,
     Written, columns,
@@ -23,7 +25,7 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, Sq
 use sqlx::{AssertSqlSafe, ConnectOptions, query, query_as, query_scalar, raw_sql};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -111,6 +113,7 @@ pub(super) struct SqliteObjectStore {
     breakers: LateTables,
     database_marks: LateTables,
     task_column: LateTables,
+    stored_at_column: LateTables,
 }
 
 impl SqliteObjectStore {
@@ -142,6 +145,7 @@ impl SqliteObjectStore {
             breakers: LateTables::default(),
             database_marks: LateTables::default(),
             task_column: LateTables::default(),
+            stored_at_column: LateTables::default(),
         })
     }
 }
@@ -210,6 +214,32 @@ impl SqliteObjectStore {
         late.checked_at.store(stage, Ordering::Release);
         Ok(())
     }
+
+    /// Adds a column to the table `messages`, at its first use and after each failure. No schema version covers such a
+    /// column, because older builds would refuse a newer version.
+    async fn prepare_column(&self, late: &LateTables, name: &'static str, sql_type: &'static str) -> Result<(), Error> {
+        if !self.is_checked(late) {
+            let stage = self.failure_stage();
+            self.prepare_effects().await?;
+            self.writer.transaction((), |db, ()| Box::pin(add_column(db, name, sql_type))).await?;
+            late.checked_at.store(stage, Ordering::Release);
+        }
+        Ok(())
+    }
+}
+
+async fn add_column(db: &mut SqliteConnection, name: &str, sql_type: &str) -> sqlx::Result<()> {
+    const IS_THERE: &str = "SELECT EXISTS (SELECT 1 FROM pragma_table_info('messages') WHERE name = ?)";
+    if !query_scalar::<_, bool>(IS_THERE).bind(name).fetch_one(&mut *db).await? {
+        query(AssertSqlSafe(format!("ALTER TABLE messages ADD COLUMN {name} {sql_type}"))).execute(db).await?;
+    }
+    Ok(())
+}
+
+/// The present time of the database. All its processes share a machine, and so a clock. SQLite's own functions would
+/// give only milliseconds.
+fn store_time() -> StoreTime {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros().try_into().unwrap_or(StoreTime::MAX))
 }
 
 /// The fence in the record of `shard`.
@@ -283,16 +313,18 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) ->
         let select = query_as(STORED).bind(namespace).bind(&*id.kind).bind(&*id.key);
         let (version, has_result) = select.bind(result.as_ref().map(|(key, _)| &**key)).fetch_one(&mut *db).await?;
         let record = recorded(db, namespace, fence.shard).await?;
+        let lacks_memo = memos::lacks_taken(db, namespace, fence.shard, &commit.memos).await?;
 
         let answer = if !fence.is_confirmed_by(record.as_ref()) {
             Written::OtherFence
-        } else if has_result || !commit.follows(version) {
+        } else if has_result || !commit.follows(version) || lacks_memo {
             Written::Conflict
         } else if let Some(refusal) = effects::refusal(db, namespace, fence.shard, commit).await? {
             refusal
         } else {
             apply(db, namespace, fence.shard, commit).await?;
             effects::apply(db, namespace, fence.shard, commit).await?;
+            memos::apply(db, namespace, fence.shard, &commit.memos).await?;
             Written::Applied
         };
         answers.push(answer);
@@ -423,8 +455,11 @@ impl ObjectStore for SqliteObjectStore {
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
-        if writes.iter().any(|(_, commit)| commit.effects.is_some()) {
+        if writes.iter().any(|(_, commit)| commit.needs_effect_tables()) {
             self.prepare_effects().await?;
+        }
+        if writes.iter().any(|(_, commit)| commit.effects.as_ref().is_some_and(|it| !it.sends.is_empty())) {
+            self.prepare_stored_at().await?;
         }
         if writes.iter().any(|(_, commit)| commit.has_tasks()) {
             self.prepare_tasks().await?;

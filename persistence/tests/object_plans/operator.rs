@@ -10,6 +10,7 @@ use leasehold_persistence::objects::inspect::{Extent, Selection, TaskCursor, Tas
 pub async fn make_calls(database: &Database) {
     lists(database).await;
     details(database).await;
+    kept(database).await;
     work(database).await;
     task_searches(database).await;
 }
@@ -44,6 +45,14 @@ async fn details(database: &Database) {
     let own = Allowance { table: "messages", rows: BUSY_QUEUE };
     let sent = Extent { sent: Some(LIMIT), ..Extent::default() };
     database.measure_with("a long queue", own, inspector.details(NAMESPACE, &cart(BUSY_KEY), 0, sent)).await;
+}
+
+async fn kept(database: &Database) {
+    let inspector = &database.inspector;
+    for part in ["", "missing"] {
+        database.measure("kept_messages", inspector.kept_messages(NAMESPACE, part, LIMIT)).await;
+    }
+    database.measure("kept_arguments", inspector.kept_arguments(NAMESPACE, 0, "4")).await;
 }
 
 async fn work(database: &Database) {

@@ -4,14 +4,17 @@ use super::database::{Backend, Database};
 use super::reads::Allowance;
 use super::rows::{BUSY_KEY, EXPIRED, FAILING, NOW, OVERDUE, SHARDS};
 use leasehold_model::StoreMark;
-use leasehold_persistence::conformance::effects::{log, message, sends, timer, whole, with};
+use leasehold_persistence::conformance::effects::{log, message, sends, timer, whole, with, with_memo};
 use leasehold_persistence::conformance::objects::{NAMESPACE, commit, fence, save};
 use leasehold_persistence::objects::database_mark::IfMarked;
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_persistence::objects::entries::{Collection, PageRead};
 use leasehold_persistence::objects::inbox::Received;
 use leasehold_persistence::objects::marks::{Entry, Scope, Work};
-use leasehold_persistence::objects::messages::{MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead};
+use leasehold_persistence::objects::memos::{Action, MemoRead, Sort};
+use leasehold_persistence::objects::messages::{
+    EnvelopeRead, MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead,
+};
 use leasehold_persistence::objects::operations::Erasure;
 use leasehold_persistence::objects::outputs::{Offset, OutputStatus};
 use leasehold_persistence::objects::tasks::{NEVER, Swapped, TaskChange, TaskRead, TaskSwap};
@@ -42,6 +45,7 @@ pub async fn make_calls(database: &Database, round: i64) {
     erasure(database, &format!("erased{round}")).await;
     effects(database, &format!("sender{round}"), last_id).await;
     tasks(database, &format!("thinker{round}"), last_id + 10).await;
+    memos(database).await;
     reads(database).await;
     pairs(database, last_id + 20).await;
     timers(database).await;
@@ -135,6 +139,19 @@ async fn tasks(database: &Database, key: &str, task: MessageId) {
     let finish = TaskChange::Finish { id: task + 2, method: "add".into(), args: "[]".into(), time: NOW };
     swap("finish a task", TaskSwap::new(task, Some(record), finish)).await;
     swap("remove a task", TaskSwap::new(task + 1, None, TaskChange::Remove)).await;
+}
+
+async fn memos(database: &Database) {
+    let store = &database.store;
+    let change = |action| with_memo(commit("deleted", 0, Change::Keep), Sort::Deletion, "id", action);
+    apply(database, "put a memo", change(Action::PutTime)).await;
+    apply(database, "take a memo", change(Action::Take)).await;
+
+    let read = MemoRead { sort: Sort::Deletion, shard: 0, from: "".into(), limit: LIMIT };
+    let found = database.measure("memos", store.memos(NAMESPACE, &[&read])).await;
+    database.measure("remove_memos", store.remove_memos(NAMESPACE, Sort::Deletion, &found[0])).await;
+    database.measure("envelopes", store.envelopes(&[&EnvelopeRead { from: 0, limit: LIMIT }])).await;
+    database.measure("record_store_times", store.record_store_times()).await;
 }
 
 async fn reads(database: &Database) {

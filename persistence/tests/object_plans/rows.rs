@@ -32,6 +32,7 @@ pub fn statements(time: fn(&str) -> String) -> Vec<String> {
     let object = "'shop', 'cart', 'k' || i";
     let alarm = time(&format!("CASE WHEN i % 3 = 0 THEN {NOW} + (i - {OBJECTS} / 2) * 1000 END"));
     let expiry = time(&format!("CASE WHEN i <= {EXPIRED} THEN {NOW} ELSE {NEVER} END - i"));
+    let never = time(&NEVER.to_string());
     let entries = "stored_entries (life, receipt, bytes, name, place, value)";
     let outcomes = "outcomes (namespace, kind, key, id, outcome, expires_at)";
 
@@ -48,6 +49,8 @@ pub fn statements(time: fn(&str) -> String) -> Vec<String> {
         ),
         insert(outcomes, OBJECTS, &format!("{object}, 'call:' || i, '1', {expiry}")),
         insert(outcomes, 5, &format!("{object}, 'output:' || i, '{{\"keep_ms\":0}}', {}", time("0"))),
+        insert(outcomes, OBJECTS / 4, &format!("'shop', '#kept', CAST(i % 4 AS TEXT), 'id' || i, '1', {never}")),
+        insert(outcomes, OBJECTS / 4, &format!("'shop', '#deletion', CAST(i % 4 AS TEXT), 'id' || i, '1', {never}")),
         insert("lives (namespace, kind, key, life)", OBJECTS, &format!("{object}, 1000000 + i")),
         insert("ended_lives (life)", OBJECTS, "2000000 + i"),
         insert(entries, OBJECTS, "1000000 + i, 1, 1, 'map', 'mkey', '1'"),

@@ -22,10 +22,18 @@ fn problem(wire: wire::Problem) -> Decoded<(u64, Problem)> {
     Ok((wire.number, Problem::new(&wire.what, named, &wire.advice, wire.can_retry)))
 }
 
+fn note(wire: wire::Problem) -> Decoded<(u64, Problem)> {
+    let (number, Problem { what, object, advice, .. }) = problem(wire)?;
+    Ok((number, Problem::note(&what, object, &advice)))
+}
+
 pub(super) fn problems(wire: Option<wire::Problems>) -> Decoded<Problems> {
-    let wire::Problems { listed, unlisted } = wire.unwrap_or_default();
+    let wire::Problems { listed, unlisted, notes } = wire.unwrap_or_default();
     at_most("listed", listed.len(), MAX_LISTED)?;
-    let mut problems = Problems::new(list("listed", listed, problem)?.into_iter());
+    at_most("notes", notes.len(), MAX_LISTED)?;
+
+    let all = [list("listed", listed, problem)?, list("notes", notes, note)?].concat();
+    let mut problems = Problems::new(all.into_iter());
     problems.unlisted = unlisted;
     Ok(problems)
 }

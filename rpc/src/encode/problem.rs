@@ -16,8 +16,13 @@ pub(super) fn problems(problems: Problems) -> Option<wire::Problems> {
     if problems == Problems::default() {
         return None;
     }
-    let listed = problems.listed.into_iter().map(|(number, it)| problem(number, it)).collect();
-    Some(wire::Problems { listed, unlisted: problems.unlisted })
+
+    let mut wire = wire::Problems { listed: Vec::new(), unlisted: problems.unlisted, notes: Vec::new() };
+    for (number, reported) in problems.listed {
+        let list = if reported.is_note { &mut wire.notes } else { &mut wire.listed };
+        list.push(problem(number, reported));
+    }
+    Some(wire)
 }
 
 pub(super) fn status(status: ProblemStatus) -> wire::ProblemStatus {

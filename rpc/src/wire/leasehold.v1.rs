@@ -2199,6 +2199,9 @@ pub struct Problems {
     /// How many more it has.
     #[prost(uint32, tag = "2")]
     pub unlisted: u32,
+    /// What is worth knowing, and no failure. At most 32. A leader of 0.1.7 shows none of them.
+    #[prost(message, repeated, tag = "3")]
+    pub notes: ::prost::alloc::vec::Vec<Problem>,
 }
 /// A problem as the leader knows it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2,6 +2,7 @@
 
 use super::task::Task;
 use super::{Live, Shown, explain};
+use crate::operator::kept::{self, Detailed};
 use leasehold_objects_calls::{LiveCounts, LiveStatus};
 use leasehold_persistence::objects::inspect::{Collection, EntryStart, Output, Sent, Work};
 use leasehold_persistence::objects::outputs::Offset;
@@ -39,6 +40,7 @@ pub struct Document<'a> {
     timers: Listed<'a>,
     messages: Listed<'a>,
     tasks: Listed<'a>,
+    kept: Listed<'a>,
     /// Only the page reads the outputs of tasks.
     #[serde(skip_serializing_if = "Option::is_none")]
     outputs: Option<Value>,
@@ -47,7 +49,8 @@ pub struct Document<'a> {
 impl Document<'_> {
     /// Moves each value to `start`, as text, because a browser would round the numbers in it.
     pub fn with_values_as_text(mut self) -> Self {
-        let lists = self.entries.iter_mut().chain([&mut self.timers, &mut self.messages, &mut self.tasks]);
+        let lists =
+            self.entries.iter_mut().chain([&mut self.timers, &mut self.messages, &mut self.tasks, &mut self.kept]);
         for item in lists.flat_map(|it| &mut it.items).chain(&mut self.state) {
             item.start = item.start.or(item.value.take().map(RawValue::get));
         }
@@ -148,6 +151,13 @@ fn sent(rows: &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> Listed<'_>
     Listed { fields: json!({ "count": count }), items: first.iter().map(item).collect() }
 }
 
+/// Describes kept messages. `found` has their total count, and the oldest few.
+fn kept_messages(found: &(u64, Vec<Detailed>)) -> Listed<'_> {
+    let (count, oldest) = found;
+    let items = oldest.iter().map(|it| with_value(kept::json(&it.kept), Some(&it.args.text), it.args.bytes)).collect();
+    Listed { fields: json!({ "count": count }), items }
+}
+
 /// Describes the object's instance and its last end. `None` if the owner knows of neither.
 fn instance(LiveStatus { counts, last_end, .. }: &LiveStatus) -> Option<Value> {
     if *counts == LiveCounts::default() && last_end.is_none() {
@@ -161,7 +171,7 @@ fn instance(LiveStatus { counts, last_end, .. }: &LiveStatus) -> Option<Value> {
 }
 
 pub fn of<'a>(shown: &'a Shown<'_>) -> Document<'a> {
-    let Shown { namespace, id, shard, stored, live } = shown;
+    let Shown { namespace, id, shard, stored, kept, live } = shown;
     let row = stored.row.as_ref();
     let known = live.as_ref().ok();
 
@@ -199,6 +209,7 @@ pub fn of<'a>(shown: &'a Shown<'_>) -> Document<'a> {
         timers: sent(&stored.timers, message),
         messages: sent(&stored.messages, message),
         tasks: sent(&stored.tasks, task),
+        kept: kept_messages(kept),
         outputs: outputs(&stored.outputs),
     }
 }

@@ -7,6 +7,7 @@ mod task;
 
 pub use task::Task;
 
+use super::kept::{self, Detailed};
 use super::namespace::{HttpsArgs, Namespace, unread};
 use crate::cli::Failure;
 use leasehold_model::message::ShardExplanation;
@@ -23,6 +24,8 @@ pub struct Shown<'a> {
     pub id: &'a ObjectId,
     pub shard: u32,
     pub stored: Details,
+    /// How many kept messages it has sent or rejected, and the oldest of them.
+    pub kept: (u64, Vec<Detailed>),
     /// What the cluster knows, or why no manager has answered.
     pub live: Result<Live, String>,
 }
@@ -49,16 +52,23 @@ impl<'a> Shown<'a> {
     ) -> Result<Self, Failure> {
         let shard = namespace.shard_of(&id.key).0;
         let stored = namespace.inspector.details(&namespace.name, id, shard, extent).await.map_err(unread)?;
+        let kept = match extent.sent {
+            Some(limit) => kept::of_object(namespace, id, limit).await?,
+            None => (0, Vec::new()),
+        };
         let live = match https {
             Some(https) => ask_cluster(namespace, id, https).await.map_err(|failure| failure.message),
             None => Err("the cluster was not asked".to_owned()),
         };
-        Ok(Self { namespace: &namespace.name, id, shard, stored, live })
+        Ok(Self { namespace: &namespace.name, id, shard, stored, kept, live })
     }
 
     /// Whether anything is stored, or a turn runs.
     pub fn is_there(&self) -> bool {
-        self.stored != Details::default() || self.live.as_ref().is_ok_and(|it| matches!(it.turn, Ok(Some(_))))
+        let (kept, _) = self.kept;
+        self.stored != Details::default()
+            || kept > 0
+            || self.live.as_ref().is_ok_and(|it| matches!(it.turn, Ok(Some(_))))
     }
 }
 

@@ -2,6 +2,7 @@
 import { html, useState } from './preact-htm.js';
 import { Action } from './changes.js';
 import { amount, capital, counted, plural, sizeOver, span, time } from './format.js';
+import { KeptItem } from './kept.js';
 import { Instance } from './live.js';
 import { Key, ObjectLink, Part, Text, Trail, usePart, why } from './parts.js';
 import { StoredState } from './state.js';
@@ -83,12 +84,16 @@ function Item({ id, sort, item }) {
 function Work({ id }) {
   const [part, more] = useLists(id, 'work');
   const sorts = ['task', 'message', 'timer'];
-  return sorts.map((sort) => {
+  const lists = sorts.map((sort) => {
     const list = part.data?.[`${sort}s`];
     const about = () => html`<span class="faint">${list.count ? counted(list.count) : 'none'}</span>${more(list, 'first')}`;
     const show = () => list.items.map((it) => html`<${Item} key=${it.id} id=${id} sort=${sort} item=${it} />`);
     return html`<${Part} id="${sort}s" title="${capital(sort)}s" part=${part} about=${about} show=${show} />`;
   });
+
+  const about = ({ kept }) => html`<span class="faint">${counted(kept.count)}</span>${more(kept, 'first')}`;
+  const show = ({ kept }) => kept.items.map((it) => html`<${KeptItem} key=${it.id} item=${it} />`);
+  return [...lists, part.data?.kept.count > 0 && html`<${Part} id="kept" title="Kept messages" part=${part} about=${about} show=${show} />`];
 }
 
 const END_STYLES = { succeeded: 'served', failed: 'not_served', cancelled: 'faint' };

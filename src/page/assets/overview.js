@@ -4,6 +4,7 @@ import { objectsAt } from './address.js';
 import { Action } from './changes.js';
 import { END_TITLES, EndCells, EndsTable, LeftOut, SORTS, errorsAt, mostlyFails, nameOf, subjectsOf, totalOf } from './ends.js';
 import { amount, capital, counted, plural, rounded, span } from './format.js';
+import { KeptMessages } from './kept.js';
 import { LiveObjects } from './live.js';
 import { Empty, ObjectLink, Pages, Part, Text, usePart, why } from './parts.js';
 import { Columns } from './widgets.js';
@@ -169,6 +170,7 @@ export function Overview({ address }) {
   return html`
     <${Summary} counts=${counts} figures=${figures} />
     <${Failures} counts=${counts} />
+    <${KeptMessages} />
     <${Kinds} address=${address} />
     <${Methods} figures=${figures} />
     <${Ended} figures=${figures} sort="block" id="blocks" title="Blocks" column="Block" unknownIn="live" />

@@ -116,6 +116,7 @@ fn routes(local: &Arc<Local>) -> Router {
         .route("/v1/objects/object", get(objects::object))
         .route("/v1/objects/counts", get(objects::counts))
         .route("/v1/objects/failures", get(objects::failures))
+        .route("/v1/objects/kept", get(objects::kept_messages))
         .route("/v1/objects/tasks", get(objects::tasks))
         .route("/v1/objects/methods", get(methods::figures))
         .route("/v1/objects/errors", get(methods::errors))

@@ -3,7 +3,7 @@
 use super::{Error, Local, Parameters, Shared, parameters};
 use crate::operator::namespace::{Namespace, unread};
 use crate::operator::show::{self, Shown};
-use crate::operator::{list, object_id, usage};
+use crate::operator::{kept, list, object_id, usage};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use leasehold_model::InvalidValue;
@@ -115,6 +115,12 @@ pub(super) async fn counts(local: Shared) -> Result<Json<WorkCounts>, Error> {
 
 pub(super) async fn failures(local: Shared) -> Result<Json<Value>, Error> {
     work(&local, WorkSelection::Failures).await
+}
+
+pub(super) async fn kept_messages(local: Shared) -> Result<Json<Value>, Error> {
+    let found = kept::some(&local.connections.database().await?, ROWS + 1).await?;
+    let items = Vec::from_iter(found.iter().take(ROWS as usize).map(kept::json));
+    Ok(Json(json!({ "has_more": found.len() > items.len(), "items": items })))
 }
 
 #[derive(Deserialize)]

@@ -31,12 +31,11 @@ def test_m8_the_messages_of_a_pair_take_effect_once_and_in_order(shared: Cluster
 
 def test_m8_case_95_messages_outlive_their_sender_and_its_successors_take_effect_too(shared: Cluster) -> None:
     app, sender, receiver = shared.owner, shared.key(), shared.key(1)
-    app.run(receiver, ["add", 5], note("old"))
     with shared.busy(receiver):
-        app.run(sender, ["add", 1], tell(receiver, ["delete"]), tell(receiver, note(1)))
+        app.run(sender, ["add", 1], tell(receiver, note(1)))
         app.run(sender, tell(receiver, note(2)), ["delete"])
         app.run(sender, ["add", 1], tell(receiver, note(3)))
-        assert shared.waiting(sender) == 4
+        assert shared.waiting(sender) == 3
     shared.delivers(sender)
     app.run(sender, ["delete"])
     app.run(sender, ["add", 1], tell(receiver, note(4)))
@@ -180,7 +179,7 @@ def test_m9_an_operator_drops_a_failing_message_by_sql_and_its_pair_goes_on(shar
         shared.shows()
 
 
-def test_m9_a_rejected_message_is_consumed_and_logged_and_stores_nothing(shared: Cluster) -> None:
+def test_m9_a_rejected_message_leaves_its_queue_is_logged_and_changes_nothing(shared: Cluster) -> None:
     sender, receiver = shared.key(), shared.key(1)
     shared.owner.run(sender, tell(receiver, note(1), ["reject", f"NO_{sender}"]), tell(receiver, note(2)))
     shared.delivers(sender)

@@ -22,6 +22,11 @@ const mail = users.method('mail', (user, text) => {
   user.state.mailed = text;
 });
 
+const welcome = users.method('welcome', (user, room) => {
+  if (!user.state.points) throw new Rejected('the user has said nothing yet');
+  user.state.welcomed = room;
+});
+
 const files = new Kind('file', { initial: () => new Uint8Array(), codec: { encode: (it) => it, decode: (it) => it } });
 
 const rooms = new Kind('room', { initial: () => ({ topic: 'Release planning', open: true, lines: 0 }) });
@@ -105,6 +110,7 @@ const methods = {
   plan: rooms.method('plan', (room, name) => room.schedule({ afterMs: DAY_MS, name }, tidy, room.key)),
   listen: rooms.method('listen', (room) => stream.start(room)),
   invite: rooms.method('invite', (room, user) => room.send(mail, user, `Join ${room.key}`)),
+  greet: rooms.method('greet', (room, user) => room.send(welcome, user, room.key)),
   fill: rooms.method('fill', (room, bytes) => {
     room.state = 'the end'.padStart(bytes - 2, 'word ');
   }),

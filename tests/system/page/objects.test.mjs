@@ -92,6 +92,26 @@ test("two clicks lead to a failed task's cause after its unit was replaced, a re
   await shows(page, 'dialog [role=alert]', /no unit of chat runs/);
 });
 
+test('a rejected message is listed as no failure, and can be retried and dropped', async (t) => {
+  const service = await units(t, 1), link = await service.page();
+  await service.call('greet', 'lobby', 'ann');
+  await service.call('greet', 'lobby', 'bob');
+  const page = await service.tabs.open(link);
+  await shows(page, '#kept', /user\/ann welcome room\/lobby .* the user has said nothing yet/);
+  assert.equal(await page.locator('#failures').count(), 0);
+
+  await service.call('say', 'lobby', 'ann', 'hi');
+  await find(page, 'user/ann');
+  await shows(page, 'main', /"points": 1/);
+  await change(page, 'Retry the kept message welcome');
+  await shows(page, 'main', /"welcomed": "lobby"/);
+
+  await find(page, 'room/lobby');
+  await shows(page, '#kept', /^Kept messages 1 welcome from room\/lobby to user\/bob/);
+  await change(page, 'Drop the kept message welcome');
+  assert.deepEqual(service.report('objects', 'list', '--kept').messages, []);
+});
+
 // Each returns a service and the link of its page.
 const BACK_ENDS = {
   async PostgreSQL(t) {

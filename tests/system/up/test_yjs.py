@@ -6,11 +6,15 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import connect
 
 from system.up.conftest import on_new_database
+from testbed.calls import call
 from testbed.marks import slow
 from testbed.paths import NODE, PYTHON
 from testbed.processes import Child
+from testbed.waiting import PATIENCE
 
 FOLDER = Path(__file__).resolve().with_name("yjs")
 PROGRAMS = {"python": (PYTHON, FOLDER / "notes.py"), "node": (NODE, FOLDER / "notes.mjs")}
@@ -33,6 +37,26 @@ def variables(units):
 def test_stock_clients_see_what_each_case_promises(units):
     command = [NODE, "--test", "--test-reporter=spec", FOLDER / "cases.mjs"]
     subprocess.run(command, env=variables(units), check=True, timeout=RUN_WITHIN_S)
+
+
+def test_a5_a_deleted_document_refuses_connections_until_it_is_written_again(units):
+    address = units.units["a"].public
+    count_records = "SELECT count(*) FROM leasehold_objects.outcomes WHERE kind = '#document'"
+
+    def close_code():
+        with connect(f"ws://{address}/notes/gone?user=ann", proxy=None) as socket:
+            try:
+                socket.recv(PATIENCE)
+            except ConnectionClosed:
+                return socket.close_code
+        return None
+
+    assert call(address, "POST /notes/gone/append", "old").status == 200
+    units.admin("objects", "delete", "note", "gone")
+    assert [close_code(), close_code(), int(units.sql(count_records))] == [4410, 4410, 1]
+
+    assert call(address, "POST /notes/gone/append", "new").status == 200
+    assert [close_code(), int(units.sql(count_records))] == [None, 0]
 
 
 @pytest.mark.parametrize(("seed", "kills"), [(0, 0), *(slow(seed, 2) for seed in SEEDS)])

@@ -42,7 +42,7 @@ def take(item: Turn[int], user: str, count: int) -> None:
     item.send(add, user, item.key, count)
 
 
-@carts.method
+@carts.method(creates=True)  # The goods have left the stock, so they begin a new cart if the old one is gone.
 def add(cart: Turn[Items], item: str, count: int) -> None:
     cart.state[item] = cart.state.get(item, 0) + count
     cart.send(expire, cart.key, after=CART_LIFE, name="expire")  # replaces the earlier timer

@@ -39,8 +39,9 @@ from ._objects.values.rules import check_strict
 from ._shards import Shards
 from ._testkit.holder import PretendHolder, PretendQuota
 from ._testkit.live import LiveClient
+from ._testkit.outbox import KeptMessage
 
-__all__ = ["LiveClient", "TestShards", "without_manager"]
+__all__ = ["KeptMessage", "LiveClient", "TestShards", "without_manager"]
 
 S = TypeVar("S")
 V = TypeVar("V")
@@ -309,6 +310,13 @@ class TestShards(Generic[S]):
         database.raise_failure()
         if why := unfinished():
             raise TimeoutError(why)
+
+    def kept_messages(self) -> list[KeptMessage]:
+        """The messages and timers that were rejected in the last 30 days, the oldest first.
+
+        A cluster would keep them for an operator. They do not fail the test.
+        """
+        return self._holder.database.outbox.kept()
 
     async def interrupt_tasks(self, kind: Kind[Any], key: str) -> int:
         """Interrupts the running task attempts of an object, as stopping the process would. Returns their number.

@@ -105,12 +105,15 @@ export function taskTime(when: TimerOptions, now: number): number | undefined {
 }
 
 export function checkMethod(name: string, settings: MethodSettings, body: unknown): void {
-  const { args = [], result, refusal, mustExist = false, ...others } = settings ?? {};
+  const { args = [], result, refusal, mustExist = false, creates = false, ...others } = settings ?? {};
   checkSignature("method", name, args, body);
-  if (!settings || Object.keys(others).length > 0) refuse("schemas", settings, "{ args, result, refusal, mustExist }");
+  const expected = "{ args, result, refusal, mustExist, creates }";
+  if (!settings || Object.keys(others).length > 0) refuse("schemas", settings, expected);
   if (result !== undefined && !isSchema(result)) refuse("result", result, "a Standard Schema");
   if (refusal !== undefined && !isSchema(refusal)) refuse("refusal", refusal, "a Standard Schema");
   if (typeof mustExist !== "boolean") refuse("mustExist", mustExist, "true or false");
+  if (typeof creates !== "boolean") refuse("creates", creates, "true or false");
+  if (mustExist && creates) refuse("creates", creates, "false, because mustExist is set");
 }
 
 /** Checks a task's definition, except for `then` and `onFailure`. `TaskFunction` checks those against the kind. */

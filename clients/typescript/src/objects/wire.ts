@@ -9,6 +9,8 @@ export const MIGRATE_METHOD = "#migrate";
 export const WOULD_MIGRATE_METHOD = "#would_migrate";
 /** The code of the rejection that says that an object does not exist. */
 export const NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND";
+/** The code of the rejection of a message that would bring a deleted object back. */
+export const DELETED_CODE = "LEASEHOLD_DELETED";
 
 export interface Address {
   kind: string;
@@ -99,13 +101,15 @@ export interface Change extends WireState {
   runs?: { run: number; outcome: string; elapsed_us?: number }[];
 }
 
-export type Commit = { type: "commit"; version: WireInteger; base?: string } & Address & Change;
+/** `document` is set if the objects of the kind are documents. */
+type MaybeDocument = Address & { document?: boolean };
+export type Commit = { type: "commit"; version: WireInteger; base?: string } & MaybeDocument & Change;
 /** Database work for an object of this executor. */
 export type LocalQuestion =
   | Commit
-  | (Address & { type: "operate"; run: number })
+  | (MaybeDocument & ({ type: "load" } | { type: "operate"; run: number }))
   | ResultQuestion
-  | (Address & ({ type: "load" } | ({ type: "entries" } & EntriesQuery)));
+  | (Address & { type: "entries" } & EntriesQuery);
 
 export interface ResultQuestion extends Address {
   type: "result";
@@ -235,6 +239,8 @@ export interface Answers {
     stamp?: string;
     alarm?: number;
     logs?: Record<string, number>;
+    /** Whether the object is a document that was deleted. Only a `load` with `document` is told. */
+    deleted?: boolean;
   } & WireState;
   operate: Answers["load"];
   result: { type: "result"; to: number; result?: string };
@@ -258,6 +264,8 @@ export interface RunLine extends Address {
   /** Whether the outcome must be committed even if nothing changed, as it must for an idempotency key. */
   keep?: boolean;
   message?: boolean;
+  /** Whether the message and its successors were stored before their receiver was deleted. */
+  precedes_deletion?: boolean;
   due?: number;
   /** The deadline of a call, in Unix milliseconds. */
   begin_by?: number;

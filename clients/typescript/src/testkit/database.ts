@@ -37,6 +37,7 @@ export class TestDatabase {
   now = Date.now();
   readonly #rows = new Map<string, Row>();
   readonly #results = new Map<string, { result: string | undefined; request?: string; until: number }>();
+  readonly #deletedDocuments = new Set<string>();
   #lives = 0;
 
   keys({ kind, after = "", limit }: Keys): string[] {
@@ -48,6 +49,10 @@ export class TestDatabase {
 
   row(name: Name): Row | undefined {
     return this.#rows.get(idOf(name));
+  }
+
+  isDeletedDocument(name: Name): boolean {
+    return this.#deletedDocuments.has(idOf(name));
   }
 
   result(id: string): string | undefined {
@@ -74,6 +79,7 @@ export class TestDatabase {
     const { json, bytes, alarm, entries, idempotency_key, result } = line;
     if (idempotency_key) this.keep(idOf(line, idempotency_key), result, line.request_line);
     if (line.delete) this.#rows.delete(idOf(line));
+    if (line.delete && line.document) this.#deletedDocuments.add(idOf(line));
 
     const row = this.row(line) ?? this.#newRow(line);
     if (json !== undefined || bytes !== undefined) row.state = { json, bytes };
@@ -82,6 +88,7 @@ export class TestDatabase {
     for (const change of entries ?? []) row.entries.apply(change);
 
     this.#rows.set(idOf(line), row);
+    this.#deletedDocuments.delete(idOf(line));
     return ++row.version;
   }
 

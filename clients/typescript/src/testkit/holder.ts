@@ -25,7 +25,7 @@ import type {
 import { Alarms } from "./alarms.js";
 import { ATTEMPT_ENDED, Calls, TRY_AGAIN_MS, unreachable } from "./calls.js";
 import { idOf, TestDatabase } from "./database.js";
-import { Outbox } from "./outbox.js";
+import { type KeptMessage, Outbox } from "./outbox.js";
 import { answerReading } from "./reads.js";
 import { Runner } from "./runner.js";
 import type { HolderOptions } from "./setup.js";
@@ -154,6 +154,10 @@ export class TestHolder {
     return this.tasks.isBusy ? "a slot: the function of a task ignores its signal" : undefined;
   }
 
+  keptMessages(): KeptMessage[] {
+    return this.#outbox.kept();
+  }
+
   /** Stops everything, and returns the failure that no step has thrown, if there is one. */
   close(): LeaseholdError | undefined {
     this.tasks.interrupt();
@@ -264,7 +268,8 @@ export class TestHolder {
     const row = this.database.row(line);
     if (line.type === "entries") return { type: "entries", to, entries: row?.entries.select(line) ?? [] };
     const logs = row && Object.fromEntries(row.entries.logs);
-    return { type: "object", to, version: row?.version ?? 0, ...row?.state, alarm: row?.alarm, logs };
+    const deleted = line.document && this.database.isDeletedDocument(line);
+    return { type: "object", to, version: row?.version ?? 0, ...row?.state, alarm: row?.alarm, logs, deleted };
   }
 
   #result(line: ResultQuestion, to: number): Answer | Failure {

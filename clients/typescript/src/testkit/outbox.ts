@@ -18,10 +18,27 @@ const MAX_SPARE_BACKLOG = 10_000;
 const MAX_FOR_ONE_RECEIVER = 128;
 /** The pause before a message is sent again to an overloaded receiver. Overload does not count as a failure. */
 const BUSY_PAUSE_MS = 1000;
+const KEEP_REJECTED_MS = 30 * 86_400_000;
+
+/** A message or a timer that its receiver has rejected. */
+export interface KeptMessage {
+  /** The receiver's kind. */
+  readonly kind: string;
+  /** The receiver's key. */
+  readonly key: string;
+  /** The method's name. */
+  readonly method: string;
+  /** The rejection's code. It is `LEASEHOLD_DELETED` if the receiver was deleted after the message was sent. */
+  readonly code: string;
+  /** The rejection's text. */
+  readonly reason: string;
+}
 
 interface Message {
   readonly sender: Name;
   readonly send: Send;
+  /** How often the receiver had been deleted when this was stored. */
+  readonly earlierDeletions: number;
   isGone?: true;
   running?: Running;
   retry?: Retry;
@@ -35,6 +52,9 @@ export class Outbox {
   readonly #timers = new Names<Message>();
   /** The deliveries that are under way, by receiver. */
   readonly #running = new Map<string, Set<Message>>();
+  /** How often each object was deleted. */
+  readonly #deletions = new Map<string, number>();
+  readonly #kept: { message: KeptMessage; until: number }[] = [];
 
   constructor(setup: Setup) {
     this.#setup = setup;
@@ -70,11 +90,31 @@ export class Outbox {
     }
 
     for (const send of sends) if (!send.task) this.add({ kind, key }, send);
+    if (commit.delete) this.#noteDeletion(commit);
+  }
+
+  /** Withdraws the deliveries that would create the object again. Their next run knows of the deletion. */
+  #noteDeletion(name: Name): void {
+    const unaware = [...(this.#running.get(idOf(name)) ?? [])].filter((it) => !this.#precedesDeletion(it));
+    this.#deletions.set(idOf(name), this.#deletionsOf(name) + 1);
+    for (const message of unaware) message.running?.withdraw();
+  }
+
+  #deletionsOf(name: Name): number {
+    return this.#deletions.get(idOf(name)) ?? 0;
+  }
+
+  #precedesDeletion({ send, earlierDeletions }: Message): boolean {
+    return this.#deletionsOf(send) > earlierDeletions;
+  }
+
+  kept(): KeptMessage[] {
+    return this.#kept.filter(({ until }) => this.#setup.database.now < until).map(({ message }) => message);
   }
 
   /** Adds a message or a timer. If `send.task` is set, it is the `then` or the `onFailure` of a task that has ended. */
   add(sender: Name, send: Send): void {
-    const message = { sender, send };
+    const message = { sender, send, earlierDeletions: this.#deletionsOf(send) };
     const pair = idOf(sender, idOf(send));
 
     if (send.at !== undefined) {
@@ -119,8 +159,9 @@ export class Outbox {
   async #deliver(message: Message): Promise<void> {
     const { runner, heldFor, wake } = this.#setup;
     const { kind, key, method, args, at, trace } = message.send;
+    const precedes_deletion = this.#precedesDeletion(message);
     const job: Job = {
-      line: { kind, key, method, args, message: true, due: at, trace },
+      line: { kind, key, method, args, message: true, precedes_deletion, due: at, trace },
       isWanted: () => !message.isGone,
       onCommitted: (outcome) => this.#consume(message, JSON.parse(outcome)),
     };
@@ -141,7 +182,15 @@ export class Outbox {
   #consume(message: Message, outcome: Outcome): void {
     this.#remove(message);
     if (!("rejected" in outcome)) return;
-    this.#setup.logger.warn(`leasehold: ${describe(message)} was rejected: ${outcome.rejected.message}`);
+
+    const { database, logger } = this.#setup;
+    const { code, message: reason } = outcome.rejected;
+    logger.warn(`leasehold: ${describe(message)} was rejected: ${reason}`);
+
+    const { kind, key, method, at } = message.send;
+    const isOwnTimer = at !== undefined && idOf(message.sender) === idOf(message.send);
+    if (isOwnTimer) return;
+    this.#kept.push({ message: { kind, key, method, code, reason }, until: database.now + KEEP_REJECTED_MS });
   }
 
   /** When to try a message again that has not taken effect. If its method has failed, this also fails the test. */
@@ -149,7 +198,8 @@ export class Outbox {
     const { database, exactTime, fail } = this.#setup;
     const code = "code" in verdict ? verdict.code : undefined;
     if (code === "OVERLOADED") return database.now + BUSY_PAUSE_MS;
-    if (isPassing(verdict) || (code === "OUTCOME_UNKNOWN" && !exactTime)) return message.send.at ?? 0;
+    const isRepeated = isPassing(verdict) || code === "WITHDRAWN";
+    if (isRepeated || (code === "OUTCOME_UNKNOWN" && !exactTime)) return message.send.at ?? 0;
 
     if (code !== "OUTCOME_UNKNOWN") {
       const error = "code" in verdict ? { name: code, message: verdict.message } : JSON.parse(verdict.outcome).error;

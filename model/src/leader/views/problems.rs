@@ -1,7 +1,7 @@
 //! How the problems that hosts report are shown.
 
 use super::View;
-use crate::leader::problems::listed;
+use crate::leader::problems::{listed, listed_notes};
 use crate::problem::ProblemStatus;
 
 impl View {
@@ -9,9 +9,14 @@ impl View {
         listed(&self.records, &self.state)
     }
 
+    /// One sentence for each note that hosts report.
+    pub(super) fn reported_notes(&self) -> Vec<String> {
+        listed_notes(&self.records, &self.state).iter().map(ToString::to_string).collect()
+    }
+
     /// One sentence for each of `listed`, and one for the rest.
     pub(super) fn problem_troubles(&self, listed: &[ProblemStatus]) -> Vec<String> {
-        let counts = self.records.problems.values().map(|it| it.problems.listed.len() + it.problems.unlisted as usize);
+        let counts = self.records.problems.values().map(|it| it.problems.count_without_notes());
         let more = counts.sum::<usize>().saturating_sub(listed.len());
         let rest = (more > 0).then(|| format!("executors report {more} more such problems; their logs name each"));
         listed.iter().map(ToString::to_string).chain(rest).collect()

@@ -88,6 +88,7 @@ impl View {
     pub(super) fn add_details(&self, status: &mut ClusterStatus) {
         status.oplog_store = self.state.oplog_store().cloned();
         status.notes.extend(self.guard.warning().into_iter().chain(self.cut_off_note()));
+        status.notes.extend(self.reported_notes());
         self.add_programs(status);
         self.add_placement(status);
     }

@@ -19,6 +19,7 @@
 
 mod bypass;
 mod delivery;
+mod kept;
 mod late;
 mod offers;
 mod passes;
@@ -37,6 +38,7 @@ use futures::FutureExt;
 use hashlink::LinkedHashSet;
 use late::Late;
 use leasehold_objects_storage::{Change, Commit, ObjectId, Storage, Timetable, lock};
+use leasehold_persistence::objects::memos::Sort;
 use leasehold_persistence::objects::messages::{MessageId, Pair};
 use offers::Offers;
 use passes::Passes;
@@ -74,6 +76,8 @@ pub(crate) struct Outbox {
     may_scan: Notify,
     /// Wakes `serve_timed`: the index of times must be read sooner.
     times_changed: Notify,
+    /// Wakes `report_kept`: a message may have been kept or removed.
+    kept_changed: Notify,
     problems: Problems,
     metrics: Metrics,
 }
@@ -149,6 +153,7 @@ impl Outbox {
             has_waiting: Notify::new(),
             may_scan: Notify::new(),
             times_changed: Notify::new(),
+            kept_changed: Notify::new(),
             problems: Problems::default(),
             metrics,
         });
@@ -185,6 +190,7 @@ impl Outbox {
             self.scan(),
             self.serve_timed(),
             self.report_failing(),
+            self.report_kept(),
             self.report_late(),
             self.tasks.report_waiting(),
             self.widen_windows(),
@@ -194,9 +200,12 @@ impl Outbox {
     }
 
     /// Schedules what a commit has sent. The commit is stored, or may be.
-    pub fn note_commit(&self, shard: u32, Commit { id: from, change, effects, .. }: &Commit) {
+    pub fn note_commit(&self, shard: u32, Commit { id: from, change, effects, memos, .. }: &Commit) {
         let ends_timers = *change == Change::Delete || effects.iter().any(|it| it.ended_timers().next().is_some());
         self.problems.may_have_changed_if(ends_timers && self.metrics.messages_failing.get() > 0);
+        if memos.iter().any(|it| it.sort == Sort::KeptMessage) {
+            self.kept_changed.notify_one();
+        }
 
         for send in effects.iter().flat_map(|it| &it.sends) {
             if send.is_timer {
@@ -262,6 +271,7 @@ impl Outbox {
         // Wake the reader even if the shard's time is unchanged, because a test may have moved the clock.
         self.times_changed.notify_one();
         self.problems.may_have_changed();
+        self.kept_changed.notify_one();
     }
 
     /// Keeps taking pairs from `Work::ready`, and spawns a read of the first message of each. It never returns.

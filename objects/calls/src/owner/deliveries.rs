@@ -5,16 +5,19 @@
 //! messages of its *pair*, which is its sender and its receiver. A successor takes effect in that commit, directly
 //! after the message before it, or not at all. The pair therefore keeps its order. A successor that fails stays stored,
 //! and its failures count only once it is the first message of a delivery.
+//!
+//! A message that is older than its receiver's deletion must not create the receiver again. The delivery finds that out
+//! while it reads the message, and tells the runner. If a deletion comes after that read, the delivery starts over.
 
-use super::runs::{Completion, Consumed};
+use super::runs::{Completion, Consumed, Received};
 use super::{Owner, Run, Successor};
 use crate::metrics::{MethodRun, Origin, RunTimes};
 use crate::outcome::Outcome;
 use crate::wire::Answer;
 use futures::FutureExt;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use leasehold_objects_storage::{Ending, Error, ErrorReport, Incoming, MessageMark, ObjectId, error, lock};
-use leasehold_persistence::objects::messages::{Message, MessageId};
+use leasehold_persistence::objects::messages::{Message, MessageId, StoreTime};
 use leasehold_shards::{Lease, Over};
 use serde::de::IgnoredAny;
 use std::sync::{Arc, Mutex};
@@ -26,6 +29,7 @@ pub(crate) const MAX_SUCCESSORS: u32 = 255;
 pub(super) const MAX_SUCCESSORS_AT_ONCE: usize = 4096;
 
 /// What a sender asks for.
+#[derive(Clone, Copy)]
 pub(super) struct Delivery {
     pub id: MessageId,
     pub sender_shard: u32,
@@ -36,19 +40,18 @@ pub(super) struct Delivery {
 /// A message that may run. `mark` is its crash mark, if it needs one: a stored note that the run has begun, so that a
 /// crash during the run can be blamed on the message.
 struct Admitted {
-    incoming: Incoming,
-    message: Message,
-    args: Arc<str>,
+    received: Received,
     mark: Option<MessageMark>,
 }
 
 impl Admitted {
     fn successor(&self) -> Successor {
-        Successor { method: self.message.method.clone(), args: self.args.clone(), trace: self.message.trace.clone() }
+        let Received { message, args, .. } = &self.received;
+        Successor { method: message.method.clone(), args: args.clone(), trace: message.trace.clone() }
     }
 
-    fn run(&self, lease: &Lease, successors: &[Self]) -> Run {
-        let Message { pair, method, due, is_timer, trace, .. } = self.message.clone();
+    fn run(&self, lease: &Lease, successors: &[Self], precedes_deletion: bool) -> Run {
+        let Message { pair, method, due, is_timer, trace, .. } = self.received.message.clone();
         Run {
             stopwatch: None,
             begin_by: None,
@@ -56,9 +59,10 @@ impl Admitted {
             lease: lease.clone(),
             object: pair.to,
             method,
-            args: self.args.clone(),
+            args: self.received.args.clone(),
             keep: false,
             is_message: true,
+            precedes_deletion,
             due: is_timer.then_some(due),
             holds: false,
             is_background: false,
@@ -67,20 +71,22 @@ impl Admitted {
         }
     }
 
-    /// Fails if `outcome` is an error. A result and a deliberate rejection both consume the message.
+    /// Fails if `outcome` is an error. A result and a deliberate rejection both take the message out of its queue.
     fn judge(&self, lease: &Lease, outcome: &str) -> Result<(), ErrorReport> {
-        let to = &self.message.pair.to;
+        let Received { incoming, message, .. } = &self.received;
+        let to = &message.pair.to;
         match serde_json::from_str::<Outcome<IgnoredAny>>(outcome) {
             Ok(Outcome::Result(_)) => Ok(()),
             Ok(Outcome::Rejected { code, message: why, .. }) => {
                 tracing::warn!(
                     kind = &*to.kind,
                     key = &*to.key,
-                    method = &*self.message.method,
-                    id = self.incoming.id(),
+                    method = &*message.method,
+                    id = incoming.id(),
                     code,
                     why,
-                    "a method has rejected a message, which is consumed"
+                    is_kept = !self.received.is_own_timer(),
+                    "a method has rejected a message"
                 );
                 Ok(())
             }
@@ -123,51 +129,88 @@ impl Owner {
         delivery: Delivery,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let Delivery { id, sender_shard, offered } = delivery;
-        let _twin = self.twins.enter(&object, &format!("message:{id}").into(), deadline).await?;
+        let _twin = self.twins.enter(&object, &format!("message:{}", delivery.id).into(), deadline).await?;
 
-        // The run is opened before the message is read. If the message is a timer and a commit cancels it after the
-        // read, the open run is notified.
-        let consumed = Arc::new(Mutex::new(Consumed::default()));
-        let ticket = self.runs.open(&object, Completion::Message(Arc::clone(&consumed)))?;
+        let consumed = Arc::default();
+        match self.try_delivery(&lease, &object, delivery, &consumed, deadline).await {
+            // The second try knows of a deletion, so no further one withdraws it.
+            Err(Error::Unreachable(_)) if lock(&consumed).has_met_deletion => {
+                Box::pin(self.try_delivery(&lease, &object, delivery, &Arc::default(), deadline)).await
+            }
+            answer => answer,
+        }
+    }
+
+    async fn try_delivery(
+        &self,
+        lease: &Lease,
+        object: &ObjectId,
+        Delivery { id, sender_shard, offered }: Delivery,
+        consumed: &Arc<Mutex<Consumed>>,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        // The run is opened before the message is read. If a commit cancels the message or deletes its receiver after
+        // the read, the open run is notified.
+        let ticket = self.runs.open(object, Completion::Message(Arc::clone(consumed)))?;
 
         let offered = offered.min(MAX_SUCCESSORS);
         let room = self.room_for_successors.try_acquire_many(offered);
         let most_successors = if room.is_ok() { offered } else { 0 };
-        let mut next = self.storage.receive((&lease, &object), (sender_shard, id), most_successors).await?;
+        let (mut next, deleted_at) = tokio::try_join!(
+            self.storage.receive((lease, object), (sender_shard, id), most_successors),
+            self.storage.deleted_at(lease, object)
+        )?;
         if next.is_empty() {
             return Ok(Answer::Delivered);
         }
+        let precedes_deletion = match deleted_at {
+            Some(time) => Box::pin(self.split_at_deletion(&mut next, sender_shard, time)).await?,
+            None => false,
+        };
 
-        let first = self.admit(&lease, next.remove(0), deadline).await?;
-        if first.message.is_timer && first.message.pair.from == object {
-            ticket.note_own_timer(first.message.name.clone());
+        let first = self.admit(lease, next.remove(0), deadline).await?;
+        if first.received.is_own_timer() {
+            ticket.note_own_timer(first.received.message.name.clone());
         }
 
         // A message that is suspected of a crash takes no successors, so that another crash is blamed on it alone.
         if first.mark.as_ref().is_some_and(MessageMark::is_suspect) {
             next.clear();
         }
-        let successors = self.admit_successors(&lease, next).await;
-        lock(&consumed).messages.extend([&first].into_iter().chain(&successors).map(|it| it.incoming.clone()));
+        let successors = self.admit_successors(lease, next).await;
+        lock(consumed).messages.extend([&first].into_iter().chain(&successors).map(|it| it.received.clone()));
 
-        let run = first.run(&lease, &successors);
+        let run = first.run(lease, &successors, precedes_deletion);
         let (ended, times) = self.run_counted(ticket, run, Origin::Message, deadline).await?;
         let ending = if ended.is_ok() { Ending::Finished } else { Ending::Unfinished };
         let failure = match ended {
-            Ok(outcome) => first.judge(&lease, &outcome).err().map(Ok),
+            Ok(outcome) => first.judge(lease, &outcome).err().map(Ok),
             Err(refusal) => Some(Err(refusal)),
         };
         if let Some(failure) = failure {
-            tokio::join!(first.unmark(&lease, ending), unmark_all(&lease, successors));
+            tokio::join!(first.unmark(lease, ending), unmark_all(lease, successors));
             return self.failed(failure);
         }
 
         if let Some(mark) = first.mark {
             mark.consumed();
         }
-        let consumed = std::mem::take(&mut *lock(&consumed));
-        self.finish_delivery(&lease, &object, successors, consumed, times).await
+        let consumed = std::mem::take(&mut *lock(consumed));
+        self.finish_delivery(lease, object, successors, consumed, times).await
+    }
+
+    /// Returns whether the first of `messages` was stored before a deletion. Those on the other side of the deletion are
+    /// removed from the list, and get a delivery of their own later.
+    async fn split_at_deletion(
+        &self,
+        messages: &mut Vec<(Incoming, Message)>,
+        sender_shard: u32,
+        deleted_at: StoreTime,
+    ) -> Result<bool, Error> {
+        let asked = messages.iter().map(|(it, _)| self.storage.is_stored_before(sender_shard, it.id(), deleted_at));
+        let are_before = try_join_all(asked).await?;
+        messages.truncate(are_before.iter().take_while(|it| **it == are_before[0]).count());
+        Ok(are_before[0])
     }
 
     /// Ends a delivery whose first message was consumed. Some of its `successors` may have been consumed too.
@@ -180,12 +223,12 @@ impl Owner {
         times: RunTimes,
     ) -> Result<Answer, Error> {
         // The first outcome is that of the first message. A successor without an outcome was not consumed.
-        let Consumed { messages, outcomes } = consumed;
+        let Consumed { messages, outcomes, .. } = consumed;
         let unconsumed = successors.split_off(outcomes.len().saturating_sub(1));
         unmark_all(lease, unconsumed).await;
 
         for (successor, outcome) in successors.iter().zip(outcomes.iter().skip(1)) {
-            let method = &successor.message.method;
+            let method = &successor.received.message.method;
             let counted = MethodRun { object, method, origin: Origin::Message, process: self.shards.name() };
             self.metrics.methods.count(&counted, Ok(outcome), times);
         }
@@ -193,10 +236,11 @@ impl Owner {
         let mut sent_at = Vec::new();
         for (successor, outcome) in successors.iter().zip(outcomes.iter().skip(1)) {
             successor.judge(lease, outcome).map_err(|report| Error::InvalidState(report.summary()))?;
-            sent_at.push(successor.message.due);
+            sent_at.push(successor.received.message.due);
         }
 
-        self.storage.acknowledge(&messages[..outcomes.len()]).await?;
+        let incoming = Vec::from_iter(messages.into_iter().take(outcomes.len()).map(|it| it.incoming));
+        self.storage.acknowledge(&incoming).await?;
         Ok(if sent_at.is_empty() { Answer::Delivered } else { Answer::DeliveredWith(sent_at) })
     }
 
@@ -219,7 +263,7 @@ impl Owner {
         let (incoming, message) = received;
         let args = arguments_of(&message)?;
         let mark = self.storage.mark_message(lease, incoming.id(), &message, deadline).await?;
-        Ok(Admitted { mark, incoming, message, args })
+        Ok(Admitted { mark, received: Received { incoming, message, args } })
     }
 
     /// Admits the successors up to the first one that has large arguments or crash marks, or is refused.

@@ -9,6 +9,7 @@
 mod bundles;
 mod deliveries;
 mod follow;
+mod kept;
 mod listening;
 mod long_turns;
 mod operations;
@@ -381,10 +382,10 @@ impl Owner {
         Ok(Effects { receipt_kept_ms, ..draft.into_effects(self.storage.now_ms())? })
     }
 
-    /// Notifies an object's waiting timers, running tasks and long polls of a commit. The commit is stored, or its
+    /// Notifies an object's waiting messages, running tasks and long polls of a commit. The commit is stored, or its
     /// outcome is unknown.
     pub fn note_commit(&self, commit: &Commit) {
-        self.runs.withdraw_ended_timers(commit);
+        self.runs.withdraw_outdated(commit);
         self.watches.note_commit(commit);
         self.waits.wake(commit);
     }

@@ -50,8 +50,14 @@ impl Owner {
             Operation::Delete => self.in_turn(&lease, &object, true, deadline).await,
             Operation::DropAlarm => self.in_turn(&lease, &object, false, deadline).await,
             Operation::RestartTasks => self.watches.restart(&lease, &object, deadline).await,
-            Operation::DropMessage(id) => self.drop_message(&lease, &object, id).await,
-            Operation::RetryMessage(id) => self.storage.retry_message(lease.shard(), &object, id).await,
+            Operation::DropMessage(id) => match self.drop_message(&lease, &object, id).await {
+                Ok(false) => self.drop_kept(&lease, &object, id, deadline).await,
+                done => done,
+            },
+            Operation::RetryMessage(id) => match self.storage.retry_message(lease.shard(), &object, id).await {
+                Ok(false) => self.retry_kept(&lease, &object, id, deadline).await,
+                done => done,
+            },
         };
 
         let kind = &*object.kind;

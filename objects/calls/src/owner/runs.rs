@@ -8,10 +8,12 @@
 use super::operations::Progress;
 use super::watches::Current;
 use crate::metrics::RunTimes;
+use crate::outcome;
 use crate::tasks::{Attempt, StopReason};
 use leasehold_actors::stopwatch::Stopwatch;
-use leasehold_objects_storage::{Change, Commit, Encoded, Error, Incoming, ObjectId, lock, unix_ms};
+use leasehold_objects_storage::{Change, Commit, Encoded, Error, Incoming, KeptMessage, ObjectId, lock, unix_ms};
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
+use leasehold_persistence::objects::messages::Message;
 use leasehold_shards::Lease;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -36,6 +38,9 @@ pub struct Run {
     pub keep: bool,
     /// Whether it runs a message. If so, its outcome must be committed unless it is an error.
     pub is_message: bool,
+    /// Whether the message and its successors were stored before their receiver was deleted. While the object has no
+    /// row, the runner must reject them with [`DELETED_CODE`](crate::DELETED_CODE), unless their method creates.
+    pub precedes_deletion: bool,
     /// The time of a timer, in Unix milliseconds.
     pub due: Option<i64>,
     /// The deadline of a call, in Unix milliseconds. A busy runner hears of a withdrawal late, so it checks this too.
@@ -66,6 +71,7 @@ impl Run {
             args,
             keep: false,
             is_message: false,
+            precedes_deletion: false,
             due: None,
             begin_by: None,
             holds: false,
@@ -156,6 +162,8 @@ pub(super) enum Completion {
     },
     /// The commit consumes the message, and each successor that has run.
     Message(Arc<Mutex<Consumed>>),
+    /// An operator's retry of a rejected message. The commit removes that, unless it is rejected again.
+    Kept(Box<KeptMessage>),
     /// Its commit stores only the state.
     Migration,
     /// A read of the state in the application's memory. It has no commit.
@@ -167,9 +175,37 @@ pub(super) enum Completion {
 /// A message and its successors, and which of them a commit has consumed.
 #[derive(Default)]
 pub(super) struct Consumed {
-    pub messages: Vec<Incoming>,
+    pub messages: Vec<Received>,
     /// The outcomes of the first few `messages`: those that the last prepared commit consumes.
     pub outcomes: Vec<Arc<str>>,
+    /// Whether a commit has deleted the receiver since the delivery began.
+    pub has_met_deletion: bool,
+}
+
+/// A message that was read for its delivery.
+#[derive(Clone)]
+pub(super) struct Received {
+    pub incoming: Incoming,
+    pub message: Message,
+    pub args: Arc<str>,
+}
+
+impl Received {
+    /// Whether it is a timer that its receiver has set for itself. Nobody else relies on that, so it is not kept.
+    pub fn is_own_timer(&self) -> bool {
+        self.message.is_timer && self.message.pair.from == self.message.pair.to
+    }
+
+    /// Makes `commit` take the message out of its queue, and keep it if `outcome` is a rejection.
+    fn consume(&self, outcome: &str, commit: &mut Commit, effects: &mut Effects, now_ms: i64) {
+        self.incoming.add_to(effects);
+        if let Some((code, reason)) = outcome::rejection(outcome)
+            && !self.is_own_timer()
+        {
+            let kept = KeptMessage::new(self.incoming.id(), &self.message, &code, &reason, now_ms);
+            commit.memos.extend(kept.keeping(self.args.clone()));
+        }
+    }
 }
 
 /// The outcome of a run as JSON text, or why it has stored nothing.
@@ -183,8 +219,9 @@ struct Open {
     stopwatch: Option<Stopwatch>,
 }
 
-/// Tracks whether a delivery is a timer that an object has set for itself, and whether that timer was cancelled. A turn
-/// may cancel the timer after the delivery has read its row. The timer must then not begin.
+/// Tracks what commits do to a delivery after it has read its message. If a turn cancels a timer that the object has set
+/// for itself, that timer must not begin. If a turn deletes the object, a delivery must not begin unless it knows that
+/// it precedes a deletion.
 enum Delivery {
     /// The message is still being read. `names` has the timers that commits have cancelled or replaced meanwhile. `all`
     /// is set if a commit has deleted the object, and with it all timers.
@@ -194,6 +231,8 @@ enum Delivery {
     },
     /// A timer of the object to itself, with its name.
     OwnTimer(Option<Arc<str>>),
+    /// Any other message, which the runner has got without [`Run::precedes_deletion`].
+    MayCreate,
     Cancelled,
 }
 
@@ -294,15 +333,25 @@ impl Runs {
         }
     }
 
-    /// Adds to `effects` what `commit` must store to complete `runs`, which pairs the number of each run with its
+    /// Adds to `commit` and its `effects` what they must store to complete `runs`, which pairs the number of each run with its
     /// outcome (M5).
-    pub fn complete(&self, commit: &Commit, runs: Vec<(u64, Arc<str>)>, effects: &mut Effects) -> Result<(), Error> {
-        let state = lock(&self.0);
-        let object = &commit.id;
+    pub fn complete(
+        &self,
+        commit: &mut Commit,
+        runs: Vec<(u64, Arc<str>)>,
+        effects: &mut Effects,
+        now_ms: i64,
+    ) -> Result<(), Error> {
+        let mut state = lock(&self.0);
         let is_shared = runs.len() > 1;
+        let mut deliveries = HashSet::new();
 
         for (number, outcome) in runs {
-            match state.open.get(&number).filter(|open| open.object == *object).map(|open| &open.completion) {
+            if matches!(state.delivery(&commit.id, number), Some(Delivery::Cancelled)) {
+                return Err(Error::VersionConflict("an earlier commit has withdrawn the message".to_owned()));
+            }
+
+            match state.open.get(&number).filter(|open| open.object == commit.id).map(|open| &open.completion) {
                 Some(Completion::Call { id, expiry, arguments, attempt }) => {
                     if let Some(Current { task, record, name, .. }) = attempt {
                         // The database checks the task's record as it was before this commit. So it would not notice
@@ -321,16 +370,21 @@ impl Runs {
                     effects.outcomes.push(CallOutcome { id: id.clone(), outcome, expiry: *expiry })
                 }
                 Some(Completion::Message(consumed)) => {
-                    let Consumed { messages, outcomes } = &mut *lock(consumed);
+                    let Consumed { messages, outcomes, .. } = &mut *lock(consumed);
 
                     // The first outcome in this commit replaces those of an earlier commit that was refused.
-                    if !messages.first().is_some_and(|first| first.is_in(effects)) {
+                    if deliveries.insert(number) {
                         outcomes.clear();
                     }
 
                     let too_many = || Error::InvalidField(format!("runs: {number} has more outcomes than messages"));
-                    messages.get(outcomes.len()).ok_or_else(too_many)?.add_to(effects);
+                    messages.get(outcomes.len()).ok_or_else(too_many)?.consume(&outcome, commit, effects, now_ms);
                     outcomes.push(outcome);
+                }
+                Some(Completion::Kept(kept)) => {
+                    if outcome::rejection(&outcome).is_none() {
+                        commit.memos.extend(kept.removal());
+                    }
                 }
                 Some(Completion::Migration) => {}
                 Some(Completion::Operation(_) | Completion::Peek(_)) | None => {
@@ -351,26 +405,32 @@ impl Runs {
     }
 
     /// Keeps a timer of an object to itself from beginning once `commit` has cancelled or replaced it, or has deleted
-    /// the object (M10).
-    pub fn withdraw_ended_timers(&self, commit: &Commit) {
-        let mut state = lock(&self.0);
-        let runner = state.runner.clone();
+    /// the object (M10). After a deletion, it does the same for the messages that would create the object again.
+    pub fn withdraw_outdated(&self, commit: &Commit) {
+        let State { runner, open, deliveries, .. } = &mut *lock(&self.0);
         let deletes = commit.change == Change::Delete;
         let ended = || commit.effects.iter().flat_map(|it| it.ended_timers());
 
-        for (number, delivery) in state.deliveries.get_mut(&commit.id).into_iter().flatten() {
-            match delivery {
+        for (number, delivery) in deliveries.get_mut(&commit.id).into_iter().flatten() {
+            if deletes && let Some(Open { completion: Completion::Message(consumed), .. }) = open.get(number) {
+                lock(consumed).has_met_deletion = true;
+            }
+
+            let is_outdated = match delivery {
                 Delivery::Reading { names, all } => {
                     names.extend(ended().cloned());
                     *all |= deletes;
+                    false
                 }
-                Delivery::OwnTimer(name) if deletes || ended().any(|it| Some(it) == name.as_ref()) => {
-                    *delivery = Delivery::Cancelled;
-                    if let Some(runner) = &runner {
-                        runner.withdraw(*number);
-                    }
+                Delivery::OwnTimer(name) => deletes || ended().any(|it| Some(it) == name.as_ref()),
+                Delivery::MayCreate => deletes,
+                Delivery::Cancelled => false,
+            };
+            if is_outdated {
+                *delivery = Delivery::Cancelled;
+                if let Some(runner) = runner {
+                    runner.withdraw(*number);
                 }
-                Delivery::OwnTimer(_) | Delivery::Cancelled => {}
             }
         }
     }
@@ -385,7 +445,7 @@ impl Ticket<'_> {
 
         let is_ended = match &*delivery {
             Delivery::Reading { names, all } => *all || name.as_ref().is_some_and(|it| names.contains(it)),
-            Delivery::OwnTimer(_) | Delivery::Cancelled => false,
+            Delivery::OwnTimer(_) | Delivery::MayCreate | Delivery::Cancelled => false,
         };
         *delivery = if is_ended { Delivery::Cancelled } else { Delivery::OwnTimer(name) };
     }
@@ -441,8 +501,12 @@ impl Ticket<'_> {
             Some(Delivery::Cancelled) => {
                 return Err(Error::Unreachable("the timer may have been cancelled".to_owned()));
             }
-            Some(Delivery::Reading { .. }) => state.forget_delivery(&run.object, self.number),
-            Some(Delivery::OwnTimer(_)) | None => {}
+            Some(Delivery::Reading { .. }) if run.precedes_deletion => state.forget_delivery(&run.object, self.number),
+            Some(Delivery::Reading { all: true, .. }) => {
+                return Err(Error::Unreachable("the receiver has just been deleted".to_owned()));
+            }
+            Some(delivery @ Delivery::Reading { .. }) => *delivery = Delivery::MayCreate,
+            Some(Delivery::OwnTimer(_) | Delivery::MayCreate) | None => {}
         }
         self.runner.run(Run { number: self.number, ..run })
     }

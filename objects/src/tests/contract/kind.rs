@@ -13,6 +13,7 @@ pub const BOXES: Kind<Notes> = Kind::new("box");
 pub const RUN: Method<Notes, (Value,), Vec<Value>> = BOXES.method("run");
 const RUN_ASYNC: Method<Notes, (Value,), Vec<Value>> = BOXES.method("run_async");
 pub const RUN_EXISTING: Method<Notes, (Value,), Vec<Value>> = BOXES.method("run_existing").must_exist();
+const RUN_CREATING: Method<Notes, (Value,), Vec<Value>> = BOXES.method("run_creating").creates();
 const GAVE_UP: Method<Notes, (TaskFailure,)> = BOXES.method("gave_up");
 const KEEP: Method<Notes, (Vec<Bytes>,), Vec<Bytes>> = BOXES.method("keep");
 const RELAY: Method<Notes, (Vec<Bytes>,), Vec<Bytes>> = BOXES.method("relay");
@@ -65,6 +66,7 @@ pub fn methods(scripts: &Arc<Scripts>) -> Methods {
         .object::<Notes>()
         .with(Arc::clone(scripts))
         .method(RUN, run.clone())
+        .method(RUN_CREATING, run.clone())
         .method(RUN_EXISTING, run)
         .async_method_with(RUN_ASYNC, third, run_async)
         .method(GAVE_UP, move |turn: &mut Turn<_>, failure| gave_up(turn, &fourth, failure))

@@ -160,6 +160,10 @@ impl Player {
                     }
                 }
             }
+            ("kept", _) => {
+                let kept = self.test.kept_messages().into_iter();
+                kept.map(|it| json!([it.key, it.method, it.code, it.reason])).collect()
+            }
             ("interrupt", _) => json!(self.test.interrupt_tasks(BOXES, key).await),
             _ => panic!("this step is unknown: {step}"),
         })

@@ -17,7 +17,8 @@ pub const ARCHIVES: Kind<Vec<Vec<Event>>> = Kind::new("archive");
 /// Both return the number of the call's entry in the journal.
 pub const PLAIN: Method<Cell, (CallId, Order), u64> = CELLS.method("plain");
 pub const ASYNC: Method<Cell, (CallId, Order), u64> = CELLS.method("async");
-const RECEIVE: Method<Cell, (String, MessageId, bool)> = CELLS.method("receive");
+/// Every message must take effect, also if its receiver was deleted meanwhile.
+const RECEIVE: Method<Cell, (String, MessageId, bool)> = CELLS.method("receive").creates();
 const FIRE: Method<Cell, (String, CallId)> = CELLS.method("fire");
 const ARCHIVE: Method<Vec<Vec<Event>>, (Vec<Event>,)> = ARCHIVES.method("archive");
 

@@ -15,7 +15,7 @@ pub const MAX_COLLECTIONS: usize = 32;
 /// The most entries of one log or map whose sizes are added up. Unlike a count, that reads the rows themselves.
 const MAX_MEASURED: u64 = 10_000;
 /// The characters that are read of an entry, or of a message's arguments.
-const MAX_VALUE_CHARS: u32 = 1000;
+pub(super) const MAX_VALUE_CHARS: u32 = 1000;
 /// The most characters that are read of a state. A service can store no more.
 pub const MAX_STATE_CHARS: u32 = 4 << 20;
 /// The search for logs and maps begins at this name. That skips the outputs of tasks, whose names begin with `#`.

@@ -4,11 +4,13 @@
 //! JSON, and every answer is bounded.
 
 mod details;
+mod kept;
 mod outputs;
 mod tasks;
 mod work;
 
 pub use details::{Collection, Details, EntryStart, Extent, MAX_COLLECTIONS, MAX_STATE_CHARS, Sent, Size, StoredRow};
+pub use kept::ArgumentsStart;
 pub use outputs::Output;
 pub use tasks::{FoundTask, TaskCursor, TaskPage, TaskSelection};
 pub use work::{Work, WorkCount, WorkCounts, WorkSelection, WorkState};

@@ -1,14 +1,15 @@
 //! The rows of messages in memory, with the indexes that a database has. So a test with many timers takes linear time.
 
 use crate::objects::ObjectId;
-use crate::objects::messages::{MessageId, NewMessage, Pair, Waiting};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use crate::objects::messages::{MessageId, NewMessage, Pair, StoreTime, Waiting};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) struct Stored {
     pub sent: NewMessage,
     pub waiting: Waiting,
     pub marks: u32,
+    pub stored_at: StoreTime,
     /// The record of a task. The timer that carries an ended task's result keeps it.
     pub record: Option<Arc<str>>,
 }
@@ -19,7 +20,7 @@ type Place = u64;
 #[derive(Default)]
 pub(super) struct Rows {
     all: BTreeMap<Place, Stored>,
-    places: HashMap<MessageId, Place>,
+    places: BTreeMap<MessageId, Place>,
     /// For each shard, its timers and postponed messages by time.
     times: BTreeMap<u32, BTreeSet<(i64, Place)>>,
     /// The timers, by sender and name.
@@ -85,6 +86,11 @@ impl Rows {
 
     pub fn all(&self) -> impl Iterator<Item = &Stored> {
         self.all.values()
+    }
+
+    /// The rows whose id is `from` or higher, in the order of their ids.
+    pub fn by_id(&self, from: MessageId) -> impl Iterator<Item = &Stored> {
+        self.places.range(from..).map(|(_, place)| &self.all[place])
     }
 
     pub fn failing(&self) -> impl Iterator<Item = &Stored> {

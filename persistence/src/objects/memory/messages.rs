@@ -1,10 +1,11 @@
 //! Messages, timers and tasks in memory.
 
-use super::MemoryObjectStore;
 use super::message_rows::{Rows, Stored};
+use super::{MemoryObjectStore, store_time};
 use crate::objects::effects::Effects;
 use crate::objects::messages::{
-    Message, MessageId, MessageRead, MessageStore, NewMessage, Note, Pair, Routine, TimedRead, Waiting,
+    Envelope, EnvelopeRead, Message, MessageId, MessageRead, MessageStore, NewMessage, Note, Pair, Routine, TimedRead,
+    Waiting,
 };
 use crate::objects::tasks::{Swapped, Task, TaskChange, TaskRead, TaskRecord, TaskStore, TaskSwap};
 use crate::objects::{Error, ObjectId, Written};
@@ -82,7 +83,7 @@ impl Messages {
             error: None,
             backlog: 1,
         };
-        self.0.push(Stored { sent, waiting, marks: 0, record });
+        self.0.push(Stored { sent, waiting, marks: 0, stored_at: store_time(), record });
     }
 
     pub fn task(&self, TaskRead(read): TaskRead) -> Option<Task> {
@@ -227,6 +228,24 @@ impl MessageStore for MemoryObjectStore {
 
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {
         self.with_messages(namespace, |all| reads.iter().map(|read| all.read(**read)).collect())
+    }
+
+    async fn envelopes(&self, reads: &[&EnvelopeRead]) -> Result<Vec<Vec<Envelope>>, Error> {
+        let state = self.state();
+        let read = |read: &&EnvelopeRead| {
+            let limit = read.limit as usize;
+            let mut found = Vec::new();
+            for (namespace, stored) in &state.namespaces {
+                for Stored { sent, stored_at, .. } in stored.effects.messages.0.by_id(read.from).take(limit) {
+                    let namespace = namespace.clone();
+                    found.push(Envelope { id: sent.id, namespace, to: sent.to.clone(), stored_at: *stored_at });
+                }
+            }
+            found.sort_by_key(|it| it.id);
+            found.truncate(limit);
+            found
+        };
+        Ok(reads.iter().map(read).collect())
     }
 
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error> {

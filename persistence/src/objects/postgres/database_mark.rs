@@ -17,7 +17,7 @@ pub(super) const TABLES: LateGroup = LateGroup {
     tables: &["database_marks"],
     views: &[],
     trigger: None,
-    add_columns: None,
+    add_columns: &[],
 };
 
 #[async_trait]

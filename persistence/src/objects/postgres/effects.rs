@@ -2,7 +2,7 @@
 
 use super::late::{LateGroup, Trigger};
 use super::template::Binder;
-use super::{PostgresObjectStore, each, tasks};
+use super::{PostgresObjectStore, each, messages, tasks};
 use crate::objects::effects::{EXPIRY_MARGIN_MS, Effects};
 use crate::objects::{Commit, Error, SecretChange, columns};
 use crate::postgres::TableGroup;
@@ -30,7 +30,7 @@ pub(super) const TABLES: LateGroup = LateGroup {
         function: "end_lives()",
         protect: include_str!("../../../migrations/objects_postgres/calls_0001_privilege.sql"),
     }),
-    add_columns: Some(tasks::ADD_COLUMN),
+    add_columns: &[tasks::ADD_COLUMN, messages::ADD_STORED_AT],
 };
 
 /// One sort of effect from all commits of a batch, as one list.

@@ -19,7 +19,7 @@ pub(super) struct LateGroup {
     pub trigger: Option<Trigger>,
     /// SQL that adds the columns which no schema version covers. New tables get them at once, and existing ones when
     /// the columns are first needed.
-    pub add_columns: Option<&'static str>,
+    pub add_columns: &'static [&'static str],
 }
 
 /// A group's trigger on the table `objects`.
@@ -143,7 +143,7 @@ impl PostgresObjectStore {
         self.writers.prepare(&late.group).await?;
         if may_create {
             self.run::<()>(&self.writers, query_as(AssertSqlSafe(late.grant()))).await?;
-            if let Some(add) = late.add_columns {
+            for add in late.add_columns {
                 self.try_to_alter(add, self.lock_waits.limit()).await?;
             }
         }

@@ -20,7 +20,7 @@ pub(super) const TABLES: LateGroup = LateGroup {
     tables: &["begun_work", "crash_marks"],
     views: &[],
     trigger: None,
-    add_columns: None,
+    add_columns: &[],
 };
 
 pub(super) const BREAKERS: LateGroup = LateGroup {
@@ -31,7 +31,7 @@ pub(super) const BREAKERS: LateGroup = LateGroup {
     tables: &["breakers"],
     views: &[],
     trigger: None,
-    add_columns: None,
+    add_columns: &[],
 };
 
 /// The name that write_marks.sql has for `entry`.

@@ -5,13 +5,36 @@
 
 use super::{Columns, PostgresObjectStore, Statement, each};
 use crate::objects::messages::{
-    Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
+    Envelope, EnvelopeRead, Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
 };
 use crate::objects::{Error, columns};
 use async_trait::async_trait;
 use sqlx::postgres::PgRow;
 use sqlx::{FromRow, query_as};
 use std::collections::{HashMap, HashSet};
+
+/// The table that has the messages. In a database with partitions, `leasehold_objects.messages` is only a view.
+macro_rules! real_table {
+    () => {
+        "to_regclass(CASE WHEN to_regclass('leasehold_objects.layout') IS NULL
+        THEN 'leasehold_objects.messages' ELSE 'leasehold_partitions.messages' END)"
+    };
+}
+
+/// Adds the column `stored_at`. Its default fills it, also for the messages of older builds, which would refuse a newer
+/// schema version. The default is set separately, so that the rows which exist already do not get the present time.
+pub(super) const ADD_STORED_AT: &str = concat!(
+    "DO $add$ DECLARE
+    target CONSTANT REGCLASS := ",
+    real_table!(),
+    ";
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = target AND attname = 'stored_at') THEN
+        EXECUTE format('ALTER TABLE %s ADD COLUMN IF NOT EXISTS stored_at TIMESTAMPTZ', target);
+        EXECUTE format('ALTER TABLE %s ALTER COLUMN stored_at SET DEFAULT now()', target);
+    END IF;
+END $add$;"
+);
 
 /// Selects [`columns::WaitingColumns`] from the messages `m`.
 macro_rules! waiting {
@@ -187,6 +210,45 @@ impl MessageStore for PostgresObjectStore {
         let rows = self.run_on(&self.effects, &self.readers, statement, bytes).await?;
         let found: HashMap<_, _> = rows.into_iter().map(columns::message).collect();
         Ok(each(reads, |read| found.get(&read.id).cloned()))
+    }
+
+    async fn envelopes(&self, reads: &[&EnvelopeRead]) -> Result<Vec<Vec<Envelope>>, Error> {
+        // While the table lacks the column `stored_at`, that name means the NULL in `absent`.
+        const READ: &str = "SELECT n, id, namespace, to_kind, to_key, (extract(epoch FROM since) * 1000000)::bigint \
+             FROM (SELECT NULL::timestamptz AS stored_at) absent, \
+                 unnest($1::bigint[], $2::int[]) WITH ORDINALITY AS g (first_id, most, n), LATERAL ( \
+                 SELECT id, namespace, to_kind, to_key, \
+                     coalesce(stored_at, CASE WHEN life IS NULL THEN due_at ELSE 'epoch' END) AS since \
+                 FROM messages WHERE id >= g.first_id ORDER BY id LIMIT g.most \
+             ) m ORDER BY n, id";
+
+        let statement = query_as(READ).bind(each(reads, |it| it.from)).bind(each(reads, |it| it.limit.cast_signed()));
+        let rows: Vec<(i64, _, _, _, _, _)> = self.read_messages(statement).await?;
+
+        let mut found = vec![Vec::new(); reads.len()];
+        for (number, id, namespace, kind, key, stored_at) in rows {
+            found[number.unsigned_abs() as usize - 1].push(columns::envelope((id, namespace, kind, key, stored_at)));
+        }
+        Ok(found)
+    }
+
+    async fn record_store_times(&self) -> Result<(), Error> {
+        // Returns a row if the table lacks the column. The row says whether this login owns the table.
+        const ASK: &str = concat!(
+            "SELECT pg_has_role(relowner, 'USAGE') FROM pg_class c WHERE oid = ",
+            real_table!(),
+            " AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = 'stored_at')"
+        );
+
+        match self.run(&self.readers, query_as(ASK)).await?.pop() {
+            None => Ok(()),
+            Some((true,)) => self.try_to_alter(ADD_STORED_AT, self.lock_waits.limit()).await,
+            Some((false,)) => Err(Error::Invalid(
+                "the table messages lacks the column stored_at, and this login does not own it; \
+                 let an administrator run the SQL that `shard-manager objects schema` prints"
+                    .to_owned(),
+            )),
+        }
     }
 
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error> {

@@ -19,6 +19,7 @@ mod late;
 mod literal;
 mod lock_waits;
 mod marks;
+mod memos;
 mod messages;
 mod operations;
 mod outputs;
@@ -92,7 +93,7 @@ static READ: LazyLock<[String; 2]> = LazyLock::new(|| {
 #[must_use]
 pub fn script() -> String {
     let groups = [marks::TABLES, effects::TABLES, marks::BREAKERS, database_mark::TABLES];
-    format!("{}\n\n{}", groups.map(|group| group.script()).join("\n\n"), tasks::ADD_COLUMN)
+    format!("{}\n\n{}", groups.map(|group| group.script()).join("\n\n"), effects::TABLES.add_columns.join("\n\n"))
 }
 
 type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;

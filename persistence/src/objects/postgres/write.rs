@@ -4,13 +4,13 @@
 //!
 //! 1. write_checks.sql checks each commit's fence and version, and locks the object's row.
 //! 2. write_effects.sql checks and stores entries, messages and outcomes.
-//! 3. write_rows.sql changes the objects' rows, and answers each commit.
+//! 3. write_rows.sql changes the objects' rows and the memos, and answers each commit.
 //!
 //! Each step takes time at the server, even one that has no rows. So the statement is a [template](super::template),
 //! and each batch gets only the parts that it needs.
 
 use super::template::Variant;
-use super::{PostgresObjectStore, TIMEOUTS, each, effects};
+use super::{PostgresObjectStore, TIMEOUTS, each, effects, memos};
 use crate::objects::effects::Effects;
 use crate::objects::{Change, Commit, Error, RESULTS_KEPT_MS, Write, Written, columns};
 use crate::postgres::Failed;
@@ -24,8 +24,8 @@ const TEMPLATE: &str =
     concat!(include_str!("write_checks.sql"), include_str!("write_effects.sql"), include_str!("write_rows.sql"));
 /// The names of the template's optional parts, as they appear after `-- #if`. Keep them few, because each session keeps
 /// a plan for each combination.
-const PARTS: [&str; 9] =
-    ["creates", "uncommon", "effects", "lives", "sends", "removals", "tasks", "inbox", "partition"];
+const PARTS: [&str; 10] =
+    ["creates", "uncommon", "effects", "lives", "sends", "removals", "tasks", "inbox", "memos", "partition"];
 
 /// For each of [`PARTS`], whether a batch needs it.
 fn needs(commits: &[&Commit], is_partition: bool) -> [bool; PARTS.len()] {
@@ -42,7 +42,8 @@ fn needs(commits: &[&Commit], is_partition: bool) -> [bool; PARTS.len()] {
     let removals = ends_timers || any_effects(|it| !it.consumes.is_empty());
     let tasks = any(Commit::has_tasks);
     let inbox = any_effects(|it| !it.receives.is_empty());
-    [creates, uncommon, effects, lives, sends, removals, tasks, inbox, is_partition]
+    let memos = any(|it| !it.memos.is_empty());
+    [creates, uncommon, effects, lives, sends, removals, tasks, inbox, memos, is_partition]
 }
 
 /// The statement with the parts that a batch needs. Each combination is built once.
@@ -113,8 +114,8 @@ impl PostgresObjectStore {
             answer.map_err(|failed| self.failure(&failed))
         };
 
-        let has_effects = writes.iter().any(|(_, commit)| commit.effects.is_some());
-        if has_effects { self.with_tables(&self.effects, write).await } else { write.await }
+        let needs_tables = writes.iter().any(|(_, commit)| commit.needs_effect_tables());
+        if needs_tables { self.with_tables(&self.effects, write).await } else { write.await }
     }
 
     /// Sends the statement once. An outer error means that it was not sent, and an inner one that it has failed.
@@ -149,7 +150,8 @@ impl PostgresObjectStore {
         let binder = effects::bind(binder, &commits); // $18 to $44
         let binder = pairs.bind(binder); // $45 to $49
         let binder = effects::bind_tasks_and_inbox(binder, &commits); // $50 to $56
-        let statement = binder.bind(&*lock_wait_ms).statement; // $57
+        let binder = binder.bind(&*lock_wait_ms); // $57
+        let statement = memos::bind(binder, &commits, self.charset).statement; // $58 to $63
 
         let bytes = commits.iter().map(|it| it.bytes()).sum();
         let Some(lent) = self.lend_fenced(&fences, &self.writers).await? else {

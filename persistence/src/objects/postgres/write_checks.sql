@@ -26,6 +26,9 @@
 --   $15  idempotency_key   the key under which the result is stored
 --   $16  result            the result of the turn, or for 'postpone' the evidence of the failure
 -- $17 is how long results are kept, in ms. write_effects.sql lists $18 to $56. $57 is the lock timeout, in ms.
+-- $58 to $63 are arrays with one element for each changed memo:
+--   $58 the number of its commit; $59 its sort; $60 its id; $61 whether it must exist;
+--   $62 its value, or NULL for the present time; $63 how long it is kept in ms, or NULL to remove it
 --
 -- `given` has one row for each commit. `n` is the commit's number in the batch, from 1.
 WITH given AS (
@@ -40,6 +43,15 @@ WITH given AS (
 -- #end
             unnest($11::bytea[]) AS bytes, unnest($12::bool[]) AS sets_alarm, unnest($13::bigint[]) AS time_ms
     ) g
+-- #if memos
+), memos AS MATERIALIZED (
+    -- The memos to store or remove. `place` is NULL for one that is not stored yet.
+    SELECT m.*, ($2::int[])[m.n]::text AS key, (
+        SELECT ctid FROM outcomes WHERE namespace = $1 AND kind = m.kind AND key = ($2::int[])[m.n]::text AND id = m.id
+    ) AS place
+    FROM unnest($58::int[], $59::text[], $60::text[], $61::bool[], $62::text[], $63::bigint[])
+        AS m (n, kind, id, must_exist, value, kept_ms)
+-- #end
 ), checked AS MATERIALIZED (
     -- Gives each commit a `verdict`: the first reason to refuse it, or 'applied'. It takes the locks on the way.
     SELECT g.*, o.place, CASE
@@ -56,6 +68,10 @@ WITH given AS (
         WHEN g.idempotency_key IS NOT NULL AND (
             SELECT true FROM results WHERE namespace = $1 AND kind = g.kind AND key = g.key AND idempotency_key = g.idempotency_key
         ) THEN 'conflict'
+-- #end
+-- #if memos
+        -- Each memo that the commit takes must be there.
+        WHEN g.n = ANY (ARRAY(SELECT m.n FROM memos m WHERE m.must_exist AND m.place IS NULL)) THEN 'conflict'
 -- #end
         -- The row must be free to lock. One that changed since this statement began has another ctid, and counts as
         -- locked.

@@ -66,6 +66,18 @@
     SELECT $1, kind, key, idempotency_key, result::json, now() + $17::bigint * interval '1 ms' FROM judged
     WHERE outcome = 'applied' AND idempotency_key IS NOT NULL
 -- #end
+-- #if memos
+), applied_memos AS MATERIALIZED (
+    SELECT * FROM memos WHERE n = ANY (ARRAY(SELECT n FROM judged WHERE outcome = 'applied'))
+), put_memos AS (
+    -- The present time is `now()`, as in the column `stored_at` of messages.
+    INSERT INTO outcomes (namespace, kind, key, id, outcome, expires_at)
+    SELECT $1, kind, key, id, coalesce(value, (extract(epoch FROM now()) * 1000000)::bigint::text)::json, now() + kept_ms * interval '1 ms'
+    FROM applied_memos WHERE kept_ms IS NOT NULL
+    ON CONFLICT (namespace, kind, key, id) DO UPDATE SET outcome = excluded.outcome, expires_at = excluded.expires_at
+), removed_memos AS (
+    DELETE FROM outcomes WHERE ctid = ANY (ARRAY(SELECT place FROM applied_memos WHERE kept_ms IS NULL))
+-- #end
 )
 -- The answer has each commit's outcome, in order. If messages are sent, its first row also has the oldest number of
 -- each pair, which becomes the pair's floor.

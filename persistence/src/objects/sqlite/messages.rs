@@ -3,11 +3,11 @@
 //! Both are rows of the table `messages`. A message has a `number`, which orders it within its pair. A timer has its
 //! sender's `life` instead.
 
-use super::SqliteObjectStore;
+use super::{SqliteObjectStore, store_time};
 use crate::objects::effects::{Effects, Receipt};
 use crate::objects::evidence::Evidence;
 use crate::objects::messages::{
-    Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
+    Envelope, EnvelopeRead, Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
 };
 use crate::objects::{Error, ObjectId, Written, columns};
 use async_trait::async_trait;
@@ -95,11 +95,11 @@ pub(super) async fn apply(
     life: Option<Receipt>,
     effects: &Effects,
 ) -> sqlx::Result<()> {
-    // ?1 to ?6 are the pair, and ?7 to ?13 the next columns in the list. A message, which has no life (?11), gets the
+    // ?1 to ?6 are the pair, and ?7 to ?14 the next columns in the list. A message, which has no life (?11), gets the
     // next number of its pair.
     const SEND: &str = concat!(
-        "INSERT INTO messages (namespace, shard, kind, key, to_kind, to_key, id, method, args, due_at, life, name, trace, number) \
-         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, iif(?11 IS NULL, 1 + coalesce((SELECT max(number) FROM ",
+        "INSERT INTO messages (namespace, shard, kind, key, to_kind, to_key, id, method, args, due_at, life, name, trace, stored_at, number) \
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, iif(?11 IS NULL, 1 + coalesce((SELECT max(number) FROM ",
         of_pair!(),
         "), 0), NULL))"
     );
@@ -126,7 +126,8 @@ pub(super) async fn apply(
             .bind(send.due)
             .bind(timer_life)
             .bind(send.name.as_deref())
-            .bind(send.trace.as_deref());
+            .bind(send.trace.as_deref())
+            .bind(store_time());
         insert.fetch_all(&mut *db).await?;
     }
     Ok(())
@@ -221,7 +222,23 @@ async fn note(db: &mut SqliteConnection, namespace: &str, notes: &[&(MessageId, 
     Ok(answers)
 }
 
+async fn envelopes(db: &mut SqliteConnection, reads: &[&EnvelopeRead]) -> sqlx::Result<Vec<Vec<Envelope>>> {
+    const READ: &str = "SELECT id, namespace, to_kind, to_key, coalesce(stored_at, iif(life IS NULL, due_at * 1000, 0)) \
+         FROM messages WHERE id >= ? ORDER BY id LIMIT ?";
+
+    let mut found = Vec::new();
+    for EnvelopeRead { from, limit } in reads {
+        let rows = query_as(READ).bind(from).bind(limit).fetch_all(&mut *db).await?;
+        found.push(rows.into_iter().map(columns::envelope).collect());
+    }
+    Ok(found)
+}
+
 impl SqliteObjectStore {
+    pub(super) async fn prepare_stored_at(&self) -> Result<(), Error> {
+        self.prepare_column(&self.stored_at_column, "stored_at", "INTEGER").await
+    }
+
     /// The rows of all `statements`, from one transaction.
     async fn read_messages<T>(&self, statements: Vec<QueryAs<'_, Sqlite, T, SqliteArguments>>) -> Result<Vec<T>, Error>
     where
@@ -330,6 +347,14 @@ impl MessageStore for SqliteObjectStore {
         });
         let rows = read.await?;
         Ok(rows.into_iter().map(|row| Some(columns::message(row?).1)).collect())
+    }
+
+    async fn envelopes(&self, reads: &[&EnvelopeRead]) -> Result<Vec<Vec<Envelope>>, Error> {
+        if !self.can_use_effects().await? {
+            return Ok(vec![Vec::new(); reads.len()]);
+        }
+        self.prepare_stored_at().await?;
+        self.reader.transaction(reads, |db, reads| Box::pin(envelopes(db, reads))).await
     }
 
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error> {

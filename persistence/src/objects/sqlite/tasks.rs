@@ -9,16 +9,6 @@ use crate::objects::{Error, columns};
 use async_trait::async_trait;
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{query, query_scalar};
-use std::sync::atomic::Ordering;
-
-/// Adds the column `task`. No schema version covers it, because 0.1.3 would refuse a newer version.
-async fn add_column(db: &mut SqliteConnection) -> sqlx::Result<()> {
-    const IS_THERE: &str = "SELECT EXISTS (SELECT 1 FROM pragma_table_info('messages') WHERE name = 'task')";
-    if !query_scalar::<_, bool>(IS_THERE).fetch_one(&mut *db).await? {
-        query("ALTER TABLE messages ADD COLUMN task TEXT").execute(db).await?;
-    }
-    Ok(())
-}
 
 /// The record of a task: `None` if the task is gone, and `Some(None)` if it has no record yet.
 pub(super) async fn record(
@@ -66,13 +56,7 @@ async fn swap(db: &mut SqliteConnection, namespace: &str, swaps: &[&TaskSwap]) -
 
 impl SqliteObjectStore {
     pub(super) async fn prepare_tasks(&self) -> Result<(), Error> {
-        if !self.is_checked(&self.task_column) {
-            let stage = self.failure_stage();
-            self.prepare_effects().await?;
-            self.writer.transaction((), |db, ()| Box::pin(add_column(db))).await?;
-            self.task_column.checked_at.store(stage, Ordering::Release);
-        }
-        Ok(())
+        self.prepare_column(&self.task_column, "task", "TEXT").await
     }
 }
 

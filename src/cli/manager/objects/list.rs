@@ -3,16 +3,19 @@
 use super::{NamespaceArgs, tell};
 use crate::cli::config::ConfigOptions;
 use crate::cli::status::when;
-use crate::cli::{Failure, number, show, table};
+use crate::cli::{Exit, Failure, number, show, table};
 use crate::operator::list::{self, Listing};
 use crate::operator::namespace::{HttpsArgs, Namespace};
 use crate::operator::text::{count, line, quoted};
-use crate::operator::usage;
-use leasehold_objects_storage::limits;
+use crate::operator::{kept, usage};
+use leasehold_objects_storage::{KeptMessage, limits, problems};
 use leasehold_persistence::objects::inspect::{Selection, Summary};
+use serde_json::json;
 
 /// The most characters of the reason why an executor is left out.
 const MAX_REASON: usize = 500;
+/// The most characters of a rejection in a table.
+const MAX_REJECTION: usize = 100;
 const NONE_STORED: &str = "no stored objects; `objects list KIND --live` lists those in memory";
 
 #[derive(Debug, clap::Args)]
@@ -22,6 +25,9 @@ pub(in crate::cli::manager) struct ListArgs {
     /// List the live objects that are in memory, with their connections, instead of the stored objects
     #[arg(long, requires = "kind")]
     live: bool,
+    /// List the messages and timers that objects have rejected, the oldest first. With it, --after takes an id
+    #[arg(long, conflicts_with_all = ["live", "prefix"])]
+    kept: bool,
     /// Only keys, or kinds, that begin with this
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     prefix: Option<String>,
@@ -38,7 +44,7 @@ pub(in crate::cli::manager) struct ListArgs {
 }
 
 pub(super) async fn run(args: ListArgs, options: &ConfigOptions) -> Result<(), Failure> {
-    let ListArgs { kind, live, prefix, after, limit, https, namespace } = args;
+    let ListArgs { kind, live, kept, prefix, after, limit, https, namespace } = args;
     if let Some(kind) = &kind {
         limits::check_name("kind", kind).map_err(usage)?;
     }
@@ -49,6 +55,9 @@ pub(super) async fn run(args: ListArgs, options: &ConfigOptions) -> Result<(), F
     let selection = Selection { prefix: &prefix, after: &after, limit };
     let json = namespace.ask.json;
 
+    if kept {
+        return kept_messages(&namespace, kind.as_deref(), selection).await;
+    }
     if let Some(kind) = kind {
         if live {
             return rooms(&namespace, https, &kind, selection).await;
@@ -71,6 +80,36 @@ async fn rooms(namespace: &Namespace, https: HttpsArgs, kind: &str, selection: S
 
     let rows = rows.iter().map(|it| [quoted(&it.key), it.connections.to_string()]);
     show(&report, namespace.ask.json, || page(["key", "connections"], rows, has_more, "no objects are in memory"))
+}
+
+async fn kept_messages(namespace: &Namespace, kind: Option<&str>, selection: Selection<'_>) -> Result<(), Failure> {
+    let (mut rows, is_cut) = kept::all(namespace).await?;
+    if is_cut {
+        tell(&format!("only {} kept messages were read; retry or drop some to see the others", rows.len()));
+    }
+
+    rows.retain(|it| kind.is_none_or(|kind| *it.receiver().kind == *kind));
+    if !selection.after.is_empty() {
+        let last = rows.iter().position(|it| it.id.to_string() == selection.after);
+        rows.drain(..=last.ok_or_else(|| Failure::new(Exit::Usage, "--after: no kept message has this id"))?);
+    }
+    let next = list::cut(&mut rows, selection.limit, |it| it.id.to_string());
+
+    let messages = Vec::from_iter(rows.iter().map(kept::json));
+    let report = json!({ "namespace": namespace.name, "messages": messages, "next": next });
+    let heads = ["id", "receiver", "method", "sender", "rejected", "reason"];
+    show(&report, namespace.ask.json, || page(heads, rows.iter().map(kept_cells), next.is_some(), "no message is kept"))
+}
+
+fn kept_cells(kept: &KeptMessage) -> [String; 6] {
+    [
+        kept.id.to_string(),
+        problems::name(&kept.receiver()).to_string(),
+        quoted(&kept.method),
+        problems::name(&kept.sender()).to_string(),
+        when(kept.rejected_ms),
+        line(&format!("{}: {}", kept.code, kept.reason), MAX_REJECTION),
+    ]
 }
 
 fn page<const N: usize>(

@@ -71,7 +71,7 @@ fn tell(text: &str) {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum ObjectsCommand {
-    /// List the objects of a kind; without one, the kinds with their counts
+    /// List the objects of a kind; without one, the kinds with their counts; with --kept, the rejected messages
     List(list::ListArgs),
     /// Show an object's state, alarm, entries, timers, messages, tasks, owner and running turn; exit code 1 if there is nothing
     Show {
@@ -83,9 +83,9 @@ pub(super) enum ObjectsCommand {
     },
     /// Delete an object with its alarm, entries, timers, tasks and stored results. Messages that it has sent still arrive
     Delete(ObjectArgs),
-    /// Remove an object's alarm, a message or timer that it has sent, or tasks, without running them
+    /// Remove an object's alarm, a message or timer that it has sent or rejected, or tasks, without running them
     Drop(drop::DropArgs),
-    /// Run stopped, held or failing work again now: that of one object, or all of a method or a task
+    /// Run stopped, held, failing or rejected work again now: that of one object, or all of a method or a task
     Retry(retry::RetryArgs),
     /// Store what the kind's `migrate` makes of each object's state; exit code 1 if that fails for any
     Migrate(migrate::MigrateArgs),

@@ -7,7 +7,7 @@ use crate::cli::manager::ask;
 use crate::cli::{Exit, Failure, number, show};
 use crate::operator::change::Change;
 use crate::operator::namespace::{HttpsArgs, Namespace};
-use crate::operator::{object_id, retry};
+use crate::operator::{kept, object_id, retry};
 use leasehold_objects_calls::Operation;
 use leasehold_objects_storage::problems;
 
@@ -22,7 +22,7 @@ pub(in crate::cli::manager) struct RetryArgs {
     /// With a key: interrupt its running tasks, and begin them again
     #[arg(long, conflicts_with_all = ["method", "task", "alarms"])]
     running: bool,
-    /// With a key: only the failing message, timer or task with this id
+    /// With a key: only the failing or kept message, timer or task with this id
     #[arg(long, value_name = "ID", conflicts_with_all = ["running", "method", "task", "alarms"])]
     #[arg(value_parser = number(1_i64, i64::MAX))]
     message: Option<i64>,
@@ -35,6 +35,9 @@ pub(in crate::cli::manager) struct RetryArgs {
     /// The held alarms of the kind
     #[arg(long, group = "retried")]
     alarms: bool,
+    /// With --method: its kept messages instead, one by one. That creates the receivers that were deleted
+    #[arg(long, requires = "method", conflicts_with_all = ["key", "task", "alarms"])]
+    kept: bool,
     /// Without a key, or with --running or --message: the namespace of the objects [default: --name, or the only one in the database]
     #[arg(long)]
     namespace: Option<String>,
@@ -45,9 +48,10 @@ pub(in crate::cli::manager) struct RetryArgs {
 }
 
 pub(super) async fn run(args: RetryArgs, options: &ConfigOptions) -> Result<Exit, Failure> {
-    let RetryArgs { kind, key, running, message, method, task, alarms: _, namespace, https, ask } = args;
+    let RetryArgs { kind, key, running, message, method, task, alarms: _, kept, namespace, https, ask } = args;
     let operation = message.map(Operation::RetryMessage).or(running.then_some(Operation::RestartTasks));
     let change = match (key.map(|key| object_id(&kind, &key)).transpose()?, operation) {
+        (None, _) if kept => Change::of_kept(kept::Verb::Retry, kind, method)?,
         (None, _) => Change::retry_all(kind, method, task)?,
         (Some(id), Some(operation)) => Change::Operate(id, operation),
         (Some(_), None) if namespace.is_some() => {

@@ -4,11 +4,12 @@ use super::ObjectArgs;
 use crate::cli::config::ConfigOptions;
 use crate::cli::status::when;
 use crate::cli::{Exit, Failure, show};
+use crate::operator::kept::Detailed;
 use crate::operator::show::{Live, Shown, Task, explain, json};
 use crate::operator::text::{count, line, quoted, size};
 use leasehold_model::problem::ProblemStatus;
 use leasehold_objects_calls::{LiveStatus, RunningTurn};
-use leasehold_objects_storage::Evidence;
+use leasehold_objects_storage::{Evidence, problems};
 use leasehold_persistence::objects::inspect::{Collection, Extent, MAX_COLLECTIONS, Sent, StoredRow};
 
 /// The most characters that are shown of a state. The next two limits are for entries and arguments, and for errors.
@@ -28,7 +29,7 @@ fn field(name: &str, value: &str) -> String {
     format!("{name:<9} {value}")
 }
 
-fn text(Shown { namespace, id, shard, stored, live }: &Shown<'_>) -> String {
+fn text(Shown { namespace, id, shard, stored, kept, live }: &Shown<'_>) -> String {
     let mut lines = vec![format!("{} {} in namespace {}, shard {shard}", id.kind, quoted(&id.key), quoted(namespace))];
     match &stored.row {
         Some(stored) => lines.extend(row(stored)),
@@ -48,6 +49,7 @@ fn text(Shown { namespace, id, shard, stored, live }: &Shown<'_>) -> String {
     lines.extend(sent("timers", &stored.timers, |it| message(it, "due")));
     lines.extend(sent("messages", &stored.messages, |it| message(it, "sent")));
     lines.extend(sent("tasks", &stored.tasks, task));
+    lines.extend(kept_messages(kept));
     lines.join("\n")
 }
 
@@ -158,6 +160,26 @@ fn sent(title: &str, rows: &(u64, Vec<Sent>), describe: impl Fn(&Sent) -> String
         if let Some(failure) = &row.error {
             lines.extend(failure.evidence.as_ref().map_or_else(|| vec![error(&failure.summary)], evidence));
         }
+    }
+    lines
+}
+
+/// Lists the rejected messages that the object has sent or got. `found` has their total count, and the oldest few.
+fn kept_messages(found: &(u64, Vec<Detailed>)) -> Vec<String> {
+    let (all, oldest) = found;
+    let mut lines = Vec::new();
+    if *all > 0 {
+        lines.push(heading("kept messages", *all, "first", oldest.len()));
+    }
+
+    for Detailed { kept, args } in oldest {
+        let from = problems::name(&kept.sender());
+        let to = problems::name(&kept.receiver());
+        let until = when(kept.until_ms());
+        lines.push(format!("  id {}: {} of {to}, from {from}; kept until {until}", kept.id, quoted(&kept.method)));
+        lines.push(format!("    arguments: {}", line(&args.text, MAX_VALUE)));
+        let reason = line(&format!("{}: {}", kept.code, kept.reason), MAX_ERROR);
+        lines.push(format!("    rejected: {}, {reason}", when(kept.rejected_ms)));
     }
     lines
 }

@@ -37,6 +37,8 @@ RESPONSES = {
 }
 # A method's outcome reports `NotFound` as a rejection with this code.
 NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND"
+# A message that would bring a deleted object back is rejected with this code.
+DELETED_CODE = "LEASEHOLD_DELETED"
 LOST_CURSOR = ("OBJECT_DELETED", "LOG_TRIMMED", "LOG_REWOUND")
 OTHER_RESPONSE = (500, "the object cannot be served; see the service's log")
 # Ends the message of each error about a value or a turn that is beyond its limit. A stored outcome has only its message,

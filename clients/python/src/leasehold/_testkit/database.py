@@ -111,6 +111,8 @@ class PretendStore(Tables):
             case "serve":
                 # No other process knows the secret of a pretend cluster.
                 return {"type": "served", "status": 403, "body": ""}
+            case "load" if request.get("document") and name_in(request) in self.deleted_documents:
+                return {"type": "object", "version": 0, "deleted": True}
             case "load":
                 logs = self.life(name_in(request)).logs
                 return {"type": "object", **self.row(name_in(request))} | ({"logs": dict(logs)} if logs else {})

@@ -9,6 +9,7 @@ import json
 import logging
 from collections import Counter, deque
 from collections.abc import Hashable
+from dataclasses import dataclass
 
 from .._core.channel import Message
 from .names import Names
@@ -22,9 +23,26 @@ log = logging.getLogger("leasehold")
 MAX_BACKLOG = 1000
 MAX_SPARE_BACKLOG = 10_000
 MAX_FOR_ONE_RECEIVER = 128
+KEEP_REJECTED_MS = 30 * 24 * 3600 * 1000
 
 # A sender and a receiver.
 Pair = tuple[Name, Name]
+
+
+@dataclass(frozen=True)
+class KeptMessage:
+    """A message or a timer that its receiver has rejected."""
+
+    kind: str
+    """The receiver's kind."""
+    key: str
+    """The receiver's key."""
+    method: str
+    """The method's name."""
+    code: str
+    """The rejection's code. It is `LEASEHOLD_DELETED` if the receiver was deleted after the message was sent."""
+    reason: str
+    """The rejection's text."""
 
 
 class Outbox:
@@ -41,6 +59,10 @@ class Outbox:
         # The deliveries that are under way, each with the number of its run.
         self._running: dict[Stored, int] = {}
         self._receivers = Counter[Name]()
+        # How often each object was deleted.
+        self.deletions = Counter[Name]()
+        # The rejected messages, each with the time at which it expires.
+        self._kept: list[tuple[KeptMessage, int]] = []
 
     def connect(self, runner: Runner) -> None:
         self._runner = runner
@@ -74,6 +96,22 @@ class Outbox:
             if not send.get("task"):
                 self.add(name_in(commit), send)
 
+        if commit.get("delete"):
+            self._note_deletion(name_in(commit))
+
+    def _note_deletion(self, name: Name) -> None:
+        """Withdraws the deliveries that would create the object again. Their next run knows of the deletion."""
+        unaware = [it for it in self._running if name_in(it.send) == name and not it.precedes_deletion]
+        self.deletions[name] += 1
+        for stored in unaware:
+            self._runner.withdraw(self._running[stored])
+
+    def keep(self, rejected: KeptMessage) -> None:
+        self._kept.append((rejected, self.tables.unix_ms + KEEP_REJECTED_MS))
+
+    def kept(self) -> list[KeptMessage]:
+        return [message for message, until in self._kept if self.tables.unix_ms < until]
+
     def add(self, sender: Name, send: Message) -> None:
         """Stores a message or a timer. One with the field `task` is the `then` or the `on_failure` of a task."""
         stored = Stored(self, sender, send)
@@ -103,7 +141,9 @@ class Outbox:
     def start_due(self) -> None:
         for stored in self.timetable.take_due(self.tables.unix_ms):
             send = stored.send
-            fields = {"message": True} | ({"due": send["at"]} if "at" in send else {})
+            fields: Message = {"message": True, "precedes_deletion": stored.precedes_deletion}
+            if "at" in send:
+                fields["due"] = send["at"]
             self._receivers[name_in(send)] += 1
             self._running[stored] = self._runner.start(stored, send, self._runner.epoch_of(send["key"]), fields)
 
@@ -130,14 +170,27 @@ class Stored:
         self.time: int = send.get("at", outbox.tables.unix_ms)
         self.is_gone = False
         self._pause = 0
+        self._earlier_deletions = outbox.deletions[name_in(send)]
+
+    @property
+    def precedes_deletion(self) -> bool:
+        """Whether the receiver was deleted after this was stored."""
+        return self._outbox.deletions[name_in(self.send)] > self._earlier_deletions
 
     def is_wanted(self) -> bool:
         return not self.is_gone
 
     def committed(self, outcome: str) -> None:
         self._outbox.remove(self)
-        if rejected := json.loads(outcome).get("rejected"):
-            log.warning("%s was rejected, and is consumed: %s: %s", self, rejected["code"], rejected["message"])
+        rejected = json.loads(outcome).get("rejected")
+        if not rejected:
+            return
+
+        log.warning("%s was rejected: %s: %s", self, rejected["code"], rejected["message"])
+        sender, receiver = self.pair
+        is_own_timer = "at" in self.send and sender == receiver
+        if not is_own_timer:
+            self._outbox.keep(KeptMessage(*receiver, self.send["method"], rejected["code"], rejected["message"]))
 
     def ran(self, line: Message) -> None:
         tables = self._outbox.tables

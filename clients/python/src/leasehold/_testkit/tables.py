@@ -54,6 +54,8 @@ class Tables:
         self.arguments: dict[tuple[Name, str, str], str] = {}
         # The method and the path of the request that stored each block's result, if it had any.
         self.request_lines: dict[tuple[Name, str], str | None] = {}
+        # The documents that were deleted, and not created again.
+        self.deleted_documents: set[Name] = set()
         self.exact_time = False
         # The first failure that no step of the test has raised yet.
         self.failure: LeaseholdError | None = None
@@ -123,7 +125,10 @@ class Tables:
         if request.get("delete"):
             self.rows.pop(name, None)
             self._lives.pop(name, None)
+            if request.get("document"):
+                self.deleted_documents.add(name)
         elif changes or "entries" in request:
+            self.deleted_documents.discard(name)
             replaced = {"json": None, "bytes": None} if changes.keys() - {"alarm"} else {}
             row = self.row(name) | replaced | changes | {"version": self.row(name)["version"] + 1}
             self.rows[name] = {field: value for field, value in row.items() if value is not None}

@@ -126,6 +126,7 @@ export interface MethodSettings {
   readonly result?: Schema;
   readonly refusal?: Schema;
   readonly mustExist?: boolean;
+  readonly creates?: boolean;
 }
 
 export type TaskSettings = Partial<OutputTaskOptions> & Pick<MethodSettings, "args">;
@@ -204,6 +205,7 @@ export abstract class Signature {
 export class MethodDefinition extends Signature {
   readonly isAsync: boolean;
   readonly mustExist: boolean;
+  readonly creates: boolean;
   readonly #result: Schema | undefined;
   readonly #refusal: Schema | undefined;
 
@@ -211,6 +213,7 @@ export class MethodDefinition extends Signature {
     super(kind, name, settings.args, body);
     this.isAsync = types.isAsyncFunction(body);
     this.mustExist = settings.mustExist ?? false;
+    this.creates = settings.creates ?? false;
     this.#result = settings.result;
     this.#refusal = settings.refusal;
   }

@@ -19,8 +19,13 @@ export interface MethodOptions<Refusal = unknown> {
    * Default: any JSON value.
    */
   refusal?: Schema<unknown, Refusal>;
-  /** If the object is not stored, a call throws `NotFound`, and a message is logged and dropped. Default: `false`. */
+  /** If the object is not stored, a call throws `NotFound`, and a message is kept as rejected. Default: `false`. */
   mustExist?: boolean;
+  /**
+   * A message or a timer creates the object again, even if it was sent before the object was deleted. By default it is
+   * kept as rejected.
+   */
+  creates?: boolean;
 }
 
 /** One turn of an object, which any process can call. {@link Kind.method} defines it. */

@@ -46,6 +46,7 @@ export class LiveDefinition implements LiveObjects<unknown> {
 
   /** Makes an executor run the instances. */
   serve(local: LocalKind<unknown>): void {
+    if (this.#settings.updates) local.context.documentKinds.add(this.#kind.name);
     this.#registries.set(local, new Registry(this.#kind.name, local, this.#settings));
   }
 

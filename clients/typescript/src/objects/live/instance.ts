@@ -164,6 +164,10 @@ export class Instance implements Live, Observer, Resident {
     return this.#isInEvent ? "event" : currentRun();
   }
 
+  get hasUses(): boolean {
+    return this.#uses > 0;
+  }
+
   get takesArrivals(): boolean {
     return this.#stage === "loading" || this.#stage === "running";
   }
@@ -195,7 +199,13 @@ export class Instance implements Live, Observer, Resident {
     this.#members.add(connection);
     connection.join(this);
     this.onProgress();
-    if (this.#stage === "running") connection.begin();
+    if (this.#stage === "running") this.#begin(connection);
+  }
+
+  /** Lets a connection in, unless the object is a deleted document: its client would bring its copy back. */
+  #begin(connection: Connection): void {
+    if (this.#saver.wasDeleted && !this.#object.row?.state) connection.shut(DELETED);
+    else connection.begin();
   }
 
   list(connection: Connection): void {
@@ -279,7 +289,7 @@ export class Instance implements Live, Observer, Resident {
     this.#loaded.resolve();
 
     // Iterate over a copy, because a connection that is added from now on begins by itself.
-    for (const connection of [...this.#members]) connection.begin();
+    for (const connection of [...this.#members]) this.#begin(connection);
     this.onProgress();
     if (this.held.ending.aborted) void this.#stop(MOVED);
   }

@@ -22,7 +22,7 @@ import { partName } from "../owner/writes.js";
 import { UPDATES_LOG } from "../updates/format.js";
 import type { Change } from "../wire.js";
 import type { LiveConnection } from "./api.js";
-import { closeFor, closeForLoad, FAILED, isFailure, MOVED, STALE, UNSAVABLE } from "./closing.js";
+import { closeFor, closeForLoad, DELETED, FAILED, isFailure, MOVED, STALE, UNSAVABLE } from "./closing.js";
 import { Document } from "./document.js";
 import type { Instance } from "./instance.js";
 import { Parts, partsOf } from "./parts.js";
@@ -38,6 +38,8 @@ export class Saver {
   running: Promise<void> | undefined;
   /** It is set for a model of updates. */
   readonly document: Document | undefined;
+  /** Whether the load has found a document that was deleted. */
+  wasDeleted = false;
   readonly #instance: Instance;
   readonly #registry: Registry;
   readonly #object: CachedObject;
@@ -75,6 +77,7 @@ export class Saver {
     let model: unknown;
     try {
       const { access, row } = await this.#takeTurn();
+      if (this.document && !row.state) this.wasDeleted = await access.wait(object.isDeletedDocument());
       while (instance.heartbeat.mustWait()) await instance.heartbeat.answered;
       access.check();
       if (!object.row) return instance.end(STALE);
@@ -82,6 +85,8 @@ export class Saver {
       if (settings.mustExist && !row.state) {
         throw new NotFound(`${object.address.kind} ${JSON.stringify(instance.key)} does not exist`);
       }
+      // Even `load` may create the document, so it runs only for a `use`, which may be an import.
+      if (this.wasDeleted && !instance.hasUses) return instance.end(DELETED);
 
       const draft = new Draft(access, kind, object.row);
       // No commit can pass while this turn runs, so the instance learns of exactly those that its load has not seen.

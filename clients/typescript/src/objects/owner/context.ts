@@ -33,6 +33,8 @@ export class OwnerContext {
   readonly logger: Logger;
   readonly watch: Watch;
   readonly holds = new Holds();
+  /** The kinds whose objects are documents. */
+  readonly documentKinds = new Set<string>();
   readonly store: Store;
   readonly cache: Cache;
   readonly metrics: Metrics;

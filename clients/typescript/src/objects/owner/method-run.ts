@@ -15,6 +15,7 @@ import { hasCode, ObjectError, plainDataOf, type Reason, Rejected } from "../err
 import { type RunTrace, traceRun } from "../traces.js";
 import { encoded } from "../values/encoding.js";
 import {
+  DELETED_CODE,
   MIGRATE_METHOD,
   NOT_FOUND_CODE,
   type Refusal,
@@ -181,6 +182,9 @@ export class MethodRun {
       if (line.method === MIGRATE_METHOD) return migrate(access, this.kind, row);
       if (line.method === WOULD_MIGRATE_METHOD) return wouldMigrate(this.kind, row, args[0] as string[]);
       if (method.mustExist && !row.state) throw notFound(line);
+      if (line.precedes_deletion && !method.creates && !row.state) {
+        throw new Rejected("the object was deleted after this was sent", { code: DELETED_CODE });
+      }
 
       draft = new Draft(access, this.kind, row, cause);
       const { held } = access.object.shard;

@@ -167,6 +167,18 @@ export class CachedObject {
     return (await this.#ask({ type: "result", ...this.address, idempotency_key, request_line })).result ?? undefined;
   }
 
+  /** Whether a document without a row was deleted. The caller must have the object's turn. */
+  async isDeletedDocument(): Promise<boolean> {
+    const { store } = this.shard.context;
+    if (!store.connected) await store.reconnection();
+    return (await this.#ask({ type: "load", ...this.address, document: true })).deleted ?? false;
+  }
+
+  /** The field `document` of a line that may create or delete the object. */
+  get #document(): true | undefined {
+    return this.shard.context.documentKinds.has(this.address.kind) || undefined;
+  }
+
   async entries(query: EntriesQuery): Promise<Answers["entries"]> {
     const { store } = this.shard.context;
     if (!store.connected) await store.reconnection();
@@ -190,6 +202,7 @@ export class CachedObject {
         epoch,
         version: next.version,
         base: next.stamp,
+        document: this.#document,
         ...change,
       });
 
@@ -213,7 +226,7 @@ export class CachedObject {
 
     this.#isCommitting = true;
     try {
-      const answer = await this.#ask({ type: "operate", run, ...this.address });
+      const answer = await this.#ask({ type: "operate", run, ...this.address, document: this.#document });
       if (drops === cache.drops) this.#adopt(answer);
       else this.#set(undefined);
 

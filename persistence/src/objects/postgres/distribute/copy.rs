@@ -20,7 +20,7 @@ const TELL_EVERY: Duration = Duration::from_secs(2);
 struct Table {
     name: &'static str,
     /// A query for the three values from which a row's shard is found: the shard, the object's key, and the namespace's
-    /// shard count. It returns either the first, or the other two.
+    /// shard count. The other two count only if the first is NULL.
     place: &'static str,
     /// The condition for the rows to copy. It leaves out what remains of deleted objects.
     kept: &'static str,
@@ -28,6 +28,9 @@ struct Table {
 
 const BY_SHARD: &str = "SELECT t.shard, NULL, NULL::int";
 const BY_KEY: &str = "SELECT NULL::int, t.key, shard_count FROM namespaces WHERE namespace = t.namespace";
+/// The kind of a memo begins with `#`, and its key is its shard.
+const BY_KEY_OR_MEMO: &str = "SELECT CASE WHEN t.kind LIKE '#%' THEN t.key::int END, t.key, shard_count \
+    FROM namespaces WHERE namespace = t.namespace";
 const BY_LIFE: &str =
     "SELECT NULL::int, key, shard_count FROM lives JOIN namespaces USING (namespace) WHERE life = t.life";
 const LIVING: &str =
@@ -40,7 +43,7 @@ const TABLES: [Table; 9] = [
     Table { name: "lives", place: BY_KEY, kept: LIVING },
     Table { name: "stored_entries", place: BY_LIFE, kept: LIVING },
     Table { name: "messages", place: BY_SHARD, kept: LIVING },
-    Table { name: "outcomes", place: BY_KEY, kept: "true" },
+    Table { name: "outcomes", place: BY_KEY_OR_MEMO, kept: "true" },
     Table { name: "begun_work", place: BY_SHARD, kept: "true" },
     Table { name: "crash_marks", place: BY_SHARD, kept: "true" },
 ];

@@ -98,6 +98,10 @@ class Definition:
         self.tasks: dict[str, TaskDefinition[*tuple[Any, ...]]] = {}
         self.live: LiveDefinition | None = None
 
+    @property
+    def is_document(self) -> bool:
+        return self.live is not None and self.live.is_document
+
     def decode(self, key: str, data: Encoded | None) -> Any:
         """A fresh copy of the state in `data`, or of the initial state if `data` is `None`.
 

@@ -138,10 +138,12 @@ class Kind(Objects[T]):
     @overload
     def method(self, function: Callable[[Turn[T], *Arguments], R], /) -> Method[*Arguments, R]: ...
     @overload
-    def method(self, /, *, name: str | None = None, must_exist: bool = False) -> MethodDecorator[T]: ...
+    def method(
+        self, /, *, name: str | None = None, must_exist: bool = False, creates: bool = False
+    ) -> MethodDecorator[T]: ...
     @overload
     def method(
-        self, /, *, name: str | None = None, must_exist: bool = False, refusal: type[E]
+        self, /, *, name: str | None = None, must_exist: bool = False, creates: bool = False, refusal: type[E]
     ) -> RefusalMethodDecorator[T, E]: ...
     @overload
     def method(
@@ -150,6 +152,7 @@ class Kind(Objects[T]):
         *,
         name: str | None = None,
         must_exist: bool = False,
+        creates: bool = False,
         refusal: object,  # A union, or another type that is no class.
     ) -> RefusalMethodDecorator[T, Any]: ...
     def method(
@@ -159,6 +162,7 @@ class Kind(Objects[T]):
         *,
         name: str | None = None,
         must_exist: bool = False,
+        creates: bool = False,
         refusal: object = None,
     ) -> Any:
         """A decorator that makes a function a method. Its annotations are checked on each call.
@@ -170,7 +174,9 @@ class Kind(Objects[T]):
             function: Takes a `Turn`, and then positional parameters.
             name: Names the method in calls and in stored messages. Default: the function's name.
             must_exist: It does not run on an object without a row. A call then raises `NotFound`, and a message is
-                consumed and logged.
+                kept as rejected.
+            creates: A message or a timer creates the object again, even if it was sent before the object was deleted.
+                By default it is kept as rejected.
             refusal: The type of the `data` of its `Rejected`, such as a dataclass. The data is then checked and decoded
                 as a result is. Default: any JSON value.
         """
@@ -179,9 +185,9 @@ class Kind(Objects[T]):
             parts = (self._kind, _name_of(function, name), function, lambda: self._runtime.requests)
             method: Method[*tuple[Any, ...], Any]
             if refusal is None:
-                method = Method(*parts, must_exist=must_exist)
+                method = Method(*parts, must_exist=must_exist, creates=creates)
             else:
-                method = MethodWithRefusal(*parts, must_exist=must_exist, refusal=refusal)
+                method = MethodWithRefusal(*parts, must_exist=must_exist, creates=creates, refusal=refusal)
             if self._kind.methods.setdefault(method.name, method) is not method:
                 raise InvalidOption(f"{method} is defined already")
             return method

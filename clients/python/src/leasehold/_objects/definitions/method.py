@@ -32,25 +32,31 @@ class Method(Generic[*Arguments, R]):
         requests: Callable[[], Requests],
         *,
         must_exist: bool = False,
+        creates: bool = False,
         refusal: object = Any,
     ) -> None:
         """`Kind.method` makes it.
 
         Args:
             must_exist: It does not run on an object without a row.
+            creates: A message from before the object's deletion creates it again.
             refusal: The type of the data of its `Rejected`.
         """
         self._kind = kind
         self._requests = requests
         self._signature = Signature(kind, "method", name, function, refusal)
-        if not isinstance(must_exist, bool):
-            raise InvalidOption(f"{self}: must_exist must be True or False, not {must_exist!r:.64}")
+        for option, value in (("must_exist", must_exist), ("creates", creates)):
+            if not isinstance(value, bool):
+                raise InvalidOption(f"{self}: {option} must be True or False, not {value!r:.64}")
+        if must_exist and creates:
+            raise InvalidOption(f"{self}: must_exist and creates exclude each other")
         self.name = name
         """Its name in calls and in stored messages."""
         self.function = function
         """The plain function, which another method can run within its own turn."""
         self._is_async = inspect.iscoroutinefunction(function)
         self._must_exist = must_exist
+        self._creates = creates
 
     async def call(
         self,

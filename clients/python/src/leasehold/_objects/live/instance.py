@@ -154,6 +154,10 @@ class Instance:
         return self.stage is Stage.OBSOLETE
 
     @property
+    def has_uses(self) -> bool:
+        return self._uses > 0
+
+    @property
     def takes_arrivals(self) -> bool:
         return self.stage in (Stage.LOADING, Stage.RUNNING)
 
@@ -226,12 +230,21 @@ class Instance:
         self._pumps.add(pump)
         self.note_progress()
         if self.stage is Stage.RUNNING:
-            connection._begin()
+            self._begin(connection)
 
         try:
             await pump.run()
         finally:
             self._pumps.remove(pump)
+
+    def _begin(self, connection: Connection[Any]) -> None:
+        """Lets a connection in, unless the object is a deleted document: its client would bring its copy back."""
+        if self._saver.was_deleted and self._entry.cached.data is None:
+            connection._dismiss()
+            self.remove(connection)
+            connection._pump.close(DELETED)
+        else:
+            connection._begin()
 
     def enlist(self, connection: Connection[Any]) -> None:
         self.listed[connection] = None
@@ -410,8 +423,8 @@ class Instance:
             return
 
         self.stage = Stage.RUNNING
-        for connection in self._connections:
-            connection._begin()
+        for connection in list(self._connections):
+            self._begin(connection)
         self.changes.notify()
         self.note_progress()
         if self.assignment.ending:

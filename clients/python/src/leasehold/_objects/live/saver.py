@@ -32,7 +32,7 @@ from ..owner.evidence import text_of
 from ..owner.turn import Turn, begin_turn, change_of, writes_besides_state
 from ..updates.format import UPDATES_LOG
 from ..updates.writer import Writer
-from .closing import MOVED, STALE, UNAVAILABLE, UNSAVABLE, close_for, has_shard_left, is_refusal
+from .closing import DELETED, MOVED, STALE, UNAVAILABLE, UNSAVABLE, close_for, has_shard_left, is_refusal
 from .document import Document
 from .handlers import HandlerRun, run_plain_handler
 from .parts import Parts
@@ -77,6 +77,8 @@ class Saver:
 
         self.document = Document(instance) if self._definition.is_document else None
         self._did_chore_last = False
+        # Whether the load has found a document that was deleted.
+        self.was_deleted = False
 
     @property
     def _writer(self) -> Writer | None:
@@ -175,6 +177,17 @@ class Saver:
                 return
             if self._definition.must_exist and access.cached.data is None:
                 raise NotFound("NOT_FOUND", f"{instance} does not exist")
+
+            if self.document is not None and access.cached.data is None:
+                self.was_deleted = await access.is_deleted_document()
+                await access.wait_for_heartbeat()
+                if not access.is_current():
+                    instance.end(STALE)
+                    return
+                # Even `load` may create the document, so it runs only for a `use`, which may be an import.
+                if self.was_deleted and not instance.has_uses:
+                    instance.end(DELETED)
+                    return
 
             # No other turn can commit now, so the instance is told of exactly the commits that the load does not see.
             access.cached.observer = self

@@ -308,18 +308,28 @@ class Access:
         fields = {"idempotency_key": idempotency_key}
         if request_line is not None:
             fields["request_line"] = request_line
+        answer = await self._read("result", fields)
+        return answer.get("result")
+
+    async def is_deleted_document(self) -> bool:
+        """Whether a document without a row was deleted. Call it in the document's turn."""
+        answer = await self._read("load", {"document": True})
+        return bool(answer.get("deleted"))
+
+    async def _read(self, request: str, fields: Message) -> Message:
+        """Asks the holder, and leaves the cache as it is."""
         answers: list[Message] = []
 
         def answered(answer: Message) -> None:
             answers.append(answer)
             self.wake()
 
-        self._ask("result", fields, answered)
+        self._ask(request, fields, answered)
         while not answers:
             await self.wait()
         if answers[0]["type"] == "error":
             raise self._read_error(answers[0])
-        return answers[0].get("result")
+        return answers[0]
 
     async def entries(self, fields: Message) -> list[list[Any]]:
         """Reads entries for the running block. Several reads may be under way."""
@@ -351,6 +361,8 @@ class Access:
         line["version"] = version
         if stamp is not None:
             line["base"] = stamp
+        if self.cached.kind.is_document:
+            line["document"] = True
         size = change.add_fields(line)
 
         self.cached.begin_commit()

@@ -23,7 +23,7 @@ from ..._core.clock import now
 from ..._core.errors import LeaseholdError, LeaseOver, QuotaError
 from ..._core.not_mine import NotMine
 from ..._core.watch.work import Work, watch_steps
-from ..errors import NOT_FOUND_CODE, NotRun, ObjectError, Rejected, is_too_large
+from ..errors import DELETED_CODE, NOT_FOUND_CODE, NotRun, ObjectError, Rejected, is_too_large
 from ..tracing import RunTrace
 from .block import Base, Block, TurnAccess
 from .change import Change
@@ -100,7 +100,8 @@ class Run:
         An invalid successor also ends the sequence. The holder later delivers it separately, and it gets its error
         then.
         """
-        first = {name: self.line[name] for name in ("run", "kind", "key", "message")} | {"follows": True}
+        inherited = ("run", "kind", "key", "message", "precedes_deletion")
+        first = {name: self.line[name] for name in inherited if name in self.line} | {"follows": True}
         for successor in self.line["successors"]:
             method = kind.methods.get(successor["method"])
             if method is None or method._is_async:
@@ -173,8 +174,8 @@ class Run:
         self.change = None
         self.is_error = False
         self.began = now()
-        if self.method._must_exist and base.data is None:
-            self.outcome = rejected_outcome(Rejected(f"{access.cached} does not exist", NOT_FOUND_CODE))
+        if base.data is None and (rejected := self._why_not_created(access)):
+            self.outcome = rejected_outcome(rejected)
             yield None
             return
 
@@ -205,6 +206,14 @@ class Run:
         finally:
             block.is_over = True
             self._result = None
+
+    def _why_not_created(self, access: TurnAccess) -> Rejected | None:
+        """The run's rejection, if it must not create an object that has no row."""
+        if self.method._must_exist:
+            return Rejected(f"{access.cached} does not exist", NOT_FOUND_CODE)
+        if self.line.get("precedes_deletion") and not self.method._creates:
+            return Rejected("the object was deleted after this was sent", DELETED_CODE)
+        return None
 
     def _returned(self, access: TurnAccess) -> str:
         if self.consumes_message:

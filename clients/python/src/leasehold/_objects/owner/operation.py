@@ -74,6 +74,8 @@ class Operation:
         line = {"type": "operate"} | {name: self.line[name] for name in ("run", "kind", "key", "epoch")}
         self._assignment.begin_work()
         if self._access is not None:
+            if self._access.cached.kind.is_document:
+                line["document"] = True
             self._access.cached.begin_commit()
         self._store.channel.ask(line, answered, self._assignment)
         answer = await outcome
