@@ -12,7 +12,16 @@ from chaos.ledger import unit_faults as faults
 from chaos.ledger.callers import ACCOUNTS
 from chaos.ledger.cluster import EXIT_ON_PASSWORD, LAPTOP, THREE_COPIES
 from chaos.ledger.database import read_rows
-from chaos.ledger.trial import HANG_S, HUNG_AFTER_S, OUTAGE_S, PROMOTION_S, RETURN_S, START_S, STORE_TIMEOUT_S, LedgerTrial
+from chaos.ledger.trial import (
+    HANG_S,
+    HUNG_AFTER_S,
+    OUTAGE_S,
+    PROMOTION_S,
+    RETURN_S,
+    START_S,
+    STORE_TIMEOUT_S,
+    LedgerTrial,
+)
 from chaos.up.rows import BAD_RELEASE_S, LEADERSHIP_TTL_S, LEASE_S
 from testbed.clusters.units import Unit
 

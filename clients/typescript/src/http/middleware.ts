@@ -219,10 +219,8 @@ export class Middleware<S, L> {
     // The key that the gateway routed by must be the key that the service reads. Otherwise an access check may have
     // seen one key while the application uses the other.
     if (isFromGateway && key !== undefined && (gatewayKey(request) ?? key) !== key) {
-      throw new InvalidKey(
-        "leasehold-key: it differs from the key that the service reads; " +
-          "check the gateway's route.key",
-      );
+      const why = "it differs from the key that the service reads; check the gateway's route.key";
+        throw new InvalidKey(`leasehold-key: ${why}`);
     }
 
     exchange.scope.key = key ?? request.headers["leasehold-key"]?.toString();
