@@ -143,7 +143,7 @@ def test_v6_the_scope_chooses_the_parts_of_a_scrape(pair: LocalUnits, accept: st
 @pytest.mark.parametrize("variables", [{}, {"LEASEHOLD_HIDE_METRIC_KEYS": "true"}], ids=["default", "earlier variable"])
 def test_a11_metrics_have_no_keys_in_their_labels(units: LocalUnits, variables: dict[str, str]) -> None:
     unit = start(units, "python", **variables)
-    make_calls(units, (2, "send_ends", "k7Qz9secretRoomKey", ["failed", 1]))
+    make_calls(units, (2, "send_ends", "secretRoomKey-#", ["failed", 1]))
     await_sum(unit, 2, "problems", sort="message failing", kind="job")
     assert "secretRoomKey" not in Scrape(unit).text + Scrape(unit, "", "manager_http").text
     assert "LEASEHOLD_HIDE_METRIC_KEYS" not in unit.output()

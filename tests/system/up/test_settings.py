@@ -161,11 +161,7 @@ def test_u2_the_settings_of_up_are_those_of_the_manual(offline):
         profile = {key: value for key, (value, source) in shown(offline, *words).items() if source == "profile up"}
         return {key: value for key, value in profile.items() if not DERIVED.fullmatch(key)}
 
-    always, with_peers = (
-        dict(re.findall(r"(?m)^\| `([\w.]+)` \| `(.*?)` \|", it))
-        for it in section("Settings of `up`").split("With `--peers`")
-    )
+    listed = dict(re.findall(r"(?m)^\| `([\w.]+)` \| `(.*?)` \|", section("Settings of `up`")))
     peers = ("--peers", "127.0.0.1:1", "--cluster-port", 1)
-    assert always and of_profile() == always
-    assert with_peers and of_profile(*peers) == always | with_peers
+    assert listed and of_profile() == of_profile(*peers) == listed
     assert "127.0.0.1:1" in shown(offline, *peers)["witness.managers"][0]
