@@ -6,6 +6,7 @@ import pytest
 
 from system.objects.cluster import SHARDS, App, Cluster
 from system.objects.test_restores import back_up, reads
+from testbed.clusters.local import T
 from testbed.waiting import wait_for
 
 MISSING = "lacks this cluster's mark"
@@ -164,3 +165,20 @@ def test_a7_an_owner_that_knows_the_mark_acquires_its_shards_again_without_a_man
     restore()
     assert app.n("b") == 0
     reads(app, "a", 1)
+
+
+@pytest.mark.slow
+@pytest.mark.only("rust", "sqlite")
+def test_a7_a_running_executor_writes_the_mark_back_to_a_manager_that_has_lost_its_store(fresh: Cluster) -> None:
+    app = fresh.boot(lease=T)
+    app.change("a", add=1)
+    before = marks(fresh)
+
+    fresh.processes["manager"].kill()
+    empty(fresh)
+    fresh.cluster(SHARDS, f"listen.grpc={fresh.manager_grpc}", lease=T)
+    await_refusal(fresh, app, MISSING)
+
+    # The command stores the manager's mark, once that has one.
+    wait_for("the command to find a mark", lambda: "from now on" in accept(fresh, fresh.store).stdout, 0.1)
+    assert marks(fresh) == before
