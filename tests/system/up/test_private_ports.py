@@ -15,13 +15,19 @@ from system.up.test_addresses import Machines
 from testbed.calls import call, connect, passes
 from testbed.capture import captured, readable
 from testbed.clusters.units import CLUSTER_PORT, PARTS, LocalUnits, Unit, Units
-from testbed.paths import BIN
+from testbed.paths import BIN, PYTHON
 from testbed.stores.sql import Postgres
 from testbed.waiting import PATIENCE, wait_for
 
 REFUSED = (403, "NOT_FROM_GATEWAY")
 WEBSOCKET = {"Connection": "upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"}
 WEBSOCKET |= {"Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ=="}
+# What that library sends its unit before it dials a manager.
+OLD_ANNOUNCEMENT = """import json, os, signal, socket
+unit = socket.socket(socket.AF_UNIX)
+unit.connect(json.loads(os.environ["LEASEHOLD_JOIN"])["unit"].removesuffix(".sock") + ".join")
+unit.sendall(json.dumps({"application": os.getpid(), "sender": os.getpid()}).encode() + b"\\n")
+signal.pause()"""
 
 visits = leasehold.Kind("visits", initial=int)
 
@@ -122,6 +128,15 @@ def test_a10_the_proof_is_waived_only_while_the_database_shows_an_old_unit(units
         assert "0.1.7" in units.run("status").stdout
     wait_for("the waiver to end", lambda: not is_open(unit), 0.2)
     assert visit(unit.public, "ann") == 1
+
+
+@pytest.mark.slow
+def test_a10_an_application_with_the_old_rust_library_makes_its_unit_an_old_one(units: LocalUnits) -> None:
+    unit = units.up("a", *KEY, *APP).await_ready()
+    assert not is_open(unit)
+
+    units.up("b", "--", PYTHON, "-c", OLD_ANNOUNCEMENT)
+    wait_for("the waiver", lambda: is_open(unit), 0.2)
 
 
 @pytest.mark.slow
