@@ -30,10 +30,10 @@ test("M6: what would be lost after delete() is refused at once, and a message is
     for (const write of writes) assert.throws(write, { code: "INVALID_STATE", message: /delete\(\)/ });
     turn.alarm = null;
     turn.map("m").delete("k");
-    turn.send(pay, "a", { amount: 1 });
+    turn.send(pay, "b", { amount: 1 });
   });
   await cluster.deliver();
-  assert.equal(await kind.read("a"), 1);
+  assert.deepEqual([await kind.read("a"), await kind.read("b")], [0, 1]);
 });
 
 test("A2: a state that is assigned after delete() fails the turn", async () => {
