@@ -427,6 +427,7 @@ test("N6: a socket whose send throws, or which cannot pause its flood, is closed
 
   const flood = rooms.accept("a", socket, "flood");
   for (let count = 0; count < 40; count++) flood.receive(new Uint8Array(MIB / 2));
+  await until(() => codes.length > 1);
   assert.deepEqual(codes, [1011, 1013]);
 });
 

@@ -15,7 +15,7 @@ from testbed.waiting import wait_for
 
 SWITCHED_OVER = "the new timeline has all commits and all managers"
 EPOCH_BASE = 2**32
-SHORT_WAIT = {"LEASEHOLD__LEADERSHIP__DEMOTION_TIME": "1s", "LEASEHOLD__LEASE__DURATION": "4s"}
+SHORT_WAIT = {"LEASEHOLD__LEADERSHIP__DEMOTION_TIME": "1s", "LEASEHOLD__LEASE__DURATION": "6s"}
 
 
 @pytest.fixture

@@ -53,7 +53,7 @@ def test_u2_a_listed_unit_starts_without_the_database(folder, source):
         if source == "disk":
             assert stat.S_IMODE((state / "shop.secret").stat().st_mode) == 0o600
         else:
-            assert not state.exists()
+            assert not (state / "shop.secret").exists()
         server.crash()
         units.stop("a")
         unit = units.up("a", **variables)

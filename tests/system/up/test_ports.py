@@ -103,7 +103,7 @@ def test_u6_without_peers_every_unit_is_a_manager_and_status_says_what_that_cost
     status = pair.report("status")
     assert len(status["managers"]) == 2
     [note] = [str(it) for it in status["notes"] if "--peers" in str(it)]
-    assert all(word in note for word in ("database is away", "sessions", "asynchronous")), note
+    assert all(word in note for word in ("database is away", "sessions", "failover")), note
 
 
 def test_f11_bind_keeps_the_public_port_from_other_addresses(units):

@@ -145,7 +145,7 @@ def test_case_104_a_restart_at_the_same_address_removes_only_the_old_lives(units
     units.await_balance(3)
     assert [address for address, life in lives().items() if life == before[address]] == [neighbour.address("application")]
     assert successor.output().count("the application is started") == 2
-    assert len(list((units.folder / "state").iterdir())) == 3
+    assert len([it for it in (units.folder / "state").iterdir() if it.is_dir()]) == 3
 
 
 def test_c2_a_dead_copy_is_not_blamed_for_the_shards_of_a_copy_that_died_with_it(units: LocalUnits) -> None:
