@@ -5,11 +5,13 @@ import pytest
 from testbed.commands import attempt, run
 
 
-@pytest.mark.parametrize(
-    ("kind", "name", "listed"),
-    [("demo", "", "load"), ("demo", "laod", "load"), ("trial", "", "up"), ("bench", "load", "release")],
-)
-def test_a_missing_or_unknown_name_fails_and_lists_the_names(kind, name, listed):
+@pytest.mark.parametrize(("kind", "listed"), [("demo", "load"), ("trial", "up")])
+def test_without_a_name_the_names_are_listed(kind, listed):
+    assert f"\n  {listed} " in run("make", kind, "NAME=")
+
+
+@pytest.mark.parametrize(("kind", "name", "listed"), [("demo", "laod", "load"), ("bench", "load", "release")])
+def test_an_unknown_name_fails_and_lists_the_names(kind, name, listed):
     done = attempt("make", kind, f"NAME={name}")
     assert done.returncode != 0
     assert f"\n  {listed} " in done.stderr and name in done.stderr

@@ -26,11 +26,11 @@ PLACES = {
 }
 # It reports a signal as a shell does, but leaves the holder time to see which thread has crashed.
 SLOW_SCRIPT = """
-import os, subprocess, sys, time
-child = subprocess.Popen(sys.argv[1:])
-os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+import os, sys, time
+child = os.posix_spawnp(sys.argv[1], sys.argv[1:], os.environ)
+os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
 time.sleep(0.1)
-sys.exit(128 - child.wait())
+sys.exit(128 - os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 """
 # An alarm with so many marks is a suspect, and so is a task with so many crashes.
 SUSPECT = 2
