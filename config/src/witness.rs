@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(demotion_time(&["witness.managers=", "leadership.standbys=false"]), Some(30));
         assert_eq!(demotion_time(&["witness.managers=", "leadership.demotion_time=20s"]), Some(20));
         assert_eq!(demotion_time(&["leadership.demotion_time="]), None);
-        assert_eq!(demotion_time(&["store.url=etcd://db:2379", "leadership.standbys=false"]), None);
+        assert_eq!(demotion_time(&["store.url=etcd:http://db:2379", "leadership.standbys=false"]), None);
     }
 
     #[test]

@@ -37,7 +37,7 @@ fn w10_status_notes_an_asynchronous_replica_and_fails_for_two_writable_servers()
     let replica = replicas.store.replica();
     let hosts = format!("127.0.0.1:{},127.0.0.1:{}", replicas.store.port(), replica.port());
     let url = format!("store.url=postgres://leasehold@{hosts}/leasehold");
-    let manager = replicas.manager(&[REDIRECT, &["--set", &url]].concat());
+    let manager = replicas.manager(&[REDIRECT, &["--set", &url, "--set=leadership.demotion_time="]].concat());
     let _executor = replicas.executor(&manager.grpc, "executor-1");
     let says = |part: &str, succeeds: bool| {
         let status = replicas.place.manager(&["status", "--manager", &manager.grpc]);

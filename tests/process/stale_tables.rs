@@ -13,7 +13,8 @@ fn w14_a_gateway_starts_without_a_leader_also_after_each_manager_was_restarted()
     let addresses = [(); 3].map(|()| free_address());
     let all = addresses.join(",");
     let witnesses = format!("--set=witness.managers={all}");
-    let flags = [REDIRECT, &[JOIN, &witnesses, "--set=witness.lease=60s"]].concat();
+    // With a demotion time, the first grant would wait until the witnesses have run for that long lease.
+    let flags = [REDIRECT, &[JOIN, &witnesses, "--set=witness.lease=60s", "--set=leadership.demotion_time="]].concat();
     let mut managers = addresses.each_ref().map(|address| cluster.begin(address, &flags));
     let _executor = cluster.place.executor(&all, "agents", &[JOIN]);
     let status = || manager_command(&cluster.place, "status --manager", &[&all, JOIN]).status.success();

@@ -438,6 +438,11 @@ impl Leader {
 
         let next = self.leases.executors().next_end(now).min(now.plus(self.settings.pass_interval()));
         self.arm(next, out);
+        if let Some(end) = self.reconciliation.as_ref().map(Reconciliation::earliest_end)
+            && now < end
+        {
+            self.arm(end, out);
+        }
     }
 
     /// Makes sure that leases are checked, and a pass runs, by `at`.
@@ -600,6 +605,7 @@ impl Leader {
         if self.reconciliation.as_ref().is_some_and(|it| self.state.has_stored(it.timeline())) {
             self.reconciliation = None;
             out.push(Effect::Note(Note::Reconciled));
+            self.want_pass(now, out);
         }
         self.note_moving(out);
 

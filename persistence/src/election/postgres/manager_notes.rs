@@ -12,8 +12,10 @@ use sqlx::query_as;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const MANAGER_NOTES: Table =
-    ("manager_notes", "cluster TEXT, address TEXT, note TEXT NOT NULL, PRIMARY KEY (cluster, address)");
+const MANAGER_NOTES: Table = (
+    "manager_notes",
+    "cluster TEXT, address TEXT, note TEXT NOT NULL, written TIMESTAMPTZ NOT NULL, PRIMARY KEY (cluster, address)",
+);
 
 /// The notes of one cluster's managers. No write waits for a replica.
 pub(super) struct NoteTable {
@@ -50,12 +52,13 @@ impl ManagerNotes for NoteTable {
     }
 
     async fn write(&self, own: &Address, note: &ManagerNote) -> Result<(), Error> {
-        // Stores the note $3 of the manager $2, and removes the notes of managers that are not listed any more.
+        // Stores the note $3 of the manager $2, and removes the notes of managers that are gone. A starting manager
+        // writes its note before it is listed, so recent notes stay.
         const WRITE: &str = "WITH unlisted AS (DELETE FROM manager_notes WHERE cluster = $1 AND address IN ( \
-             SELECT address FROM manager_notes WHERE cluster = $1 AND address <> $2 \
+             SELECT address FROM manager_notes WHERE cluster = $1 AND address <> $2 AND written < now() - interval '1 hour' \
              AND address NOT IN (SELECT address FROM managers WHERE cluster = $1) FOR UPDATE SKIP LOCKED)) \
-             INSERT INTO manager_notes (cluster, address, note) VALUES ($1, $2, $3) \
-             ON CONFLICT (cluster, address) DO UPDATE SET note = excluded.note \
+             INSERT INTO manager_notes (cluster, address, note, written) VALUES ($1, $2, $3, now()) \
+             ON CONFLICT (cluster, address) DO UPDATE SET note = excluded.note, written = excluded.written \
              RETURNING set_config('synchronous_commit', 'off', true)";
         let note = serde_json::to_string(note).expect("a note has a JSON form");
         let write = query_as::<_, ()>(WRITE).bind(self.database.cluster.as_str()).bind(own.as_str()).bind(note);

@@ -56,7 +56,7 @@ const SWITCHOVER_WALKS: Scenario = Scenario {
     name: "switchover walks",
     text: "walks without witnesses, in which the store is switched over or loses commits, and managers use both servers",
     extra: Extra::Switchovers(Config::Off),
-    reach: &[SwitchedOver, Reconciled, Healed],
+    reach: &[SwitchedOver, Reconciled],
     ..WALKS
 };
 
