@@ -225,6 +225,8 @@ impl<H: Handler> LeaseThread<H> {
                     tracing::debug!(executor = %predecessor.executor, %refusal, "the predecessor was not deregistered");
                     return Ok(());
                 }
+                // Waiting does not mend a refused certificate. This process's own registration reports it.
+                Err(error) if error.is_certificate_refused() => return Ok(()),
                 Err(error) if began.elapsed() >= *patience => {
                     return Err(Error::Unreachable(format!(
                         "no manager at {tried} answered within {patience:?}: {error}"
