@@ -270,7 +270,7 @@ async fn a8_commits_of_objects_follow_a_reload_but_never_to_off() {
 async fn a8_commits_of_oplogs_follow_a_reload_but_never_to_off() {
     let server = Postgres::start();
     let store = oplogs(&server.url()).await.unwrap();
-    let write = async |number: u64| fill(&store, &agent(&format!("a{number}")), writer(1), 1).await;
+    let write = async |number: u64| fill(&store, &agent(format!("a{number}")), writer(1), 1).await;
     follows_reloads(&server, "leasehold_oplogs.entries", write).await;
 }
 

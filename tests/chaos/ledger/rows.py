@@ -80,7 +80,12 @@ def lagging_replica(trial: LedgerTrial) -> None:
     trial.start()
     database.fail_over(trial, lagging=lambda: faults.roll(trial, trial.site.leading_slot()))
     trial.expect("the failover has lost commits", bool(trial.database.lost))
-    trial.expect_service(PROMOTION_S + LEASE_S)
+
+    # Leases of the former primary still run at first, so service counts only once the wait is over.
+    promoted = time.monotonic()
+    database.await_grants(trial)
+    trial.expect_within("the wait ends after", time.monotonic() - promoted, PROMOTION_S)
+    trial.expect_service(OUTAGE_S)
     trial.expect("new epochs have a new base", max(it["epoch"] for it in trial.site.assignments()) > 2**32)
 
 

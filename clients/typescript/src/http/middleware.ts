@@ -220,7 +220,7 @@ export class Middleware<S, L> {
     // seen one key while the application uses the other.
     if (isFromGateway && key !== undefined && (gatewayKey(request) ?? key) !== key) {
       const why = "it differs from the key that the service reads; check the gateway's route.key";
-        throw new InvalidKey(`leasehold-key: ${why}`);
+      throw new InvalidKey(`leasehold-key: ${why}`);
     }
 
     exchange.scope.key = key ?? request.headers["leasehold-key"]?.toString();
