@@ -26,7 +26,7 @@ pub const REQUIRED: &[&str] = &[
     "log: this leader yields to a standby",
     "log: the store is on a later timeline",
     "log: no lease of the earlier timeline is left",
-    "log: the new timeline has all commits and all managers",
+    "log: the new timeline has all commits and all managers, so nothing waits",
     "store: a former primary moved a shard",
     "riding through: in a hand-over",
     "riding through: while lengths or lists change",

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from system.clients.world import HERE, PORTABLE, SUCCESSOR_LEASE, World
-from testbed.calls import call
+from testbed.calls import QUICK, call, connect
 from testbed.clusters.local import T
 from testbed.paths import NODE, ROOT
 from testbed.ports import free_port
@@ -50,8 +50,9 @@ def serving(world: World, ports: list[int], gone: list[int] | None = None) -> li
     """Waits until the processes on these ports have equal shares, and none is of `gone`. Returns their ids."""
 
     def look() -> list[int]:
-        with contextlib.suppress(ConnectionError):
-            pids = [int(call(f"127.0.0.1:{port}", "GET /").text) for port in ports]
+        # Node.js's cluster never answers a connection that it has handed to a worker which PM2 then kills.
+        with contextlib.suppress(ConnectionError, TimeoutError):
+            pids = [int(call(connect(f"127.0.0.1:{port}", timeout=QUICK), "GET /").text) for port in ports]
             if all(pid not in (gone or []) and len(held(world, pid)) == world.shards // len(ports) for pid in pids):
                 return pids
         return []
