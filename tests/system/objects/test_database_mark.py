@@ -62,12 +62,14 @@ def test_a7_one_command_accepts_an_empty_database(fresh: Cluster) -> None:
     app = fresh.boot()
     app.change("a", add=5)
     empty(fresh)
+    fresh.sql("DELETE FROM namespaces")
     await_refusal(fresh, app, MISSING)
 
     assert "from now on" in accept(fresh, fresh.store).stdout
     app.holds(SHARDS)
     assert app.change("a", add=1) == 1
     assert "already" in accept(fresh, fresh.store).stdout
+    assert fresh.sql("SELECT shard_count FROM namespaces") == [(SHARDS,)], "the other commands need the namespace"
 
 
 @pytest.mark.slow

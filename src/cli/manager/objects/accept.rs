@@ -44,12 +44,15 @@ pub(super) async fn run(args: AcceptArgs, options: &ConfigOptions) -> Result<(),
     if let Some(owner) = status.executors.iter().find(|executor| executor.owned > 0) {
         let why = format!(
             "{} still has shards, so it serves from the database that {cluster} knows. Accepting another one would split \
-             the objects between the two; to change the database, stop such executors first",
+             the objects between the two; to change the database, stop such executors first. If the objects were \
+             just lost, try again in a few seconds",
             owner.name
         );
         return Err(Failure::new(Exit::Failed, why));
     }
 
+    // Running executors have registered the namespace only at their start, and the other commands need that.
+    store.register(&namespace, status.shard_count.get()).await.map_err(unread)?;
     store.store_database_mark(&namespace, mark, IfMarked::Replace).await.map_err(unread)?;
     report(true, format!("{serves} from now on"))
 }
