@@ -120,7 +120,7 @@ bugs! {
     WitnessTimelineNotLearnt, "witness earlier timeline", S1 => "a restarted witness does not learn the timeline from executors (W11)",
     WitnessEraReusesEpochs, "witness eras", S2 => "a new era mints the epochs of the timeline that was given up (W11)",
     SwitchoverIgnoresLostCommits, "switchover lost move", S1 => "a switchover is believed although the former leader has come further (A6)",
-    SwitchoverIgnoresManagers, "switchover managers", S1 => "a switchover is believed although a manager has not appeared (A6)",
-    SwitchoverPromiseBroken, "switchover managers", S1 => "a manager that has appeared grants on the former primary (A6)",
+    SwitchoverIgnoresManagers, "switchover managers", S5 => "a switchover is believed although a manager has not appeared (A6)",
+    SwitchoverPromiseBroken, "switchover managers", S5 => "a manager that has appeared grants on the former primary (A6)",
     ManagerForgetsTimeline, "switchover back", S1 => "a leader ignores the later timeline that its process remembers (A6)",
 }
