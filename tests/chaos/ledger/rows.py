@@ -96,7 +96,10 @@ def switchover(trial: LedgerTrial) -> None:
     before = trial.site.assignments()
     trial.database.shut_down()
     trial.database.switch_over()
+    promoted = time.monotonic()
     trial.expect_service(LEADERSHIP_TTL_S + SWITCHOVER_S)
+    database.await_grants(trial)
+    trial.expect_within("a leader grants again after", time.monotonic() - promoted, LEADERSHIP_TTL_S + SWITCHOVER_S)
     trial.expect_no_move(before)
 
 
