@@ -87,6 +87,16 @@ class ReleasedDocuments(Released):
     def runs(self, work: str, key: str) -> bool:
         return self.work(work, key).status == 200
 
+    def retry(self, work: str, key: str) -> None:
+        """Exit code 75 means "try again". It comes while the leader has only the report from before the epochs were raised."""
+
+        def is_retried() -> bool:
+            ended = self.run("objects", "retry", "room", key)
+            assert ended.returncode in (0, 75) or self.runs(work, key), ended.stderr
+            return ended.returncode != 75
+
+        wait_for(f"the retry of {key}", is_retried, POLL_S)
+
     def shown_holds(self) -> set[str]:
         problems = (self.report("status") or {}).get("problems", [])
         return {it["object"]["key"] for it in problems if it["what"] == "key held"}
@@ -161,7 +171,7 @@ def test_released_holds_refuse_only_their_work_and_only_until_a_retry(old: Relea
         other = "open" if held == "method" else "method"
         assert old.runs(other, key), key
 
-        old.admin("objects", "retry", "room", key)
+        old.retry(held, key)
         wait_for(f"the work of {key} to run", lambda: old.runs(held, key), POLL_S)  # noqa: B023
     assert old.runs("method", "struck once")
 
