@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 /// The pause between two reads of the notes.
 const CALM_PAUSE: Duration = Duration::from_secs(2);
-/// The pause after a change of timeline, until leases are granted on the new one.
+/// The pause after a change of timeline until leases are granted on the new one, and while a leader lacks a note.
 const QUICK_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after the notes could not be read or written.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -64,7 +64,12 @@ impl Timelines {
 
     fn change<T>(&self, change: impl FnOnce(&mut TimelineMemory) -> T) -> T {
         let mut memory = self.memory.lock().unwrap_or_else(abort_or_recover);
+        let awaited_runs = memory.awaits_runs();
         let result = change(&mut memory);
+
+        if !awaited_runs && memory.awaits_runs() {
+            self.news.notify_one();
+        }
         if *self.granted.borrow() != memory.granted() {
             self.granted.send_replace(memory.granted());
             self.news.notify_one();
@@ -77,7 +82,7 @@ impl Timelines {
         let mut failures = Throttle::default();
         loop {
             let pause = match self.exchange_once(notes.as_ref()).await {
-                Ok(()) if self.change(|memory| memory.awaits_grants(self.clock.now())) => QUICK_PAUSE,
+                Ok(()) if self.awaits_notes() => QUICK_PAUSE,
                 Ok(()) => CALM_PAUSE,
                 Err(error) => {
                     if let Some(suppressed) = failures.admit(self.clock.now()) {
@@ -88,6 +93,10 @@ impl Timelines {
             };
             timeout(pause, self.news.notified()).await.ok();
         }
+    }
+
+    fn awaits_notes(&self) -> bool {
+        self.change(|memory| memory.awaits_grants(self.clock.now()) || memory.awaits_runs())
     }
 
     async fn exchange_once(&self, notes: &dyn ManagerNotes) -> Result<(), StoreError> {

@@ -133,6 +133,15 @@ impl TimelineMemory {
         ManagerNote { run: self.run, granted: self.granted, appeared_on: self.appeared_on, led }
     }
 
+    /// Whether this manager leads, and has yet to read the run of some manager. Until it has, no switchover can be
+    /// proved.
+    #[must_use]
+    pub fn awaits_runs(&self) -> bool {
+        let Some(led) = &self.led else { return false };
+        let is_current = self.leading.is_some() && self.appeared_on == Some(led.server);
+        is_current && led.knew.as_ref().is_none_or(|knew| knew.values().any(Option::is_none))
+    }
+
     /// Whether this manager is new on its timeline, and has not yet heard that leases are granted there.
     #[must_use]
     pub fn awaits_grants(&self, now: Tick) -> bool {

@@ -183,6 +183,24 @@ fn a6_a_switchover_costs_no_wait_once_every_manager_has_appeared() {
 }
 
 #[test]
+fn a6_a_leader_awaits_the_notes_until_it_has_read_one_of_every_manager() {
+    let mut c = Cluster::new();
+    assert!(!c.memories[0].awaits_runs());
+
+    c.elect(1);
+    c.memories[1].follow(&c.w.core);
+    assert!(c.memories[1].awaits_runs(), "it has read no list as the leader");
+
+    c.notes.insert(address(3), None);
+    c.exchange(&[1]);
+    assert!(c.memories[1].awaits_runs(), "manager 3 has no note yet");
+
+    c.notes.insert(address(3), Some(TimelineMemory::new(address(3), RunId(0)).note()));
+    c.exchange(&[1]);
+    assert!(!c.memories[1].awaits_runs());
+}
+
+#[test]
 fn a6_a_manager_that_still_leads_on_the_former_primary_does_not_appear() {
     let mut c = Cluster::new();
     c.take_over(1, 2, &c.stored());
