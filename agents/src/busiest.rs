@@ -92,7 +92,8 @@ mod tests {
         let mut registry = Registry::default();
         let busiest = ExecutorMetrics::register(&mut registry).busiest;
         let series = || {
-            let (mut text, name) = (String::new(), "leasehold_executor_busiest_shard_calls_per_second");
+            let name = "leasehold_executor_busiest_shard_calls_per_second";
+            let mut text = String::new();
             encode(&mut text, &registry).unwrap();
             text.lines().filter_map(|line| line.strip_prefix(name).map(str::to_owned)).collect::<Vec<_>>()
         };

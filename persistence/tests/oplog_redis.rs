@@ -446,7 +446,8 @@ async fn what_was_acknowledged_is_there_after_the_server_was_killed() {
 #[tokio::test]
 async fn a_server_that_forgot_everything_fences_whoever_had_an_oplog_open() {
     let mut server = Redis::start_with(&[("appendonly", "no")]);
-    let (store, agent) = (open_unsynced(&server).await, agent("a"));
+    let store = open_unsynced(&server).await;
+    let agent = agent("a");
     assert_eq!(store.warnings(), [Warning::RedisNoAppendOnly { save: String::new() }]);
     fill(&store, &agent, writer(5), 3).await;
     server.restart();

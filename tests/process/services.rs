@@ -34,7 +34,8 @@ fn start(runtime: &Runtime, builder: Builder) -> Result<Shards<Flushes>, Error> 
 
 #[test]
 fn a1_without_a_setting_only_the_service_of_the_running_executors_may_join() {
-    let (place, runtime) = (Place::new(), Runtime::new().unwrap());
+    let place = Place::new();
+    let runtime = Runtime::new().unwrap();
     let mut manager = place.manager_with(&[LAN]);
     let address = manager.address();
     let host = |name, service| start(&runtime, join(&address).name(name).service(service));
@@ -53,7 +54,9 @@ fn a1_without_a_setting_only_the_service_of_the_running_executors_may_join() {
 
 #[test]
 fn status_notes_a_mix_of_services_without_failing_also_after_a_manager_restart() {
-    let (place, runtime, address) = (Place::new(), Runtime::new().unwrap(), free_address());
+    let place = Place::new();
+    let runtime = Runtime::new().unwrap();
+    let address = free_address();
     let mut manager = place.manager_at(&address, &[LAN, ANY_SERVICE]);
     let _copies = ["a", "b"].map(|name| start(&runtime, join(&address).name(name)).unwrap());
     assert_eq!(place.served(&address, 2)["notes"], json!([]));

@@ -192,7 +192,7 @@ impl Forwarder {
         let links = unit.as_ref().and_then(|unit| unit.links.clone());
         let _reporting = reachability::start(router.clone(), settings.probes_regularly.then_some(prober), links);
 
-        let probe_dialer = services.clone().filter(|_| settings.probes_regularly);
+        let probe_dialer = if settings.probes_regularly { services.clone() } else { None };
         let services = services.map(|dialer| Services::new(dialer, true));
         let hops = Hops::new(router.clone(), dialer, access.security().clone(), services);
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));

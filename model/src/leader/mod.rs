@@ -38,9 +38,11 @@ mod records;
 mod registration;
 mod renewal;
 mod search;
+mod settings;
 mod standstill;
 mod timelines;
 mod views;
+mod writes;
 
 pub use crate::health::Finding;
 pub use event::{BatchId, CommitFailure, Committed, Confirmation, Effect, Event, Reply, RequestId};
@@ -48,129 +50,31 @@ pub use failures::Failures;
 pub use gateways::GatewayCall;
 pub use leases::PollId;
 pub use note::Note;
+pub use settings::Settings;
 pub use views::{ClusterOverview, Previewer, Published, View, routing_table};
 pub(crate) use views::{millis, ranges};
 
-use crate::command::{Command, Outcome};
+use crate::command::Command;
 use crate::error::Refusal;
 use crate::follow::ExecutorKind;
 use crate::follower_mark::kind_of;
 use crate::health::Reachability;
-use crate::ids::{Address, ExecutorId, GatewayId, LeaseKeyHash, ManagerId};
-use crate::membership::{self, Calendar};
-use crate::plan::{self, Planner, Rules};
-use crate::program::Program;
-use crate::protocol::{Ending, Registration};
+use crate::ids::{ExecutorId, LeaseKeyHash, ManagerId};
+use crate::membership::Calendar;
+use crate::plan::Planner;
+use crate::protocol::Ending;
+use crate::quota::QuotaReport;
 use crate::quota::allocator::Allocator;
-use crate::quota::{QuotaReport, ReservationId, ResourceName};
 use crate::state::{ClusterState, Executor};
-use crate::steering;
-use crate::time::{Tick, Ttl};
+use crate::time::Tick;
 use crate::timeline::memory::KnownTimelines;
-use crate::witness::Terms;
 use leases::{Leases, Waiting};
 use reconciliation::Reconciliation;
 use records::Records;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use timelines::TimelineGuard;
-
-/// What an operator can set of a leader's behaviour.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Settings {
-    /// How long a lease without witnesses lasts. The pauses in placement are derived from it.
-    pub lease: Ttl,
-    /// The terms that grants carry. `None` without witnesses.
-    pub witnesses: Option<Terms>,
-    /// How long a former PostgreSQL primary may go on committing. `None` if a failover loses no commit.
-    pub demotion_time: Option<Duration>,
-    /// If no shard has an owner when an executor registers, the leader waits this long for more executors before it
-    /// assigns shards. At most 10 s.
-    pub settle: Duration,
-    /// How many shards may be moving at a time.
-    pub max_moves: u32,
-    /// What placement evens out, and when loading is a problem.
-    pub placement: plan::Settings,
-    /// This manager's version, and `cluster.service`.
-    pub program: Program,
-    /// Whether hosts of different services may hold shards at the same time.
-    pub accepts_any_service: bool,
-    /// The settings for gateways that accept tunnels.
-    pub membership: membership::Settings,
-}
-
-impl Settings {
-    fn shortest_lease(&self) -> Duration {
-        self.witnesses.as_ref().map_or(self.lease, |terms| terms.lease.min(self.lease)).as_duration()
-    }
-
-    /// The longest time between two passes: a third of the shortest lease.
-    #[must_use]
-    pub fn pass_interval(&self) -> Duration {
-        self.shortest_lease() / 3
-    }
-
-    /// An executor that has not acknowledged its set for this long is given no new shards.
-    #[must_use]
-    pub fn lag_after(&self) -> Duration {
-        self.lease.as_duration() / 6
-    }
-
-    /// A shard that loads for this long is shown as trouble.
-    #[must_use]
-    pub fn load_warning(&self) -> Duration {
-        self.placement.load_warning.unwrap_or(self.lease.as_duration())
-    }
-
-    fn rules(&self) -> Rules {
-        Rules {
-            max_moves: self.max_moves,
-            lease: self.lease.as_duration(),
-            by: self.placement.by,
-            load_warning: self.load_warning(),
-        }
-    }
-
-    /// An invocation that has been running for this long is shown as trouble: a sixth of a lease, and at least 5 s.
-    #[must_use]
-    pub fn wedged_after(&self) -> Duration {
-        (self.lease.as_duration() / 6).max(Duration::from_secs(5))
-    }
-}
-
-/// Why a batch of commands is being written. This decides what the leader does when the write ends.
-#[derive(Debug, Clone, Hash)]
-enum Purpose {
-    Register(RequestId, Box<Registration>),
-    /// The request needs no answer but "done".
-    Answer(RequestId),
-    Steer(RequestId, Box<steering::Request>),
-    Gateway(RequestId, gateways::Answer),
-    /// Ends the leases of these gateways, and purges old tunnel records.
-    Expiry(Vec<(GatewayId, Address)>),
-    Reap(Vec<ExecutorId>),
-    Quota(ResourceName),
-    Reservation(RequestId, ResourceName, ReservationId),
-    Pass {
-        released: usize,
-        granted: usize,
-    },
-}
-
-impl Purpose {
-    /// The request that waits for the outcome of the write, if any.
-    const fn request(&self) -> Option<RequestId> {
-        match self {
-            Self::Register(request, _)
-            | Self::Answer(request)
-            | Self::Steer(request, _)
-            | Self::Gateway(request, _)
-            | Self::Reservation(request, ..) => Some(*request),
-            Self::Expiry(_) | Self::Quota(_) | Self::Reap(_) | Self::Pass { .. } => None,
-        }
-    }
-}
+use writes::Purpose;
 
 /// The state of one leadership.
 #[derive(Debug, Clone, Hash)]
@@ -457,177 +361,6 @@ impl Leader {
         if earliest != self.armed {
             self.armed = earliest;
             out.push(Effect::Arm(earliest));
-        }
-    }
-
-    /// Asks the shell to write `commands`. The outcome comes back to [`Self::on_commit_ended`].
-    fn commit(&mut self, purpose: Purpose, mut commands: Vec<Command>, out: &mut Vec<Effect>) {
-        commands.extend(self.reconciliation.as_ref().and_then(Reconciliation::fork).map(Command::SetFork));
-
-        let batch = BatchId(self.next_batch);
-        self.next_batch += 1;
-        self.batches.insert(batch, purpose);
-        out.push(Effect::Commit { batch, commands });
-    }
-
-    fn on_commit_ended(
-        &mut self,
-        now: Tick,
-        batch: BatchId,
-        result: Result<Committed, CommitFailure>,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some(purpose) = self.batches.remove(&batch) else { return };
-        if let Purpose::Register(_, registration) = &purpose {
-            self.registrations.written(registration);
-        }
-
-        match result {
-            Ok(committed) => {
-                self.pass.refused = None;
-                self.adopt(now, &committed, out);
-                self.after_commit(now, purpose, &committed.results, out);
-            }
-            Err(CommitFailure::Unavailable(why)) => self.after_failure(now, purpose, why, out),
-            Err(CommitFailure::Lost(why)) => {
-                // Put the batch back, so that its caller is told that the outcome is unknown.
-                self.batches.insert(batch, purpose);
-                self.end(why, out);
-            }
-        }
-    }
-
-    /// Handles a successful write according to its `purpose`. Single commands in it may still have been refused, as
-    /// `results` shows.
-    fn after_commit(
-        &mut self,
-        now: Tick,
-        purpose: Purpose,
-        results: &[Result<Outcome, Refusal>],
-        out: &mut Vec<Effect>,
-    ) {
-        let refusal = results.iter().find_map(|result| result.clone().err());
-        match (purpose, refusal) {
-            (
-                Purpose::Register(request, ..)
-                | Purpose::Answer(request)
-                | Purpose::Steer(request, _)
-                | Purpose::Gateway(request, _)
-                | Purpose::Reservation(request, ..),
-                Some(refusal),
-            ) => {
-                Self::refuse(request, refusal, out);
-            }
-            (Purpose::Register(request, registration), None) => {
-                let id = registration.executor;
-                if results.contains(&Ok(Outcome::Changed)) && self.state.executor(id).is_some_and(|row| row.draining) {
-                    out.push(Effect::Note(Note::StaysDrained(id)));
-                }
-                self.registered(now, request, *registration, out);
-            }
-            (Purpose::Steer(request, asked), None) => {
-                out.push(Effect::Reply(request, Reply::Done));
-                self.steered(now, *asked, out);
-            }
-            (Purpose::Answer(request), None) => {
-                out.push(Effect::Reply(request, Reply::Done));
-                self.want_pass(now, out);
-            }
-            (Purpose::Gateway(request, answer), None) => {
-                self.answer_gateway(now, request, answer, out);
-                self.want_pass(now, out);
-            }
-            (Purpose::Expiry(reaped), refusal) => {
-                self.expired(refusal.map_or(Ok(reaped), Err), out);
-                self.want_pass(now, out);
-            }
-            (Purpose::Quota(name), refusal) => {
-                if let Some(refusal) = refusal {
-                    out.push(Effect::Note(Note::QuotaRefused(name.clone(), refusal)));
-                }
-                self.quota_written(now, name, None, out);
-            }
-            (Purpose::Reservation(request, name, id), None) => {
-                let state = self.quotas.reservation(now, &self.state, &name, id);
-                out.push(Effect::Reply(request, Reply::Reservation(state)));
-            }
-            (Purpose::Reap(_), _) => self.plan(now, out),
-            (Purpose::Pass { released, granted }, _) => self.passed(now, released, granted, out),
-        }
-    }
-
-    /// Handles a failed write according to its `purpose`. It is certain that nothing was stored.
-    fn after_failure(&mut self, now: Tick, purpose: Purpose, why: String, out: &mut Vec<Effect>) {
-        match purpose {
-            Purpose::Register(request, ..)
-            | Purpose::Answer(request)
-            | Purpose::Steer(request, _)
-            | Purpose::Gateway(request, _)
-            | Purpose::Reservation(request, ..) => {
-                // The caller is told that nothing was done, so only the caller may repeat the request.
-                self.pass.refused = Some((now, why.clone()));
-                Self::refuse(request, Refusal::StoreUnavailable { why }, out);
-            }
-            Purpose::Expiry(_) => {
-                self.pass.refused = Some((now, why.clone()));
-                self.expired(Err(Refusal::StoreUnavailable { why }), out);
-            }
-            Purpose::Quota(name) => {
-                self.quota_written(now, name, Some(&why), out);
-                self.pass.refused = Some((now, why));
-            }
-            Purpose::Reap(ids) => {
-                self.leases.cancel_reaping(now, &ids, out);
-                self.retry_pass(now, why, out);
-            }
-            Purpose::Pass { .. } => self.retry_pass(now, why, out),
-        }
-    }
-
-    /// Moves to a newer committed state, and tells the executors whose sets it has changed.
-    ///
-    /// A changed set is announced only from here, so no executor hears of an assignment that is not stored (S4).
-    fn adopt(&mut self, now: Tick, committed: &Committed, out: &mut Vec<Effect>) {
-        if committed.state.revision <= self.state.revision {
-            return;
-        }
-
-        // These parts compare the new state with the old one.
-        self.track_missing(now, &committed.state, &committed.changes);
-        self.failures.record(&self.records, committed.state.revision, &committed.changes);
-        self.handovers.record(now, &self.state, &committed.changes.moves);
-        self.quotas.adopt(now, &self.state, &committed.state, &committed.changes.removed);
-        self.with_planner(now, None, |planner, input| planner.committed(input, &committed.state, &committed.changes));
-
-        let before = std::mem::replace(&mut self.state, Arc::clone(&committed.state));
-        let changes = &committed.changes;
-        self.pass.observe(changes);
-        if self.reconciliation.as_ref().is_some_and(|it| self.state.has_stored(it.timeline())) {
-            self.reconciliation = None;
-            out.push(Effect::Note(Note::Reconciled));
-            self.want_pass(now, out);
-        }
-        self.note_moving(out);
-
-        for (id, ..) in self.state.members().tunnels.changes_since(&before.members().tunnels) {
-            self.planner.touch(*id);
-            if !self.state.lacks_tunnel(*id) {
-                self.records.gone.remove(id);
-            }
-        }
-        for id in changes.removed.iter() {
-            self.leave(*id, out);
-        }
-        for (id, row) in changes.executors.iter() {
-            self.enter(*id, row, now, out);
-        }
-        self.observe_gateways(now);
-
-        out.push(Effect::Publish(Arc::clone(&self.state), Arc::clone(changes)));
-        if !changes.shards.is_empty() {
-            for id in changes.touched.iter() {
-                self.push_set(*id, now, out);
-            }
         }
     }
 

@@ -98,7 +98,8 @@ fn as_root_a10_a_gateway_without_a_caller_token_only_forwards_beyond_loopback() 
     let forwarding = ["route", FORWARD, "--set=route.key=path:/rooms/{key}", "--set=route.call_deadline=100ms"];
     let listen = ["--set=listen.grpc=0.0.0.0:7490", "--set=listen.http=0.0.0.0:7491"];
     // No manager runs, so a request that is let in gets 503 or 504.
-    let (refusal, let_in) = ("401", "50x");
+    let refusal = "401";
+    let let_in = "50x";
 
     for (more, own_port, own_routes) in [
         (&[][..], 7491, refusal),
