@@ -144,6 +144,9 @@ pub struct Report {
     /// The code of a key that has stopped the heartbeats. The unit logs that, since a Rust service may have no logger.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_by: Option<String>,
+    /// Why it refuses the database of objects. Anybody may read the text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database_refusal: Option<String>,
     /// The addresses of the executors to which one of its calls has just failed. The unit probes those links at once.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_calls: Vec<Address>,

@@ -237,13 +237,18 @@ impl Member {
         if own_reason.is_some() {
             return own_reason.clone();
         }
-        if let Some(why) = &*lock(&self.database_refusal) {
-            return Some(why.clone());
+        if let Some(why) = self.database_refusal() {
+            return Some(why);
         }
         if self.awaits_admission.load(Ordering::Acquire) {
             return Some(NOT_ADMITTED.to_owned());
         }
         self.aside.borrow().clone()
+    }
+
+    /// Why the database of objects is refused, if it is.
+    pub(crate) fn database_refusal(&self) -> Option<String> {
+        lock(&self.database_refusal).clone()
     }
 
     /// Records why the database of objects is refused, or that it is not.

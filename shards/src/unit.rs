@@ -175,6 +175,7 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             has_culprit,
             is_struck,
             blocked_by,
+            database_refusal: member.database_refusal(),
             failed_calls: member.failed_calls.recent(),
         };
 

@@ -62,8 +62,8 @@ impl Status {
 
     /// Why the application is not ready, if it is not. The text is for the operator, and may have private addresses.
     ///
-    /// Once the executor has loaded its share of the shards, the answer depends neither on the database nor on the
-    /// leader.
+    /// Once the executor has loaded its share of the shards, an outage of the database or of the leader does not
+    /// change the answer.
     pub(crate) fn not_ready(&self) -> Option<String> {
         self.explain(Obstacle::to_string)
     }
@@ -107,6 +107,7 @@ impl Status {
                     .to_owned()
             }
             (Some(_), Some(obstacle)) => describe(obstacle),
+            (Some(Report { database_refusal: Some(why), .. }), None) => why.clone(),
             (Some(report), None) if report.settled => return None,
             (Some(_), None) => {
                 "the application is taking its shards; if this lasts, see `shard-manager status`, and check that other \

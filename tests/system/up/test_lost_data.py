@@ -32,6 +32,19 @@ def assert_refuses(units: LocalUnits, unit: Unit) -> None:
     await_cause(units, LOST)
     wait_for("the shards to be given up", lambda: not any(it["address"] for it in units.assignments()))
     assert call(unit.public, "GET /visits/ann").status == 503
+    wait_for("the health path to say why", lambda: re.search(LOST, call(unit.public, "GET /readyz").text))
+    assert not unit.is_ready()
+
+
+@pytest.mark.slow
+def test_a7_a_unit_whose_schema_is_dropped_is_not_ready_until_a_command_says_so(units: LocalUnits) -> None:
+    unit = with_one_visit(units)
+    units.sql("DROP SCHEMA leasehold_objects CASCADE")
+    assert_refuses(units, unit)
+    assert "this login may not" not in unit.output()
+
+    units.admin("objects", "accept-database")
+    assert visit(unit.await_ready().public, "ann") == 1
 
 
 @pytest.mark.slow
@@ -42,7 +55,6 @@ def test_a7_a_dropped_schema_is_no_first_start_until_a_command_says_so(units: Lo
 
     unit = start(units, "b")
     assert_refuses(units, unit)
-    assert not unit.is_ready()
 
     units.admin("objects", "accept-database")
     assert visit(unit.await_ready().public, "ann") == 1

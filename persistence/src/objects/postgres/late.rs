@@ -129,6 +129,7 @@ impl PostgresObjectStore {
             query_as(ASK).bind(SCHEMA.name).bind(late.group.versions).bind(late.tables).bind(late.trigger.is_some());
         let (may_use, may_create): (bool, bool) = self.run(&self.readers, ask).await?.pop().unwrap_or_default();
         if !may_use && !may_create {
+            self.require_schema().await?;
             let tables = match late.tables.split_last().expect("a group has tables") {
                 (only, []) => format!("table {only}"),
                 (last, others) => format!("tables {} and {last}", others.join(", ")),
@@ -151,6 +152,15 @@ impl PostgresObjectStore {
         if let Some(trigger) = &late.trigger {
             self.run::<()>(&self.writers, query_as(trigger.add)).await?;
             self.protect(trigger).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the schema has been dropped since the store was opened.
+    async fn require_schema(&self) -> Result<(), Error> {
+        let ask = query_as("SELECT to_regnamespace($1) IS NULL").bind(SCHEMA.name);
+        if self.run(&self.readers, ask).await?.pop() == Some((true,)) {
+            return Err(Error::Unavailable(format!("the schema {} has been dropped; restore it", SCHEMA.name)));
         }
         Ok(())
     }
