@@ -36,7 +36,11 @@ pub(super) async fn all(
         change::failure(&what, "retried in part", &Error::OutcomeUnknown(error.to_string()))
     })?;
 
-    let text = if found { format!("{what} is retried") } else { format!("{what} {NOTHING_TO_RETRY}") };
+    let text = match (found, method) {
+        (true, _) => format!("{what} is retried"),
+        (false, Some(_)) => format!("{what} {NOTHING_TO_RETRY}; for its rejected messages, add --kept"),
+        (false, None) => format!("{what} {NOTHING_TO_RETRY}"),
+    };
     Ok(Changed {
         is_done: found,
         report: json!({ "kind": kind, "method": method, "task": task, "found": found }),

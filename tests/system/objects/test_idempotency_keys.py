@@ -29,7 +29,9 @@ def test_a3_the_key_of_a_block_is_refused_for_another_path_also_after_a_move(sha
         assert post(shared.owner, "turn", KEYED, key, once="order-17", **steps).value == first
         assert shared.row(key) == row
 
-    assert post(shared.move(), "same_turn", KEYED, key, once="order-17", add=-10).error == REFUSED
+    refused = post(shared.move(), "same_turn", KEYED, key, once="order-17", add=-10)
+    assert refused.error == REFUSED
+    assert "idempotency_key: it was used for another HTTP method or path" in refused.text
 
 
 def test_a3_a_result_that_was_stored_without_a_path_matches_any(shared: Cluster) -> None:

@@ -49,6 +49,8 @@ def test_a4_a_rejected_message_is_kept_listed_and_noted_until_it_is_dropped(clus
     assert abs(expiry - now_ms() - 30 * DAY_MS) < HOUR_MS
     assert message["id"] in output(objects(cluster, "list", "room", "--kept"))
     assert report(cluster, "list", "counter", "--kept")["messages"] == []
+    assert "kinds that have some: room" in output(objects(cluster, "list", "rom", "--kept")).replace('"', "")
+    assert "add --kept" in objects(cluster, "retry", "room", "--method", "run").stdout
     for key in (sender, receiver):
         assert report(cluster, "show", "room", key)["kept"]["items"][0]["value"] == [[["add", 30], ["reject", "CLOSED"]]]
     assert "CLOSED" in output(objects(cluster, "show", "room", sender))

@@ -11,6 +11,7 @@ use crate::operator::{kept, usage};
 use leasehold_objects_storage::{KeptMessage, limits, problems};
 use leasehold_persistence::objects::inspect::{Selection, Summary};
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// The most characters of the reason why an executor is left out.
 const MAX_REASON: usize = 500;
@@ -88,6 +89,7 @@ async fn kept_messages(namespace: &Namespace, kind: Option<&str>, selection: Sel
         tell(&format!("only {} kept messages were read; retry or drop some to see the others", rows.len()));
     }
 
+    let if_empty = none_kept(&rows, kind);
     rows.retain(|it| kind.is_none_or(|kind| *it.receiver().kind == *kind));
     if !selection.after.is_empty() {
         let last = rows.iter().position(|it| it.id.to_string() == selection.after);
@@ -98,7 +100,22 @@ async fn kept_messages(namespace: &Namespace, kind: Option<&str>, selection: Sel
     let messages = Vec::from_iter(rows.iter().map(kept::json));
     let report = json!({ "namespace": namespace.name, "messages": messages, "next": next });
     let heads = ["id", "receiver", "method", "sender", "rejected", "reason"];
-    show(&report, namespace.ask.json, || page(heads, rows.iter().map(kept_cells), next.is_some(), "no message is kept"))
+    show(&report, namespace.ask.json, || page(heads, rows.iter().map(kept_cells), next.is_some(), &if_empty))
+}
+
+/// The text for an empty list. It names the kinds of `all` kept messages, in case `kind` is misspelt.
+fn none_kept(all: &[KeptMessage], kind: Option<&str>) -> String {
+    match kind {
+        Some(kind) if !all.is_empty() => {
+            let kinds = BTreeSet::from_iter(all.iter().map(|it| quoted(&it.receiver().kind)));
+            format!(
+                "no message is kept for {}; kinds that have some: {}",
+                quoted(kind),
+                Vec::from_iter(kinds).join(", ")
+            )
+        }
+        Some(_) | None => "no message is kept".to_owned(),
+    }
 }
 
 fn kept_cells(kept: &KeptMessage) -> [String; 6] {

@@ -25,7 +25,7 @@ RESPONSES = {
     "NESTED_TURN": (500, "a turn was opened inside another"),
     "BACKLOG_FULL": (429, "too many messages of this object wait for their receiver"),
     "UNKNOWN_METHOD": (501, "the object's owner lacks the method"),
-    "INVALID_ARGUMENT": (400, "the arguments do not fit the method, or the idempotency key belongs to another request"),
+    "INVALID_ARGUMENT": (400, "the arguments do not fit the method"),
     "UNREACHABLE": (503, "the object's owner was not reached in time"),
     "NOT_FOUND": (404, "the object does not exist"),
     "ATTEMPT_ENDED": (409, "the attempt of the task has ended"),
@@ -222,12 +222,16 @@ def remote_error(answer: Message) -> ObjectError:
         return CursorLost(code, message)
     if answer.get("held"):
         return NotRun(code, message, HELD_DETAIL)
-    detail = message if code in ("INVALID_ARGUMENT", "INVALID_FIELD") else None
-    return NotRun(code, message, detail, too_large=answer.get("too_large", False))
+    return NotRun(code, message, _detail(code, message), too_large=answer.get("too_large", False))
 
 
 def object_error(code: str, message: str, *, too_large: bool = False) -> ObjectError:
     """An error of the class that `code` calls for."""
     if code == "OUTCOME_UNKNOWN":
         return OutcomeUnknown(code, message)
-    return ObjectError(code, message, too_large=too_large)
+    return ObjectError(code, message, _detail(code, message), too_large=too_large)
+
+
+def _detail(code: str, message: str) -> str | None:
+    """The detail of an HTTP response. Only a message about the request itself is sent."""
+    return message if code in ("INVALID_ARGUMENT", "INVALID_FIELD") else None
