@@ -8,7 +8,7 @@ use crate::reservations;
 use leasehold_objects_storage::error::Facts;
 use std::io;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
@@ -23,23 +23,18 @@ const WRITE_PATIENCE: Duration = Duration::from_secs(10);
 /// unread input can reset it, and the application might then miss the error.
 const DRAIN: Duration = Duration::from_secs(1);
 
-pub(crate) struct Connection {
-    reader: BufReader<OwnedReadHalf>,
+pub(crate) struct Connection<R = OwnedReadHalf, W = OwnedWriteHalf> {
+    reader: BufReader<R>,
     /// The part of the next line that has arrived.
     line: Vec<u8>,
     replies: mpsc::Sender<Reply>,
-    writer: JoinHandle<io::Result<OwnedWriteHalf>>,
+    writer: JoinHandle<io::Result<W>>,
 }
 
 impl Connection {
     pub(crate) fn new(stream: UnixStream) -> Self {
         let (reader, writer) = stream.into_split();
-        let (replies, unsent) = mpsc::channel(MAX_UNSENT);
-        let writer = tokio::spawn(async move {
-            let written = write(writer, unsent).await;
-            written.inspect_err(|error| tracing::debug!(%error, "the application does not take its replies"))
-        });
-        Self { reader: BufReader::new(reader), line: Vec::new(), replies, writer }
+        Self::over(reader, writer)
     }
 
     /// Gives up the socket, so that another thread can serve it. The application must be waiting for the answer to its
@@ -56,6 +51,17 @@ impl Connection {
         let writer = self.writer.await??;
         let stream = self.reader.into_inner().reunite(writer).map_err(io::Error::other)?;
         stream.into_std()
+    }
+}
+
+impl<R: AsyncRead + Unpin, W: AsyncWrite + Send + Unpin + 'static> Connection<R, W> {
+    pub(crate) fn over(reader: R, writer: W) -> Self {
+        let (replies, unsent) = mpsc::channel(MAX_UNSENT);
+        let writer = tokio::spawn(async move {
+            let written = write(writer, unsent).await;
+            written.inspect_err(|error| tracing::debug!(%error, "the application does not take its replies"))
+        });
+        Self { reader: BufReader::new(reader), line: Vec::new(), replies, writer }
     }
 
     /// The next request, or what is wrong with it. `None` when the connection has ended. Cancel safe.
@@ -107,7 +113,7 @@ impl Connection {
     }
 }
 
-async fn write(socket: OwnedWriteHalf, mut unsent: mpsc::Receiver<Reply>) -> io::Result<OwnedWriteHalf> {
+async fn write<W: AsyncWrite + Unpin>(socket: W, mut unsent: mpsc::Receiver<Reply>) -> io::Result<W> {
     let mut socket = BufWriter::new(socket);
     while let Some(reply) = unsent.recv().await {
         let mut line = serde_json::to_vec(&reply)?;

@@ -30,6 +30,7 @@ mod relay;
 mod reservations;
 mod session;
 mod supervisor;
+pub mod testkit;
 pub mod unit_folders;
 mod watch;
 mod worker;

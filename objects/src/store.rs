@@ -5,7 +5,7 @@ use crate::cache::{Bounds, Cache};
 use crate::methods::Table;
 use crate::metrics::CacheMetrics;
 use crate::objects::Declared;
-use crate::runs::{OnFailure, Turns};
+use crate::runs::Turns;
 use crate::tasks::Attempts;
 use crate::{CallLayer, Client, Error, Kind, KindOptions, Methods, Objects, State, limits, lock};
 use futures::StreamExt;
@@ -29,7 +29,6 @@ pub(crate) type Kinds = Arc<Mutex<BTreeMap<String, Arc<Declared>>>>;
 pub struct Store {
     pub(crate) shards: AnyShards,
     pub(crate) cache: Arc<Cache>,
-    pub(crate) on_failure: Option<OnFailure>,
     pub(crate) is_serving: AtomicBool,
     pub(crate) kinds: Kinds,
     /// The running attempts of tasks, for the testkit. The runner owns them.
@@ -78,7 +77,6 @@ impl Store {
         let store = Self {
             shards,
             cache,
-            on_failure: None,
             is_serving: false.into(),
             client,
             kinds: Kinds::default(),

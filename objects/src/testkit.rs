@@ -30,26 +30,20 @@
 use crate::cache::Bounds;
 use crate::tasks::Attempts;
 use crate::{Client, Database, Error, Kind, Live, Methods, Object, Remote, Store, Subscription, lock};
+use leasehold_objects_calls::testkit::{Failures, TestDatabase};
 use leasehold_objects_storage::KeptMessage as StoredMessage;
-use leasehold_persistence::objects::memos::Sort;
-use leasehold_persistence::objects::messages::{MessageId, Waiting};
-use leasehold_persistence::objects::tasks::task_of;
-use leasehold_persistence::objects::{Fault, MemoryObjectStore};
+use leasehold_persistence::objects::MemoryObjectStore;
 use leasehold_shards::testkit::TestShards;
 use leasehold_shards::{Handler, Shards};
-use std::collections::HashSet;
 use std::fmt;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long [`TestStore::advance`] waits for what is due at one time.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Expiring the stored results takes a pass over all of them. So `advance` does it only each time that the clock has
-/// moved this far, and after its last step.
-const AGEING_MS: i64 = 1000;
 
 /// A [`Store`] in memory, whose rows outlast moves, with a clock that the test moves.
 ///
@@ -59,10 +53,7 @@ const AGEING_MS: i64 = 1000;
 pub struct TestStore {
     pub(crate) store: Store,
     pub(crate) rows: Arc<MemoryObjectStore>,
-    /// The first message that has failed, until it is reported.
-    failure: Arc<Mutex<Option<String>>>,
-    /// The messages that had failed at the last check, each with its count of failures.
-    reported: Mutex<HashSet<(MessageId, u32)>>,
+    database: TestDatabase,
     has_failed_commits: AtomicBool,
     is_exact: bool,
 }
@@ -90,12 +81,9 @@ impl TestStore {
         let reached = leasehold_objects_storage::Database::for_test(rows.clone());
         let store = Database { reached, cache: Bounds::default() }.start(shards).await;
 
-        let mut store = store.expect("an empty store takes any cluster");
-        store.cache.calls.tasks().send_items_at_once();
-        let failure = Arc::new(Mutex::new(None));
-        let first = Arc::clone(&failure);
-        store.on_failure = Some(Arc::new(move |why| _ = lock(&first).get_or_insert(why)));
-        Self { store, rows, failure, reported: Mutex::default(), has_failed_commits: false.into(), is_exact: false }
+        let store = store.expect("an empty store takes any cluster");
+        let database = TestDatabase::new(Arc::clone(&rows), &store.cache.calls);
+        Self { store, rows, database, has_failed_commits: false.into(), is_exact: false }
     }
 
     /// Stops the clock, so that only [`advance`](Self::advance) moves it. `advance` then stops at alarms too.
@@ -152,7 +140,7 @@ impl TestStore {
         let object = kind.object(key);
         let attempts = lock(&self.store.attempts).upgrade().unwrap_or_default();
         let running = attempts.numbers_of(&object);
-        let count = self.store.cache.calls.tasks().interrupt(&object);
+        let count = self.store.cache.calls.tasks().interrupt(|it| *it == object);
         until(|| attempts.numbers_of(&object).is_disjoint(&running)).await;
         count
     }
@@ -161,13 +149,12 @@ impl TestStore {
     /// operator. They do not fail the test.
     #[must_use]
     pub fn kept_messages(&self) -> Vec<KeptMessage> {
-        let stored = StoredMessage::read_all(self.rows.memo_values(Sort::KeptMessage));
         let public = |kept: StoredMessage| {
             let to = kept.receiver();
             let StoredMessage { method, code, reason, .. } = kept;
             KeptMessage { kind: to.kind.to_string(), key: to.key.to_string(), method: method.to_string(), code, reason }
         };
-        stored.expect("this build has written them").into_iter().map(public).collect()
+        self.database.kept_messages().into_iter().map(public).collect()
     }
 
     fn attempts(&self, ask: fn(&Attempts) -> bool) -> bool {
@@ -177,7 +164,6 @@ impl TestStore {
     async fn step_through(&self, by: Duration, must_wait: fn(&Attempts) -> bool) {
         let storage = &self.store.cache.storage;
         let mut left_ms = i64::try_from(by.as_millis()).unwrap_or(i64::MAX);
-        let mut unaged_ms = 0;
         loop {
             // The time is read first, because a running clock may pass a timer during the wait.
             let settled = storage.now_ms();
@@ -186,22 +172,8 @@ impl TestStore {
                 return;
             }
 
-            let next = self.next_stop(settled.saturating_add(1));
-            let step_ms = next.map_or(left_ms, |time| (time - storage.now_ms()).clamp(1, left_ms));
-            left_ms -= step_ms;
-            unaged_ms += step_ms;
-            if left_ms == 0 || unaged_ms >= AGEING_MS {
-                self.rows.age_results(std::mem::take(&mut unaged_ms));
-            }
-            storage.advance_clock(step_ms);
+            left_ms -= self.database.move_clock(settled.saturating_add(1), left_ms, self.is_exact);
         }
-    }
-
-    fn next_stop(&self, from: i64) -> Option<i64> {
-        let timer = self.rows.next_timer(from);
-        let alarm = if self.is_exact { self.rows.next_alarm(from) } else { None };
-        let timeout = self.store.cache.calls.tasks().next_timeout_ms();
-        [timer, alarm, timeout].into_iter().flatten().min()
     }
 
     async fn look_for_work(&self) {
@@ -223,26 +195,13 @@ impl TestStore {
         // of them covers to what the other covers, and a single check would miss it.
         until(|| (0..2).all(|_| !cache.calls.has_due_messages() && !is_busy())).await;
         // After a commit that the test has failed, a message merely waits for its next attempt.
-        self.report_failure(!self.has_failed_commits.load(Ordering::Relaxed));
+        let has_failed_commits = self.has_failed_commits.load(Ordering::Relaxed);
+        self.report_failure(if has_failed_commits { Failures::OfCode } else { Failures::All });
     }
 
-    /// Reports each failed attempt once. `with_undelivered` includes the messages whose method has not run.
-    fn report_failure(&self, with_undelivered: bool) {
-        let failure = lock(&self.failure).take();
-        let failed = self.rows.failed_messages();
-        let reported =
-            std::mem::replace(&mut *lock(&self.reported), failed.iter().map(|it| (it.id, it.failures)).collect());
-
-        if let Some(why) = failure {
-            panic!("a message or timer has failed: {why}");
-        }
-        for Waiting { pair, method, error, .. } in failed.iter().filter(|it| !reported.contains(&(it.id, it.failures)))
-        {
-            let why = error.as_ref().map_or("", |it| &it.summary);
-            match task_of(method) {
-                Some(task) => panic!("the task {}.{task} of {:?} failed: {why}", pair.to.kind, pair.to.key),
-                None => assert!(!with_undelivered, "a message or timer has failed: {method}: {why}"),
-            }
+    fn report_failure(&self, wanted: Failures) {
+        if let Some(failure) = self.database.take_failure(wanted) {
+            panic!("{failure}");
         }
     }
 
@@ -250,7 +209,7 @@ impl TestStore {
     /// is stored nevertheless. Each further call makes one more commit fail.
     pub fn fail_next_commit(&self, stored: bool) {
         self.has_failed_commits.store(true, Ordering::Relaxed);
-        self.rows.fail_next_write(if stored { Fault::AnswerLost } else { Fault::Delayed }, true);
+        self.database.fail_next_commit(stored);
     }
 }
 
@@ -313,7 +272,7 @@ impl Deref for TestService {
 impl Drop for TestStore {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.report_failure(false);
+            self.report_failure(Failures::OfCode);
         }
     }
 }

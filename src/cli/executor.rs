@@ -2,7 +2,7 @@
 
 use super::agents::{AgentsArgs, DeleteArgs, agents, delete};
 use super::config::{self, ConfigCommand, ConfigOptions};
-use super::hold::{HoldArgs, hold};
+use super::hold::{HoldArgs, hold, testkit};
 use super::load::{Counting, LoadArgs, counts, load};
 use super::oplog::{self, OplogArgs};
 use super::target::{Interrupted, TargetArgs, until_signal};
@@ -40,6 +40,9 @@ enum Command {
     Route(RouteArgs),
     /// Keep the lease for an application in any language, which talks to it over a Unix socket
     Hold(HoldArgs),
+    /// Serve the testkit of a Python or TypeScript package, on standard input and output
+    #[command(hide = true)]
+    Testkit,
     /// Call an agent once
     Invoke(InvokeArgs),
     /// Delete an agent with everything it remembers; one that is not there is as good as deleted
@@ -120,10 +123,13 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     if let Command::Hold(args) = command {
         return hold(args, &log).await;
     }
+    if let Command::Testkit = command {
+        return testkit().await;
+    }
 
     init_logging(&log, QUIET)?;
     match command {
-        Command::Serve | Command::Route(_) | Command::Hold(_) => unreachable!("handled above"),
+        Command::Serve | Command::Route(_) | Command::Hold(_) | Command::Testkit => unreachable!("handled above"),
         Command::Invoke(args) => invoke(args, &options).await,
         Command::Delete(args) => delete(args, &options).await,
         Command::Agents(args) => agents(args, &options).await,

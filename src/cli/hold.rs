@@ -45,3 +45,9 @@ pub(super) async fn hold(HoldArgs { socket, child }: HoldArgs, log: &LogOptions)
         Failure::new(exit, error.to_string())
     })
 }
+
+pub(super) async fn testkit() -> Result<Exit, Failure> {
+    let serve = || leasehold_hold::testkit::serve(std::io::stdin().lock(), std::io::stdout().lock());
+    let served = tokio::task::spawn_blocking(serve).await.unwrap_or_else(|error| Err(error.into()));
+    served.map(|()| Exit::Fine).map_err(|error| Failure::new(Exit::Failed, format!("testkit: {error}")))
+}

@@ -20,7 +20,7 @@ const LONGEST_GAP: Duration = Duration::from_secs(1);
 ///
 /// It has the total time, and the moment of the last claim.
 #[derive(Clone, Default)]
-pub(super) struct SpeakingTime(watch::Sender<(Duration, Option<Instant>)>);
+pub(crate) struct SpeakingTime(watch::Sender<(Duration, Option<Instant>)>);
 
 impl SpeakingTime {
     pub fn note_claim(&self) {

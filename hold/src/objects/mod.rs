@@ -8,16 +8,16 @@ pub(crate) mod protocol;
 mod runs;
 mod server;
 
+pub(crate) use drops::SpeakingTime;
 pub(crate) use runs::Takes;
+pub(crate) use server::{Arrival, Server, Stream};
 
 use crate::Error;
 use crate::connection::Connection;
 use crate::protocol::Reply;
-use drops::SpeakingTime;
 use leasehold_objects_calls::Calls;
 use leasehold_objects_storage::strikes::{Culprit, store_strike};
 use leasehold_objects_storage::{AnyShards, Database, Settings, Storage};
-use server::{Arrival, Server};
 use std::sync::Arc;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
@@ -129,7 +129,9 @@ impl Objects {
         let connections = self.connections.clone();
         tokio::spawn(async move {
             match connection.into_stream().await {
-                Ok(stream) => drop(connections.try_send(Arrival { stream, hello, takes })),
+                Ok(stream) => {
+                    drop(connections.try_send(Arrival { stream: Stream::Socket(stream), hello: Some(hello), takes }))
+                }
                 Err(error) => tracing::warn!(%error, "a connection for objects is closed"),
             }
         });

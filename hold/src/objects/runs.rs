@@ -18,6 +18,12 @@ pub(crate) struct Takes {
     pub ends_at_commit: bool,
 }
 
+impl Takes {
+    /// The application reports no times, so that the timeouts of tasks go by the clock that the test moves.
+    pub const IN_TESTKIT: Self =
+        Self { runs: true, operations: true, peeks: true, stopwatches: false, ends_at_commit: true };
+}
+
 impl From<&Hello> for Takes {
     fn from(hello: &Hello) -> Self {
         Self {

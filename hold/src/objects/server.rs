@@ -9,7 +9,7 @@ use super::order::Order;
 use super::protocol::{self, Ask, Call, MAX_LINE, Request};
 use super::runs::{Lines, Takes};
 use crate::calls::{Asks, refusal, send};
-use crate::connection::Connection;
+use crate::connection;
 use crate::protocol::Reply;
 use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
@@ -17,9 +17,11 @@ use leasehold_objects_calls::{Calls, Runner};
 use leasehold_objects_storage::{AnyShards, Due, Ending, Error, ObjectId, Storage};
 use leasehold_shards::Lease;
 use std::collections::{HashMap, HashSet};
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -27,14 +29,37 @@ const MAX_REQUESTS: usize = 16_384;
 const MAX_KINDS: usize = 1024;
 
 /// A connection that has said its hello.
-pub(super) struct Arrival {
-    pub stream: UnixStream,
-    /// The holder's answer to that hello.
-    pub hello: Reply,
+pub(crate) struct Arrival {
+    pub stream: Stream,
+    /// The holder's answer to that hello. A testkit needs none.
+    pub hello: Option<Reply>,
     pub takes: Takes,
 }
 
-pub(super) struct Server {
+pub(crate) enum Stream {
+    Socket(UnixStream),
+    /// The connection of a testkit.
+    Memory(DuplexStream),
+}
+
+type Connection = connection::Connection<Box<dyn AsyncRead + Send + Sync + Unpin>, Box<dyn AsyncWrite + Send + Unpin>>;
+
+impl Stream {
+    fn into_connection(self) -> io::Result<Connection> {
+        Ok(match self {
+            Self::Socket(stream) => {
+                let (reader, writer) = tokio::net::UnixStream::from_std(stream)?.into_split();
+                Connection::over(Box::new(reader), Box::new(writer))
+            }
+            Self::Memory(stream) => {
+                let (reader, writer) = tokio::io::split(stream);
+                Connection::over(Box::new(reader), Box::new(writer))
+            }
+        })
+    }
+}
+
+pub(crate) struct Server {
     storage: Arc<Storage>,
     calls: Arc<Calls>,
     asks: Asks,
@@ -130,13 +155,15 @@ impl Server {
     fn connect(&mut self, arrival: Arrival) {
         let Arrival { stream, hello, takes } = arrival;
         self.disconnect();
-        match tokio::net::UnixStream::from_std(stream) {
-            Ok(stream) => self.connection = Some(Connection::new(stream)),
+        match stream.into_connection() {
+            Ok(connection) => self.connection = Some(connection),
             Err(error) => tracing::warn!(%error, "a connection for objects is closed"),
         }
 
         self.takes = takes;
-        self.send(hello);
+        if let Some(hello) = hello {
+            self.send(hello);
+        }
         self.send_cache_drop();
         if !self.storage.held_work().borrow().is_empty() {
             self.send_held();

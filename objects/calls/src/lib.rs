@@ -31,6 +31,7 @@ mod owner;
 mod plain_text;
 mod secret;
 mod tasks;
+pub mod testkit;
 mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};

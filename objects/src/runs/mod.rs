@@ -17,13 +17,10 @@ use crate::store::Kinds;
 use crate::{Error, Store, lock};
 use futures::FutureExt;
 use leasehold_objects_calls::{Calls, MIGRATE_METHOD, Run, WOULD_MIGRATE_METHOD};
-use leasehold_objects_storage::{AnyShards, Routine, error};
+use leasehold_objects_storage::{AnyShards, Routine};
 use pending::{Ended, Pending};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
-
-/// Is called for each message or timer that has failed. Only the testkit has one.
-pub(crate) type OnFailure = Arc<dyn Fn(String) + Send + Sync>;
 
 /// Runs the methods of one store.
 #[derive(Clone)]
@@ -38,7 +35,6 @@ struct Shared {
     unadmitted: Mutex<HashMap<u64, Run>>,
     /// The batch of each run that has no answer yet.
     open: Mutex<HashMap<u64, Arc<Batch>>>,
-    on_failure: Option<OnFailure>,
 }
 
 impl Queues {
@@ -50,7 +46,6 @@ impl Queues {
             kinds: Arc::clone(&store.kinds),
             unadmitted: Mutex::default(),
             open: Mutex::default(),
-            on_failure: store.on_failure.clone(),
         }))
     }
 
@@ -108,7 +103,6 @@ impl Queues {
         drop(unadmitted);
 
         if let Err(error) = queued {
-            self.0.note_failure(&run, &error);
             self.0.calls.ran(number, Err(error));
         }
     }
@@ -156,7 +150,6 @@ impl Shared {
     fn answer(&self, pending: Pending, ended: Ended) {
         let Ended { outcome, failure } = ended;
         if let Some(failure) = &failure {
-            self.note_failure(&pending.run, failure);
             pending.trace.fail(failure);
         }
 
@@ -166,21 +159,6 @@ impl Shared {
         let batch = lock(&self.open).remove(&number);
         self.calls.ran_since(began, number, outcome);
         drop(batch);
-    }
-
-    /// Tells the testkit that a message has failed. A move, a full queue or a lost commit is not the message's fault.
-    fn note_failure(&self, run: &Run, error: &Error) {
-        use Error::{NotMine, OutcomeUnknown, Overloaded, TurnCancelled, Unreachable, VersionConflict};
-        let is_transient = matches!(
-            error,
-            NotMine(_) | Unreachable(_) | TurnCancelled(_) | Overloaded(_) | OutcomeUnknown(_) | VersionConflict(_)
-        );
-        if run.is_message
-            && !is_transient
-            && let Some(on_failure) = &self.on_failure
-        {
-            on_failure(error::about(&run.object, &run.lease, format!("{}: {error}", run.method)));
-        }
     }
 }
 

@@ -188,6 +188,7 @@ impl Owner {
             Err(refusal) => Some(Err(refusal)),
         };
         if let Some(failure) = failure {
+            self.note_failure(lease, &first.received.message, &failure);
             tokio::join!(first.unmark(lease, ending), unmark_all(lease, successors));
             return self.failed(failure);
         }
@@ -197,6 +198,26 @@ impl Owner {
         }
         let consumed = std::mem::take(&mut *lock(consumed));
         self.finish_delivery(lease, object, successors, consumed, times).await
+    }
+
+    /// Has `observer` told of each message or timer that fails.
+    pub fn observe_failures(&self, observer: impl Fn(String) + Send + Sync + 'static) {
+        assert!(self.failure_observer.set(Box::new(observer)).is_ok(), "an owner has one observer");
+    }
+
+    /// Tells the observer that `message` has failed. A move, a full queue or a lost commit is not the message's fault.
+    fn note_failure(&self, lease: &Lease, message: &Message, failure: &Result<ErrorReport, Error>) {
+        use Error::{NotMine, OutcomeUnknown, Overloaded, TurnCancelled, Unreachable, VersionConflict};
+
+        let Some(observer) = self.failure_observer.get() else { return };
+        let why = match failure {
+            Err(
+                NotMine(_) | Unreachable(_) | TurnCancelled(_) | Overloaded(_) | OutcomeUnknown(_) | VersionConflict(_),
+            ) => return,
+            Err(error) => error.to_string(),
+            Ok(report) => report.summary(),
+        };
+        observer(error::about(&message.pair.to, lease, format!("{}: {why}", message.method)));
     }
 
     /// Returns whether the first of `messages` was stored before a deletion. Those on the other side of the deletion are

@@ -44,7 +44,7 @@ use leasehold_persistence::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, KE
 use leasehold_shards::Lease;
 use long_turns::LongTurns;
 use runs::{Completion, Ended, Runs, Ticket};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use timings::Timings;
 use tokio::sync::Semaphore;
@@ -78,6 +78,8 @@ pub(crate) struct Owner {
     /// One permit for each further successor that deliveries may read.
     room_for_successors: Semaphore,
     uncollected: Uncollected,
+    /// Is called for each message or timer that has failed. Only a testkit has one.
+    failure_observer: OnceLock<Box<dyn Fn(String) + Send + Sync>>,
 }
 
 /// The id under which a call's outcome is stored, and how long it is kept.
@@ -112,6 +114,7 @@ impl Owner {
             room: Arc::new(Semaphore::new(MAX_OPEN)),
             room_for_successors: Semaphore::new(deliveries::MAX_SUCCESSORS_AT_ONCE),
             uncollected: Uncollected::default(),
+            failure_observer: OnceLock::new(),
         }
     }
 

@@ -282,20 +282,29 @@ impl Tasks {
         Err(ended())
     }
 
-    /// For a test: interrupts the running attempts of `object`, as the stop of a process does. Their tasks begin again
-    /// without using a try. Returns how many attempts there were.
-    pub fn interrupt(&self, object: &ObjectId) -> usize {
+    /// For a test: interrupts the running attempts of the wanted objects, as the stop of a process does. Their tasks
+    /// begin again without using a try. Returns how many attempts there were.
+    pub fn interrupt(&self, is_wanted: impl Fn(&ObjectId) -> bool) -> usize {
         let mut interrupted = 0;
         for attempt in self.state().attempts.values() {
-            if attempt.object == *object && attempt.end(End::Stopped(StopReason::GivenBack)) {
+            if is_wanted(&attempt.object) && attempt.end(End::Stopped(StopReason::GivenBack)) {
                 interrupted += 1;
             }
         }
         interrupted
     }
 
+    /// For a test: an attempt that has not ended, with its task. `is_wanted` gets the attempt's object, and whether the
+    /// attempt waits for Leasehold.
+    pub fn find_running(&self, is_wanted: impl Fn(&ObjectId, bool) -> bool) -> Option<(ObjectId, Routine)> {
+        let state = self.state();
+        let mut running = state.attempts.values().filter(|it| !it.end.initialized());
+        let found = running.find(|it| is_wanted(&it.object, it.stopwatch.reaches(it.timeout).is_none()))?;
+        Some((found.object.clone(), found.routine.clone()))
+    }
+
     /// For a test: when the next attempt times out, by [`Storage::now_ms`].
-    pub fn next_timeout_ms(&self) -> Option<i64> {
+    pub(crate) fn next_timeout_ms(&self) -> Option<i64> {
         let first = self
             .state()
             .attempts

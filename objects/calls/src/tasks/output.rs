@@ -98,7 +98,7 @@ impl Tasks {
     }
 
     /// For a test: no item waits for later ones, so what a test finds in an output does not depend on real time.
-    pub fn send_items_at_once(&self) {
+    pub(crate) fn send_items_at_once(&self) {
         self.state().sends_items_at_once = true;
     }
 }

@@ -1,0 +1,167 @@
+//! One test's holder: the server for objects on a database in memory, with the application at the other end of a pipe.
+
+use super::Error;
+use super::protocol::{Command, Health, KeptMessage, Options, Outcome, Request, Response};
+use super::runtime::PausedRuntime;
+use super::shards::Assignments;
+use super::steps::Steps;
+use crate::objects::{Arrival, Server, SpeakingTime, Stream, Takes};
+use leasehold_model::ShardCount;
+use leasehold_objects_calls::Calls;
+use leasehold_objects_calls::testkit::TestDatabase;
+use leasehold_objects_storage::{Database, ObjectId, lock};
+use leasehold_persistence::objects::{self, MemoryObjectStore};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, WriteHalf};
+use tokio::sync::mpsc;
+
+const PIPE_BYTES: usize = 64 << 10;
+/// The package lets the holder's timers run after this share of the time for which the connection has been quiet. So
+/// a timer is late by at most that share, and a quiet test makes few requests.
+const QUIET_SHARE: u64 = 4;
+
+pub(super) struct Cluster {
+    /// `None` only while this is dropped.
+    parts: Option<Parts>,
+    runtime: PausedRuntime,
+}
+
+/// All that needs the runtime.
+struct Parts {
+    assignments: Assignments,
+    steps: Steps,
+    arrivals: mpsc::Sender<Arrival>,
+    /// The application's end of the connection. `None` while it is not connected.
+    pipe: Option<WriteHalf<DuplexStream>>,
+    /// What the holder has written on that connection since the last response.
+    written: Arc<Mutex<String>>,
+    /// The uptime of the last request with a line or a command, or of the last response with a line.
+    active_ms: u64,
+}
+
+impl Cluster {
+    pub fn open(options: &Options) -> Result<Self, Error> {
+        ShardCount::new(options.shard_count).map_err(|error| Error::Invalid(error.to_string()))?;
+        let runtime = PausedRuntime::new()?;
+        let parts = runtime.block_on(Parts::start(options))?;
+        runtime.run_until_idle();
+        Ok(Self { parts: Some(parts), runtime })
+    }
+
+    /// Lets the time of `request` pass, reads its lines, and then carries out its command.
+    pub fn answer(&mut self, request: Request) -> Result<Response, Error> {
+        let Request { uptime_ms, lines, command, .. } = request;
+        let runtime = &self.runtime;
+        let parts = self.parts.as_mut().expect("only `drop` takes them");
+        let mut is_active = !lines.is_empty();
+
+        runtime.run_until(Duration::from_millis(uptime_ms));
+        if !lines.is_empty() {
+            let pipe = parts.pipe.as_mut().ok_or_else(|| Error::Invalid("lines: connect first".to_owned()))?;
+            runtime.block_on(pipe.write_all(lines.as_bytes()))?;
+            runtime.run_until_idle();
+        }
+
+        let mut outcome = None;
+        if let Some(command) = command {
+            outcome = runtime.block_on(parts.carry_out(command))?;
+            is_active |= !matches!(outcome, Some(Outcome::Busy(_)));
+            runtime.run_until_idle();
+        }
+
+        let lines = std::mem::take(&mut *lock(&parts.written));
+        if is_active || !lines.is_empty() {
+            parts.active_ms = uptime_ms;
+        }
+        let pause_ms = (uptime_ms.saturating_sub(parts.active_ms) / QUIET_SHARE).max(1);
+        Ok(Response {
+            lines,
+            now_ms: parts.steps.storage.now_ms(),
+            next_uptime_ms: uptime_ms + pause_ms,
+            released: parts.assignments.take_released(),
+            outcome,
+            ..Response::default()
+        })
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        let _context = self.runtime.enter();
+        self.parts = None;
+    }
+}
+
+impl Parts {
+    async fn start(options: &Options) -> Result<Self, Error> {
+        let assignments = Assignments::new(options.shard_count, Duration::from_millis(options.grace_ms));
+        let shards = assignments.shards();
+        let rows = Arc::new(MemoryObjectStore::default());
+        let storage = Database::for_test(rows.clone()).start(&shards).await?;
+        storage.stop_clock();
+
+        let calls = Calls::start(&storage, &shards);
+        let database = TestDatabase::new(Arc::clone(&rows), &calls);
+        let (arrivals, arriving) = mpsc::channel(1);
+        let server = Server::new(Arc::clone(&storage), Arc::clone(&calls), shards.clone(), SpeakingTime::default());
+        tokio::spawn(server.run(arriving));
+
+        let steps = Steps { rows, database, storage, calls, shards, exact_time: options.exact_time };
+        Ok(Self { assignments, steps, arrivals, pipe: None, written: Arc::default(), active_ms: 0 })
+    }
+
+    async fn carry_out(&mut self, command: Command) -> Result<Option<Outcome>, Error> {
+        let Steps { rows, database, calls, .. } = &self.steps;
+        match command {
+            Command::Connect => self.connect().await?,
+            Command::Disconnect => {
+                // As at the stop of a process, running attempts use no try.
+                calls.tasks().interrupt(|_| true);
+                if let Some(mut pipe) = self.pipe.take() {
+                    pipe.shutdown().await?;
+                }
+                self.written = Arc::default();
+            }
+            Command::Shard { shard, epoch, stage } => self.assignments.note(shard, epoch, stage)?,
+            Command::Step(step) => return Ok(self.steps.take(&step)),
+            Command::FailNextCommit { stored } => database.fail_next_commit(stored),
+            Command::Interrupt { kind, key } => {
+                let wanted = ObjectId { kind, key };
+                return Ok(Some(Outcome::Interrupted(calls.tasks().interrupt(|object| *object == wanted))));
+            }
+            Command::Kept => return Ok(Some(Outcome::Kept(database.kept_messages().into_iter().map(kept).collect()))),
+            Command::Failure => return Ok(self.steps.failure()),
+            Command::Health { health } => rows.set_health(match health {
+                Health::Well => objects::Health::Well,
+                Health::Slow => objects::Health::Slow,
+                Health::Away => objects::Health::Away,
+            }),
+        }
+        Ok(None)
+    }
+
+    async fn connect(&mut self) -> Result<(), Error> {
+        let (own_end, holders_end) = tokio::io::duplex(PIPE_BYTES);
+        let arrival = Arrival { stream: Stream::Memory(holders_end), hello: None, takes: Takes::IN_TESTKIT };
+        self.arrivals.send(arrival).await.map_err(|_| std::io::Error::other("the server for objects has ended"))?;
+
+        let (reader, writer) = tokio::io::split(own_end);
+        self.pipe = Some(writer);
+        self.written = Arc::default();
+
+        let written = Arc::clone(&self.written);
+        tokio::spawn(async move {
+            let mut lines = BufReader::new(reader).lines();
+            while let Ok(Some(line)) = lines.next_line().await {
+                lock(&written).extend([&line, "\n"]);
+            }
+        });
+        Ok(())
+    }
+}
+
+fn kept(stored: leasehold_objects_storage::KeptMessage) -> KeptMessage {
+    let ObjectId { kind, key } = stored.receiver();
+    KeptMessage { kind, key, method: stored.method, code: stored.code, reason: stored.reason }
+}

@@ -1,0 +1,117 @@
+//! The requests and responses of a testkit. docs/internals/testkits.md describes each field.
+
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Request {
+    pub cluster: u64,
+    /// The clusters that the package no longer needs.
+    #[serde(default)]
+    pub closed: Vec<u64>,
+    pub open: Option<Options>,
+    /// The package's steady time since it has opened the cluster.
+    #[serde(default)]
+    pub uptime_ms: u64,
+    /// What the application has written on its connection for objects.
+    #[serde(default)]
+    pub lines: String,
+    pub command: Option<Command>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Options {
+    pub release: String,
+    pub shard_count: u32,
+    pub grace_ms: u64,
+    pub exact_time: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
+pub(super) enum Command {
+    Connect,
+    Disconnect,
+    Shard { shard: u32, epoch: u64, stage: Stage },
+    Step(Step),
+    FailNextCommit { stored: bool },
+    Interrupt { kind: Arc<str>, key: Arc<str> },
+    Kept,
+    Failure,
+    Health { health: Health },
+}
+
+/// How far an assignment has come in the application. It only moves forward.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Stage {
+    Loading,
+    Serving,
+    Leaving,
+    /// The application has let go of the shard.
+    Released,
+    Lost,
+}
+
+/// One step of `deliver` or `advance`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Step {
+    /// Where `advance` is going. `None` for `deliver`, which does not wait for alarms.
+    pub until_ms: Option<i64>,
+    pub wait_for_tasks: bool,
+    /// The attempts that wait for a quota. Their timeouts move with the clock.
+    #[serde(default)]
+    pub paused: Vec<u64>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Health {
+    Well,
+    Slow,
+    Away,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct Response {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// What the application must read on its connection for objects.
+    pub lines: String,
+    /// The time of alarms, timers and tasks.
+    pub now_ms: i64,
+    /// When the package must send the next request, so that the holder's own timers run.
+    pub next_uptime_ms: u64,
+    /// The shards whose assignments the holder has finished.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub released: Vec<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logs: Vec<String>,
+    #[serde(flatten)]
+    pub outcome: Option<Outcome>,
+}
+
+/// What a command gives.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Outcome {
+    /// The work that a step must wait for.
+    Busy(String),
+    /// How far a step has moved the clock.
+    MovedMs(i64),
+    Failure(String),
+    Interrupted(usize),
+    Kept(Vec<KeptMessage>),
+}
+
+#[derive(Serialize)]
+pub(super) struct KeptMessage {
+    pub kind: Arc<str>,
+    pub key: Arc<str>,
+    pub method: Arc<str>,
+    pub code: String,
+    pub reason: String,
+}
