@@ -1,7 +1,7 @@
 //! One test's holder: the server for objects on a database in memory, with the application at the other end of a pipe.
 
 use super::Error;
-use super::protocol::{Command, Health, KeptMessage, Options, Outcome, Request, Response};
+use super::protocol::{Command, Health, KeptMessage, Options, Outcome, Request, Response, Step};
 use super::runtime::PausedRuntime;
 use super::shards::Assignments;
 use super::steps::Steps;
@@ -20,6 +20,9 @@ const PIPE_BYTES: usize = 64 << 10;
 /// The package lets the holder's timers run after this share of the time for which the connection has been quiet. So
 /// a timer is late by at most that share, and a quiet test makes few requests.
 const QUIET_SHARE: u64 = 4;
+/// The holder pauses for a few milliseconds between two reads of due work. After each move of the clock, its time may
+/// run this far ahead of the package's, so that a long `advance` does not wait for those pauses.
+const LEAD_PER_MOVE_MS: u64 = 12;
 
 pub(super) struct Cluster {
     /// `None` only while this is dropped.
@@ -38,6 +41,10 @@ struct Parts {
     written: Arc<Mutex<String>>,
     /// The uptime of the last request with a line or a command, or of the last response with a line.
     active_ms: u64,
+    /// How far the holder's time is ahead of the package's.
+    lead_ms: u64,
+    /// How far ahead it may be.
+    allowed_lead_ms: u64,
 }
 
 impl Cluster {
@@ -56,7 +63,7 @@ impl Cluster {
         let parts = self.parts.as_mut().expect("only `drop` takes them");
         let mut is_active = !lines.is_empty();
 
-        runtime.run_until(Duration::from_millis(uptime_ms));
+        runtime.run_until(Duration::from_millis(uptime_ms + parts.lead_ms));
         if !lines.is_empty() {
             let pipe = parts.pipe.as_mut().ok_or_else(|| Error::Invalid("lines: connect first".to_owned()))?;
             runtime.block_on(pipe.write_all(lines.as_bytes()))?;
@@ -65,7 +72,7 @@ impl Cluster {
 
         let mut outcome = None;
         if let Some(command) = command {
-            outcome = runtime.block_on(parts.carry_out(command))?;
+            outcome = parts.carry_out(runtime, uptime_ms, command)?;
             is_active |= !matches!(outcome, Some(Outcome::Busy(_)));
             runtime.run_until_idle();
         }
@@ -108,23 +115,38 @@ impl Parts {
         tokio::spawn(server.run(arriving));
 
         let steps = Steps { rows, database, storage, calls, shards, exact_time: options.exact_time };
-        Ok(Self { assignments, steps, arrivals, pipe: None, written: Arc::default(), active_ms: 0 })
+        Ok(Self {
+            assignments,
+            steps,
+            arrivals,
+            pipe: None,
+            written: Arc::default(),
+            active_ms: 0,
+            lead_ms: 0,
+            allowed_lead_ms: LEAD_PER_MOVE_MS,
+        })
     }
 
-    async fn carry_out(&mut self, command: Command) -> Result<Option<Outcome>, Error> {
+    fn carry_out(
+        &mut self,
+        runtime: &PausedRuntime,
+        uptime_ms: u64,
+        command: Command,
+    ) -> Result<Option<Outcome>, Error> {
+        let _context = runtime.enter();
         let Steps { rows, database, calls, .. } = &self.steps;
         match command {
-            Command::Connect => self.connect().await?,
+            Command::Connect => runtime.block_on(self.connect())?,
             Command::Disconnect => {
                 // As at the stop of a process, running attempts use no try.
                 calls.tasks().interrupt(|_| true);
                 if let Some(mut pipe) = self.pipe.take() {
-                    pipe.shutdown().await?;
+                    runtime.block_on(pipe.shutdown())?;
                 }
                 self.written = Arc::default();
             }
             Command::Shard { shard, epoch, stage } => self.assignments.note(shard, epoch, stage)?,
-            Command::Step(step) => return Ok(self.steps.take(&step)),
+            Command::Step(step) => return Ok(self.step(runtime, uptime_ms, &step)),
             Command::FailNextCommit { stored } => database.fail_next_commit(stored),
             Command::Interrupt { kind, key } => {
                 let wanted = ObjectId { kind, key };
@@ -139,6 +161,23 @@ impl Parts {
             }),
         }
         Ok(None)
+    }
+
+    fn step(&mut self, runtime: &PausedRuntime, uptime_ms: u64, step: &Step) -> Option<Outcome> {
+        loop {
+            let outcome = self.steps.take(step);
+            match outcome {
+                Some(Outcome::Busy(_)) if self.lead_ms < self.allowed_lead_ms && lock(&self.written).is_empty() => {
+                    self.lead_ms += 1;
+                    runtime.run_until(Duration::from_millis(uptime_ms + self.lead_ms));
+                }
+                Some(Outcome::Busy(_)) => return outcome,
+                Some(_) | None => {
+                    self.allowed_lead_ms = self.lead_ms + LEAD_PER_MOVE_MS;
+                    return outcome;
+                }
+            }
+        }
     }
 
     async fn connect(&mut self) -> Result<(), Error> {

@@ -21,6 +21,15 @@ use protocol::{Request, Response};
 use std::collections::HashMap;
 use std::io::{self, BufRead, Write};
 
+/// This release, without a suffix such as `-rc.1`, which each language spells in its own way.
+const RELEASE_NUMBERS: &str = concat!(
+    env!("CARGO_PKG_VERSION_MAJOR"),
+    ".",
+    env!("CARGO_PKG_VERSION_MINOR"),
+    ".",
+    env!("CARGO_PKG_VERSION_PATCH")
+);
+
 /// Why a request is refused.
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -62,11 +71,9 @@ fn answer(clusters: &mut HashMap<u64, Cluster>, line: &[u8]) -> Result<Response,
     }
 
     if let Some(options) = &request.open {
-        if options.release != RELEASE {
-            let package = &options.release;
-            return Err(Error::Invalid(format!(
-                "the package is {package}, and needs a shard-executor of that release, not {RELEASE}"
-            )));
+        if let Some(package) = options.release.as_deref().filter(|it| *it != RELEASE_NUMBERS) {
+            let why = format!("the package is {package}, and needs a shard-executor of that release, not {RELEASE}");
+            return Err(Error::Invalid(why));
         }
         clusters.insert(request.cluster, Cluster::open(options)?);
     }

@@ -23,7 +23,7 @@ pub(super) struct Request {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Options {
-    pub release: String,
+    pub release: Option<String>,
     pub shard_count: u32,
     pub grace_ms: u64,
     pub exact_time: bool,
