@@ -182,6 +182,10 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     return this.#writes;
   }
 
+  get isStored(): boolean {
+    return this.#row.state !== undefined;
+  }
+
   checkKept(what: string): void {
     if (this.#deleted && !this.#closed) throw afterDelete(what);
   }

@@ -16,6 +16,8 @@ import type { Writes } from "./writes.js";
 export interface EntrySource {
   /** Throws once the turn is over. */
   readonly writes: Writes;
+  /** Whether the object had a row when the turn began. Without one, it has only the entries that this turn has put. */
+  readonly isStored: boolean;
   /** Throws if the turn has deleted its object, so that `what` would be lost. */
   checkKept(what: string): void;
   valuesOf(collection: Collection, name: string): EntryValues;
@@ -50,7 +52,12 @@ export class TurnEntries<P extends Position, V> implements Entries<P, V> {
 
   delete(position: P): void {
     checkPosition(this.#collection, position);
-    this.source.writes.change(this.#collection, this.name, position, null);
+    const { writes, isStored } = this.source;
+
+    // A recorded change would create the object, so an entry that cannot exist gets none.
+    if (!isStored && !writes.changesOf(this.#collection, this.name)?.has(position)) return;
+
+    writes.change(this.#collection, this.name, position, null);
     this.values.forget(position);
   }
 
