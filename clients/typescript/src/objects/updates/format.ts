@@ -59,11 +59,23 @@ export function makePart(bytes: Buffer, place: number, hasMore: boolean, isSnaps
   return part;
 }
 
+/** Throws unless each field of the entry `number` has its type. */
 export function checkPart(entry: unknown, number: number): Part {
-  if (typeof entry === "object" && entry !== null && "data" in entry && typeof entry.data === "string") {
-    return entry as Part;
-  }
-  throw damaged(number);
+  if (typeof entry !== "object" || entry === null) throw damaged(number);
+
+  const { data, part = 0, more = false, snapshot = false } = entry as Record<string, unknown>;
+  const isPlace = typeof part === "number" && Number.isInteger(part) && part >= 0;
+  const hasFlags = typeof more === "boolean" && typeof snapshot === "boolean";
+  if (typeof data !== "string" || !isPlace || !hasFlags) throw damaged(number);
+  return entry as Part;
+}
+
+/** The bytes of `data`, which is that field of the entry `number`. */
+export function decodeData(data: string, number: number): Buffer {
+  // Node.js skips whatever is not base64, so only the way back shows that nothing was lost.
+  const bytes = Buffer.from(data, "base64");
+  if (bytes.toString("base64") !== data) throw damaged(number);
+  return bytes;
 }
 
 function damaged(number: number): ObjectError {

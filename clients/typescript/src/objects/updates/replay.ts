@@ -1,6 +1,6 @@
 /** Joins the entries of a document's log into its updates. Nothing here does I/O. */
 
-import { checkPart, unframe, weightOf } from "./format.js";
+import { checkPart, decodeData, unframe, weightOf } from "./format.js";
 
 /** The numbers of some entries, with both ends included. */
 export interface Span {
@@ -42,6 +42,7 @@ export class Replay {
 
   #add(number: number, entry: unknown): void {
     const { data, part = 0, more, snapshot } = checkPart(entry, number);
+    const bytes = decodeData(data, number);
     this.#first ??= number;
     this.base ??= { number, data };
     this.last = number;
@@ -59,7 +60,7 @@ export class Replay {
       return;
     }
 
-    batch.parts.push(Buffer.from(data, "base64"));
+    batch.parts.push(bytes);
     batch.to = number;
     if (more) this.#unfinished = batch;
     else this.#take(batch, snapshot === true, this.#first);
