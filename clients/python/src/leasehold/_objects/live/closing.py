@@ -13,6 +13,7 @@ from ..owner.holds import WorkHeld
 
 MAX_REASON_BYTES = 123
 REJECTED_CODE = 4403
+STALE_CODES = ("OUTCOME_UNKNOWN", "VERSION_CONFLICT")
 UNAVAILABLE_CODES = ("STORE_UNAVAILABLE", "OVERLOADED", "BACKLOG_FULL", "UNREACHABLE")
 
 
@@ -56,6 +57,8 @@ def close_for(error: BaseException, step: str) -> Close:
         return NOT_FOUND
     if has_shard_left(error):
         return MOVED
+    if isinstance(error, LeaseholdError) and error.code in STALE_CODES:
+        return STALE
     if isinstance(error, WorkHeld):
         return HELD
     if isinstance(error, LeaseholdError) and error.code in UNAVAILABLE_CODES:
