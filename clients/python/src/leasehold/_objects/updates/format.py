@@ -33,11 +33,21 @@ class Part:
 
     @classmethod
     def of_entry(cls, number: int, entry: Any) -> Part:
+        """Raises unless each field has its type, and `data` is base64 with padding."""
         try:
             data = base64.b64decode(entry["data"], validate=True)
-            return cls(data, entry.get("part", 0), entry.get("more", False), entry.get("snapshot", False))
         except (KeyError, TypeError, ValueError):
             raise _damaged(number) from None
+        # Decoding overlooks surplus padding, and stray bits in the last character.
+        if base64.b64encode(data).decode() != entry["data"]:
+            raise _damaged(number)
+
+        place = entry.get("part", 0)
+        has_more = entry.get("more", False)
+        is_snapshot = entry.get("snapshot", False)
+        if type(place) is not int or place < 0 or type(has_more) is not bool or type(is_snapshot) is not bool:
+            raise _damaged(number)
+        return cls(data, place, has_more, is_snapshot)
 
     def entry(self) -> dict[str, object]:
         optional = {"part": self.place, "more": self.has_more, "snapshot": self.is_snapshot}
