@@ -7,9 +7,10 @@ from dataclasses import asdict
 from datetime import timedelta
 from typing import Any
 
-from leasehold import Kind, Rejected, Task, TaskFailure
+from leasehold import Kind, NotFound, ObjectError, OutcomeUnknown, Rejected, Task, TaskFailure
 
 MS = timedelta(milliseconds=1)
+ERROR_CLASSES = {"OUTCOME_UNKNOWN": OutcomeUnknown, "NOT_FOUND": NotFound}
 
 
 class Broken(Exception):
@@ -132,6 +133,8 @@ class Boxes:
                 raise Broken("thrown")
             case ["panic"]:
                 raise Panic
+            case ["raise", code]:
+                raise ERROR_CLASSES.get(code, ObjectError)(code, "raised")
             case ["reject", code]:
                 raise Rejected("refused", code)
             case ["reject", code, message]:

@@ -1,6 +1,17 @@
 /** The kind that plays the scripts of tests/contract/README.md. */
 
-import { Kind, type Live, type OutputTask, Rejected, type Task, type TaskFailure, type Turn } from "leasehold";
+import {
+  Kind,
+  type Live,
+  NotFound,
+  ObjectError,
+  OutcomeUnknown,
+  type OutputTask,
+  Rejected,
+  type Task,
+  type TaskFailure,
+  type Turn,
+} from "leasehold";
 import { unlessAborted } from "#internal/core/waiting";
 import { gate } from "./support.js";
 
@@ -148,6 +159,11 @@ export class Boxes {
       },
       reject: (code, message = "refused") => {
         throw new Rejected(message, { code });
+      },
+      raise: (code) => {
+        if (code === "OUTCOME_UNKNOWN") throw new OutcomeUnknown("raised");
+        if (code === "NOT_FOUND") throw new NotFound("raised");
+        throw new ObjectError(code, "raised");
       },
       throw: () => {
         throw Object.assign(new Error("thrown"), { name: "Broken" });

@@ -236,6 +236,7 @@ impl Scripts {
             "fail" if self.flags.borrow().contains(&word()) => {}
             "fail" => return Err(Error::MethodError { name: "Broken".into(), message: word() }),
             "throw" => return Err(Error::MethodError { name: "Broken".into(), message: "thrown".into() }),
+            "raise" => return Err(library_error(text(&action[1]))),
             "panic" => panic!("as the script says"),
             "reject" => {
                 return Err(Error::Rejected { code: word(), message: action.get(2).map_or("refused", text).into() });
@@ -297,6 +298,15 @@ impl Scripts {
                 other.strip_prefix("$text:").map_or_else(|| value.clone(), |n| json!("x".repeat(n.parse().unwrap())))
             }
         }
+    }
+}
+
+fn library_error(code: &str) -> Error {
+    let why = "raised".to_owned();
+    match code {
+        "TURN_CANCELLED" => Error::TurnCancelled(why),
+        "VERSION_CONFLICT" => Error::VersionConflict(why),
+        _ => Error::from_code(code, why),
     }
 }
 
