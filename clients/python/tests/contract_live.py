@@ -228,6 +228,11 @@ class Client:
         self.to_client.task_done()
         return data
 
+    async def take_all(self):
+        """The messages that have arrived, and the close code if there is one. It does not wait."""
+        taken = [await self.take() for _ in range(self.to_client.qsize())]
+        return {"messages": [json.loads(it) for it in taken if it is not None], "code": self.code}
+
     async def hear(self):
         data = await self.take()
         assert data is not None, f"it is closed with {self.code}"
@@ -281,6 +286,8 @@ class Rooms:
                 return [await self.clients[name].hear() for _ in range(count)]
             case {"hear": name}:
                 return await self.clients[name].hear()
+            case {"heard": name}:
+                return await self.clients[name].take_all()
             case {"closed": name}:
                 while (data := await self.clients[name].take()) is not None:
                     assert step.get("skip"), f"it has heard {data:.100}"

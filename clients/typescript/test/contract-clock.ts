@@ -9,6 +9,9 @@ import timerPromises, { setImmediate as nextIteration } from "node:timers/promis
 const STEP_MS = 3000;
 const MAX_BUSY_ITERATIONS = 100_000;
 
+/** Work has not ended in its time. */
+export class Hangs extends Error {}
+
 interface Timer {
   dueAt: number;
   readonly everyMs: number | undefined;
@@ -54,7 +57,9 @@ export class SimulatedClock {
       isDone = true;
     });
 
-    for (await settled(); !isDone; await settled()) assert.ok(this.#runNext(end), `it has waited for ${limitMs} ms`);
+    for (await settled(); !isDone; await settled()) {
+      if (!this.#runNext(end)) throw new Hangs(`it has waited for ${limitMs} ms`);
+    }
     return work;
   }
 

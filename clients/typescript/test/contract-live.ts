@@ -61,6 +61,13 @@ class Client {
     return message?.data;
   }
 
+  /** The messages that have arrived, and the close code if there is one. It does not wait. */
+  takeAll(): { messages: unknown[]; code: number | null } {
+    const messages = this.messages.splice(0);
+    for (const { onTaken } of messages) onTaken?.();
+    return { messages: messages.map(({ data }) => JSON.parse(String(data))), code: this.code ?? null };
+  }
+
   async hear(): Promise<unknown> {
     return JSON.parse(String((await this.take()) ?? assert.fail(`it is closed with ${this.code}`)));
   }
@@ -313,6 +320,7 @@ export class Rooms {
         while (heard.length < (step.take ?? 1)) heard.push(await this.#client(name).hear());
         return step.take ? heard : heard[0];
       },
+      heard: (name) => this.#client(name).takeAll(),
       closed: async (name) => {
         const client = this.#client(name);
         for (let data = await client.take(); data !== undefined; data = await client.take()) {

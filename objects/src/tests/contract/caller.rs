@@ -53,6 +53,13 @@ impl Caller {
         .await
     }
 
+    /// The messages that have arrived, and the close if there is one. It does not wait.
+    pub fn take_all(&self) -> (VecDeque<Payload>, Option<Close>) {
+        let mut output = lock(&self.output);
+        output.writer.iter().for_each(Waker::wake_by_ref);
+        (std::mem::take(&mut output.unread), output.close.clone())
+    }
+
     pub fn is_quiet(&self) -> bool {
         let output = lock(&self.output);
         output.unread.is_empty() && output.close.is_none()

@@ -14,15 +14,15 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-pub const VERBS: [&str; 15] = [
+pub const VERBS: [&str; 16] = [
     "connect", "join", "say", "hear", "quiet", "closed", "reason", "leave", "use", "use_who", "database", "logged",
-    "gauges", "updates", "entries",
+    "gauges", "updates", "entries", "heard",
 ];
 /// The time that a step lets pass before it looks.
 pub const MOMENT: Duration = Duration::from_millis(10);
-const LONGEST_STEP: Duration = Duration::from_secs(3);
+pub const LONGEST_STEP: Duration = Duration::from_secs(3);
 
 /// The clients of one scenario, and its log.
 pub struct Rooms {
@@ -47,36 +47,33 @@ impl Rooms {
         }
 
         let value = &step[verb];
-        let taken = async {
-            match (verb, value.as_str()) {
-                ("use", Some(key)) => {
-                    let script = step["do"].clone();
-                    let function = move |instance: &Instance<Model>| {
-                        play(instance, &script).map_err(|it| it.to_error())?;
-                        Ok(json!(instance.model().notes))
-                    };
-                    return test.store().client().live(key).with(function).await?;
-                }
-                ("use_who", Some(key)) => return test.store().client().live(key).with(names).await,
-                ("updates", Some(key)) => {
-                    let updates = test.store().client().at(BOXES, key).updates().await?;
-                    return Ok(updates.iter().map(|it| Value::from_iter(words_in(it).map(shortened))).collect());
-                }
-                ("entries", Some(key)) => {
-                    let entries = test.store().client().at(BOXES, key).log("leasehold.updates").all().await?;
-                    return Ok(entries.iter().map(|(number, entry)| describe_entry(*number, entry)).collect());
-                }
-                ("database", Some("away")) => test.rows.set_health(Health::Away),
-                ("database", Some("slow")) => test.rows.set_health(Health::Slow),
-                ("database", Some("well")) => test.rows.set_health(Health::Well),
-                ("database", Some("rewound")) => test.store.cache.drop_rows(),
-                ("logged", _) => return Ok(json!(self.warnings.with(&Vec::from_iter(list(value).iter().map(text))))),
-                ("gauges", _) => return Ok(json!(gauges(cluster, "box"))),
-                _ => return Ok(self.take_for_caller(test, verb, step).await),
+        match (verb, value.as_str()) {
+            ("use", Some(key)) => {
+                let script = step["do"].clone();
+                let function = move |instance: &Instance<Model>| {
+                    play(instance, &script).map_err(|it| it.to_error())?;
+                    Ok(json!(instance.model().notes))
+                };
+                return test.store().client().live(key).with(function).await?;
             }
-            Ok(Value::Null)
-        };
-        timeout(LONGEST_STEP, taken).await.unwrap_or_else(|_| panic!("{step} has waited for {LONGEST_STEP:?}"))
+            ("use_who", Some(key)) => return test.store().client().live(key).with(names).await,
+            ("updates", Some(key)) => {
+                let updates = test.store().client().at(BOXES, key).updates().await?;
+                return Ok(updates.iter().map(|it| Value::from_iter(words_in(it).map(shortened))).collect());
+            }
+            ("entries", Some(key)) => {
+                let entries = test.store().client().at(BOXES, key).log("leasehold.updates").all().await?;
+                return Ok(entries.iter().map(|(number, entry)| describe_entry(*number, entry)).collect());
+            }
+            ("database", Some("away")) => test.rows.set_health(Health::Away),
+            ("database", Some("slow")) => test.rows.set_health(Health::Slow),
+            ("database", Some("well")) => test.rows.set_health(Health::Well),
+            ("database", Some("rewound")) => test.store.cache.drop_rows(),
+            ("logged", _) => return Ok(json!(self.warnings.with(&Vec::from_iter(list(value).iter().map(text))))),
+            ("gauges", _) => return Ok(json!(gauges(cluster, "box"))),
+            _ => return Ok(self.take_for_caller(test, verb, step).await),
+        }
+        Ok(Value::Null)
     }
 
     async fn take_for_caller(&self, test: &TestStore, verb: &str, step: &Value) -> Value {
@@ -114,6 +111,11 @@ impl Rooms {
                     heard.push(hear().await);
                 }
                 return heard.into();
+            }
+            "heard" => {
+                let (messages, close) = caller.take_all();
+                let messages = Vec::from_iter(messages.iter().map(|it| it.parse::<Value>().unwrap()));
+                return json!({ "messages": messages, "code": close.map(|it| it.code) });
             }
             "quiet" => assert!(caller.is_quiet(), "{step} finds a message, or a close"),
             "closed" => loop {

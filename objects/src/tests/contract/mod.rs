@@ -1,9 +1,11 @@
 //! Plays the scenarios of `tests/contract`, whose README has their format. `ONLY=TEXT` picks those with it in their name.
+//! With `REPORT_OUTCOMES` set, the test plays the scenarios on its input instead, for `tests/drift`.
 
 mod caller;
 mod kind;
 mod live_model;
 mod live_steps;
+mod report;
 mod scripts;
 mod steps;
 
@@ -22,6 +24,7 @@ const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/contract");
 struct Scenario {
     steps: Vec<Value>,
     times: Option<u32>,
+    pace: Option<u64>,
     on_alarm: Option<Value>,
     #[serde(default)]
     live: live_model::Options,
@@ -38,10 +41,17 @@ fn scenarios() -> BTreeMap<String, Scenario> {
     all.collect()
 }
 
-fn play(Scenario { steps, times, on_alarm, live }: &Scenario) -> Result<(), String> {
+impl Scenario {
+    /// The steps in the order in which they are taken, each with its number.
+    fn numbered_steps(&self) -> impl Iterator<Item = (&Value, u32)> {
+        (0..self.times.unwrap_or(1)).flat_map(|_| self.steps.iter().zip(1..))
+    }
+}
+
+fn play(scenario: &Scenario) -> Result<(), String> {
     tokio::task::LocalSet::new().block_on(&paused_runtime(), async {
-        let player = Player::start(on_alarm.clone(), live.clone()).await;
-        for (step, number) in (0..times.unwrap_or(1)).flat_map(|_| steps.iter().zip(1..)) {
+        let player = Player::start(scenario).await;
+        for (step, number) in scenario.numbered_steps() {
             if let Err(why) = player.play(step).await {
                 // Its testkit might report another failure when it is dropped.
                 std::mem::forget(player);
@@ -54,6 +64,10 @@ fn play(Scenario { steps, times, on_alarm, live }: &Scenario) -> Result<(), Stri
 
 #[test]
 fn every_scenario_of_the_contract_holds() {
+    if std::env::var_os("REPORT_OUTCOMES").is_some() {
+        return report::serve();
+    }
+
     let (only, mut scenarios) = (std::env::var("ONLY").unwrap_or_default(), scenarios());
     scenarios.retain(|name, _| name.contains(&only));
     assert!(!scenarios.is_empty(), "no scenario has {only:?} in its name");

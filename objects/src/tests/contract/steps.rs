@@ -1,5 +1,6 @@
 //! Takes the steps of a scenario, and compares what each gives with what it expects.
 
+use super::Scenario;
 use super::kind::{self, BOXES, RUN, WITH_OUTPUT};
 use super::live_model;
 use super::live_steps::{self, Rooms};
@@ -17,13 +18,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The fields of a step beside the one that says what it does.
 const OPTIONS: &str = "method do idempotency_key timeout parts of range wait_for_tasks sorted task name started after resume \
     take to pad reads times skip as gives count fails saying";
 
+/// How long a step of a scenario with a pace may wait.
+const LONGEST_PACED_STEP: Duration = Duration::from_secs(20);
+
 type Ended = Result<Value, Error>;
+
+pub enum Outcome {
+    Ended(Ended),
+    Hangs,
+}
 
 pub struct Player {
     test: TestStore,
@@ -33,16 +42,18 @@ pub struct Player {
     /// Of the last event that was read from an output.
     cursor: RefCell<Option<Arc<str>>>,
     rooms: Rooms,
+    pace_ms: Option<u64>,
+    began: Instant,
 }
 
 impl Player {
-    pub async fn start(on_alarm: Option<Value>, live: live_model::Options) -> Rc<Self> {
+    pub async fn start(scenario: &Scenario) -> Rc<Self> {
         let (cluster, test, _) = start::<()>().await;
         let test = test.exact_time();
         let scripts = Arc::new(Scripts::new(test.store()));
-        live_model::OPTIONS.set(live);
+        live_model::OPTIONS.set(scenario.live.clone());
         test.store().serve(kind::methods(&scripts)).unwrap();
-        let (own, script) = (Arc::clone(&scripts), on_alarm.unwrap_or(json!([])));
+        let (own, script) = (Arc::clone(&scripts), scenario.on_alarm.clone().unwrap_or(json!([])));
         let callback = move |_, key: String| {
             let (own, script) = (Arc::clone(&own), script.clone());
             async move { own.play_block(&key, &script).await.map(drop) }
@@ -55,18 +66,49 @@ impl Player {
             background: RefCell::default(),
             cursor: RefCell::default(),
             rooms: Rooms::new(),
+            pace_ms: scenario.pace,
+            began: Instant::now(),
         })
     }
 
     pub async fn play(self: &Rc<Self>, step: &Value) -> Result<(), String> {
-        let Some(name) = step.get("as") else {
-            return judge(step, timeout(HOUR, self.take(step)).await.map_err(|_| "it does not end")?);
+        match self.outcome_of(step).await {
+            Outcome::Ended(_) if step.get("as").is_some() => Ok(()),
+            Outcome::Ended(ended) => judge(step, ended),
+            Outcome::Hangs => Err("it does not end".to_owned()),
+        }
+    }
+
+    /// Takes a step, and then waits until the next may begin.
+    pub async fn outcome_of(self: &Rc<Self>, step: &Value) -> Outcome {
+        let outcome = match step.get("as") {
+            Some(name) => {
+                self.begin_in_background(name, step).await;
+                Outcome::Ended(Ok(Value::Null))
+            }
+            None => timeout(self.patience_for(step), self.take(step)).await.map_or(Outcome::Hangs, Outcome::Ended),
         };
+
+        if let Some(pace_ms) = self.pace_ms {
+            let passed_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap();
+            sleep_until(self.began + Duration::from_millis((passed_ms / pace_ms + 1) * pace_ms)).await;
+        }
+        outcome
+    }
+
+    fn patience_for(&self, step: &Value) -> Duration {
+        if self.pace_ms.is_some() {
+            return LONGEST_PACED_STEP + step.get("pass").map_or(Duration::ZERO, millis);
+        }
+        let is_live = live_steps::VERBS.iter().any(|verb| step.get(verb).is_some());
+        if is_live { live_steps::LONGEST_STEP } else { HOUR }
+    }
+
+    async fn begin_in_background(self: &Rc<Self>, name: &Value, step: &Value) {
         let (own, step) = (Rc::clone(self), step.clone());
         self.background.borrow_mut().insert(text(name).to_owned(), spawn_local(async move { own.take(&step).await }));
         // Time is paused, so this ends once the step has to wait.
         sleep(Duration::from_millis(1)).await;
-        Ok(())
     }
 
     pub fn finish(&self) -> Result<(), String> {
@@ -219,6 +261,11 @@ fn from_hex(hex: &Value) -> Bytes {
     Bytes((0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect())
 }
 
+/// The code that a scenario expects by `fails`.
+pub fn code_of(error: &Error) -> &str {
+    if let Error::Rejected { code, .. } = error { code } else { error.code() }
+}
+
 fn judge(step: &Value, ended: Ended) -> Result<(), String> {
     match ended {
         Ok(given) => {
@@ -228,7 +275,7 @@ fn judge(step: &Value, ended: Ended) -> Result<(), String> {
             is_expected.then_some(()).ok_or_else(|| format!("it gives {given}"))
         }
         Err(error) => {
-            let code = if let Error::Rejected { code, .. } = &error { code.as_str() } else { error.code() };
+            let code = code_of(&error);
             let is_expected = step["fails"] == code && error.to_string().contains(step.get("saying").map_or("", text));
             is_expected.then_some(()).ok_or_else(|| format!("it fails with {code}: {error}"))
         }
