@@ -7,12 +7,12 @@
  * has the cases.
  */
 
-import { createHmac, timingSafeEqual } from "node:crypto";
 import type { IncomingMessage } from "node:http";
 import { inspect } from "node:util";
 import type { Logger } from "../core/service.js";
 import { type Problem, problem } from "../responses/problem.js";
 import type { GatewayHeaders } from "./gateway-headers.js";
+import { isHmacOf } from "./hmac.js";
 
 /**
  * Requests overtake each other. One is refused only if another that is a multiple of this many numbers later has
@@ -49,11 +49,7 @@ export function isProven(request: IncomingMessage, gateway: GatewayHeaders, keys
   const path = pathOf(request);
   const query = request.url?.slice(path.length + 1);
   const lines = `${nonce}\n${gateway.member ?? ""}\n${request.method}\n${path}\n${query}`;
-  const shown = Buffer.from(mac, "hex");
-  // Node.js gives each byte of the target as one character.
-  const fits = (key: string): boolean =>
-    timingSafeEqual(createHmac("sha256", key).update(lines, "latin1").digest(), shown);
-  return keys.some(fits) && take(sender, Number(number));
+  return keys.some((key) => isHmacOf(mac, key, lines)) && take(sender, Number(number));
 }
 
 /** Marks a nonce as used. Returns `false` if it may have been used before. */
