@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs ruff on every Python file that ruff.toml does not exempt, and mypy on those of them that are not tests.
+# Runs ruff on every Python file that ruff.toml does not exempt, and mypy on those of them that are not tests, and on tests/drift.
 # examples/applications needs other packages, so `make trial NAME=apps` checks its types: `lint-python.sh ENVIRONMENT FILE…`.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
@@ -31,7 +31,7 @@ while read -r file; do
   file=${file#"$PWD"/}
   [[ $file == *.py || $file == *.pyi ]] || continue
   files+=("$file")
-  [[ /$file == */tests/* || $file == examples/applications/* ]] || sources+=("$file")
+  [[ /$file == */tests/* && $file != tests/drift/* || $file == examples/applications/* ]] || sources+=("$file")
 done <<<"$found"
 
 ((${#files[@]} == 0)) || "$tools/bin/ruff" check "${files[@]}"

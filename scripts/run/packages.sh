@@ -43,6 +43,25 @@ trial-node() { ## the unit tests of the TypeScript package; part of `make test`
   $NODE_TEST --test-timeout=120000 clients/typescript/build/test/*.test.js
 }
 
+# Prints the executable of the unit tests of leasehold-objects. These are the flags of step-build-tests, so it is built once.
+rust_tests_of_objects() {
+  step-protoc >&2
+  compile test --locked --workspace --tests --no-run --message-format=json-render-diagnostics |
+    sed -n 's|.*"executable":"\([^"]*/leasehold_objects-[0-9a-f]*\)".*|\1|p'
+}
+
+trial-drift() { ## Rust, Python and TypeScript behave alike in N generated scripts, from SEED on; part of `make test`
+  local rust_tests
+  python_and_node
+  rust_tests=$(rust_tests_of_objects)
+  LEASEHOLD_EXECUTOR=$(realpath "$BINARIES/shard-executor") \
+    $PYTHON -m drift "$rust_tests" --seed "$SEED" --count "$N" ${JOBS:+--jobs "$JOBS"}
+}
+
+trial-drift-many() { ## the same in 20,000 scripts
+  N=20000 trial-drift
+}
+
 trial-node-cluster() { ## the TypeScript package in a cluster: uploads, a frozen holder, bundles, examples, a worker
   [[ -n $BIN ]] || step-build-tests
   $NODE_TEST clients/typescript/e2e/{cluster,objects,calls}.test.mjs

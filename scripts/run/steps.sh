@@ -73,7 +73,7 @@ step-test() { ## `make test`
   step-tools
   step-lint
   step-build-tests
-  three_at_once services node python rustdoc mistakes
+  three_at_once services node python drift rustdoc mistakes
 
   # nextest comes last, so that its summary closes the output.
   if [[ -n ${WITH_ROOT:-} ]]; then

@@ -14,7 +14,7 @@ TARGETS = re.findall(r"(?m)^([^\s#.=][^\s=]*):", MAKEFILE)
 # The trials that `make test-all` does not name, and why.
 NOT_NAMED = {
     "need Citus or Kubernetes": {"citus", "kubernetes"},
-    "are parts of `make test`": {"services", "python", "node", "rustdoc", "mistakes"},
+    "are parts of `make test`": {"services", "python", "node", "drift", "rustdoc", "mistakes"},
     "choose among the tests of others": {
         *("share", "compat", "read-order", "task-crowds"),
         *("faults-some", "sim", "sim-witnesses"),

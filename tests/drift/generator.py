@@ -1,0 +1,350 @@
+"""Makes a scenario from a seed.
+
+The scenario has a pace, so all that a step causes has come to rest before the next begins. Work overlaps only in an
+*episode*, in which one thing is held up while further steps arrive behind it, in a known order.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from drift.dice import Dice, Feature, Option
+from drift.handlers import CLIENTS, LOADED, Handlers
+from drift.language import Scenario, Script, Step
+from drift.turns import MAX_DEPTH, MENDED, NAMES, SECOND_MS, UPDATES, Place, Turns
+
+# No pause or time limit of live objects ends near a multiple of this, so none races with a step.
+PACE_MS = 430
+FIRST_BACK_OFF_MS = 250
+LONGEST_BACK_OFF_MS = 10_000
+# Longer than an instance that has ended waits for its handlers.
+WIND_DOWN_MS = 5 * PACE_MS
+# Longer than any chain of timers and retries.
+DRAIN_MS = 100_000
+
+
+def generate(seed: int) -> Scenario:
+    return Generator(Dice(seed)).scenario()
+
+
+class Generator:
+    def __init__(self, dice: Dice) -> None:
+        self._dice = dice
+        self._keys = ["a", "b", "c"][: dice.one_of(1, 2, 2, 3)]
+        self._handlers = Handlers(dice)
+        self._turns = Turns(dice, self._keys, self._handlers.options.get("event", False))
+        self._steps: list[Step] = []
+        self._clients: list[str] = []
+        self._present: list[str] = []
+        self._arrivals = 0
+        # The background steps of the current episode. `None` outside of one.
+        self._waiting: list[str] | None = None
+        self._may_arrive = True
+        # The clients whose messages the episode holds up.
+        self._held: list[str] = []
+        # Rust runs `load` before it reads a document's updates, and the others after. That shows if those are damaged.
+        self._compares_marks = not dice.has(Feature.DOCUMENT)
+        self._readers: list[str] = []
+
+    def scenario(self) -> Scenario:
+        dice = self._dice
+        scenario: Scenario = {"pace": PACE_MS}
+        if dice.has(Feature.ALARMS):
+            scenario["on_alarm"] = self._turns.alarm_script()
+        if dice.has(Feature.LIVE):
+            scenario["live"] = self._handlers.options
+            self._first_arrival()
+
+        length = dice.randint(6, 24)
+        while len(self._steps) < length:
+            dice.follow([*self._plain_steps(), *self._disturbances()])
+        self._ending()
+        return scenario | {"steps": self._steps}
+
+    def _add(self, **step: Any) -> None:
+        self._steps.append(step)
+
+    def _add_request(self, step: Step) -> None:
+        """Adds a step that an episode may hold up."""
+        if self._waiting is not None:
+            step["as"] = f"step {self._dice.fresh()}"
+            self._waiting.append(step["as"])
+        self._steps.append(step)
+
+    def _key(self) -> str:
+        return self._dice.choice(["a", *self._keys])
+
+    def _plain_steps(self) -> list[Option]:
+        may_arrive = self._may_arrive
+        return [
+            Option(4 if self._dice.has(Feature.LIVE) else 8, self._turn),
+            Option(1, self._read),
+            Option(3 * (may_arrive and len(self._clients) < len(CLIENTS)), self._connect, [Feature.LIVE]),
+            Option(1.5 * may_arrive, self._use, [Feature.LIVE]),
+            Option(6 * bool(self._speakers()), self._say),
+            Option(0.7 * bool(self._present), self._leave),
+            Option(1 * bool(self._present), lambda: self._add(heard=self._dice.choice(self._present))),
+        ]
+
+    def _disturbances(self) -> list[Option]:
+        dice = self._dice
+        has_times = any(dice.has(it) for it in (Feature.TIMERS, Feature.ALARMS, Feature.TASKS))
+        return [
+            Option(3 * has_times, lambda: self._add(advance=dice.one_of(1, 1, 2, 3, 12) * SECOND_MS)),
+            Option(2, self._read_output, [Feature.OUTPUTS]),
+            Option(1, self._follow, [Feature.FOLLOWERS]),
+            Option(1.5, self._move, [Feature.MOVES]),
+            Option(2, self._unknown_commit, [Feature.UNKNOWN_COMMITS]),
+            Option(1, self._slow_database, [Feature.OUTAGES]),
+            Option(1, self._absent_database, [Feature.OUTAGES]),
+            Option(0.3, lambda: self._add(database="rewound"), [Feature.OUTAGES]),
+            Option(1.5, self._held_turn, [Feature.WAITS]),
+            Option(1.5 * bool(self._present), self._held_handler, [Feature.WAITS]),
+            Option(1.5, self._held_task, [Feature.WAITS, Feature.TASKS]),
+            Option(1, self._failing_message, [Feature.ERRORS, Feature.MESSAGES]),
+        ]
+
+    # Plain steps
+
+    def _turn_step(self, key: str, *, may_chain: bool) -> Step:
+        dice = self._dice
+        method = dice.one_of("block", "block", "run", "run", "run", "run_async", "run_existing", "run_creating")
+        place = Place(key, may_wait=method in ("block", "run_async"), may_chain=may_chain, has_caller=True)
+        script = self._turns.script(place)
+        if method == "block":
+            return {"open": key, "do": script}
+
+        step: Step = {"call": key, "do": script}
+        if method != "run":
+            step["method"] = method
+        if dice.chance(0.5, Feature.IDEMPOTENCY):
+            step["idempotency_key"] = dice.one_of("i", "j")
+        return step
+
+    def _turn(self) -> None:
+        self._add_request(self._turn_step(self._key(), may_chain=self._waiting is None))
+
+    def _read(self) -> None:
+        dice = self._dice
+        key = self._key()
+        reads: list[Step] = [{"read": key}, {"keys": dice.one_of({}, {"after": "a"}, {"limit": 1})}]
+        reads += [{"page": key, "of": of, "range": self._turns.range_in(of)} for of in self._turns.collections]
+        if dice.has(Feature.DOCUMENT):
+            reads.append({"updates": key})
+        self._add_request(dice.choice(reads))
+
+    def _connect(self, script: Script | None = None) -> None:
+        name = CLIENTS[len(self._clients)]
+        self._clients.append(name)
+        self._present.append(name)
+        if self._waiting is not None:
+            self._held.append(name)
+        if script is None:
+            script = self._handlers.script(has_connection=True) if self._dice.chance(0.5) else []
+        self._add(connect=name, to=self._key(), do=script)
+        self._note_arrival()
+
+    def _use(self) -> None:
+        # It waits for a save, which an instance may delay.
+        if "save_delay" in self._handlers.options:
+            self._add_request({"use_who": self._key()})
+        else:
+            self._add_request({"use": self._key(), "do": self._handlers.script(has_connection=False)})
+        self._note_arrival()
+
+    def _note_arrival(self) -> None:
+        """Those who wait for one load run in any order. So no other may arrive until this one has its instance."""
+        self._arrivals += 1
+        if self._waiting is not None:
+            self._may_arrive = False
+        else:
+            self._outlast_back_off()
+
+    def _outlast_back_off(self) -> None:
+        causes = (Feature.ERRORS, Feature.OUTAGES, Feature.UNKNOWN_COMMITS, Feature.DOCUMENT, Feature.DELETIONS)
+        # Each earlier arrival may have begun an instance that has failed.
+        pause_ms = min(FIRST_BACK_OFF_MS * 2 ** (self._arrivals - 2), LONGEST_BACK_OFF_MS)
+        if pause_ms > PACE_MS and any(self._dice.has(it) for it in causes):
+            self._steps.append({"pass": int(pause_ms) // PACE_MS * PACE_MS})
+
+    def _speakers(self) -> list[str]:
+        """Messages that have queued up share their saves in any way."""
+        return [it for it in self._present if not (it in self._held and self._handlers.shows_saves)]
+
+    def _say(self) -> None:
+        dice = self._dice
+        step: Step = {"say": dice.choice(self._speakers()), "do": self._handlers.script(has_connection=True)}
+        if dice.chance(0.1, Feature.BAD_INPUT):
+            step["pad"] = 10_000
+        self._steps.append(step)
+
+    def _leave(self) -> None:
+        name = self._dice.choice(self._present)
+        self._present.remove(name)
+        # What is still written to a socket that has left is up to its framework.
+        self._add(heard=name)
+        self._add(leave=name)
+
+    def _read_output(self) -> None:
+        dice = self._dice
+        name = f"reader {dice.fresh()}"
+        self._readers.append(name)
+        task = dice.one_of("stream", "brief")
+        self._steps.append({"output": self._key(), "name": dice.choice(NAMES), "task": task, "as": name})
+
+    def _follow(self) -> None:
+        dice = self._dice
+        key = self._key()
+        with self._episode():
+            self._add_request({"follow": key, "of": "log:l", "after": dice.randint(0, 2), "take": 1})
+            self._add_request(self._turn_step(key, may_chain=False))
+            # The follower must get an entry, whatever the log has had so far.
+            self._add(open=key, do=[["repeat", 3, ["append", "log:l", "#"]]])
+
+    # Disturbances
+
+    @contextmanager
+    def _episode(self) -> Iterator[None]:
+        """The steps of the block run in the background, and are awaited after it."""
+        self._waiting = []
+        yield
+        if not self._may_arrive:
+            self._outlast_back_off()
+        self._steps += [{"await": name} for name in self._waiting]
+        self._waiting = None
+        self._may_arrive = True
+        self._held = []
+
+    def _meanwhile(self) -> None:
+        for _ in range(self._dice.randint(1, 4)):
+            self._dice.follow(self._plain_steps())
+
+    def _flag(self) -> str:
+        return f"flag {self._dice.fresh()}"
+
+    def _first_arrival(self) -> None:
+        if ["wait", LOADED] not in self._handlers.options["load"]:
+            self._connect()
+            return
+
+        with self._episode():
+            self._connect()
+            self._meanwhile()
+            self._add(set=LOADED)
+
+    def _move(self) -> None:
+        self._add(shard=self._dice.one_of("revoke", "lose"))
+        self._add(shard="assign")
+
+    def _unknown_commit(self) -> None:
+        self._add(lose_commits=[self._dice.chance(0.5)])
+        if self._present and self._dice.chance(0.6):
+            self._say()
+        else:
+            self._steps.append(self._turn_step(self._key(), may_chain=True))
+        # If that has written nothing, this takes the fault. A delivery would be repeated after a random pause.
+        self._add(open="y", do=[["note", 1]])
+
+    def _slow_database(self) -> None:
+        with self._episode():
+            self._add(database="slow")
+            self._meanwhile()
+            self._add(database="well")
+
+    def _absent_database(self) -> None:
+        self._add(database="away")
+        if self._present and self._dice.chance(0.6):
+            self._say()
+            self._steps.append({"pass": self._dice.one_of(0, 3) * PACE_MS})
+        else:
+            key = self._key()
+            self._add(open=key, do=self._turns.script(Place(key, may_wait=True, has_caller=True)))
+        self._add(database="well")
+
+    def _held_turn(self) -> None:
+        dice = self._dice
+        key = self._key()
+        flag = self._flag()
+        script = self._turns.script(Place(key, may_wait=True, may_chain=False, has_caller=True))
+        script.insert(dice.randint(0, len(script)), ["wait", flag])
+        with self._episode():
+            self._add_request(dice.one_of({"open": key}, {"call": key, "method": "run_async"}) | {"do": script})
+            self._meanwhile()
+            self._add(set=flag)
+
+    def _held_handler(self) -> None:
+        dice = self._dice
+        flag = self._flag()
+        script = self._handlers.script(has_connection=True)
+        script.insert(dice.randint(0, len(script)), ["wait", flag])
+        with self._episode():
+            if len(self._clients) < len(CLIENTS) and dice.chance(0.5):
+                self._connect(script)
+                # After its instance's end, Rust drops this `connect`. The others let it return, and run `disconnect`.
+                self._compares_marks = False
+            else:
+                self._held.append(dice.choice(self._present))
+                self._add(say=self._held[0], do=script)
+
+            for _ in range(dice.randint(1, 4)):
+                arrivals = self._arrivals
+                dice.follow(self._plain_steps())
+                # If the instance has ended, the next waits for this handler for a time that depends on the language.
+                if self._arrivals > arrivals:
+                    self._steps.append({"pass": WIND_DOWN_MS})
+            self._add(set=flag)
+
+    def _held_task(self) -> None:
+        dice = self._dice
+        key = self._key()
+        flag = self._flag()
+        task = "stream" if dice.has(Feature.OUTPUTS) else dice.one_of("work", "once")
+        script: Script = [["emit", "$attempt"]] if task == "stream" else []
+        script += [["wait", flag], ["return", self._turns.script(Place(key, depth=MAX_DEPTH))]]
+
+        self._add(open=key, do=[["start", task, script, {"name": dice.choice(NAMES)}]])
+        for _ in range(dice.randint(1, 3)):
+            dice.follow(
+                [
+                    Option(3, lambda: self._steps.append(self._turn_step(key, may_chain=False))),
+                    Option(1, lambda: self._add(interrupt=key)),
+                    Option(1, self._read_output, [Feature.OUTPUTS]),
+                    Option(1, self._move, [Feature.MOVES]),
+                ]
+            )
+        self._add(set=flag)
+
+    def _failing_message(self) -> None:
+        dice = self._dice
+        sender = self._key()
+        receiver = "z" if dice.has(Feature.LIVE) else self._key()
+        flag = self._flag()
+        self._add(open=sender, do=[["send", receiver, [["fail", flag], ["note", "$now"]]]])
+        self._add(advance=0)
+        with self._episode():
+            self._meanwhile()
+        self._add(set=flag)
+        self._add(advance=SECOND_MS)
+
+    def _ending(self) -> None:
+        """Lets all work run, moves the shard so that no cache answers, and reads all that is stored."""
+        dice = self._dice
+        self._add(set=MENDED)
+        self._add(advance=DRAIN_MS)
+        self._steps += [{"await": name} for name in self._readers]
+        self._add(shard="revoke")
+        self._add(shard="assign")
+
+        self._steps += [{"heard": name} for name in self._present]
+        if self._compares_marks:
+            self._add(marks=0, sorted=True)
+        self._add(keys={})
+        self._add(kept=None)
+        for key in self._keys:
+            self._add(read=key)
+            self._steps += [{"page": key, "of": of} for of in self._turns.collections]
+            if dice.has(Feature.DOCUMENT):
+                self._add(updates=key)
+                self._add(page=key, of=UPDATES)
+        if dice.has(Feature.LIVE, Feature.MESSAGES):
+            self._add(read="z")
