@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import json
 import logging
 import time
 from collections.abc import Iterator
@@ -210,7 +211,9 @@ class Run:
     def _why_not_created(self, access: TurnAccess) -> Rejected | None:
         """The run's rejection, if it must not create an object that has no row."""
         if self.method._must_exist:
-            return Rejected(f"{access.cached} does not exist", NOT_FOUND_CODE)
+            # This text is stored with a kept message, so each language quotes the key in the same way.
+            key = json.dumps(access.cached.key, ensure_ascii=False)
+            return Rejected(f"{access.cached.kind.name} {key} does not exist", NOT_FOUND_CODE)
         if self.line.get("precedes_deletion") and not self.method._creates:
             return Rejected("the object was deleted after this was sent", DELETED_CODE)
         return None
