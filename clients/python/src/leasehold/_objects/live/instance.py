@@ -398,7 +398,15 @@ class Instance:
 
         self.reporter.obsolete(self.key, cause)
         self._become_obsolete()
+        # With a delay of saves, the output of this step must still leave at once.
+        self.gate.after_step(self._save_and_end)
+
+    def _save_and_end(self) -> None:
+        if self.has_ended:
+            return
+
         self.gate.waits_for_saves = True
+        self._saver.changes.notify()
         self._start_spawned(self._end_when_saved())
 
     async def _end_when_saved(self) -> None:
@@ -456,6 +464,8 @@ class Instance:
 
     async def _stop(self, close: Close) -> None:
         await self.changes.until(lambda: not self._uses and all(it._is_drained for it in self._connections))
+        await self.gate.passed()
+        # That save may have published events, and their handler may have changed the model.
         await self.gate.passed()
         if self.is_obsolete:
             return
