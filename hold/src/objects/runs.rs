@@ -16,12 +16,20 @@ pub(crate) struct Takes {
     peeks: bool,
     stopwatches: bool,
     pub ends_at_commit: bool,
+    /// Whether the application may have another system time than the holder, because a test fakes it.
+    has_own_time: bool,
 }
 
 impl Takes {
     /// The application reports no times, so that the timeouts of tasks go by the clock that the test moves.
-    pub const IN_TESTKIT: Self =
-        Self { runs: true, operations: true, peeks: true, stopwatches: false, ends_at_commit: true };
+    pub const IN_TESTKIT: Self = Self {
+        runs: true,
+        operations: true,
+        peeks: true,
+        stopwatches: false,
+        ends_at_commit: true,
+        has_own_time: true,
+    };
 }
 
 impl From<&Hello> for Takes {
@@ -32,6 +40,7 @@ impl From<&Hello> for Takes {
             peeks: hello.peeks,
             stopwatches: hello.stopwatches,
             ends_at_commit: hello.ends_at_commit,
+            has_own_time: false,
         }
     }
 }
@@ -113,7 +122,7 @@ impl Runner for Lines {
             background: is_background,
             timed: stopwatch.is_some(),
             due,
-            begin_by,
+            begin_by: if self.takes.has_own_time { None } else { begin_by },
             trace,
             successors,
         };

@@ -14,15 +14,15 @@ use leasehold_persistence::objects::{self, MemoryObjectStore};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, DuplexStream, WriteHalf};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 const PIPE_BYTES: usize = 64 << 10;
 /// The package lets the holder's timers run after this share of the time for which the connection has been quiet. So
 /// a timer is late by at most that share, and a quiet test makes few requests.
 const QUIET_SHARE: u64 = 4;
-/// The holder pauses for a few milliseconds between two reads of due work. After each move of the clock, its time may
-/// run this far ahead of the package's, so that a long `advance` does not wait for those pauses.
-const LEAD_PER_MOVE_MS: u64 = 12;
+/// The holder pauses for a few milliseconds between two reads of due work. After each move of the clock, this much of
+/// its time may pass at once, so that a long `advance` does not wait for those pauses.
+const SKIPPED_PER_MOVE_MS: u32 = 12;
 
 pub(super) struct Cluster {
     /// `None` only while this is dropped.
@@ -39,12 +39,14 @@ struct Parts {
     pipe: Option<WriteHalf<DuplexStream>>,
     /// What the holder has written on that connection since the last response.
     written: Arc<Mutex<String>>,
+    /// Is notified of each such line. No more time passes then, because the line may need an answer first.
+    has_written: Arc<Notify>,
     /// The uptime of the last request with a line or a command, or of the last response with a line.
     active_ms: u64,
-    /// How far the holder's time is ahead of the package's.
-    lead_ms: u64,
-    /// How far ahead it may be.
-    allowed_lead_ms: u64,
+    /// The uptime of the last request.
+    uptime_ms: u64,
+    /// What is left of [`SKIPPED_PER_MOVE_MS`].
+    skippable_ms: u32,
 }
 
 impl Cluster {
@@ -63,7 +65,8 @@ impl Cluster {
         let parts = self.parts.as_mut().expect("only `drop` takes them");
         let mut is_active = !lines.is_empty();
 
-        runtime.run_until(Duration::from_millis(uptime_ms + parts.lead_ms));
+        runtime.run_for(Duration::from_millis(uptime_ms.saturating_sub(parts.uptime_ms)), &parts.has_written);
+        parts.uptime_ms = parts.uptime_ms.max(uptime_ms);
         if !lines.is_empty() {
             let pipe = parts.pipe.as_mut().ok_or_else(|| Error::Invalid("lines: connect first".to_owned()))?;
             runtime.block_on(pipe.write_all(lines.as_bytes()))?;
@@ -72,7 +75,7 @@ impl Cluster {
 
         let mut outcome = None;
         if let Some(command) = command {
-            outcome = parts.carry_out(runtime, uptime_ms, command)?;
+            outcome = parts.carry_out(runtime, command)?;
             is_active |= !matches!(outcome, Some(Outcome::Busy(_)));
             runtime.run_until_idle();
         }
@@ -122,17 +125,13 @@ impl Parts {
             pipe: None,
             written: Arc::default(),
             active_ms: 0,
-            lead_ms: 0,
-            allowed_lead_ms: LEAD_PER_MOVE_MS,
+            has_written: Arc::default(),
+            uptime_ms: 0,
+            skippable_ms: SKIPPED_PER_MOVE_MS,
         })
     }
 
-    fn carry_out(
-        &mut self,
-        runtime: &PausedRuntime,
-        uptime_ms: u64,
-        command: Command,
-    ) -> Result<Option<Outcome>, Error> {
+    fn carry_out(&mut self, runtime: &PausedRuntime, command: Command) -> Result<Option<Outcome>, Error> {
         let _context = runtime.enter();
         let Steps { rows, database, calls, .. } = &self.steps;
         match command {
@@ -146,7 +145,7 @@ impl Parts {
                 self.written = Arc::default();
             }
             Command::Shard { shard, epoch, stage } => self.assignments.note(shard, epoch, stage)?,
-            Command::Step(step) => return Ok(self.step(runtime, uptime_ms, &step)),
+            Command::Step(step) => return Ok(self.step(runtime, &step)),
             Command::FailNextCommit { stored } => database.fail_next_commit(stored),
             Command::Interrupt { kind, key } => {
                 let wanted = ObjectId { kind, key };
@@ -163,17 +162,17 @@ impl Parts {
         Ok(None)
     }
 
-    fn step(&mut self, runtime: &PausedRuntime, uptime_ms: u64, step: &Step) -> Option<Outcome> {
+    fn step(&mut self, runtime: &PausedRuntime, step: &Step) -> Option<Outcome> {
         loop {
             let outcome = self.steps.take(step);
             match outcome {
-                Some(Outcome::Busy(_)) if self.lead_ms < self.allowed_lead_ms && lock(&self.written).is_empty() => {
-                    self.lead_ms += 1;
-                    runtime.run_until(Duration::from_millis(uptime_ms + self.lead_ms));
+                Some(Outcome::Busy(_)) if self.skippable_ms > 0 && lock(&self.written).is_empty() => {
+                    self.skippable_ms -= 1;
+                    runtime.run_for(Duration::from_millis(1), &self.has_written);
                 }
                 Some(Outcome::Busy(_)) => return outcome,
                 Some(_) | None => {
-                    self.allowed_lead_ms = self.lead_ms + LEAD_PER_MOVE_MS;
+                    self.skippable_ms = SKIPPED_PER_MOVE_MS;
                     return outcome;
                 }
             }
@@ -190,10 +189,12 @@ impl Parts {
         self.written = Arc::default();
 
         let written = Arc::clone(&self.written);
+        let has_written = Arc::clone(&self.has_written);
         tokio::spawn(async move {
             let mut lines = BufReader::new(reader).lines();
             while let Ok(Some(line)) = lines.next_line().await {
                 lock(&written).extend([&line, "\n"]);
+                has_written.notify_waiters();
             }
         });
         Ok(())

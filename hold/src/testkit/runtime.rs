@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, EnterGuard, Runtime};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::timeout;
 
 pub(super) struct PausedRuntime {
     runtime: Runtime,
-    started: Instant,
     /// Is notified when no task can run. That comes before tokio would move the time to the next timer.
     idle: Arc<Notify>,
 }
@@ -21,9 +20,7 @@ impl PausedRuntime {
         let mut builder = Builder::new_current_thread();
         let runtime =
             builder.enable_time().start_paused(true).on_thread_park(move || on_park.notify_waiters()).build()?;
-
-        let started = runtime.block_on(async { Instant::now() });
-        Ok(Self { runtime, started, idle })
+        Ok(Self { runtime, idle })
     }
 
     pub fn enter(&self) -> EnterGuard<'_> {
@@ -39,14 +36,11 @@ impl PausedRuntime {
         self.runtime.block_on(self.idle.notified());
     }
 
-    /// Runs the tasks and their timers until the runtime is `uptime` old.
-    pub fn run_until(&self, uptime: Duration) {
-        self.runtime.block_on(async {
-            let end = self.started + uptime;
-            if Instant::now() < end {
-                sleep_until(end).await;
-                self.idle.notified().await;
-            }
-        });
+    /// Runs the tasks and their timers for `time`, or until `stop` is notified.
+    pub fn run_for(&self, time: Duration, stop: &Notify) {
+        if !time.is_zero() {
+            self.runtime.block_on(async { timeout(time, stop.notified()).await.ok() });
+            self.run_until_idle();
+        }
     }
 }

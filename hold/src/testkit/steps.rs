@@ -8,6 +8,7 @@ use leasehold_objects_calls::testkit::{Failures, TestDatabase};
 use leasehold_objects_storage::{AnyShards, ObjectId, Storage};
 use leasehold_persistence::objects::MemoryObjectStore;
 use leasehold_persistence::objects::messages::Waiting;
+use leasehold_persistence::objects::tasks::task_of;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -38,7 +39,13 @@ impl Steps {
 
         let stopwatches = step.paused.iter().filter_map(|number| self.calls.tasks().stopwatch(*number));
         let _pauses = Vec::from_iter(stopwatches.map(|it| it.pause()));
-        Some(Outcome::MovedMs(self.database.move_clock(now_ms + 1, left_ms, self.exact_time)))
+        let moved_ms = self.database.move_clock(now_ms + 1, left_ms, self.exact_time);
+
+        // The schedules sleep by the runtime's time, and so have not noticed the move.
+        for shard in 0..self.shards.shard_count() {
+            self.storage.look_for_work(shard);
+        }
+        Some(Outcome::MovedMs(moved_ms))
     }
 
     pub fn failure(&self) -> Option<Outcome> {
@@ -46,19 +53,24 @@ impl Steps {
     }
 
     fn unfinished_work(&self, step: &Step) -> Option<String> {
+        let is_acquiring = |shard: &u32| self.shards.check(*shard).is_ok() && self.storage.served(*shard).is_none();
+        if let Some(shard) = self.storage.held().into_iter().find(is_acquiring) {
+            return Some(format!("the database to accept the owner of shard {shard}"));
+        }
         if self.calls.has_due_messages() && !self.awaits_only_shards() {
-            return Some("running the due messages, timers and tasks".to_owned());
+            return Some("the due messages, timers and tasks".to_owned());
         }
         if step.until_ms.is_some() && self.storage.has_due_alarms() {
-            return Some("running the due alarms".to_owned());
+            return Some("the due alarms".to_owned());
         }
         if !step.wait_for_tasks {
             return None;
         }
 
         let can_go_on = |object: &ObjectId, is_paused: bool| !is_paused || self.is_served(object);
-        let (object, task) = self.calls.tasks().find_running(can_go_on)?;
-        Some(format!("{task} of {:?}", object.key))
+        let (object, routine) = self.calls.tasks().find_running(can_go_on)?;
+        let task = routine.method.as_deref().and_then(task_of).unwrap_or_default();
+        Some(format!("the task {}.{task} of {:?}", object.kind, object.key))
     }
 
     /// Whether some due work waits for a shard, and all other messages and timers are done.
