@@ -38,7 +38,8 @@ async def c10_a_held_block_is_refused_until_it_is_freed_and_other_work_goes_on()
 async def c10_a_held_instance_does_not_load_and_logs_nothing(caplog):
     async with boards() as world:
         hold(world.test, "board", "live")
-        assert await world.connect("ann").closed() == 1013
+        ann = world.connect("ann")
+        assert (await ann.closed(), ann.close_reason) == (1013, "the object is held; try again later")
         with pytest.raises(ObjectError, match="its live instance has stopped processes") as raised:
             await world.names()
         assert (raised.value.code, world.marks, caplog.text, failures(world.test)) == ("OVERLOADED", [], "", 0)

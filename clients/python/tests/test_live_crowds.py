@@ -128,3 +128,23 @@ async def b4_arrivals_wait_while_the_gate_holds_output_for_too_many_receivers(mo
 
         world.database.answer_commits()
         await until(lambda: "connect dee" in world.marks)
+
+
+async def n5_a_client_that_leaves_without_a_message_while_it_is_queued_gets_no_handler(work):
+    class Listing(Live):
+        def connect(self, connection):
+            work.append("connect")
+            connection.send("welcome")
+
+        def disconnect(self, connection):
+            work.append("disconnect")
+
+    async with boards(Listing) as world:
+        await enter(world, work, 1)
+        crowd = [Socket(world, work) for _ in range(CROWD)]
+        leaver = Socket(world, work)
+        leaver.to_send.put_nowait(None)
+        last = Socket(world, work)
+        await until(lambda: all(it.received for it in [*crowd, last]))
+
+        assert (work.count("connect"), work.count("disconnect")) == (CROWD + 2, 0)

@@ -12,7 +12,7 @@ from .values.records import record_of
 
 log = logging.getLogger("leasehold")
 
-RETRY_AFTER_MS = 200
+RETRY_AFTER_MS = 1000
 # The status and the detail of the HTTP response for each code. An error's own message is not sent, because it may quote
 # the database's address or a state.
 RESPONSES = {

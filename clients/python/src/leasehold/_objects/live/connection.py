@@ -93,10 +93,15 @@ class Connection(Generic[V]):
         self._pump.drop_input()
         self._unlist()
 
+    @property
+    def _is_abandoned(self) -> bool:
+        """Whether the client has left, and no message of it waits. If its `connect` has not run, it needs none."""
+        return not self._is_open and not self._pump.takes_input and not self._pump.inbox
+
     def _client_gone(self) -> None:
         self._unlist()
         self._pump.changes.notify()
-        if not self._has_begun and not self._pump.takes_input and not self._pump.inbox:
+        if not self._has_begun and self._is_abandoned:
             self._instance.remove(self)
 
     def _unlist(self) -> None:
@@ -129,7 +134,9 @@ class Connection(Generic[V]):
         instance = self._instance
         try:
             await self._wait_among_arrivals()
-            if self._is_dismissed or instance.is_obsolete or not await self._connect():
+            if self._is_dismissed or self._is_abandoned or instance.is_obsolete:
+                return
+            if not await self._connect():
                 return
             await self._handle_messages()
 

@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from ..._core.callbacks import is_failure
-from ..._core.caller import current, noted
+from ..._core.caller import Caller, current, noted
+from ..._core.interface import Call
 from ..._core.not_mine import NotMine
 from ..._core.watch.work import watch_steps
 from ..definitions.definition import MAX_KEY_BYTES, check_key
@@ -150,8 +151,24 @@ async def _has_loaded(instance: Instance) -> bool:
     return False
 
 
+def _enter_shard(instance: Instance) -> Call | None:
+    """Admits a `use` that the instance has taken, even if a hand-over has begun during the load.
+
+    The instance holds the shard and waits for its uses, so the caller counts as being inside already.
+    """
+    assignment = instance.assignment
+    caller = current.get() or Caller()
+    token = current.set(caller)
+    caller.held.append(assignment)
+    try:
+        return instance.store.membership.admit(assignment.shard)
+    finally:
+        caller.held.remove(assignment)
+        current.reset(token)
+
+
 async def _run(instance: Instance, function: Callable[[Any], Any]) -> Any:
-    call = instance.store.membership.admit(instance.assignment.shard)
+    call = _enter_shard(instance)
     if call is None:
         raise ShardLeft
 

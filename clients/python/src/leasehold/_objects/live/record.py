@@ -1,7 +1,7 @@
 """Records one instance for the operator's page: how its steps end, its connections, and why it ends."""
 
 from ..owner.figures import Figures, Tally
-from .closing import DELETED, MOVED, STALE, UNAVAILABLE, Close, is_refusal
+from .closing import DELETED, HELD, MOVED, STALE, Close, is_refusal
 
 # The page's names for the steps that the log calls otherwise.
 STEP_NAMES = {"a spawned task": "run", "a clean-up": "clean-up", "waiting for a turn": "save"}
@@ -49,8 +49,8 @@ class Record:
             cause = self._cause
         elif close is DELETED:
             cause = "deleted"
-        elif close is UNAVAILABLE:
-            cause = "refused"  # The instance is held.
+        elif close is HELD:
+            cause = "refused"
         elif is_shard_leaving:
             cause = "moved"
         else:

@@ -12,7 +12,7 @@ from ..._core.clock import now
 from ..._core.errors import LeaseholdError
 from ..definitions.definition import Definition
 from ..errors import ObjectError, is_too_large
-from .closing import MOVED, NOT_ROUTED, TOO_LARGE, TOO_SLOW, UNAVAILABLE, Close, is_refusal
+from .closing import MOVED, NOT_ROUTED, STALE, TOO_LARGE, TOO_SLOW, UNAVAILABLE, Close, is_refusal
 
 log = logging.getLogger("leasehold")
 
@@ -42,7 +42,7 @@ class Reporter:
         if close is MOVED or is_refusal(close):
             return
 
-        if close is UNAVAILABLE and isinstance(error, LeaseholdError):
+        if close in (UNAVAILABLE, STALE) and isinstance(error, LeaseholdError):
             self._log(logging.WARNING, step, key, f"{step} failed with {error.code}: {error}")
         elif step == "save" and isinstance(error, ObjectError) and is_too_large(error):
             self._log(logging.ERROR, step, key, f"save failed: {error.message}; {SAVE_ADVICE}")

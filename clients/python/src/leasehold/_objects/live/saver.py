@@ -32,7 +32,7 @@ from ..owner.evidence import text_of
 from ..owner.turn import Turn, begin_turn, change_of, writes_besides_state
 from ..updates.format import UPDATES_LOG
 from ..updates.writer import Writer
-from .closing import DELETED, MOVED, STALE, UNAVAILABLE, UNSAVABLE, close_for, has_shard_left, is_refusal
+from .closing import DELETED, HELD, MOVED, STALE, UNSAVABLE, close_for, has_shard_left, is_refusal
 from .document import Document
 from .handlers import HandlerRun, run_plain_handler
 from .parts import Parts
@@ -173,7 +173,7 @@ class Saver:
         with closing(self._new_access()) as access:
             await access.take_turn_to_run()
             if held := instance.store.holds.refusal(self._kind.name, instance.key, "live"):
-                instance.end(UNAVAILABLE, held)
+                instance.end(HELD, held)
                 return
             if self._definition.must_exist and access.cached.data is None:
                 raise NotFound("NOT_FOUND", f"{instance} does not exist")
