@@ -74,7 +74,7 @@ test("N1: a load that cancels a timer fails, and tells the client no internals",
     },
   });
   const ann = connect();
-  assert.deepEqual([await ann.closed(), ann.closeReason], [1011, "the server failed"]);
+  assert.deepEqual([await ann.closed(), ann.closeReason], [1011, "the service has failed"]);
   assert.match(logs.join(), /^error leasehold: room "a": load failed: .*must only read/);
 });
 

@@ -13,6 +13,8 @@ const MARKS = [
     it,
     `room a ${it} live`,
   ]),
+  ["clean-up", "room a a clean-up live"],
+  ["abort", "room a a clean-up live"],
   ...["stored message", "background call", "alarm", "task", "listener"].map((it) => [it, undefined]),
 ] as [string, string | undefined][];
 

@@ -64,7 +64,11 @@ const edit = rooms.method("edit", async () => void (await fault()));
 rooms.method("count", (turn) => turn.state++);
 rooms.task("render", {}, async () => void (await fault()));
 const live = rooms.live({
-  load: faultIn("load"),
+  load(_, instance) {
+    instance.onEnd(faultIn("clean-up"));
+    instance.signal.addEventListener("abort", faultIn("abort"));
+    return faultIn("load")();
+  },
   reload: faultIn("reload"),
   save: faultIn("save"),
   connect: faultIn("connect"),
@@ -90,6 +94,11 @@ async function visit(): Promise<string> {
   return `closed ${code}`;
 }
 
+async function endInstance(): Promise<void> {
+  await live.use("a", () => {});
+  await rooms.open("a", (turn) => turn.delete());
+}
+
 const PLACES: Record<string, () => unknown> = {
   top: fault,
   request: () => get({ host: "127.0.0.1", port: port() }),
@@ -98,6 +107,8 @@ const PLACES: Record<string, () => unknown> = {
   save: () => live.use("a", (_, it) => it.changed()),
   event: () => live.use("a", () => {}).then(() => rooms.open("a", (turn) => turn.publish(1))),
   reload: () => live.use("a", () => {}).then(() => rooms.open("a", (turn) => turn.state++)),
+  "clean-up": endInstance,
+  abort: endInstance,
   globals: () => Reflect.ownKeys(globalThis).filter(isOurs).map(isEnumerable),
 };
 const isOurs = (name: string | symbol): boolean => /leasehold\.[\da-f]{8}-/.test(String(name));

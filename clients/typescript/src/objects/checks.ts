@@ -9,18 +9,18 @@ import { asNotRun, invalidField } from "./errors.js";
 import { isStorableTime } from "./values/encoding.js";
 import { isSchema } from "./values/schema.js";
 
-const MAX_BYTES = { key: 1024, after: 1024, before: 1024, idempotencyKey: 256, name: 256 };
-const MAX_TIMEOUT_MS = 3_600_000;
-const NAME = /^[\w.-]{1,128}$/;
+export const MAX_BYTES = { key: 1024, after: 1024, before: 1024, idempotencyKey: 256, name: 256 };
+export const MAX_TIMEOUT_MS = 3_600_000;
+export const NAME = /^[\w.-]{1,128}$/;
 export const ONLY_STRICT =
   "true, or no such option: a write that would lose data always fails; to drop a stored field, use migrate";
 const A_NAME = '1 to 128 letters, digits, ".", "_" or "-"';
-const MAX_ALARMS = 4096;
-const MAX_TRIES = 1_000_000;
-const MAX_TASK_TIMEOUT_MS = 7 * 24 * 3_600_000;
-const MAX_TASK_LIMIT = 10_000;
+export const MAX_ALARMS = 4096;
+export const MAX_TRIES = 1_000_000;
+export const MAX_TASK_TIMEOUT_MS = 7 * 24 * 3_600_000;
+export const MAX_TASK_LIMIT = 10_000;
 const MIN_KEEP_OUTPUT_MS = 1000;
-const MAX_KEEP_OUTPUT_MS = 365 * 24 * 3_600_000;
+export const MAX_KEEP_OUTPUT_MS = 365 * 24 * 3_600_000;
 const TASK_OPTIONS = ["args", "tries", "timeoutMs", "limit", "then", "onFailure", "output", "keepOutputMs"];
 
 export function checkKey(field: keyof typeof MAX_BYTES, key: unknown): string {

@@ -8,7 +8,7 @@ import { ERROR_HEADER, FAILURE } from "../responses/failure.js";
 import { outcomeUnknown, type Problem, problem, refuseUpgrade, respond } from "../responses/problem.js";
 import { toJsonWithBytes } from "./values/json.js";
 
-const RETRY_AFTER_MS = 1000;
+export const RETRY_AFTER_MS = 1000;
 
 /**
  * The HTTP status of each code, and the text for callers. An error's own message may quote the database's address or a

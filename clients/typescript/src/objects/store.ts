@@ -26,7 +26,7 @@ const ANSWER_MARGIN_MS = 2000;
 /** How long the holder lets a long poll wait, beyond its timeout. */
 const LONG_POLL_MS = 20_000;
 const TICK_MS = 100;
-const MAX_UNDER_WAY = 16_384;
+export const MAX_UNDER_WAY = 16_384;
 /**
  * Calls and reads are refused once this many requests are under way. It is below `MAX_UNDER_WAY`, to leave room for the
  * loads and commits that those calls need in order to finish.

@@ -12,8 +12,8 @@ import type { Caller } from "./caller.js";
 import { poll, Subscriber } from "./polling.js";
 
 /** A feed keeps its latest answers for followers that are a little behind. */
-const MAX_KEPT_PAGES = 32;
-const MAX_KEPT_LENGTH = 4 * 1024 * 1024;
+export const MAX_KEPT_PAGES = 32;
+export const MAX_KEPT_LENGTH = 4 * 1024 * 1024;
 /**
  * A cursor has three parts: an entry's number, the object's life (from its creation to its deletion), and a commit. A
  * cursor that ends with this suffix matches any life and any commit.

@@ -7,7 +7,7 @@ import { hasCode } from "../errors.js";
 import type { Answers, Reading } from "../wire.js";
 import type { Caller } from "./caller.js";
 
-const ASK_AGAIN_AFTER_MS = 200;
+export const ASK_AGAIN_AFTER_MS = 200;
 
 /** Asks until there is an answer or a lasting error. Returns nothing once `abandon` aborts, or the process has left. */
 export async function poll<Q extends Reading>(

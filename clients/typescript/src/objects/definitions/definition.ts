@@ -22,7 +22,8 @@ import type { KindOptions } from "./api.js";
 import { Method } from "./method.js";
 import type { OutputTaskOptions } from "./output.js";
 
-const MAX_ARGUMENT_BYTES = 1024 * 1024;
+export const MAX_ARGUMENT_BYTES = 1024 * 1024;
+export const TASK_DEFAULTS = { tries: 5, timeoutMs: 300_000, limit: 256, keepOutputMs: 3_600_000 };
 
 /** The names of the kinds that were ever bound in this process, by any copy of this package. */
 const BOUND_NAMES = Symbol.for("leasehold.boundKinds");
@@ -251,7 +252,8 @@ export class TaskFunction extends Signature {
 
   constructor(kind: KindDefinition, name: string, settings: TaskSettings, body: Body) {
     super(kind, name, settings.args, body);
-    const { tries = 5, timeoutMs = 300_000, limit = 256, output, keepOutputMs = 3_600_000 } = settings;
+    const { tries = TASK_DEFAULTS.tries, timeoutMs = TASK_DEFAULTS.timeoutMs, limit = TASK_DEFAULTS.limit } = settings;
+    const { output, keepOutputMs = TASK_DEFAULTS.keepOutputMs } = settings;
     this.#item = output === true ? undefined : output;
     this.#then = this.#receiver("then", settings.then);
     const onFailure = this.#receiver("onFailure", settings.onFailure);

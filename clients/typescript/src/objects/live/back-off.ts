@@ -4,10 +4,10 @@
  * Stock clients return at once, whatever the close code. So they are not refused, but wait in the next instance.
  */
 
-const FIRST_PAUSE_MS = 250;
-const MAX_PAUSE_MS = 10_000;
-const FORGET_AFTER_MS = 30_000;
-const MAX_KEYS = 10_000;
+export const FIRST_PAUSE_MS = 250;
+export const MAX_PAUSE_MS = 10_000;
+export const FORGET_AFTER_MS = 30_000;
+export const MAX_KEYS = 10_000;
 
 interface Failures {
   readonly count: number;

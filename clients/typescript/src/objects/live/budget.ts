@@ -14,14 +14,14 @@ import { unscoped } from "../../core/scope.js";
 import type { Gate } from "./gate.js";
 import type { Lanes } from "./lanes.js";
 
-const BUDGET_BYTES = 256 * 1024;
+export const BUDGET_BYTES = 256 * 1024;
 /** A turn may have 1,000 sends and events, which leaves eight for each message. */
-const MAX_MESSAGES_PER_SAVE = 125;
+export const MAX_MESSAGES_PER_SAVE = 125;
 const MIN_SHARE_BYTES = Math.floor(BUDGET_BYTES / MAX_MESSAGES_PER_SAVE);
-const LARGE_BYTES = BUDGET_BYTES / 2;
-const SLOW_MS = 500;
+export const LARGE_BYTES = BUDGET_BYTES / 2;
+export const SLOW_MS = 500;
 /** Input also waits while the gate holds this much output. */
-const MAX_HELD_BYTES = 8 * 1024 * 1024;
+export const MAX_HELD_BYTES = 8 * 1024 * 1024;
 
 export interface Taker {
   /** The share that it has waited for is now taken. */

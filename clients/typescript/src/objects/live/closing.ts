@@ -6,7 +6,7 @@ import { NotMine } from "../../responses/not-mine.js";
 import { hasCode } from "../errors.js";
 import { Held } from "../owner/holds.js";
 
-const MAX_REASON_BYTES = 123;
+export const MAX_REASON_BYTES = 123;
 const REJECTED_CODE = 4403;
 
 /** Clients see the reason, so it never has the text of an internal error. */
@@ -18,18 +18,21 @@ export interface Close {
 }
 
 export const TOO_LARGE: Close = { code: 1009, reason: "the message is too large" };
-export const FAILED: Close = { code: 1011, reason: "the server failed" };
-export const MOVED: Close = { code: 1012, reason: "the object has moved; connect again" };
-export const STALE: Close = { code: 1012, reason: "the object must be loaded again; connect again" };
-export const UNAVAILABLE: Close = { code: 1013, reason: "the object is unavailable; try again later" };
+export const FAILED: Close = { code: 1011, reason: "the service has failed" };
+export const MOVED: Close = { code: 1012, reason: "the object is moving or restarting" };
+export const STALE: Close = { code: 1012, reason: "the object must be loaded again" };
+export const UNAVAILABLE: Close = { code: 1013, reason: "the service is unavailable or overloaded" };
 export const HELD: Close = { code: 1013, reason: "the object is held; try again later" };
 export const TOO_SLOW: Close = { code: 1013, reason: "the client reads too slowly" };
 export const TOO_FAST: Close = { code: 1013, reason: "too many of the client's messages wait" };
 export const SILENT: Close = { code: 1013, reason: "the client has not answered a ping" };
 export const NOT_FOUND: Close = { code: 4404, reason: "the object does not exist" };
 export const DELETED: Close = { code: 4410, reason: "the object was deleted" };
-export const NOT_ROUTED: Close = { code: 4421, reason: "the request was not routed by its key; set the flag --key" };
-export const UNSAVABLE: Close = { code: 4422, reason: "a change cannot be stored" };
+export const NOT_ROUTED: Close = {
+  code: 4421,
+  reason: "the request was not routed by its key; give `up` or `dev` the flag --key, or set route.key",
+};
+export const UNSAVABLE: Close = { code: 4422, reason: "the change cannot be saved" };
 
 /** A close that the application asks for. It is checked now, because the socket is closed only later. */
 export function closeWith(code: number, reason: string): Close {
@@ -59,6 +62,12 @@ export function closeFor(error: unknown): Close {
 /** The close for an error of `load`. Only there does `NotFound` mean the instance's own object. */
 export function closeForLoad(error: unknown): Close {
   return hasCode(error, "NOT_FOUND") ? NOT_FOUND : closeFor(error);
+}
+
+/** The close for an error of a save. Unless that may pass, the same save would fail again. */
+export function closeForSave(error: unknown): Close {
+  const close = closeFor(error);
+  return close === FAILED || close.code === REJECTED_CODE ? UNSAVABLE : close;
 }
 
 /** Whether `close` reports a failure. A refusal or a move is none. */

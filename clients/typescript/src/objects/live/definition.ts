@@ -17,6 +17,7 @@ const HANDLERS = ["load", "save", "reload", "connect", "message", "disconnect", 
 const OPTIONS: string[] = [...HANDLERS, "updates", "mustExist", "saveDelayMs", "idleMs", "maxMessageBytes", "retryMs"];
 const UPDATE_HANDLERS = ["create", "apply", "snapshot", "isComplete"] as const;
 const MAX_MESSAGE_BYTES = 1024 * 1024 * 1024;
+export const DEFAULTS = { idleMs: 5000, retryMs: 30_000, maxMessageBytes: 512 * 1024 };
 
 export type AnyLiveOptions = Partial<LiveDocumentOptions<unknown, AnyEntries>>;
 /** The options, with their defaults. */
@@ -84,8 +85,8 @@ function settingsIn(options: AnyLiveOptions): Settings {
 
   if (options.updates !== undefined) checkUpdates(options.updates);
 
-  const { mustExist = false, saveDelayMs, idleMs = 5000, retryMs = 30_000 } = options;
-  const { maxMessageBytes = options.updates ? MAX_UPDATE_BYTES : 512 * 1024 } = options;
+  const { mustExist = false, saveDelayMs, idleMs = DEFAULTS.idleMs, retryMs = DEFAULTS.retryMs } = options;
+  const { maxMessageBytes = options.updates ? MAX_UPDATE_BYTES : DEFAULTS.maxMessageBytes } = options;
   if (typeof mustExist !== "boolean") refuse("mustExist", mustExist, "true or false");
   checkUpTo("idleMs", idleMs, MAX_DELAY_MS, 0);
   checkUpTo("maxMessageBytes", maxMessageBytes, MAX_MESSAGE_BYTES);

@@ -14,7 +14,7 @@ import type { Instance } from "./instance.js";
 import type { Reporter } from "./reporter.js";
 
 /** A load lets other work run after it has applied updates for this long. */
-const SLICE_MS = 20;
+export const SLICE_MS = 20;
 
 export class Document {
   /** It is unset until the stored updates have been applied. */

@@ -31,9 +31,9 @@ import { Saver } from "./saver.js";
 import { Deadline } from "./ticker.js";
 
 /** After its end, an instance waits this long for its last handlers, and then as long for its clean-ups. */
-const WIND_DOWN_MS = 1000;
+export const WIND_DOWN_MS = 1000;
 /** Outside a hand-over, an orderly end may take this much longer than a save's retries. */
-const STOP_SECONDS = 30;
+export const STOP_SECONDS = 30;
 /** How often an unused instance looks whether its document's chores are done. */
 const CHORES_POLL_MS = 50;
 
@@ -529,7 +529,8 @@ export class Instance implements Live, Observer, Resident {
   async #finish(): Promise<void> {
     // Rooms come and go, and the rows of those that have gone would fill the cache.
     this.#object.unpinAndEvict();
-    this.#controller?.abort();
+    const controller = this.#controller;
+    if (controller) this.#runCleanUp(() => controller.abort());
 
     if (this.#members.size > 0) {
       const disconnected = this.#until(() => this.#members.size === 0);
@@ -551,12 +552,19 @@ export class Instance implements Live, Observer, Resident {
 
   async #cleanUp(cleanUp: () => unknown): Promise<void> {
     try {
-      this.heartbeat.sendIfOverdue();
-      await cleanUp();
+      await this.#runCleanUp(cleanUp);
       this.#registry.reporter.stepEnded(this.key, "a clean-up");
     } catch (error) {
       this.report("a clean-up", { error: readable(error), close: FAILED });
     }
+  }
+
+  /** Like `runAs`. The instance's lifetime is over by now, so each clean-up has one of its own. */
+  #runCleanUp<T>(cleanUp: () => T): T {
+    const { address, shard } = this.#object;
+    const { kind, key } = address;
+    this.heartbeat.sendIfOverdue();
+    return shard.context.watch.run({ kind, key, name: "a clean-up", role: "live" }, cleanUp);
   }
 
   #clearTimer(): void {

@@ -7,7 +7,7 @@
 
 import type { Committed } from "../owner/object.js";
 
-const MAX_FOREIGN_PARTS = 256;
+export const MAX_FOREIGN_PARTS = 256;
 const STATE = "state";
 
 export class Parts {

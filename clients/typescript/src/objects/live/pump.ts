@@ -12,7 +12,7 @@ import { type Burst, type Item, MAX_OUTPUT_BYTES, Outbox } from "./outbox.js";
 import { SLOWEST_BYTES_PER_SECOND, type Socket } from "./sockets.js";
 import type { Ticker, Ticking } from "./ticker.js";
 
-const WRITE_SECONDS = 30;
+export const WRITE_SECONDS = 30;
 
 /** What a pump needs of its connection. */
 export interface PumpOwner {

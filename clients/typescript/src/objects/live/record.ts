@@ -72,7 +72,7 @@ function described({ close, failure, wasUnused }: Ending): InstanceEnd {
   if (failure && isFailure(failure.close)) {
     return { cause: "failed", step: NAMES[failure.step], error: summaryOf(failure.error) };
   }
-  if (failure) return { cause: "refused" };
+  if (failure && failure.close !== MOVED) return { cause: "refused" };
   if (close === DELETED) return { cause: "deleted" };
   if (close === STALE) return { cause: "stale" };
   return { cause: wasUnused ? "idle" : "moved" };

@@ -14,8 +14,8 @@ import type { HandlerName } from "./handler-run.js";
 import type { LiveRecord } from "./record.js";
 
 const SNAPSHOT_SKIPPED = "a snapshot is skipped, so the document's log goes on growing";
-const MAX_LINES = 10;
-const WINDOW_MS = 10_000;
+export const MAX_LINES = 10;
+export const WINDOW_MS = 10_000;
 
 const SAVE_ADVICE = "refuse such a change in message, or lower maxMessageBytes";
 const OBSOLETE_ADVICE = "to keep it, add reload, or let that turn only publish to the handler event";

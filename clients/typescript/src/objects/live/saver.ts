@@ -22,7 +22,7 @@ import { partName } from "../owner/writes.js";
 import { UPDATES_LOG } from "../updates/format.js";
 import type { Change } from "../wire.js";
 import type { LiveConnection } from "./api.js";
-import { closeFor, closeForLoad, DELETED, FAILED, isFailure, MOVED, STALE, UNSAVABLE } from "./closing.js";
+import { closeFor, closeForLoad, closeForSave, DELETED, isFailure, MOVED, STALE } from "./closing.js";
 import { Document } from "./document.js";
 import type { Instance } from "./instance.js";
 import { Parts, partsOf } from "./parts.js";
@@ -30,7 +30,7 @@ import type { Registry } from "./registry.js";
 import type { Failure, Step } from "./reporter.js";
 import { Deadline } from "./ticker.js";
 
-const RETRY_PAUSE_MS = 200;
+export const RETRY_PAUSE_MS = 200;
 const UPDATES_PART = partName("log", UPDATES_LOG);
 
 export class Saver {
@@ -240,8 +240,7 @@ export class Saver {
       }
     } catch (thrown) {
       const error = readable(thrown);
-      const close = closeFor(error);
-      this.#fail(step, { error, close: step === "save" && close === FAILED ? UNSAVABLE : close });
+      this.#fail(step, { error, close: step === "save" ? closeForSave(error) : closeFor(error) });
     } finally {
       this.#authorsOfSave = undefined;
       this.#leaveTurn();
@@ -326,9 +325,10 @@ export class Saver {
       const result = instance.runAs("save", () => inBlock(instance.held, () => settings.save?.(draft, instance.model)));
       if (isThenable(result)) throw new TypeError("it returned a promise, but must be synchronous");
       return draft.finish();
-    } catch (error) {
+    } catch (thrown) {
       draft.close();
-      this.#fail("save", { error: readable(error), close: UNSAVABLE });
+      const error = readable(thrown);
+      this.#fail("save", { error, close: closeForSave(error) });
       return undefined;
     }
   }
@@ -395,12 +395,15 @@ export class Saver {
 
   #fail(step: Step, failure: Failure): void {
     const { close } = failure;
-    if (isFailure(close)) this.#registry.backOff.noteFailure(this.#instance.key);
+    // The application's code may fail with another shard's move. The clients then return to this process at once.
+    const hasMoved = close === MOVED && (this.#isClosed || !this.#instance.held.admits);
+    const hasShardStayed = close === MOVED && !hasMoved;
+    if (isFailure(close) || hasShardStayed) this.#registry.backOff.noteFailure(this.#instance.key);
     this.#instance.report(step, failure);
 
     // A turn that `close` has cancelled says nothing about why the instance ends.
     if (this.#isClosed) return;
-    this.#instance.end(close, close === MOVED ? undefined : { ...failure, step, authors: this.#authorsOfSave });
+    this.#instance.end(close, hasMoved ? undefined : { ...failure, step, authors: this.#authorsOfSave });
   }
 }
 

@@ -8,7 +8,7 @@ import { unscoped } from "../../core/scope.js";
 
 const TICK_MS = 1000;
 /** How long a load, a reload, a connection's handler or the promise of its value may take. */
-const HANDLER_SECONDS = 30;
+export const HANDLER_SECONDS = 30;
 
 export interface Ticking {
   /** Called once a second. */

@@ -13,9 +13,9 @@ import type { LiveData, LiveSocket } from "./api.js";
 import type { Message } from "./outbox.js";
 import { SLOWEST_BYTES_PER_SECOND, type Socket } from "./sockets.js";
 
-const PING_SECONDS = 15;
+export const PING_SECONDS = 15;
 /** A client on `ws` that gets a message and the close together is closing before its microtasks can answer. */
-const CLOSE_PAUSE_MS = 100;
+export const CLOSE_PAUSE_MS = 100;
 /**
  * `ws` gets no further message while this much is unwritten, because it shows no progress within one write. The system
  * frees its buffer in steps of about this size, so a smaller write would have too short a deadline for a slow reader.

@@ -14,7 +14,7 @@ import type { CachedObject, Row } from "./object.js";
 import type { Job } from "./scheduler.js";
 
 /** If a turn has run this long when another joins the queue behind it, a warning is logged. */
-const LONG_TURN_MS = 10_000;
+export const LONG_TURN_MS = 10_000;
 /**
  * When a load or commit fails because the database is unavailable, the queued turns that have waited for this fraction
  * of the store's timeout fail too. It is below 1, to include the turns that arrived just after that request was sent.

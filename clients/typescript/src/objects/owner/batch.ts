@@ -18,14 +18,14 @@ import type { Row } from "./object.js";
 import { refusalFor } from "./verdicts.js";
 import type { Writes } from "./writes.js";
 
-const MAX_RUNS = 256;
+export const MAX_RUNS = 256;
 /** A batch blocks the event loop, so it takes no further run after this long. */
-const MAX_RUNNING_MS = 10;
+export const MAX_RUNNING_MS = 10;
 /**
  * The limit on the total length of a batch's outcomes. With it, a commit fits into one line of the protocol, even if
  * every character must be escaped.
  */
-const MAX_OUTCOMES_LENGTH = 2 * 1024 * 1024;
+export const MAX_OUTCOMES_LENGTH = 2 * 1024 * 1024;
 
 /** One run in the batch. */
 interface Part {

@@ -13,7 +13,7 @@ import type { LiveCounts } from "./metrics.js";
 
 const REPORT_EVERY_MS = 1000;
 /** The most errors of one step in one report. */
-const MAX_ERRORS = 5;
+export const MAX_ERRORS = 5;
 const MAX_OBJECTS_IN_LINE = 1000;
 const MAX_KEY_LENGTH = 1024;
 

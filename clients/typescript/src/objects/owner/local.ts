@@ -24,7 +24,7 @@ import type { TurnCounts } from "./metrics.js";
 import type { CachedObject, Row } from "./object.js";
 import { type View, watchStates } from "./watch.js";
 
-const MAX_WAITING_TURNS = 1024;
+export const MAX_WAITING_TURNS = 1024;
 
 export class LocalKind<T> implements Objects<T> {
   readonly context: OwnerContext;

@@ -9,7 +9,7 @@ import { Attempt } from "./attempt.js";
 import type { OwnerContext } from "./context.js";
 import type { LocalKind } from "./local.js";
 
-const MAX_TASKS = 1024;
+export const MAX_TASKS = 1024;
 const STOPS: Record<StopAttempt["why"], string> = {
   replaced: "it was cancelled or replaced",
   timeout: "it has timed out",

@@ -5,7 +5,7 @@ import { ObjectError, Rejected } from "../errors.js";
 import type { Refusal, Verdict } from "../wire.js";
 import { evidenceOf } from "./evidence.js";
 
-const MAX_MESSAGE_LENGTH = 2000;
+export const MAX_MESSAGE_LENGTH = 2000;
 
 /** The verdict for a function that has returned. `result` is JSON text. */
 export function returned(result: string): Verdict {

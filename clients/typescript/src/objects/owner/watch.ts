@@ -10,7 +10,7 @@ import { hasCode } from "../errors.js";
 import { isSame } from "../values/encoding.js";
 import type { CachedObject, Row } from "./object.js";
 
-const LOAD_AGAIN_AFTER_MS = 250;
+export const LOAD_AGAIN_AFTER_MS = 200;
 
 /** What a watcher gets of the object's present row. */
 export type View<V> = (object: CachedObject, row: Row) => V;

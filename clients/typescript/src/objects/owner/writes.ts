@@ -9,9 +9,9 @@ import { ObjectError } from "../errors.js";
 import type { Change, Collection, EntryChanges, NewOutput, Position, Send } from "../wire.js";
 
 export const MAX_ENTRY_CHANGES = 10_000;
-const MAX_SENDS = 1000;
-const MAX_BYTES = 4 * 1024 * 1024;
-const MAX_LOGS = 100;
+export const MAX_SENDS = 1000;
+export const MAX_BYTES = 4 * 1024 * 1024;
+export const MAX_LOGS = 100;
 /** The output of a task counts as this many changes of entries. */
 const ENTRIES_PER_OUTPUT = 2;
 

@@ -12,7 +12,7 @@ export const MAX_UPDATE_BYTES = 64 * 1024 * 1024;
 export const PART_BYTES = 512 * 1024;
 const LENGTH_BYTES = 4;
 /** Reading and applying an update takes about as long as for this many more bytes of a snapshot. */
-const UPDATE_OVERHEAD = 384;
+export const UPDATE_OVERHEAD = 384;
 
 export interface Part {
   /** Its share of the batch, in base64. */

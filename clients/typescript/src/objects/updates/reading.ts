@@ -6,7 +6,7 @@ import { checkPart } from "./format.js";
 import { Replay } from "./replay.js";
 
 const PAGE_ENTRIES = 1000;
-const MAX_ATTEMPTS = 10;
+export const MAX_ATTEMPTS = 10;
 
 type Reader = Pick<EntryReader<number, unknown>, "get" | "page">;
 

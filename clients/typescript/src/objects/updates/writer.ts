@@ -12,12 +12,12 @@ import type { Log } from "../definitions/turn.js";
 import { frame, MAX_UPDATE_BYTES, makePart, PART_BYTES, weightOf } from "./format.js";
 import type { Replay, Span } from "./replay.js";
 
-const PARTS_AHEAD = 4;
+export const PARTS_AHEAD = 4;
 /** Edits may wait for one chore, so that is smaller. */
-const PARTS_OF_CHORE = 2;
-const DELETES_OF_CHORE = 2000;
+export const PARTS_OF_CHORE = 2;
+export const DELETES_OF_CHORE = 2000;
 /** A snapshot is tried whenever the log's weight has grown by a quarter, and by at least this much. */
-const MIN_GROWTH = 16 * 1024;
+export const MIN_GROWTH = 16 * 1024;
 /** It is stored if the log weighs this many times as much. */
 const WORTHWHILE = 1.5;
 

@@ -16,9 +16,9 @@ import { fromJson, fromJsonWithBytes, toJson, toJsonWithBytes } from "./json.js"
 import { canonical, findUnknown, type Node, outline, walk } from "./outline.js";
 import { checkReadBack } from "./stripped.js";
 
-const MAX_STATE_BYTES = 4 * 1024 * 1024;
-const MAX_VALUE_BYTES = 1024 * 1024;
-const MAX_REFUSAL_BYTES = 512 * 1024;
+export const MAX_STATE_BYTES = 4 * 1024 * 1024;
+export const MAX_VALUE_BYTES = 1024 * 1024;
+export const MAX_REFUSAL_BYTES = 512 * 1024;
 const YEAR_10000_MS = Date.UTC(10_000, 0);
 const MAX_NAMED_FIELDS = 8;
 
