@@ -55,6 +55,11 @@ pub(crate) struct Wait {
 impl Wait {
     /// Ready if a step may begin now.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        // Tests may run one paused runtime after another on a thread. A rest from an earlier one can end far ahead.
+        if REST_END.get().is_some_and(|end| end > Instant::now() + REST) {
+            REST_END.set(None);
+        }
+
         if let Some(end) = REST_END.get() {
             // Only the timer ends a rest, and not the clock. A timer that has fired shows that tokio has looked at its
             // sockets too, also if the process had no core for the whole rest.
@@ -110,6 +115,18 @@ mod tests {
 
         let seen = steps.join_all().await;
         assert!(seen[0] < seen[2], "{seen:?}");
+    }
+
+    #[test]
+    fn a_rest_does_not_outlast_the_paused_runtime_in_which_it_began() {
+        let paused = || tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+        paused().block_on(async {
+            tokio::time::sleep(Duration::from_secs(3600)).await;
+            super::count_step(super::REST_AFTER);
+        });
+
+        let waited = paused().block_on(async { tokio::time::timeout(2 * super::REST, super::before(())).await });
+        assert_eq!(waited, Ok(()));
     }
 
     #[test]
