@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 /// The most errors of one step in one report.
-const MAX_ERRORS: usize = 5;
+pub(crate) const MAX_ERRORS: usize = 5;
 
 /// How the blocks of a kind, or one step of its live objects, have ended since the last report.
 #[derive(Default)]

@@ -23,9 +23,9 @@ use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
-const MAX_WAITING_TURNS: usize = 1024;
+pub(crate) const MAX_WAITING_TURNS: usize = 1024;
 /// A turn that has run this long is logged when another has to wait for it.
-const LONG_TURN: Duration = Duration::from_secs(10);
+pub(crate) const LONG_TURN: Duration = Duration::from_secs(10);
 /// When a load or a commit fails because the database is unavailable, a queued turn fails too if it has already waited
 /// for this fraction of `store_timeout`. The fraction is below 1, to include the turns that arrived just after the
 /// failed request began.

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 /// How long a watcher waits before it loads its object again.
-const RELOAD_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const RELOAD_PAUSE: Duration = Duration::from_millis(200);
 /// If an object has more watchers than this, the `Pacer` wakes them one at a time after each change.
 pub(crate) const MAX_UNPACED: usize = 16;
 

@@ -17,8 +17,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
 /// What a feed keeps of its last answers, for followers that are a little behind.
-const KEPT_PAGES: usize = 32;
-const KEPT_BYTES: usize = 4 << 20;
+pub(crate) const KEPT_PAGES: usize = 32;
+pub(crate) const KEPT_BYTES: usize = 4 << 20;
 
 /// Where a follower begins.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

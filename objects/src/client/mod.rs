@@ -4,8 +4,8 @@
 //! entries.
 
 mod call;
-mod feeds;
-mod follow;
+pub(crate) mod feeds;
+pub(crate) mod follow;
 mod output;
 mod remote;
 mod watch;
@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Calls and reads any object, wherever its shard is. Cheap to clone; use it as your web framework's state.
 ///

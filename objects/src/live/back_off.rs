@@ -6,10 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+pub(crate) const FIRST_PAUSE: Duration = Duration::from_millis(250);
+pub(crate) const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// A key's failures are forgotten this long after the last of them.
-const REMEMBER_FAILURES: Duration = Duration::from_secs(30);
+pub(crate) const REMEMBER_FAILURES: Duration = Duration::from_secs(30);
+/// Beyond this many failing keys, those whose last failure is the oldest are forgotten sooner.
+pub(crate) const MAX_KEYS: usize = 10_000;
 
 struct Failures {
     count: u32,
@@ -33,6 +35,9 @@ impl BackOff {
         let mut failures = self.recent_failures();
         let earlier = failures.remove(key).map_or(0, |it| it.count);
         failures.insert(key.into(), Failures { count: earlier.saturating_add(1), last: Instant::now() });
+        if failures.len() > MAX_KEYS {
+            failures.pop_front();
+        }
     }
 
     fn recent_failures(&self) -> MutexGuard<'_, LinkedHashMap<Arc<str>, Failures>> {
@@ -41,5 +46,19 @@ impl BackOff {
             failures.pop_front();
         }
         failures
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn beyond_the_bound_of_failing_keys_the_one_that_failed_first_is_forgotten() {
+        let back_off = BackOff::default();
+        for key in 0..=MAX_KEYS {
+            back_off.note_failure(&key.to_string());
+        }
+        assert_eq!(["0", "1"].map(|key| back_off.pause_of(key)), [Duration::ZERO, FIRST_PAUSE]);
     }
 }

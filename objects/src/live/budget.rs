@@ -11,14 +11,14 @@ use tokio::sync::{self, Notify};
 use tokio::time::timeout;
 
 /// The most bytes of messages that share a save. A larger message has a save to itself.
-const BUDGET_BYTES: usize = 256 << 10;
+pub(crate) const BUDGET_BYTES: usize = 256 << 10;
 /// A turn may have 1,000 sends and events. This leaves eight for each message.
-const MAX_MESSAGES: usize = 125;
+pub(crate) const MAX_MESSAGES: usize = 125;
 const LEAST_SHARE_BYTES: usize = BUDGET_BYTES / MAX_MESSAGES;
 /// Messages above this size are handled one at a time.
-const LARGE_BYTES: usize = BUDGET_BYTES / 2;
+pub(crate) const LARGE_BYTES: usize = BUDGET_BYTES / 2;
 /// A handler that has run this long gives its share back, so that it holds up no other connection.
-const SLOW_HANDLER: Duration = Duration::from_millis(500);
+pub(crate) const SLOW_HANDLER: Duration = Duration::from_millis(500);
 
 /// The shares that are taken. Slow handlers may bring their sum above the budget.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use leasehold_shards::Lease;
 use std::sync::Arc;
 
 /// A WebSocket's close frame has room for a reason of this size.
-const MAX_REASON_BYTES: usize = 123;
+pub(crate) const MAX_REASON_BYTES: usize = 123;
 
 /// How a connection was closed. After 1009 or a code from 4000, a client should not connect again.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,47 +37,50 @@ impl Close {
         Self::new(1000, "")
     }
 
-    pub(super) fn unreadable() -> Self {
+    pub(crate) fn unreadable() -> Self {
         Self::new(1002, "the socket cannot be read")
     }
 
-    pub(super) fn failed() -> Self {
+    pub(crate) fn failed() -> Self {
         Self::new(1011, "the service has failed")
     }
 
-    pub(super) fn moved() -> Self {
-        Self::new(1012, "the object is moving or loading again")
+    pub(crate) fn moved() -> Self {
+        Self::new(1012, "the object is moving or restarting")
     }
 
-    /// A client need not tell a model that is loaded again from one that moves.
-    pub(super) fn stale() -> Self {
-        Self::moved()
+    pub(crate) fn stale() -> Self {
+        Self::new(1012, "the object must be loaded again")
     }
 
-    fn unavailable() -> Self {
-        Self::new(1013, "the service is busy, or its database is away")
+    pub(crate) fn unavailable() -> Self {
+        Self::new(1013, "the service is unavailable or overloaded")
     }
 
-    fn not_found() -> Self {
+    pub(crate) fn held() -> Self {
+        Self::new(1013, "the object is held; try again later")
+    }
+
+    pub(crate) fn not_found() -> Self {
         Self::new(4404, "the object does not exist")
     }
 
-    fn deleted() -> Self {
+    pub(crate) fn deleted() -> Self {
         Self::new(4410, "the object was deleted")
     }
 
-    fn not_routed() -> Self {
-        Self::new(4421, "the request has no key; start `up` or `dev` with --key, and a pattern that fits this path")
+    pub(crate) fn not_routed() -> Self {
+        Self::new(4421, "the request was not routed by its key; give `up` or `dev` the flag --key, or set route.key")
     }
 
-    pub(super) fn unsavable() -> Self {
+    pub(crate) fn unsavable() -> Self {
         Self::new(4422, "the change cannot be saved")
     }
 }
 
 /// A limit that closes one connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Limit {
+pub(crate) enum Limit {
     TooLarge,
     TooSlow,
     Silent,
@@ -87,7 +90,8 @@ impl Limit {
     pub fn close(self) -> Close {
         match self {
             Self::TooLarge => Close::new(1009, "the message is too large"),
-            Self::TooSlow | Self::Silent => Close::new(1013, "the connection is too slow, or silent"),
+            Self::TooSlow => Close::new(1013, "the client reads too slowly"),
+            Self::Silent => Close::new(1013, "the client has not answered a ping"),
         }
     }
 }
@@ -114,14 +118,14 @@ pub(super) enum Cause {
 
 /// Why an instance ends, or a step has failed.
 #[derive(Debug, Clone)]
-pub(super) struct End {
-    pub cause: Cause,
+pub(crate) struct End {
+    pub(super) cause: Cause,
     /// What connections are told. It has no internal text.
     pub close: Close,
     /// What a route gets whose function has not run.
     pub error: Box<Error>,
     /// The step that has ended so, if any.
-    pub step: Option<Step>,
+    pub(super) step: Option<Step>,
     /// The error of the user's code, with its causes and its location.
     evidence: Option<Arc<ErrorReport>>,
 }
@@ -139,7 +143,7 @@ impl End {
         Self::new(Cause::Moved, Close::moved(), Error::Unreachable(format!("{lease} is leaving this process")))
     }
 
-    pub fn obsolete(conflict: Conflict) -> Self {
+    pub(super) fn obsolete(conflict: Conflict) -> Self {
         let error = Error::Unreachable(conflict.to_string());
         Self::new(Cause::Obsolete(conflict), Close::stale(), error)
     }
@@ -159,7 +163,7 @@ impl End {
 
     /// The key's live instance is held. That was logged when the hold began, so this is no failure.
     pub fn held(error: Error) -> Self {
-        Self::new(Cause::Refused, Close::new(1013, "the object has stopped processes, and is held"), error)
+        Self::new(Cause::Refused, Close::held(), error)
     }
 
     pub fn invalid_key(error: Error) -> Self {
@@ -185,20 +189,24 @@ impl End {
     }
 
     /// The end after `step` has failed.
-    pub fn of_step(step: Step, raised: &MethodError) -> Self {
+    pub(super) fn of_step(step: Step, raised: &MethodError) -> Self {
         let error = raised.to_error();
+        let original = raised.original().clone();
         // A `?` turns a `NotFound` into the user's error of that name.
         let is_not_found = matches!(&error, Error::NotFound(_))
             || matches!(&error, Error::MethodError { name, .. } if name == "NOT_FOUND");
         // In any step but the load, what was not found is another object.
         let end = if step == Step::Load && is_not_found {
-            Self::new(Cause::Refused, Close::not_found(), error)
+            Self::new(Cause::Refused, Close::not_found(), original)
         } else if step == Step::Save {
-            Self::of_save(error)
+            Self::of_save(original)
+        } else if matches!(step, Step::Event | Step::Run | Step::CleanUp) {
+            // No client has asked for these steps, so none of their errors is a refusal.
+            Self::new(Cause::Failed, Close::failed(), original)
         } else {
-            Self::of(error)
+            Self::of(original)
         };
-        Self { evidence: Some(Arc::new(evidence_of(raised))), ..end.in_step(step) }
+        Self { error: Box::new(error), evidence: Some(Arc::new(evidence_of(raised))), ..end.in_step(step) }
     }
 
     /// The end after a save has failed. Unless a move or the database is the cause, the same save would fail again.
@@ -210,7 +218,7 @@ impl End {
         Self { cause: Cause::Unsavable, close: Close::unsavable(), ..end }
     }
 
-    pub fn in_step(self, step: Step) -> Self {
+    pub(super) fn in_step(self, step: Step) -> Self {
         Self { step: Some(step), ..self }
     }
 

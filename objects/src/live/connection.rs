@@ -20,7 +20,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 /// How long a running handler may go on after its instance has ended.
-const WIND_DOWN: Duration = Duration::from_secs(1);
+pub(crate) const WIND_DOWN: Duration = Duration::from_secs(1);
 /// The runtime's other tasks get a turn whenever a connection's handlers have run for this long in all.
 const YIELD_AFTER: Duration = Duration::from_millis(50);
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// A load lets other tasks run after it has applied updates for this long.
-const SLICE: Duration = Duration::from_millis(20);
+pub(crate) const SLICE: Duration = Duration::from_millis(20);
 
 /// A model that is made from updates, such as a document of Yrs, Automerge or Loro. Leasehold stores them, so it needs no
 /// `save`. docs/build/documents.md is the guide.

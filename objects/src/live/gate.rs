@@ -15,7 +15,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
 /// Input waits while this much output is held.
-const MAX_HELD_BYTES: usize = 8 << 20;
+pub(crate) const MAX_HELD_BYTES: usize = 8 << 20;
 
 pub(super) enum Output {
     Send(Arc<Outbox>, Payload, Origin),

@@ -2,8 +2,11 @@
 //!
 //! An instance *stops* in order when it is unused, its shard is handed over, or its `event` or `run` fails. An obsolete one
 //! is ended by its saver. A failed turn, a delete or the end of the grace ends it at once, from any stage.
+//!
+//! The key's next instance begins only when the model of this one has been dropped.
 
 use super::closing::{Cause, End};
+use super::connection::WIND_DOWN;
 use super::handler::{Step, call, caught, code_of};
 use super::instance::Stage;
 use super::outbox::Outbox;
@@ -19,6 +22,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{AnyEntry, LeaseExt};
+use leasehold_objects_storage::ObjectId;
 use leasehold_objects_storage::strikes::Sort;
 use leasehold_shards::Lease;
 use std::convert::Infallible;
@@ -27,7 +31,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tokio::task::unconstrained;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The function of a route. It gets the instance, or why there is none.
 pub(super) type Use<L> = Box<dyn FnOnce(Result<&Instance<L>, Error>) + Send>;
@@ -72,32 +76,38 @@ pub(super) async fn serve<L: Live>(
     let mut loading = Loading { is_changed: false, shared: Arc::clone(&registry.shared) };
     let load = async {
         check_hold.await.map_err(End::held)?;
-        sleep(registry.back_off.pause_of(&key)).await;
+
+        // A hand-over waits for a load, so that no early message is lost. It does not wait for the pause before one.
+        let pause = registry.back_off.pause_of(&key);
+        if !pause.is_zero() && timeout(pause, lease.ending()).await.is_ok() {
+            return Err(End::moved(&lease));
+        }
 
         let load = pin!(saver.load::<L>(&mut loading, is_for_connection));
         let loaded = registry.kind.cache.polls.watch(code_of(&id, Step::Load.name()), load).await;
         loaded.map_err(|error| End::of_step(Step::Load, &error))?.ok_or_else(End::deleted)
     };
-    let loaded = within(&lease, lease.ending(), Box::pin(load)).await;
+    let loaded = within(&lease, Box::pin(load)).await;
     let loaded = loaded.unwrap_or_else(|panic| Err(End::of_step(Step::Load, &panic)));
     registry.reporter.step_ended(&key, Step::Load, loaded.as_ref().err());
     let (model, document) = match loaded {
         Ok(loaded) => loaded,
         Err(end) => {
             let end = end.in_step(Step::Load);
-            for arrival in registry.remove(&key, &end, arrivals) {
+            registry.note_end(&key, &end, &lease);
+            for arrival in registry.remove(&key, arrivals) {
                 // A route's function may import a deleted document, so it gets an instance of its own.
                 if end.cause == Cause::Deleted && !arrival.is_connection() {
-                    clean_up(&registry, &key, || registry.admit(&key, arrival));
+                    clean_up(&registry, &id, || registry.admit(&key, arrival));
                 } else {
-                    clean_up(&registry, &key, || arrival.refuse(&end));
+                    clean_up(&registry, &id, || arrival.refuse(&end));
                 }
             }
             return;
         }
     };
 
-    let instance = Instance::new(Arc::clone(&registry), id, lease.clone(), model, document);
+    let instance = Instance::new(Arc::clone(&registry), id.clone(), lease.clone(), model, document);
     if loading.is_changed {
         instance.gate.changed();
     }
@@ -107,49 +117,55 @@ pub(super) async fn serve<L: Live>(
     registry.reporter.record.count(&key, |it| it.instances += 1);
 
     let life = holding_shard(live(&saver, &mut attended, &mut arrivals));
-    let lived = within(&lease, lease.half_the_grace(), Box::pin(life)).await;
+    let lived = within(&lease, Box::pin(life)).await;
     let Err(end) = lived.unwrap_or_else(|panic| Err(clean_up_failed(&registry, &key, &panic)));
     instance.enter(Stage::Ended(end.clone()));
     instance.gate.shut(&end.close);
     instance.close_all(&end.close);
     saver.close();
-    drop(entry);
+    registry.note_end(&key, &end, &lease);
 
-    // Those who have arrived meanwhile get the next instance. The handlers that are left do not delay it.
-    for arrival in registry.remove(&key, &end, arrivals) {
-        clean_up(&registry, &key, || registry.admit(&key, arrival));
+    // A hand-over waits for the model's `Drop`, but not for the handlers that an abrupt end has left.
+    let mut entry = Some(entry);
+    let mut first_waiting = None;
+    if !attended.all.is_empty() {
+        entry = None;
+        first_waiting = attended.wind_down(&mut arrivals).await;
     }
-    attended.finish().await;
-    drop(attended);
+
+    clean_up(&registry, &id, || drop(attended));
     registry.instances.dec();
     registry.reporter.record.count(&key, |it| it.instances -= 1);
-    clean_up(&registry, &key, || drop(instance));
+    clean_up(&registry, &id, || drop(instance));
+    drop(entry);
+
+    // Those who have arrived meanwhile get the next instance.
+    for arrival in first_waiting.into_iter().chain(registry.remove(&key, arrivals)) {
+        clean_up(&registry, &id, || registry.admit(&key, arrival));
+    }
 }
 
-/// Runs `work` until `deadline`, and only while the lease is valid. The outer error is a panic in a `Drop` of the user's.
-async fn within<T>(
-    lease: &Lease,
-    deadline: impl Future<Output = ()>,
-    work: BoxFuture<'_, Result<T, End>>,
-) -> Result<Result<T, End>, MethodError> {
+/// Runs `work` while the lease is valid, and for half the grace of a hand-over. The outer error is a panic in a `Drop` of
+/// the user's.
+async fn within<T>(lease: &Lease, work: BoxFuture<'_, Result<T, End>>) -> Result<Result<T, End>, MethodError> {
     caught(async {
         tokio::select! {
             biased;
-            () = deadline => Ok(Err(End::moved(lease))),
+            () = lease.half_the_grace() => Ok(Err(End::moved(lease))),
             ended = lease.guard(work) => Ok(ended.unwrap_or_else(|_| Err(End::moved(lease)))),
         }
     })
     .await
 }
 
-/// Runs `work`, which may drop values of the user's.
-fn clean_up<L: Live>(registry: &Registry<L>, key: &str, work: impl FnOnce()) {
+/// Runs `work`, which may drop values of the user's. If it blocks, that is known as the work of this instance.
+fn clean_up<L: Live>(registry: &Registry<L>, id: &ObjectId, work: impl FnOnce()) {
     let ran = call(|| {
-        work();
+        registry.kind.cache.polls.run(&code_of(id, Step::CleanUp.name()), work);
         Ok(())
     });
     if let Err(panic) = ran {
-        clean_up_failed(registry, key, &panic);
+        clean_up_failed(registry, &id.key, &panic);
     }
 }
 
@@ -238,7 +254,13 @@ impl<L: Live> Attended<'_, L> {
             tokio::select! {
                 biased;
                 end = instance.until(Stage::end) => return end,
-                () = instance.lease.ending() => return End::moved(&instance.lease),
+                () = instance.lease.ending() => {
+                    // Those who came before the hand-over, for example during the load, are still served.
+                    while let Ok(arrival) = arrivals.try_recv() {
+                        self.add(saver, arrival);
+                    }
+                    return End::moved(&instance.lease);
+                }
                 Some(arrival) = arrivals.recv() => self.add(saver, arrival),
                 Some(()) = self.all.next() => {}
                 () = idle(instance), if is_unused => return End::unused(),
@@ -249,7 +271,7 @@ impl<L: Live> Attended<'_, L> {
     fn add(&mut self, saver: &Saver, arrival: Arrival<L>) {
         let instance = self.instance;
         if arrival.is_connection() && saver.refuses_connections() {
-            return clean_up(&instance.registry, instance.key(), || arrival.refuse(&End::deleted()));
+            return clean_up(&instance.registry, &instance.id, || arrival.refuse(&End::deleted()));
         }
 
         // Handlers have their own errors. What is left to panic is the `Drop` of a peer, or of a route's result.
@@ -271,6 +293,22 @@ impl<L: Live> Attended<'_, L> {
             biased;
             never = handlers => never,
             done = work => done,
+        }
+    }
+
+    /// Lets the last handlers run after an abrupt end. They borrow the model, so they keep the next instance waiting.
+    ///
+    /// A running handler has [`WIND_DOWN`], and its `disconnect` as long again. After that, this returns the first arrival,
+    /// and the caller drops the handlers that are left.
+    async fn wind_down(&mut self, arrivals: &mut Arrivals<L>) -> Option<Arrival<L>> {
+        let first_waiting = async {
+            sleep(2 * WIND_DOWN).await;
+            arrivals.recv().await
+        };
+        tokio::select! {
+            biased;
+            () = self.finish() => None,
+            Some(arrival) = first_waiting => Some(arrival),
         }
     }
 
@@ -303,11 +341,27 @@ async fn attend<L: Live>(instance: &Instance<L>, arrival: Arrival<L>, has_input:
         Arrival::Connect { outbox, input, .. } if outbox.is_closed() && input.is_empty() => {}
         Arrival::Connect { outbox, peer, input } => {
             let connection = instance.add(outbox, peer);
-            instance.registry.connections.inc();
-            instance.registry.reporter.record.count(instance.key(), |it| it.connections += 1);
+            let _counted = CountedConnection::new(instance);
             connection.serve(instance, input, has_input).await;
-            instance.registry.connections.dec();
-            instance.registry.reporter.record.count(instance.key(), |it| it.connections -= 1);
         }
+    }
+}
+
+/// Counts a connection in the metrics and on the page, until its handlers have ended or are dropped.
+struct CountedConnection<'a, L: Live>(&'a Instance<L>);
+
+impl<'a, L: Live> CountedConnection<'a, L> {
+    fn new(instance: &'a Instance<L>) -> Self {
+        instance.registry.connections.inc();
+        instance.registry.reporter.record.count(instance.key(), |it| it.connections += 1);
+        Self(instance)
+    }
+}
+
+impl<L: Live> Drop for CountedConnection<'_, L> {
+    fn drop(&mut self) {
+        let instance = self.0;
+        instance.registry.connections.dec();
+        instance.registry.reporter.record.count(instance.key(), |it| it.connections -= 1);
     }
 }

@@ -16,27 +16,27 @@
 //! | `outbox`, `subscription`, `pump`, `sockets` | Carry messages between the instance and one client |
 //! | `closing`, `reporter`, `record` | Name why something ends, log it, and show it to operators |
 
-mod back_off;
-mod budget;
-mod closing;
-mod connection;
-mod document;
-mod gate;
+pub(crate) mod back_off;
+pub(crate) mod budget;
+pub(crate) mod closing;
+pub(crate) mod connection;
+pub(crate) mod document;
+pub(crate) mod gate;
 mod handle;
-mod handler;
+pub(crate) mod handler;
 mod instance;
 mod lifecycle;
 mod newcomer;
 mod notices;
 mod options;
-mod outbox;
-mod parts;
+pub(crate) mod outbox;
+pub(crate) mod parts;
 mod payload;
-mod pump;
+pub(crate) mod pump;
 mod record;
 mod registry;
-mod reporter;
-mod saver;
+pub(crate) mod reporter;
+pub(crate) mod saver;
 #[cfg(feature = "websocket")]
 mod sockets;
 mod subscription;

@@ -9,9 +9,9 @@ use std::time::Duration;
 pub struct LiveOptions {
     pub(super) must_exist: bool,
     pub(super) save_delay: Option<Duration>,
-    pub(super) idle: Duration,
-    pub(super) max_message_bytes: usize,
-    pub(super) retry: Duration,
+    pub(crate) idle: Duration,
+    pub(crate) max_message_bytes: usize,
+    pub(crate) retry: Duration,
     pub(super) has_save: bool,
     pub(super) has_reload: bool,
     pub(super) has_event: bool,

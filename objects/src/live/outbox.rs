@@ -21,10 +21,10 @@ use tokio::sync::{self, Notify, SetOnce, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 /// The most bytes that wait for one client, beside the largest burst.
-const MAX_QUEUED_BYTES: usize = 16 << 20;
+pub(crate) const MAX_QUEUED_BYTES: usize = 16 << 20;
 /// How long a client may take for a write, beside the time that its size needs.
-pub(super) const WRITE_PATIENCE: Duration = Duration::from_secs(30);
-const SLOWEST_BYTES_PER_S: f64 = 16.0 * 1024.0;
+pub(crate) const WRITE_PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const SLOWEST_BYTES_PER_S: f64 = 16.0 * 1024.0;
 
 /// How long the slowest client that is still served needs for so many bytes.
 pub(super) fn transfer_time(bytes: usize) -> Duration {

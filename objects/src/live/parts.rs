@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 /// The most parts that an instance remembers, of its own and of other turns.
-const MAX_PARTS: usize = 256;
+pub(crate) const MAX_PARTS: usize = 256;
 
 /// Something of an object that a turn can change.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -17,11 +17,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The time between two pings, and the time that a client has to answer one.
-const PING_EVERY: Duration = Duration::from_secs(15);
+pub(crate) const PING_EVERY: Duration = Duration::from_secs(15);
 /// After one direction has closed, the other gets this long to close too.
 const LINGER: Duration = Duration::from_secs(1);
 /// The least time between the last message and the close frame. Some clients break if both arrive together.
-pub(super) const CLOSE_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const CLOSE_DELAY: Duration = Duration::from_millis(100);
 /// The least time between two pings of a client. The socket queues a pong for each, even if the client reads nothing.
 const CLIENT_PING_GAP: Duration = Duration::from_millis(10);
 /// A write takes no further message once it has this many bytes.

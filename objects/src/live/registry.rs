@@ -1,7 +1,7 @@
 //! Finds or starts the instance of a key.
 
 use super::back_off::BackOff;
-use super::closing::End;
+use super::closing::{Cause, End};
 use super::lifecycle::{self, Arrival, Arrivals};
 use super::record::Record;
 use super::reporter::Reporter;
@@ -9,7 +9,9 @@ use super::{Live, LiveOptions};
 use crate::declared::Shared;
 use crate::objects::Declared;
 use crate::{Client, Error, Object, Store, limits, lock};
+use futures::FutureExt;
 use leasehold_objects_storage::AnyShards;
+use leasehold_shards::Lease;
 use prometheus_client::metrics::gauge::Gauge;
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -119,12 +121,19 @@ impl<L: Live> Registry<L> {
         }
     }
 
-    /// Forgets the instance of `key`, which has ended. Returns the arrivals that it has not taken.
-    pub fn remove(&self, key: &str, end: &End, mut arrivals: Arrivals<L>) -> Vec<Arrival<L>> {
+    /// Reports that the instance of `key` has ended. After a failure, the next one backs off.
+    pub fn note_end(&self, key: &str, end: &End, lease: &Lease) {
         self.reporter.instance_ended(key, end);
-        if end.is_failure() {
+
+        // The user's code may fail with another shard's move. The clients then return to this process at once.
+        let has_shard_stayed = end.cause == Cause::Moved && lease.ending().now_or_never().is_none();
+        if end.is_failure() || has_shard_stayed {
             self.back_off.note_failure(key);
         }
+    }
+
+    /// Forgets the instance of `key`, whose model is gone. Returns the arrivals that it has not taken.
+    pub fn remove(&self, key: &str, mut arrivals: Arrivals<L>) -> Vec<Arrival<L>> {
         lock(&self.by_key).remove(key);
         std::iter::from_fn(|| arrivals.try_recv().ok()).collect()
     }

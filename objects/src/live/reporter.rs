@@ -12,8 +12,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The most lines of one topic in a window.
-const MAX_LINES: u32 = 10;
-const WINDOW: Duration = Duration::from_secs(10);
+pub(crate) const MAX_LINES: u32 = 10;
+pub(crate) const WINDOW: Duration = Duration::from_secs(10);
 
 /// Each has a rate of its own, so that a flood of one hides no other.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]

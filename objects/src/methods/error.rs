@@ -14,7 +14,7 @@ use std::ops::Deref;
 use std::panic::Location;
 use std::sync::Arc;
 
-const MAX_TEXT_CHARS: usize = 2000;
+pub(crate) const MAX_TEXT_CHARS: usize = 2000;
 
 /// What a handler returns.
 pub type MethodResult<R = ()> = Result<R, MethodError>;
@@ -34,6 +34,8 @@ pub struct MethodError(pub(super) Box<Raised>);
 pub(super) struct Raised {
     /// The error itself. Its message does not include the causes.
     pub error: Error,
+    /// The error of Leasehold that the user's code has returned, if `error` stands in for it.
+    pub replaced: Option<Error>,
     /// The texts of its causes. The root cause comes last.
     pub causes: Vec<String>,
     /// Where the user's code has made it.
@@ -74,7 +76,7 @@ impl MethodError {
     }
 
     pub(crate) fn of(error: Error) -> Self {
-        Self(Box::new(Raised { error, causes: Vec::new(), location: None, data: None }))
+        Self(Box::new(Raised { error, replaced: None, causes: Vec::new(), location: None, data: None }))
     }
 
     fn at(mut self, location: &'static Location<'static>) -> Self {
@@ -91,6 +93,19 @@ impl MethodError {
         error
     }
 
+    /// The error as the user's code has returned it, before it was adapted for a caller.
+    pub(crate) fn original(&self) -> &Error {
+        self.0.replaced.as_ref().unwrap_or(&self.0.error)
+    }
+
+    /// For an error that concerns another object. If it were passed on unchanged, the caller would think that it concerns
+    /// its own call.
+    fn of_other_object(error: Error) -> Self {
+        let mut failure = Self::of(Error::Unreachable(cut(&error)));
+        failure.0.replaced = Some(error);
+        failure
+    }
+
     /// Converts an [`Error`] that a method has returned. A transient one stays a refusal, which is not stored as the
     /// outcome.
     fn of_library(error: &Error) -> Self {
@@ -105,9 +120,7 @@ impl MethodError {
         {
             Self::of(error.clone())
         } else if let Error::NotMine(_) | Unreachable(_) | UnknownMethod(_) | BadSecret(_) | OutcomeUnknown(_) = error {
-            // These errors concern another object. If they were passed on unchanged, the caller would think that they
-            // concern its own call.
-            Self::of(Unreachable(cut(error)))
+            Self::of_other_object(error.clone())
         } else {
             Self::new(error.code(), error)
         }
@@ -115,7 +128,10 @@ impl MethodError {
 
     /// Converts an error of Leasehold that has a meaning for the caller. `None` for any other error.
     fn of_known(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
-        if error.is::<NotMine>() || matches!(error.downcast_ref(), Some(QuotaError::NoLease { .. })) {
+        if let Some(not_mine) = error.downcast_ref::<NotMine>() {
+            return Some(Self::of_other_object(not_mine.clone().into()));
+        }
+        if let Some(QuotaError::NoLease { .. }) = error.downcast_ref() {
             return Some(Self::of(Error::Unreachable(cut(error))));
         }
         if let Some(QuotaError::Exhausted { .. } | QuotaError::QueueFull { .. }) = error.downcast_ref() {

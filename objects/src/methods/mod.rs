@@ -5,7 +5,7 @@
 
 mod args;
 mod definition;
-mod error;
+pub(crate) mod error;
 mod handler;
 pub(crate) mod migration;
 pub(crate) mod outcome;

@@ -27,11 +27,11 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The most runs in a batch, and in a commit.
-const MAX_RUNS: usize = 256;
+pub(crate) const MAX_RUNS: usize = 256;
 /// A commit takes no further run once its outcomes have this size.
-const MAX_OUTCOME_BYTES: usize = 4 << 20;
+pub(crate) const MAX_OUTCOME_BYTES: usize = 4 << 20;
 /// A commit takes no further run once its methods have run for this long.
-const LONGEST_SLICE: Duration = Duration::from_millis(10);
+pub(crate) const LONGEST_SLICE: Duration = Duration::from_millis(10);
 /// No further successor begins once this long has passed since the first message began. The time is short, because
 /// successors bypass the limit on background work.
 const SUCCESSORS_SLICE: Duration = Duration::from_millis(2);

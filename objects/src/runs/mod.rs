@@ -3,7 +3,7 @@
 //! A *run* is one call or message, and has a number. A call joins a [`Batch`] at once. A message first waits for a
 //! [`Pass`], so that background work leaves time for callers.
 
-mod batch;
+pub(crate) mod batch;
 mod pending;
 mod turns;
 

@@ -8,10 +8,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-const DEFAULT_TRIES: u32 = 5;
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
-const DEFAULT_LIMIT: u32 = 256;
-const DEFAULT_KEEP_OUTPUT: Duration = Duration::from_secs(3600);
+pub(crate) const DEFAULT_TRIES: u32 = 5;
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+pub(crate) const DEFAULT_LIMIT: u32 = 256;
+pub(crate) const DEFAULT_KEEP_OUTPUT: Duration = Duration::from_secs(3600);
 
 /// The names of a kind and of its method.
 type MethodName = (&'static str, &'static str);

@@ -1,7 +1,7 @@
 //! Tasks: slow work outside a turn. `leasehold-objects-calls` has their rules; here their functions are defined and run.
 
 mod attempts;
-mod definition;
+pub(crate) mod definition;
 mod task;
 
 pub(crate) use attempts::{Attempts, ServedTask};

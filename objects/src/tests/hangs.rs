@@ -96,6 +96,15 @@ impl Desk {
 
 struct Session(Witness);
 
+impl Drop for Session {
+    fn drop(&mut self) {
+        // The runtime also drops a model, in no step, when a test ends.
+        if self.0.polls.any_step().is_some() {
+            self.0.look("clean-up");
+        }
+    }
+}
+
 #[live]
 impl Live for Session {
     type Object = Desk;
@@ -183,6 +192,18 @@ async fn c9_methods_blocks_and_each_function_of_a_live_instance_are_known_as_wor
 
     let functions = ["load", "save", "run", "connect", "with", "event", "disconnect"];
     witness.expect(&functions.map(|name| (name, name, Some(Sort::Live)))).await;
+}
+
+#[tokio::test]
+async fn c9_the_drop_of_a_model_is_known_as_the_work_of_its_instance() {
+    let (witness, _running) = start(&[], true).await;
+    witness.client.live::<Session>("a").with(|_| ()).await.unwrap();
+    let delete = async |desk: &mut Turn<Desk>| {
+        desk.delete();
+        Ok::<_, Error>(())
+    };
+    witness.desks.open("a", delete).await.unwrap();
+    witness.expect(&[("clean-up", "clean-up", Some(Sort::Live))]).await;
 }
 
 #[tokio::test]

@@ -12,37 +12,44 @@ use std::ops::Not;
 
 pub(crate) const LOG: &str = "leasehold.updates";
 pub(crate) const MAX_UPDATE_BYTES: usize = 64 << 20;
-pub(super) const PART_BYTES: usize = 512 << 10;
+pub(crate) const PART_BYTES: usize = 512 << 10;
 /// Reading and applying an update takes about as long as for this many more bytes of a snapshot.
-const UPDATE_OVERHEAD: usize = 384;
+pub(crate) const UPDATE_OVERHEAD: usize = 384;
 
 /// One part of a batch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     /// Its share of the batch, in base64.
     data: String,
-    /// Its place in the batch, unless that is 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    part: Option<usize>,
+    /// Its place in the batch, from 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    part: usize,
     /// Whether another part follows.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) more: bool,
     /// Whether the batch replaces all that is before it.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub(super) snapshot: bool,
+    /// Without a flattened field, serde would also read an array as an entry.
+    #[serde(flatten)]
+    only_an_object: (),
+}
+
+const fn is_zero(place: &usize) -> bool {
+    *place == 0
 }
 
 impl Entry {
     pub(super) fn of_updates(bytes: &[u8], place: usize, more: bool) -> Self {
-        Self { data: STANDARD.encode(bytes), part: (place > 0).then_some(place), more, snapshot: false }
+        Self { data: STANDARD.encode(bytes), part: place, more, ..Self::default() }
     }
 
     pub(super) fn of_snapshot(bytes: &[u8], place: usize, more: bool) -> Self {
         Self { snapshot: true, ..Self::of_updates(bytes, place, more) }
     }
 
-    pub(super) fn place(&self) -> usize {
-        self.part.unwrap_or(0)
+    pub(super) const fn place(&self) -> usize {
+        self.part
     }
 
     /// Appends the bytes of this entry, whose number is `number`, to `batch`.

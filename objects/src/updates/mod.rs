@@ -3,10 +3,10 @@
 //! `format` has the entries, `replay` joins them into updates, and `reading` asks for their pages. The `writer` decides
 //! what each commit of an instance writes.
 
-mod format;
-mod reading;
+pub(crate) mod format;
+pub(crate) mod reading;
 mod replay;
-mod writer;
+pub(crate) mod writer;
 
 pub(crate) use format::{LOG, MAX_UPDATE_BYTES, check_size};
 pub(crate) use reading::{read_from_anywhere, read_in_turn};

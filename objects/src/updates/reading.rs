@@ -5,7 +5,7 @@ use super::replay::Replay;
 use crate::{Error, Log, Page};
 
 const PAGE: Page<u64> = Page::LARGEST;
-const MAX_ATTEMPTS: u32 = 10;
+pub(crate) const MAX_ATTEMPTS: u32 = 10;
 
 pub(crate) async fn read_in_turn(log: &Log<'_, Entry>) -> Result<Replay, Error> {
     let mut replay = Replay::default();

@@ -57,6 +57,8 @@ impl Replay {
             }
             // The start of this part's batch has been deleted.
             None => {
+                // A damaged entry is refused wherever it stands, so that it is not deleted as garbage.
+                entry.add_to(&mut Vec::new(), number)?;
                 self.garbage.push(number..number + 1);
                 return Ok(());
             }

@@ -13,13 +13,13 @@ use bytes::BytesMut;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-const PARTS_AHEAD: usize = 4;
+pub(crate) const PARTS_AHEAD: usize = 4;
 /// Edits may wait for one chore, so that is smaller.
-const PARTS_OF_CHORE: usize = 2;
-const DELETES_OF_CHORE: usize = 2000;
+pub(crate) const PARTS_OF_CHORE: usize = 2;
+pub(crate) const DELETES_OF_CHORE: usize = 2000;
 /// A snapshot is tried whenever the log's weight has grown by a quarter, and by at least this much. It is stored if the log
 /// weighs half as much again as it does.
-const MIN_GROWTH: usize = 16 << 10;
+pub(crate) const MIN_GROWTH: usize = 16 << 10;
 
 struct Snapshot {
     batch: Vec<u8>,
