@@ -2,6 +2,7 @@
 
 mod calls;
 mod cluster;
+mod constants;
 mod contract;
 mod crashes;
 mod deadlines;

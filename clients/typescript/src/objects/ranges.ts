@@ -8,7 +8,7 @@ import { invalidField } from "./errors.js";
 import { MAX_ENTRY_CHANGES } from "./owner/writes.js";
 import type { Collection, Keys, Position, Range } from "./wire.js";
 
-const MAX_PAGE_ENTRIES = 1000;
+export const MAX_PAGE_ENTRIES = 1000;
 
 export function checkPosition(collection: Collection, position: unknown): void {
   if (collection === "map") checkKey("key", position);
