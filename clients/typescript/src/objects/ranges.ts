@@ -10,9 +10,14 @@ import type { Collection, Keys, Position, Range } from "./wire.js";
 
 export const MAX_PAGE_ENTRIES = 1000;
 
+/** A number below 1 is accepted, though no entry has it. So `log.get(log.last)` also works while the log is empty. */
 export function checkPosition(collection: Collection, position: unknown): void {
   if (collection === "map") checkKey("key", position);
-  else checkWhole("number", position, 1);
+  else checkWhole("number", notNegative(position), 0);
+}
+
+function notNegative<T>(position: T): T | number {
+  return Number.isInteger(position) ? Math.max(0, Number(position)) : position;
 }
 
 export function checkWhole(field: string, value: unknown, min: number, max = Number.MAX_SAFE_INTEGER): void {
@@ -23,7 +28,7 @@ export function checkWhole(field: string, value: unknown, min: number, max = Num
 
 export function oneEntry(collection: Collection, name: string, only: Position): Range {
   checkPosition(collection, only);
-  return { [collection]: name, only };
+  return { [collection]: name, only: notNegative(only) };
 }
 
 export function pageRange(collection: Collection, name: string, options: PageOptions<Position>): Range {
@@ -86,7 +91,7 @@ function bound(collection: Collection, field: "after" | "before", value: Positio
     return value;
   }
   // A bound such as `log.last - 100` may be negative, and then counts as 0.
-  const number = Number.isInteger(value) ? Math.max(0, Number(value)) : value;
+  const number = notNegative(value);
   checkWhole(field, number, 0);
   return number;
 }

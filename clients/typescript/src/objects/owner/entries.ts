@@ -141,6 +141,6 @@ export class TurnLog<V> extends TurnEntries<number, V> implements Log<V> {
 
   override delete(number: number): void {
     checkPosition("log", number);
-    if (number <= this.last) super.delete(number);
+    if (number >= 1 && number <= this.last) super.delete(number);
   }
 }
