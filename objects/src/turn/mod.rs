@@ -229,6 +229,11 @@ impl<T: State> Turn<T> {
         }
 
         let (change, is_state_changed) = self.compare(before)?;
+        // An object that stays without a row has no timers, so its cancels need no commit.
+        if self.effects.base.row.version == 0 && matches!(change, Change::Keep) {
+            self.effects.draft.keep_messages();
+        }
+
         let Effects { is_alarm_set, is_deleted, draft, .. } = self.effects;
         Ok(Changes { change, is_alarm_set, is_state_changed, is_deleted, unpublished: draft.unpublished(), draft })
     }

@@ -226,7 +226,9 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     this.#checkProperties();
     const row = this.#row;
     const { version, stamp } = row;
-    const writes = this.#writes?.isEmpty ? undefined : this.#writes;
+    // An object without a row has no timers, so its cancels need no commit.
+    const isVoid = this.isStored ? this.#writes?.isEmpty : this.#writes?.hasOnlyCancels;
+    const writes = isVoid ? undefined : this.#writes;
 
     if (this.#deleted) {
       if (!Object.is(this.state, this.#deleted.state) || this.#differsFrom(this.#deleted.encoded))

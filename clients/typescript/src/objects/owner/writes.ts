@@ -84,6 +84,10 @@ export class Writes {
     return this.#entries === 0 && this.#sends === 0;
   }
 
+  get hasOnlyCancels(): boolean {
+    return this.#entries === 0 && !this.#events && this.#allSends().length === 0;
+  }
+
   /** Whether these writes need the object to have a row. Entries and timers do, and messages do not. */
   get needsRow(): boolean {
     return this.#entries > 0 || this.#allSends().some(isTimer);
