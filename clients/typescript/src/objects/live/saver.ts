@@ -348,7 +348,8 @@ export class Saver {
       access.check();
 
       if (!draft.writesBesidesState) return value;
-      throw new TypeError("it must only read; change the model and call live.changed(), so that save writes it");
+      const advice = "change the model and call live.changed(), so that save writes it";
+      throw new ObjectError("INVALID_STATE", `it must only read; ${advice}`);
     } finally {
       draft.close();
       deadline.stop();
