@@ -232,6 +232,8 @@ impl<L: Live> Attended<'_, L> {
         let with_input = self.with_input.clone();
         self.during(with_input.closed()).await;
         self.during(instance.gate.saved()).await;
+        // That save may have published events, and their handler may have changed the model.
+        self.during(instance.gate.saved()).await;
 
         // A `disconnect` may change the model again.
         let closed = instance.close_all(&end.close);

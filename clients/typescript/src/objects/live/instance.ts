@@ -498,6 +498,8 @@ export class Instance implements Live, Observer, Resident {
     for (const connection of this.#members) await this.#until(() => connection.isIdle);
     await this.#until(() => this.#uses === 0);
     await this.gate.passage();
+    // That save may have published events, and their handler may have changed the model.
+    await this.gate.passage();
     if (!this.#isStopping) return;
 
     for (const connection of this.#members) connection.shut(close);
