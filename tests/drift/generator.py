@@ -32,18 +32,20 @@ class Generator:
         self._dice = dice
         self._keys = ["a", "b", "c"][: dice.one_of(1, 2, 2, 3)]
         self._handlers = Handlers(dice)
-        self._turns = Turns(dice, self._keys, self._handlers.options.get("event", False))
+        self._turns = Turns(dice, self._keys, self._handlers.options)
         self._steps: list[Step] = []
         self._clients: list[str] = []
         self._present: list[str] = []
         self._arrivals = 0
         # The background steps of the current episode. `None` outside of one.
         self._waiting: list[str] | None = None
-        self._may_arrive = True
+        # The key at which somebody has arrived in this episode, and may still wait for the load.
+        self._loading: str | None = None
         # The clients whose messages the episode holds up.
         self._held: list[str] = []
         # Rust runs `load` before it reads a document's updates, and the others after. That shows if those are damaged.
-        self._compares_marks = not dice.has(Feature.DOCUMENT)
+        # And an instance that stops because its `event` has failed need not reload.
+        self._compares_marks = not dice.has(Feature.DOCUMENT) and not {"event", "reload"} <= set(self._handlers.options)
         self._readers: list[str] = []
 
     def scenario(self) -> Scenario:
@@ -75,7 +77,7 @@ class Generator:
         return self._dice.choice(["a", *self._keys])
 
     def _plain_steps(self) -> list[Option]:
-        may_arrive = self._may_arrive
+        may_arrive = self._loading is None
         return [
             Option(4 if self._dice.has(Feature.LIVE) else 8, self._turn),
             Option(1, self._read),
@@ -122,7 +124,11 @@ class Generator:
         return step
 
     def _turn(self) -> None:
-        self._add_request(self._turn_step(self._key(), may_chain=self._waiting is None))
+        key = self._key()
+        # A turn behind a load would race with the `connect` or the `use` that follows the load.
+        if key == self._loading:
+            key = "y"
+        self._add_request(self._turn_step(key, may_chain=self._waiting is None))
 
     def _read(self) -> None:
         dice = self._dice
@@ -141,22 +147,24 @@ class Generator:
             self._held.append(name)
         if script is None:
             script = self._handlers.script(has_connection=True) if self._dice.chance(0.5) else []
-        self._add(connect=name, to=self._key(), do=script)
-        self._note_arrival()
+        key = self._key()
+        self._add(connect=name, to=key, do=script)
+        self._note_arrival(key)
 
     def _use(self) -> None:
+        key = self._key()
         # It waits for a save, which an instance may delay.
         if "save_delay" in self._handlers.options:
-            self._add_request({"use_who": self._key()})
+            self._add_request({"use_who": key})
         else:
-            self._add_request({"use": self._key(), "do": self._handlers.script(has_connection=False)})
-        self._note_arrival()
+            self._add_request({"use": key, "do": self._handlers.script(has_connection=False)})
+        self._note_arrival(key)
 
-    def _note_arrival(self) -> None:
+    def _note_arrival(self, key: str) -> None:
         """Those who wait for one load run in any order. So no other may arrive until this one has its instance."""
         self._arrivals += 1
         if self._waiting is not None:
-            self._may_arrive = False
+            self._loading = key
         else:
             self._outlast_back_off()
 
@@ -189,8 +197,7 @@ class Generator:
         dice = self._dice
         name = f"reader {dice.fresh()}"
         self._readers.append(name)
-        task = dice.one_of("stream", "brief")
-        self._steps.append({"output": self._key(), "name": dice.choice(NAMES), "task": task, "as": name})
+        self._steps.append({"output": self._key(), "name": dice.choice(NAMES), "as": name})
 
     def _follow(self) -> None:
         dice = self._dice
@@ -208,11 +215,11 @@ class Generator:
         """The steps of the block run in the background, and are awaited after it."""
         self._waiting = []
         yield
-        if not self._may_arrive:
+        if self._loading is not None:
             self._outlast_back_off()
         self._steps += [{"await": name} for name in self._waiting]
         self._waiting = None
-        self._may_arrive = True
+        self._loading = None
         self._held = []
 
     def _meanwhile(self) -> None:
@@ -282,6 +289,8 @@ class Generator:
                 self._connect(script)
                 # After its instance's end, Rust drops this `connect`. The others let it return, and run `disconnect`.
                 self._compares_marks = False
+                self._outlast_back_off()
+                self._loading = None
             else:
                 self._held.append(dice.choice(self._present))
                 self._add(say=self._held[0], do=script)
@@ -343,6 +352,8 @@ class Generator:
         for key in self._keys:
             self._add(read=key)
             self._steps += [{"page": key, "of": of} for of in self._turns.collections]
+            if dice.has(Feature.OUTPUTS):
+                self._steps += [{"output": key, "name": name} for name in NAMES]
             if dice.has(Feature.DOCUMENT):
                 self._add(updates=key)
                 self._add(page=key, of=UPDATES)

@@ -41,10 +41,10 @@ class Place:
 
 
 class Turns:
-    def __init__(self, dice: Dice, keys: list[str], has_event_handler: bool) -> None:
+    def __init__(self, dice: Dice, keys: list[str], live: dict[str, Any]) -> None:
         self._dice = dice
         self._keys = keys
-        self._has_event_handler = has_event_handler
+        self._live = live
         self._phases = dice.sample(range(1, SECOND_MS), 300)
         self.collections = ["log:l", "map:m"] if dice.has(Feature.ENTRIES) or dice.has(Feature.FOLLOWERS) else []
         if dice.has(Feature.LIVE):
@@ -64,7 +64,7 @@ class Turns:
         if dice.chance(0.2, Feature.DELETIONS):
             may_go_on = place.has_caller and not any(action[0] == "alarm" for action in script)
             script.insert(dice.randint(0, len(script)) if may_go_on else len(script), ["delete"])
-        if place.has_caller and dice.chance(0.15, Feature.BAD_INPUT):
+        elif place.has_caller and dice.chance(0.15, Feature.BAD_INPUT):
             script.insert(dice.randint(0, len(script)), self._bad_action())
         if dice.chance(0.15, Feature.ERRORS):
             script.append(["throw"] if place.has_caller and dice.chance(0.5) else ["reject", "NO"])
@@ -87,11 +87,11 @@ class Turns:
 
     def event(self) -> Action:
         dice = self._dice
-        if not self._has_event_handler:
+        if "event" not in self._live:
             return ["publish", self.value()]
 
         script: Script = [["broadcast", dice.fresh()]]
-        if dice.chance(0.4):
+        if self._live["save"] is not None and dice.chance(0.4):
             script.insert(dice.randint(0, 1), ["edit", dice.fresh()])
         if dice.chance(0.15, Feature.ERRORS):
             script.append(dice.one_of(["throw"], ["reject", "NO"]))
