@@ -1,7 +1,7 @@
 //! One test's holder: the server for objects on a database in memory, with the application at the other end of a pipe.
 
 use super::Error;
-use super::protocol::{Command, Health, KeptMessage, Options, Outcome, Request, Response, Step};
+use super::protocol::{Command, Health, KeptMessage, Options, Outcome, Request, Response, Stage, Step};
 use super::runtime::PausedRuntime;
 use super::shards::Assignments;
 use super::steps::Steps;
@@ -23,6 +23,8 @@ const QUIET_SHARE: u64 = 4;
 /// The holder pauses for a few milliseconds between two reads of due work. After each move of the clock, this much of
 /// its time may pass at once, so that a long `advance` does not wait for those pauses.
 const SKIPPED_PER_MOVE_MS: u32 = 12;
+/// The same for a shard that the application has loaded.
+const SKIPPED_PER_SHARD_MS: u32 = 30;
 
 pub(super) struct Cluster {
     /// `None` only while this is dropped.
@@ -144,7 +146,12 @@ impl Parts {
                 }
                 self.written = Arc::default();
             }
-            Command::Shard { shard, epoch, stage } => self.assignments.note(shard, epoch, stage)?,
+            Command::Shard { shard, epoch, stage } => {
+                self.assignments.note(shard, epoch, stage)?;
+                if stage == Stage::Serving {
+                    self.take_over(runtime, shard);
+                }
+            }
             Command::Step(step) => return Ok(self.step(runtime, &step)),
             Command::FailNextCommit { stored } => database.fail_next_commit(stored),
             Command::Interrupt { kind, key } => {
@@ -160,6 +167,17 @@ impl Parts {
             }),
         }
         Ok(None)
+    }
+
+    /// Skips the holder's pauses until it serves `shard`, and has begun the work that is due.
+    fn take_over(&self, runtime: &PausedRuntime, shard: u32) {
+        runtime.run_until_idle();
+        for _ in 0..SKIPPED_PER_SHARD_MS {
+            if !self.steps.is_taking_over(shard) {
+                return;
+            }
+            runtime.run_for(Duration::from_millis(1), &self.has_written);
+        }
     }
 
     fn step(&mut self, runtime: &PausedRuntime, step: &Step) -> Option<Outcome> {

@@ -39,24 +39,21 @@ impl Steps {
 
         let stopwatches = step.paused.iter().filter_map(|number| self.calls.tasks().stopwatch(*number));
         let _pauses = Vec::from_iter(stopwatches.map(|it| it.pause()));
-        let moved_ms = self.database.move_clock(now_ms + 1, left_ms, self.exact_time);
-
-        // The schedules sleep by the runtime's time, and so have not noticed the move.
-        for shard in 0..self.shards.shard_count() {
-            self.storage.look_for_work(shard);
-        }
-        Some(Outcome::MovedMs(moved_ms))
+        Some(Outcome::MovedMs(self.database.move_clock(now_ms + 1, left_ms, self.exact_time)))
     }
 
     pub fn failure(&self) -> Option<Outcome> {
         self.database.take_failure(Failures::OfCode).map(Outcome::Failure)
     }
 
+    /// Whether the holder is still acquiring `shard`, or has yet to find the timers and alarms that are due.
+    pub fn is_taking_over(&self, shard: u32) -> bool {
+        let now_ms = self.storage.now_ms();
+        let is_due = |time: Option<i64>| time.is_some_and(|time| time <= now_ms);
+        self.storage.served(shard).is_none() || is_due(self.rows.next_timer(0)) || is_due(self.rows.next_alarm(0))
+    }
+
     fn unfinished_work(&self, step: &Step) -> Option<String> {
-        let is_acquiring = |shard: &u32| self.shards.check(*shard).is_ok() && self.storage.served(*shard).is_none();
-        if let Some(shard) = self.storage.held().into_iter().find(is_acquiring) {
-            return Some(format!("the database to accept the owner of shard {shard}"));
-        }
         if self.calls.has_due_messages() && !self.awaits_only_shards() {
             return Some("the due messages, timers and tasks".to_owned());
         }

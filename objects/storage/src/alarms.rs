@@ -23,7 +23,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 const MAX_RUNNING: u32 = 4096;
 /// The most alarms of one shard that begin after one read.
@@ -127,11 +127,17 @@ impl Schedule {
         let mut is_turn_of_latest = false;
         let mut latest_not_before = Instant::now();
         loop {
+            let clock_moved = storage.clock_moved();
             let wait_ms = lock(&self.times).reads.first().saturating_sub(storage.now_ms());
             backlog.set(-(wait_ms.min(0) / 1000));
             if wait_ms > 0 || self.slots.available_permits() == 0 {
                 let wait_ms = if wait_ms > 0 { wait_ms.min(LONGEST_SLEEP_MS) } else { LONGEST_SLEEP_MS };
-                drop(timeout(Duration::from_millis(wait_ms.cast_unsigned()), self.changed.notified()).await);
+                tokio::select! {
+                    biased;
+                    () = self.changed.notified() => {}
+                    () = clock_moved => {}
+                    () = sleep(Duration::from_millis(wait_ms.cast_unsigned())) => {}
+                }
                 continue;
             }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 use tokio::time::{Instant, timeout};
 
 pub(super) struct Clock {
@@ -62,6 +63,11 @@ impl Storage {
             }
             timeout(left, moved).await.ok();
         }
+    }
+
+    /// Resolves when a test next moves the clock. It counts from this call, not from the first poll.
+    pub fn clock_moved(&self) -> Notified<'_> {
+        self.clock.moved.notified()
     }
 
     /// For a test: from now on, only [`advance_clock`](Self::advance_clock) moves the time.

@@ -13,7 +13,7 @@ use leasehold_persistence::objects::messages::{TimedRead, Waiting};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// The rows of a shard's first read.
 pub(super) const FIRST_PAGE: u32 = 32;
@@ -152,11 +152,17 @@ impl Outbox {
     /// never returns.
     pub(super) async fn serve_timed(self: &Arc<Self>) {
         loop {
+            let clock_moved = self.storage.clock_moved();
             let wait_ms = self.work().times.first().saturating_sub(self.storage.now_ms());
             let has_pass = !self.work().passes.is_empty();
             if wait_ms > 0 && !has_pass && !self.work().shares.wants_refill() {
                 let wait = Duration::from_millis(wait_ms.min(LONGEST_SLEEP_MS).cast_unsigned());
-                timeout(wait, self.times_changed.notified()).await.ok();
+                tokio::select! {
+                    biased;
+                    () = self.times_changed.notified() => {}
+                    () = clock_moved => {}
+                    () = sleep(wait) => {}
+                }
                 continue;
             }
 
