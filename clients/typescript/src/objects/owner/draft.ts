@@ -226,9 +226,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     this.#checkProperties();
     const row = this.#row;
     const { version, stamp } = row;
-    // An object without a row has no timers, so its cancels need no commit.
-    const isVoid = this.isStored ? this.#writes?.isEmpty : this.#writes?.hasOnlyCancels;
-    const writes = isVoid ? undefined : this.#writes;
+    const writes = this.#writesWithEffect();
 
     if (this.#deleted) {
       if (!Object.is(this.state, this.#deleted.state) || this.#differsFrom(this.#deleted.encoded))
@@ -251,6 +249,15 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
 
     const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
     return { next, writes, changesState, alarmAssigned: this.#alarmAssigned, deletes: false };
+  }
+
+  /** An object that has no row before or after the turn needs no commit for its cancels, or for what it has deleted. */
+  #writesWithEffect(): Writes | undefined {
+    const writes = this.#writes;
+    if (!writes || writes.isEmpty) return undefined;
+
+    const isCreated = writes.needsRow && !this.#deleted;
+    return this.isStored || isCreated || writes.hasMessagesOrEvents ? writes : undefined;
   }
 
   /** Refuses an assignment such as `turn.stat = 1`, which plain JavaScript allows. */

@@ -84,8 +84,9 @@ export class Writes {
     return this.#entries === 0 && this.#sends === 0;
   }
 
-  get hasOnlyCancels(): boolean {
-    return this.#entries === 0 && !this.#events && this.#allSends().length === 0;
+  /** Only these have an effect if the object has no row. */
+  get hasMessagesOrEvents(): boolean {
+    return this.#events !== undefined || this.#unnamed.some((send) => !isTimer(send));
   }
 
   /** Whether these writes need the object to have a row. Entries and timers do, and messages do not. */
