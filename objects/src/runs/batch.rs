@@ -260,6 +260,12 @@ impl Serving {
 
             let has_changed = changes.as_ref().map(|it| !it.is_empty());
             let deletes = changes.as_ref().is_some_and(|it| it.change == Change::Delete);
+            if deletes && committed.version == 0 {
+                // A commit that creates and deletes the object would record no deletion, and older messages would create
+                // it again. So the method runs again as the first of the next commit.
+                self.batch.put_back([pending]);
+                break;
+            }
             if let Some(changes) = changes
                 && group.changes.add(changes, committed).is_err()
             {

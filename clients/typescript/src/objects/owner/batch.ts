@@ -116,14 +116,16 @@ export class Batch {
   }
 
   /**
-   * Executes `run` and adds it. If its writes do not fit, or it is a successor that failed, its execution is dropped.
+   * Executes `run` and adds it. If it cannot share the commit, its execution is dropped.
    */
   #addIfItFits(run: MethodRun, access: Access): boolean {
     const execution = run.execute(access, this.#next) as Execution;
     const writes = execution.effect?.writes;
     const isFailedSuccessor = run.isSuccessor && execution.failure;
     const isTooLarge = writes && this.#writes && !this.#writes.hasRoomFor(writes);
-    if (isFailedSuccessor || isTooLarge) {
+    // A commit that creates and deletes the object would record no deletion, and older messages would create it again.
+    const undoesCreation = execution.effect?.deletes && this.#row.state === undefined && this.#next.state !== undefined;
+    if (isFailedSuccessor || isTooLarge || undoesCreation) {
       run.waitAgain();
       return false;
     }

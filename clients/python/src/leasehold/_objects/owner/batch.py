@@ -299,7 +299,10 @@ class Batch(TurnAccess):
 
         # A successor is a later message that the holder has attached to another message's line. If it fails, leave it
         # out of this commit. The holder delivers it again separately.
-        if not (run.is_successor and run.has_failed):
+        is_failed_successor = run.is_successor and run.has_failed
+        # A commit that creates and deletes the object would record no deletion, and older messages would create it again.
+        undoes_creation = run.change is not None and run.change.deletes and self.cached.data is None
+        if not is_failed_successor and not undoes_creation:
             with suppress(OverflowError):
                 base.add(run)
                 return True
