@@ -182,18 +182,21 @@ impl Parts {
 
     fn step(&mut self, runtime: &PausedRuntime, step: &Step) -> Option<Outcome> {
         loop {
-            let outcome = self.steps.take(step);
-            match outcome {
-                Some(Outcome::Busy(_)) if self.skippable_ms > 0 && lock(&self.written).is_empty() => {
-                    self.skippable_ms -= 1;
-                    runtime.run_for(Duration::from_millis(1), &self.has_written);
-                }
-                Some(Outcome::Busy(_)) => return outcome,
-                Some(_) | None => {
-                    self.skippable_ms = SKIPPED_PER_MOVE_MS;
-                    return outcome;
-                }
+            // Such a line may begin an attempt, and the package decides when the clock may move after that.
+            if !lock(&self.written).is_empty() {
+                return Some(Outcome::Busy("the work that has just begun".to_owned()));
             }
+
+            let outcome = self.steps.take(step);
+            if !matches!(outcome, Some(Outcome::Busy(_))) {
+                self.skippable_ms = SKIPPED_PER_MOVE_MS;
+                return outcome;
+            }
+            if self.skippable_ms == 0 {
+                return outcome;
+            }
+            self.skippable_ms -= 1;
+            runtime.run_for(Duration::from_millis(1), &self.has_written);
         }
     }
 
