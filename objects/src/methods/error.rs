@@ -15,6 +15,8 @@ use std::panic::Location;
 use std::sync::Arc;
 
 pub(crate) const MAX_TEXT_CHARS: usize = 2000;
+/// A long text keeps this much of its end, which has the root cause.
+const KEPT_END_CHARS: usize = 100;
 
 /// What a handler returns.
 pub type MethodResult<R = ()> = Result<R, MethodError>;
@@ -196,9 +198,17 @@ pub(crate) fn panic_text(payload: &(dyn Any + Send)) -> Option<&str> {
     payload.downcast_ref::<&str>().copied().or_else(|| Some(payload.downcast_ref::<String>()?))
 }
 
-/// `text`, cut off at [`MAX_TEXT_CHARS`].
+/// `text`, without its middle if it has more than [`MAX_TEXT_CHARS`].
 fn cut(text: impl Display) -> String {
-    text.to_string().chars().take(MAX_TEXT_CHARS).collect()
+    let text = text.to_string();
+    let length = text.chars().count();
+    if length <= MAX_TEXT_CHARS {
+        return text;
+    }
+
+    let start = text.chars().take(MAX_TEXT_CHARS - KEPT_END_CHARS - 1);
+    let end = text.chars().skip(length - KEPT_END_CHARS);
+    start.chain(['…']).chain(end).collect()
 }
 
 /// `error` and its causes.
@@ -212,6 +222,13 @@ fn chain<'a>(
 mod tests {
     use super::*;
     use anyhow::{Context, anyhow};
+
+    #[test]
+    fn a_long_text_keeps_its_start_and_its_end() {
+        let text = cut(format!("start {} end", "é".repeat(MAX_TEXT_CHARS)));
+        assert!(text.starts_with("start é") && text.ends_with("é end"), "{text}");
+        assert_eq!(text.chars().count(), MAX_TEXT_CHARS);
+    }
 
     #[test]
     fn anyhow_and_boxed_errors_fail_a_method_with_their_causes() {

@@ -99,6 +99,8 @@ async fn takes_task(task: TaskDefinition<String, (), ()>) -> bool {
 fn retry_after_ms() -> u64 {
     let response: http::Response<String> = Error::Overloaded(String::new()).into();
     let seconds: u64 = response.headers()[http::header::RETRY_AFTER].to_str().unwrap().parse().unwrap();
+    let problem: Value = serde_json::from_str(response.body()).unwrap();
+    assert_eq!(problem["retry_after_ms"], seconds * 1000);
     seconds * 1000
 }
 

@@ -241,7 +241,12 @@ pub fn storable(why: &str) -> String {
 /// The response omits texts that may have the database's address. Only the log has those.
 impl<B: From<String>> From<Error> for Response<B> {
     fn from(error: Error) -> Self {
-        let problem = |detail: &str| problem_response(error.status(), error.code(), detail, serde_json::json!({}));
+        let may_retry = matches!(
+            error,
+            Error::Overloaded(_) | Error::StoreUnavailable(_) | Error::BacklogFull(_) | Error::Unreachable(_)
+        );
+        let details = if may_retry { serde_json::json!({ "retry_after_ms": 1000 }) } else { serde_json::json!({}) };
+        let problem = |detail: &str| problem_response(error.status(), error.code(), detail, details.clone());
         let mut response = match &error {
             Error::NotMine(not_mine) => return not_mine.clone().into(),
             Error::TurnCancelled(why) => unknown_response(why),
@@ -267,10 +272,7 @@ impl<B: From<String>> From<Error> for Response<B> {
             }
         };
 
-        if matches!(
-            error,
-            Error::Overloaded(_) | Error::StoreUnavailable(_) | Error::BacklogFull(_) | Error::Unreachable(_)
-        ) {
+        if may_retry {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(1));
         }
         response.map(B::from)
