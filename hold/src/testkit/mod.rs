@@ -13,6 +13,8 @@ mod protocol;
 mod runtime;
 mod shards;
 mod steps;
+#[cfg(test)]
+mod tests;
 
 use crate::protocol::{RELEASE, read};
 use cluster::Cluster;
