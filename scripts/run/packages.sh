@@ -39,8 +39,10 @@ trial-python-newest() { ## the Python package's unit tests on Python 3.14, which
 }
 
 trial-node() { ## the unit tests of the TypeScript package; part of `make test`
+  [[ -n $BIN ]] || step-build-tests
   scripts/node-env.sh
-  $NODE_TEST --test-timeout=120000 clients/typescript/build/test/*.test.js
+  LEASEHOLD_EXECUTOR=$(realpath "$BINARIES/shard-executor") \
+    $NODE_TEST --test-timeout=120000 clients/typescript/build/test/*.test.js
 }
 
 trial-node-cluster() { ## the TypeScript package in a cluster: uploads, a frozen holder, bundles, examples, a worker

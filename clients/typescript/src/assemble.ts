@@ -1,7 +1,7 @@
 /**
  * Builds an executor from its parts: the membership, the objects, and the handles that the service gets.
  *
- * Nothing here does I/O. `join` connects the result to a real holder, and the testkit connects it to a fake one.
+ * Nothing here does I/O. `join` connects the result to a holder, and the testkit to its pretend cluster.
  */
 
 import { Admission } from "./core/admission.js";

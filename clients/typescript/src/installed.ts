@@ -42,12 +42,18 @@ export function installAdvice(): string {
   return `Install the package ${binaryPackages()[0]} from the same release as leasehold, if it has one`;
 }
 
-/** Such as `leasehold 0.2.0`. A bundle that runs without the installed package does not know its release. */
-export function nameThisPackage(): string {
+/** Such as `0.2.0`. A bundle that runs without the installed package does not know its release. */
+export function thisRelease(): string | undefined {
   const manifest = resolve(installed, "../../package.json");
-  if (!existsSync(manifest)) return "this package";
+  if (!existsSync(manifest)) return undefined;
   const { name, version } = JSON.parse(readFileSync(manifest, "utf8"));
-  return name === "leasehold" ? `${name} ${version}` : "this package";
+  return name === "leasehold" ? version : undefined;
+}
+
+/** Such as `leasehold 0.2.0`. */
+export function nameThisPackage(): string {
+  const release = thisRelease();
+  return release ? `leasehold ${release}` : "this package";
 }
 
 /**

@@ -1,6 +1,6 @@
 /**
- * Tests a service without a manager, a binary or a database. The testkit plays the holder, and the rest is the
- * production code.
+ * Tests a service without a manager or a database. The testkit plays the manager, and the rest is the production code.
+ * For objects it starts `shard-executor`, which keeps them in memory.
  */
 
 /// <reference lib="esnext.disposable" preserve="true" />
@@ -9,12 +9,13 @@ import { randomUUID } from "node:crypto";
 import { assemble } from "./assemble.js";
 import { bootClock } from "./core/clock.js";
 import { checkCount, type LeaseOver, type Outcome } from "./core/errors.js";
-import type { HeldShard } from "./core/interface.js";
+import { replaceLongIntegers } from "./core/long-integers.js";
 import type { Member } from "./core/member.js";
 import type { Awaitable, Logger } from "./core/service.js";
 import { Changes } from "./core/waiting.js";
-import type { Answer, Claim, Location, Outgoing } from "./core/wire.js";
+import type { Answer, Claim, Location, Outgoing, WireInteger } from "./core/wire.js";
 import type { Handler, Lease } from "./handler.js";
+import { installAdvice, nameThisPackage, packagedBinary, thisRelease } from "./installed.js";
 import { checkKey, checkOptionNames, checkStrict } from "./objects/checks.js";
 import type { CacheOptions } from "./objects/definitions/api.js";
 import { type AnyKind, definitionsIn, Kind } from "./objects/definitions/kind.js";
@@ -25,7 +26,7 @@ import { pretending } from "./pretending.js";
 import type { Shards } from "./shards.js";
 import { MemoryClient, type TestClient } from "./testkit/client.js";
 import { TestHolder } from "./testkit/holder.js";
-import type { KeptMessage } from "./testkit/outbox.js";
+import type { KeptMessage } from "./testkit/protocol.js";
 import { type TestQuota, TestQuotas } from "./testkit/quotas.js";
 
 export type { KeptMessage, TestClient, TestQuota };
@@ -89,7 +90,7 @@ export class TestShards<State = undefined> {
   /** The highest epoch of each shard that the executor has reported as fenced. */
   readonly #floors = new Map<number, bigint>();
   /** The shards that the next answer lists as owned, with their epochs, and as leaving, with their time. */
-  readonly #sets = { own: {} as Record<number, string>, leaving: {} as Record<number, number> };
+  readonly #sets = { own: {} as Record<number, WireInteger>, leaving: {} as Record<number, number> };
   /** The shards that the executor is told to prepare. */
   readonly #coming = new Set<number>();
   /** The executor's latest claim: its report of the shards that it has. */
@@ -102,6 +103,8 @@ export class TestShards<State = undefined> {
   /**
    * @param handler The handler under test. Objects need none.
    * @param shardCount How many shards the cluster has.
+   * @throws LeaseholdError if there are `kinds`, and no `shard-executor` of this package's release. It is found as in
+   * `join`. Without `kinds`, the first use of an object throws this.
    */
   constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
     const { graceMs = 10_000, timeoutMs = 60_000, logger = console, exactTime = false } = options;
@@ -113,19 +116,24 @@ export class TestShards<State = undefined> {
       throw new RangeError(`shardCount: ${shardCount} is not accepted; expected 1 to 65536`);
     }
 
-    const now = (): number => this.#holder.database.now;
+    const now = (): number => this.#holder.link.nowMs;
     const objects = { ...options, wallClock: now, steadyClock: now };
     const clock = (): number => bootClock() + this.#sleptMs;
     const parts = assemble({ name: "test", handler, logger, clock, objects, kinds: definitionsIn(options.kinds) });
     const { member, shards } = parts;
 
+    // The holder compares only the three numbers.
+    const release = thisRelease()?.match(/^[\d.]+/)?.[0];
     this.#holder = new TestHolder({
+      installation: { packagedBinary, installAdvice, nameThisPackage },
       objects: parts.objects as ObjectsLayer,
-      shardOf: (key) => shards.shardOf(key),
-      heldFor: (key) => this.#heldFor(key),
       logger,
-      exactTime,
+      options: { release, shard_count: shardCount, grace_ms: Math.ceil(graceMs), exact_time: exactTime },
+      unreleased: member.table.assignments,
+      isFrozen: () => this.#frozen,
+      onReleased: () => this.#claimed.notify(),
     });
+    if (options.kinds?.length) this.#holder.link.open();
     this.#member = member;
     this.#graceMs = graceMs;
     this.#timeoutMs = timeoutMs;
@@ -160,7 +168,8 @@ export class TestShards<State = undefined> {
     const othersEpoch = (earlier?.epoch ?? -1n) + 1n;
     const floor = this.#floors.get(shard) ?? 0n;
     const highestUsed = othersEpoch > floor ? othersEpoch : floor;
-    this.#sets.own[shard] = String(highestUsed + 1n);
+    // The epoch must have the type that it gets in the holder's lines.
+    this.#sets.own[shard] = JSON.parse(replaceLongIntegers(String(highestUsed + 1n), JSON.stringify));
     this.#coming.delete(shard);
     this.#answer();
 
@@ -168,6 +177,7 @@ export class TestShards<State = undefined> {
     if (!assignment) throw new Error(`shard ${shard} cannot be assigned: the process is frozen or has left`);
     const { lease } = assignment;
     this.#leases.set(shard, lease);
+    this.#holder.follow(assignment);
 
     await this.#until(`shard ${shard} to load`, () => assignment.admits || lease.ending.aborted);
     if (assignment.loaded) return lease;
@@ -189,7 +199,8 @@ export class TestShards<State = undefined> {
     this.#answer();
 
     const { assignments } = this.#member.table;
-    await this.#until(`shard ${shard} to be released`, () => assignments.get(shard)?.lease !== lease);
+    const isReleased = (): boolean => !assignments.has(shard) && !this.#holder.holds(shard);
+    await this.#until(`shard ${shard} to be released`, () => this.#leases.get(shard) !== lease || isReleased());
     if (this.#leases.get(shard) === lease) delete this.#sets.leaving[shard];
     return (lease.over.reason as LeaseOver).why;
   }
@@ -238,6 +249,7 @@ export class TestShards<State = undefined> {
   freeze(): void {
     this.#frozen = true;
     this.#sleptMs += VALID_MS;
+    this.#holder.report();
   }
 
   /** Ends a `freeze`: every shard and every reserved slot of a quota is lost, and the executor is a new writer. */
@@ -251,13 +263,13 @@ export class TestShards<State = undefined> {
 
   /**
    * Moves the clock of objects, which otherwise stands still, and returns when the due messages, timers, tasks and
-   * alarms of the assigned shards have run. Without `exactTime`, alarms run only during this call, so `advance(0)` runs
-   * those that are due now. The timeouts of tasks use this clock, and leases use real time.
+   * alarms of the assigned shards have run. So `advance(0)` waits for the alarms that are due now. The timeouts of tasks
+   * use this clock, and leases use real time.
    * @throws LeaseholdError as `deliver` does. The clock then stays at the time of that failure.
    */
   async advance(ms: number, options: StepOptions = {}): Promise<void> {
     checkCount("ms", ms);
-    await this.#step(ms, true, options);
+    await this.#step(ms, options);
   }
 
   /**
@@ -267,14 +279,14 @@ export class TestShards<State = undefined> {
    * try. If no step has thrown such a failure, `shards.leave` throws it.
    */
   deliver(options: StepOptions = {}): Promise<void> {
-    return this.#step(0, false, options);
+    return this.#step(undefined, options);
   }
 
-  async #step(ms: number, alarms: boolean, options: StepOptions): Promise<void> {
+  async #step(ms: number | undefined, options: StepOptions): Promise<void> {
     checkOptionNames(options, ["waitForTasks"]);
-    const { waitForTasks: tasks = true } = options;
-    if (typeof tasks !== "boolean") throw new TypeError("waitForTasks: expected true or false");
-    await this.#holder.advance(ms, { alarms, tasks, timeoutMs: this.#graceMs + this.#timeoutMs });
+    const { waitForTasks = true } = options;
+    if (typeof waitForTasks !== "boolean") throw new TypeError("waitForTasks: expected true or false");
+    await this.#holder.advance(ms, { waitForTasks, timeoutMs: this.#graceMs + this.#timeoutMs });
   }
 
   /**
@@ -291,8 +303,7 @@ export class TestShards<State = undefined> {
    */
   async interruptTasks(kind: AnyKind, key: string): Promise<number> {
     if (!(kind instanceof Kind)) throw new TypeError("kind: expected a Kind");
-    this.#holder.startDue();
-    return this.#holder.tasks.interrupt({ kind: kind.name, key: checkKey("key", key) });
+    return this.#holder.interrupt(kind.name, checkKey("key", key));
   }
 
   /**
@@ -301,7 +312,7 @@ export class TestShards<State = undefined> {
    */
   failNextCommit(options: { stored: boolean }): void {
     if (typeof options?.stored !== "boolean") throw new TypeError("stored: expected true or false");
-    this.#holder.failures.push(options.stored);
+    this.#holder.link.exchange({ type: "fail_next_commit", stored: options.stored });
   }
 
   /**
@@ -331,12 +342,6 @@ export class TestShards<State = undefined> {
   /** What the code under test gave to `unfit`. The testkit moves no shard because of it. */
   get unfitReason(): string | undefined {
     return this.#member.unfit;
-  }
-
-  /** The assignment of the key's shard, unless the executor's lease has run out. */
-  #heldFor(key: string): HeldShard | undefined {
-    const { assignments, valid } = this.#member.table;
-    return valid ? assignments.get(this.shards.shardOf(key)) : undefined;
   }
 
   #lease(shard: number): Lease {
@@ -380,6 +385,7 @@ export class TestShards<State = undefined> {
       settled: true,
     };
     this.#member.receive(answer);
+    this.#holder.report();
   }
 
   #receive(line: Outgoing): boolean {
@@ -402,8 +408,8 @@ export class TestShards<State = undefined> {
     this.#claim = claim;
     for (const [shard, floor] of Object.entries(claim.fenced)) this.#floors.set(Number(shard), floor);
     for (const [shard, { why }] of Object.entries(claim.refuse)) this.#givenBack.set(this.#lease(Number(shard)), why);
+    this.#holder.report();
     this.#claimed.notify();
-    this.#holder.wake();
   }
 
   #locate(shard: number, to: number): Location {

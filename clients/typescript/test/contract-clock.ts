@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { AsyncResource } from "node:async_hooks";
 import { syncBuiltinESMExports } from "node:module";
 import type { TestContext } from "node:test";
+import timers from "node:timers";
 import timerPromises, { setImmediate as nextIteration } from "node:timers/promises";
 
 const STEP_MS = 3000;
@@ -29,6 +30,8 @@ export class SimulatedClock {
     t.mock.method(globalThis, "setInterval", (action: () => void, ms: number) => this.#add(action, ms, ms));
     t.mock.method(globalThis, "clearTimeout", clear(clearTimeout));
     t.mock.method(globalThis, "clearInterval", clear(clearInterval));
+    t.mock.method(timers, "setTimeout", once);
+    t.mock.method(timers, "clearTimeout", clear(timers.clearTimeout));
     t.mock.method(timerPromises, "setTimeout", (ms: number) => new Promise((resolve) => once(resolve, ms)));
     syncBuiltinESMExports();
 

@@ -26,6 +26,21 @@ export interface Installation {
   nameThisPackage(): string;
 }
 
+/** The path of `shard-executor`, or its bare name if only the `PATH` can have it. */
+export function executorProgram({ packagedBinary }: Installation): string {
+  if (process.platform === "win32") {
+    throw new LeaseholdError("NO_EXECUTOR", "cannot start shard-executor: Windows has none. Use WSL or a container");
+  }
+  return process.env.LEASEHOLD_EXECUTOR?.trim() || packagedBinary("shard-executor") || "shard-executor";
+}
+
+export function cannotStart(program: string, why: string, { installAdvice }: Installation): LeaseholdError {
+  const advice =
+    `${installAdvice()}, or set LEASEHOLD_EXECUTOR to the path of shard-executor. ` +
+    "A bundle does not contain it: copy it from node_modules/leasehold*/libexec";
+  return new LeaseholdError("NO_EXECUTOR", `cannot start ${program}: ${why}. ${advice}`);
+}
+
 /** The open descriptor of each `.alive` file, by the path of its identity file. */
 const aliveFiles = new Map<string, number>();
 
@@ -69,14 +84,9 @@ export class ChildHolder {
   /** Starts a holder, unless one is running. */
   async start(): Promise<void> {
     if (this.#process && this.exit === undefined) return;
-    if (process.platform === "win32") {
-      throw new LeaseholdError("NO_EXECUTOR", "cannot start shard-executor: Windows has none. Use WSL or a container");
-    }
-    this.#restoreFolder();
-
-    const { packagedBinary, installAdvice } = this.#installation;
-    const program = process.env.LEASEHOLD_EXECUTOR?.trim() || packagedBinary("shard-executor") || "shard-executor";
+    const program = executorProgram(this.#installation);
     const args = ["hold", "--child", "--socket", this.socket];
+    this.#restoreFolder();
 
     try {
       // A detached holder outlives a kill of this process group, and can still hand the shards over.
@@ -85,10 +95,7 @@ export class ChildHolder {
       await once(child, "spawn");
       child.unref();
     } catch (error) {
-      const advice =
-        `${installAdvice()}, or set LEASEHOLD_EXECUTOR to the path of shard-executor. ` +
-        "A bundle does not contain it: copy it from node_modules/leasehold*/libexec";
-      throw new LeaseholdError("NO_EXECUTOR", `cannot start ${program}: ${describe(error)}. ${advice}`);
+      throw cannotStart(program, describe(error), this.#installation);
     }
   }
 

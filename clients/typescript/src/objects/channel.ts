@@ -88,7 +88,7 @@ export class Channel {
  * Encodes a line. `JSON.stringify` is faster than `encode`, so it is used unless the line has an integer that is too
  * long for a `number`.
  */
-function stringify(line: Outgoing): string {
+export function stringify(line: Outgoing): string {
   if (line.type === "long_turns") {
     const turns = line.turns.map((turn) => encode({ ...turn, epoch: BigInt(turn.epoch) }));
     return `{"type":"long_turns","line":${line.line},"turns":[${turns.join(",")}]}`;

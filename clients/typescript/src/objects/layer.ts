@@ -21,6 +21,7 @@ import { LongTurns } from "./owner/long-turns.js";
 import type { Metrics } from "./owner/metrics.js";
 import { onPeek } from "./owner/peeks.js";
 import { RunIntake } from "./owner/run-intake.js";
+import type { Scheduler } from "./owner/scheduler.js";
 import type { Stopwatches } from "./owner/stopwatches.js";
 import { Tasks } from "./owner/tasks.js";
 import type { Store, Write } from "./store.js";
@@ -30,6 +31,7 @@ export class ObjectsLayer implements Endpoint {
   readonly store: Store;
   readonly cache: Cache;
   readonly metrics: Metrics;
+  readonly scheduler: Scheduler;
   readonly stopwatches: Stopwatches;
   /** Whether a `Kind` is bound, through which the service may call methods. */
   makesCalls = false;
@@ -49,6 +51,7 @@ export class ObjectsLayer implements Endpoint {
     this.store = context.store;
     this.cache = context.cache;
     this.metrics = context.metrics;
+    this.scheduler = context.scheduler;
     this.stopwatches = context.stopwatches;
     this.#context = context;
     this.#onDeclared = onDeclared;
@@ -100,7 +103,6 @@ export class ObjectsLayer implements Endpoint {
     this.#dropped = 0;
     this.#context.holds.replace([]);
     this.store.connect(write);
-    this.#runs.endsAtCommit = !isTestkit;
     this.#alarms.onConnected();
     this.#tasks.onConnected();
 

@@ -40,6 +40,7 @@ interface Pending {
   readonly type: Question["type"];
   /** Whether `endPolls` fails the request. */
   readonly endsAtStop: boolean;
+  readonly isPoll: boolean;
   readonly withinMs: number;
   /** The value of `#ticks` after which the request is overdue. */
   readonly lastTick: number;
@@ -79,6 +80,12 @@ export class Store {
 
   get connected(): boolean {
     return this.#write !== undefined;
+  }
+
+  /** Whether a request is under way that must end soon. Long polls and the requests of attempts may wait for ever. */
+  get awaitsAnswer(): boolean {
+    for (const pending of this.#pending.values()) if (!pending.isPoll) return true;
+    return false;
   }
 
   connect(write: Write): void {
@@ -132,7 +139,7 @@ export class Store {
       const lastTick = this.#ticks + Math.ceil(withinMs / TICK_MS);
       // The first read of an output is no long poll, but may also wait long for its owner.
       const endsAtStop = isPoll(question) || "output" in question;
-      const pending = { type: question.type, endsAtStop, withinMs, lastTick, resolve, reject };
+      const pending = { type: question.type, endsAtStop, isPoll: isPoll(question), withinMs, lastTick, resolve, reject };
       this.#requestsLike(question).set(line, pending);
       this.#timer ??= unscoped(() => setInterval(() => this.#tick(), TICK_MS).unref());
     }) as Promise<Answers[Q["type"]]>;

@@ -1,321 +1,134 @@
-/**
- * The testkit's fake holder for objects. It answers the executor's requests (the "lines" of the holder's protocol) from
- * a database in memory.
- *
- * Its clock stands still until the test moves it. Messages, tasks and alarms run when they are due on that clock.
- */
+/** Tells the real holder what the test does: it reports the stages of assignments, and takes the steps of the clock. */
 
-import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
-import { LeaseholdError, TOO_LARGE_MARK } from "../core/errors.js";
+import { setImmediate as nextIteration } from "node:timers/promises";
+import { LeaseholdError, type LeaseOver } from "../core/errors.js";
 import type { HeldShard } from "../core/interface.js";
-import { unscoped } from "../core/scope.js";
-import { Changes } from "../core/waiting.js";
-import type { Failure } from "../core/wire.js";
-import type { ObjectsLayer } from "../objects/layer.js";
-import type {
-  Answer,
-  Commit,
-  Emit,
-  LocalQuestion,
-  Outgoing,
-  Reading,
-  ResultQuestion,
-  Verdict,
-} from "../objects/wire.js";
-import { Alarms } from "./alarms.js";
-import { ATTEMPT_ENDED, Calls, TRY_AGAIN_MS, unreachable } from "./calls.js";
-import { idOf, TestDatabase } from "./database.js";
-import { type KeptMessage, Outbox } from "./outbox.js";
-import { answerReading } from "./reads.js";
-import { Runner } from "./runner.js";
-import type { HolderOptions } from "./setup.js";
-import { Tasks } from "./tasks.js";
+import { type LinkSetup, TestLink } from "./link.js";
+import type { KeptMessage, Stage } from "./protocol.js";
 
-/** Whether a step of the test waits for alarms and tasks, and for how long. It always waits for messages and timers. */
+/** A step lets the lines under way arrive first, but for no more rounds than this: the test may never stop calling. */
+const MAX_SETTLING_ROUNDS = 32;
+
+interface HolderSetup extends Omit<LinkSetup, "onOpened"> {
+  /** The executor's assignments that are not yet released, by shard. */
+  readonly unreleased: ReadonlyMap<number, HeldShard>;
+  isFrozen(): boolean;
+}
+
 interface Patience {
-  readonly alarms: boolean;
-  readonly tasks: boolean;
+  readonly waitForTasks: boolean;
   readonly timeoutMs: number;
 }
 
 export class TestHolder {
-  readonly database = new TestDatabase();
-  /**
-   * The failures that the test has queued. Each entry makes one commit end with `OUTCOME_UNKNOWN`. If the entry is
-   * `true`, that commit is stored anyway.
-   */
-  readonly failures: boolean[] = [];
-  readonly tasks: Tasks;
-  readonly #objects: ObjectsLayer;
-  readonly #heldFor: (key: string) => HeldShard | undefined;
-  readonly #runner: Runner;
-  readonly #calls: Calls;
-  readonly #outbox: Outbox;
-  readonly #alarms: Alarms;
-  readonly #exactTime: boolean;
-  /** The reads that wait for a change, by the number of their request. */
-  readonly #longPolls = new Map<number, Reading>();
-  readonly #changed = new Changes();
-  #isWaking = false;
-  /** The first failure that no step of the test has thrown yet. */
-  #failure: LeaseholdError | undefined;
+  readonly link: TestLink;
+  readonly #setup: HolderSetup;
+  /** The assignments that the holder has not finished, by shard, each with the stage that it was told last. */
+  readonly #assignments = new Map<number, { readonly held: HeldShard; stage?: Stage }>();
+  #keptAtClose: KeptMessage[] | undefined;
 
-  constructor(options: HolderOptions) {
-    const { objects } = options;
-    const fail = (why: string): void => {
-      this.#failure ??= new LeaseholdError("FAILED", why);
+  constructor(setup: HolderSetup) {
+    const onReleased = (shard: number): void => {
+      this.#assignments.delete(shard);
+      setup.onReleased(shard);
     };
-    const setup = { ...options, database: this.database, runner: new Runner(objects), wake: () => this.wake(), fail };
-
-    this.#objects = objects;
-    this.#heldFor = options.heldFor;
-    this.#exactTime = options.exactTime;
-    this.#runner = setup.runner;
-    this.#calls = new Calls(setup);
-    this.#outbox = new Outbox(setup);
-    this.#alarms = new Alarms(setup);
-    this.tasks = new Tasks(setup, this.#outbox, this.#calls);
-
-    const write = (line: Outgoing): boolean => {
-      unscoped(() => setImmediate(() => (line.type === "emit" ? this.#emit(line, line.line) : this.#receive(line))));
-      return true;
-    };
-    objects.connect(write, { isTestkit: true });
+    this.#setup = setup;
+    this.link = new TestLink({ ...setup, onReleased, onOpened: () => this.report() });
+    setup.objects.connect((line) => this.link.write(line), { isTestkit: true });
   }
 
-  /**
-   * Call this when a row or a shard has changed, or when work has ended. In the next iteration of the event loop, the
-   * holder starts the work that is due and answers long polls.
-   */
-  wake(): void {
-    this.#changed.notify();
-    if (this.#isWaking) return;
-    this.#isWaking = true;
-    setImmediate(() => {
-      this.#isWaking = false;
-      if (this.#objects.store.closed) return;
-      this.startDue();
-      this.#calls.wake();
-      for (const [to, line] of this.#longPolls) if (this.#heldFor(line.key)) this.#answerReading(line, to);
-    });
+  /** Includes a new assignment in the reports. */
+  follow(held: HeldShard): void {
+    if (this.#assignments.get(held.shard)?.held !== held) this.#assignments.set(held.shard, { held });
+    this.report();
   }
 
-  startDue(withAlarms = this.#exactTime): void {
-    this.#outbox.startDue();
-    this.tasks.startDue();
-    if (withAlarms) this.#alarms.startDue();
+  holds(shard: number): boolean {
+    return this.link.isOpen && this.#assignments.has(shard);
   }
 
-  /**
-   * Moves the clock by `ms`, from one due time to the next, so that each piece of work sees its own time. It stops at a
-   * failure.
-   */
-  async advance(ms: number, patience: Patience): Promise<void> {
-    const { database, tasks } = this;
-    const target = database.now + ms;
-    const deadline = performance.now() + patience.timeoutMs;
-    // Let the lines that the test has just caused arrive first.
-    await nextIteration();
+  /** Reports each assignment that has come further. */
+  report(): void {
+    if (!this.link.isOpen) return;
 
-    for (;;) {
-      this.startDue(patience.alarms);
-      if (!patience.tasks) {
-        // Let the functions of tasks begin before the clock moves on.
-        await nextIteration();
-        this.startDue(patience.alarms);
-      }
-
-      const unfinished = this.#unfinished(patience);
-      if (performance.now() >= deadline) throw new Error(`gave up waiting for ${unfinished ?? "the clock"}`);
-      if (unfinished) {
-        await this.#changed.next(100);
-        continue;
-      }
-
-      if (this.#failure) throw this.#takeFailure();
-      if (database.now >= target) return this.#objects.cache.trim();
-
-      const times = [this.#outbox.timetable, this.#alarms.timetable, tasks].map((part) => part.nextTime());
-      const step = Math.min(target, ...times) - database.now;
-      database.now += step;
-      tasks.onClockMoved(step);
+    const { unreleased, isFrozen } = this.#setup;
+    for (const [shard, assignment] of this.#assignments) {
+      const { held } = assignment;
+      const stage = isFrozen() ? "lost" : stageOf(held, unreleased.get(shard) !== held);
+      if (stage === assignment.stage || assignment.stage === "lost") continue;
+      assignment.stage = stage;
+      this.link.guard(() => this.link.exchange({ type: "shard", shard, epoch: held.epoch, stage }));
     }
   }
 
-  /** Describes the work that the step must still wait for, if there is any. */
-  #unfinished({ alarms, tasks }: Patience): string | undefined {
-    const endless = "does not return, or keeps setting something that is due";
-    if (this.#outbox.isBusy) return `the messages: a method ${endless}`;
-    if (alarms && this.#alarms.isBusy) return `the alarms: onAlarm ${endless}`;
-    // After a failure, do not wait for tasks: one may be waiting for the very message that has failed.
-    if (this.#failure) return undefined;
-    const running = tasks && this.tasks.running();
-    if (running) return `${running}; if the test keeps it waiting, pass { waitForTasks: false }`;
-    return this.tasks.isBusy ? "a slot: the function of a task ignores its signal" : undefined;
+  /** Runs the due work, and moves the clock by `ms`. Without `ms`, it does not wait for alarms. */
+  async advance(ms: number | undefined, { waitForTasks, timeoutMs }: Patience): Promise<void> {
+    const { link } = this;
+    const { cache, scheduler, stopwatches } = this.#setup.objects;
+    const untilMs = ms === undefined ? undefined : link.nowMs + ms;
+    const deadline = performance.now() + timeoutMs;
+    let awaited = "the clock";
+
+    do {
+      await this.#settle();
+      if (!waitForTasks && scheduler.hasWaitingJobs) {
+        // The functions of new attempts must begin before the clock moves on.
+        await link.rounds.next(1);
+        continue;
+      }
+
+      // The request has no lines and lets no time pass, so it begins no attempt before it moves the clock.
+      const paused = stopwatches.waitingForQuotas();
+      const step = link.request({ command: { type: "step", until_ms: untilMs, wait_for_tasks: waitForTasks, paused } });
+      if (step.failure) throw new LeaseholdError("FAILED", step.failure);
+      if (!step.busy && step.moved_ms === undefined) return cache.trim();
+
+      awaited = step.busy ?? "the clock";
+      if (step.busy) await link.rounds.next(100);
+    } while (performance.now() < deadline);
+
+    const advice = waitForTasks ? "; if the test keeps a task waiting, pass { waitForTasks: false }" : "";
+    throw new Error(`gave up waiting for ${awaited}${advice}`);
+  }
+
+  /** Returns the number of the object's attempts, once their signals have aborted. */
+  async interrupt(kind: string, key: string): Promise<number> {
+    const { interrupted = 0 } = this.link.exchange({ type: "interrupt", kind, key });
+    await this.#settle();
+    return interrupted;
   }
 
   keptMessages(): KeptMessage[] {
-    return this.#outbox.kept();
+    return this.#keptAtClose ?? this.link.exchange({ type: "kept" }).kept ?? [];
   }
 
   /** Stops everything, and returns the failure that no step has thrown, if there is one. */
   close(): LeaseholdError | undefined {
-    this.tasks.interrupt();
-    this.#objects.close();
-    return this.#takeFailure();
+    const { link } = this;
+    let failure: string | undefined;
+    if (!link.failure) this.#keptAtClose = [];
+    link.guard(() => {
+      failure = link.exchange({ type: "failure" }).failure;
+      this.#keptAtClose = link.exchange({ type: "kept" }).kept;
+    });
+
+    const error = failure ? new LeaseholdError("FAILED", failure) : link.failure;
+    link.close(new LeaseholdError("FAILED", "the executor has left the testkit's cluster"));
+    return error;
   }
 
-  #takeFailure(): LeaseholdError | undefined {
-    const failure = this.#failure;
-    this.#failure = undefined;
-    return failure;
-  }
-
-  #emit(line: Emit, to: number | undefined): void {
-    const isStored = this.tasks.emit(line);
-    if (to === undefined || this.#objects.store.closed) return;
-    this.#objects.receive(isStored ? { type: "emitted", to } : { type: "error", to, ...ATTEMPT_ENDED });
-  }
-
-  #receive(line: Exclude<Outgoing, Emit>): void {
-    const to = line.line;
-
-    switch (line.type) {
-      case "cache_dropped":
-      case "figures":
-      case "long_turns":
-      case "peeked":
-        break;
-      case "time_used":
-        // Here the timeouts of tasks go by the clock that the test moves.
-        break;
-      case "alarms":
-        this.#alarms.addSlots(line.kind, line.max);
-        break;
-      case "alarm_done":
-        this.#alarms.onDone(line);
-        break;
-      case "task":
-        this.tasks.define(line);
-        break;
-      case "attempt_done":
-        this.tasks.onDone(line.attempt, line);
-        break;
-      case "attempt_call":
-        void this.#answerCall(this.tasks.call(line), to);
-        break;
-      case "keys":
-        this.#objects.receive({ type: "keys", to, keys: this.database.keys(line) });
-        break;
-      case "ran":
-        this.#runner.onRan(line.run, line);
-        break;
-      case "abandon":
-        this.#longPolls.delete(line.request);
-        break;
-      case "call":
-        void this.#answerCall(this.#calls.call(line), to);
-        break;
-      case "serve":
-        // Refuse calls from other processes. The fake cluster has none, and no secret to authenticate them with.
-        this.#objects.receive({ type: "served", to, status: 403, body: "" });
-        break;
-      default:
-        if ("epoch" in line) this.#objects.receive(this.#answer(line, to));
-        else void this.#read(line, to);
+  async #settle(): Promise<void> {
+    for (let round = 0; round < MAX_SETTLING_ROUNDS; round++) {
+      await nextIteration();
+      if (this.link.isQuiet) return;
     }
-  }
-
-  async #answerCall(call: Promise<Verdict>, to: number): Promise<void> {
-    const verdict = await call;
-    if (this.#objects.store.closed) return;
-    const answer = { to, too_large: isMarkedTooLarge(verdict) };
-    if ("outcome" in verdict) this.#objects.receive({ ...answer, type: "outcome", outcome: verdict.outcome });
-    else this.#objects.receive({ ...answer, type: "error", code: verdict.code, message: verdict.message });
-  }
-
-  async #read(line: Reading, to: number): Promise<void> {
-    const deadline = performance.now() + line.timeout_ms;
-    this.#longPolls.set(to, line);
-    // If the shard of a long poll is not assigned, `wake` answers the poll once it is. Waiting here with a timer would
-    // keep the test's process alive.
-    if (!this.#heldFor(line.key) && ("seen" in line || "wait" in line)) return;
-    while (this.#longPolls.has(to) && !this.#objects.store.closed) {
-      if (this.#heldFor(line.key)) return this.#answerReading(line, to);
-      if (performance.now() < deadline) await sleep(TRY_AGAIN_MS);
-      else this.#endReading({ type: "error", to, ...unreachable(line.key) }, to);
-    }
-  }
-
-  #answerReading(line: Reading, to: number): void {
-    const answer = answerReading(line, this.database, to);
-    if (answer) this.#endReading(answer, to);
-  }
-
-  #endReading(answer: Answer | Failure, to: number): void {
-    this.#longPolls.delete(to);
-    this.#objects.receive(answer);
-  }
-
-  #answer(line: LocalQuestion, to: number): Answer | Failure {
-    const held = this.#heldFor(line.key);
-    if (held?.offered !== line.epoch || held.over.aborted) {
-      return { type: "error", to, code: "TURN_CANCELLED", message: `the lease of epoch ${line.epoch} is over` };
-    }
-
-    if (line.type === "commit") return this.#commit(line, to);
-    if (line.type === "result") return this.#result(line, to);
-    const row = this.database.row(line);
-    if (line.type === "entries") return { type: "entries", to, entries: row?.entries.select(line) ?? [] };
-    const logs = row && Object.fromEntries(row.entries.logs);
-    const deleted = line.document && this.database.isDeletedDocument(line);
-    return { type: "object", to, version: row?.version ?? 0, ...row?.state, alarm: row?.alarm, logs, deleted };
-  }
-
-  #result(line: ResultQuestion, to: number): Answer | Failure {
-    const id = idOf(line, line.idempotency_key);
-    const result = this.database.result(id);
-    const first = result === undefined ? undefined : this.database.requestOf(id);
-    if (first === undefined || first === (line.request_line ?? first)) return { type: "result", to, result };
-
-    const message = "idempotency_key: it was used for another HTTP method or path";
-    return { type: "error", to, code: "INVALID_ARGUMENT", message };
-  }
-
-  #commit(line: Commit, to: number): Answer | Failure {
-    const fail = (code: string, message: string): Failure => ({ type: "error", to, code, message });
-    const version = this.database.row(line)?.version ?? 0;
-    if (line.version !== version) return fail("VERSION_CONFLICT", `the row has version ${version}`);
-
-    const jobs = line.runs?.map(({ run }) => this.#runner.job(run)) ?? [];
-    if (jobs.some((job) => !job?.isWanted())) {
-      return fail("VERSION_CONFLICT", "its timer was cancelled, or its attempt has ended");
-    }
-    if (jobs.length > 1 && this.tasks.callsEndedBy(line).some((call) => jobs.includes(call))) {
-      return fail("VERSION_CONFLICT", "an attempt's call shares the commit that ends the attempt");
-    }
-
-    const full = this.#outbox.overflowOf(line);
-    if (full) return fail("BACKLOG_FULL", `too many messages wait for ${full.kind} ${JSON.stringify(full.key)}`);
-
-    if (this.failures.length === 0) return { type: "committed", to, version: this.#apply(line) };
-    const isStored = this.failures.shift();
-    if (isStored) this.#apply(line);
-    return fail("OUTCOME_UNKNOWN", "the test has failed this commit");
-  }
-
-  /** Applies a commit to the database and to all waiting work, and returns the row's new version. */
-  #apply(line: Commit): number {
-    for (const { run, outcome } of line.runs ?? []) this.#runner.job(run)?.onCommitted(outcome);
-    const version = this.database.apply(line);
-    for (const part of [this.#outbox, this.#alarms, this.tasks]) part.apply(line);
-    this.wake();
-    return version;
+    this.link.round();
   }
 }
 
-/** Reads the mark of what is too large, as the real holder does. */
-function isMarkedTooLarge(verdict: Verdict): boolean {
-  const message: string = "outcome" in verdict ? (JSON.parse(verdict.outcome).error?.message ?? "") : verdict.message;
-  return message.endsWith(TOO_LARGE_MARK);
+function stageOf(held: HeldShard, isReleased: boolean): Stage {
+  if (held.over.aborted && (held.over.reason as LeaseOver).why !== "HANDED_OVER") return "lost";
+  if (isReleased) return "released";
+  if (held.ending.aborted) return "leaving";
+  return held.admits ? "serving" : "loading";
 }

@@ -25,8 +25,6 @@ import { Operation } from "./operation.js";
 import { refusalFor } from "./verdicts.js";
 
 export class RunIntake {
-  /** Whether the holder ends a run at its commit. The testkit waits for the line `ran` instead. */
-  endsAtCommit = true;
   readonly #context: OwnerContext;
   readonly #kinds = new Map<string, { definition: KindDefinition; kind: LocalKind<unknown> }>();
   /** The unanswered runs and operations of this connection. */
@@ -87,7 +85,7 @@ export class RunIntake {
     this.#open.take(id);
 
     // The holder has taken the outcome from the commit, and expects no `ran` line.
-    if (run instanceof MethodRun && run.isCommitted && this.endsAtCommit) return;
+    if (run instanceof MethodRun && run.isCommitted) return;
     const elapsedUs = run instanceof MethodRun ? run.elapsedUs : undefined;
     this.#context.store.tell({ type: "ran", run: id, elapsed_us: elapsedUs, ...verdict });
   };

@@ -65,8 +65,8 @@ export class Stopwatches {
   }
 
   /** The numbers of the attempts that wait for a quota with their stopwatches paused. */
-  waitingForQuotas(): Set<number | undefined> {
-    return new Set([...this.#open.keys()].filter((it) => it.quotaWaits > 0).map((it) => it.attempt?.number));
+  waitingForQuotas(): number[] {
+    return [...this.#open.keys()].filter((it) => it.quotaWaits > 0).flatMap((it) => it.attempt?.number ?? []);
   }
 
   /** Ends all stopwatches without a report, because their numbers mean nothing on the next connection. */
