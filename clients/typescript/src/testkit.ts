@@ -53,10 +53,7 @@ export interface TestOptions extends CacheOptions {
   strict?: boolean;
   /** Can only be `true`, as in `join`. */
   strictIdempotency?: boolean;
-  /**
-   * Uses the same timing as production. Due alarms then run without `advance`. A message whose commit had an unknown
-   * outcome is repeated after a pause, and not at once. Default: `false`.
-   */
+  /** Changes nothing: this testkit always has the timing of production, and its clock stops at each alarm. */
   exactTime?: boolean;
 }
 
@@ -107,7 +104,7 @@ export class TestShards<State = undefined> {
    * `join`. Without `kinds`, the first use of an object throws this.
    */
   constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
-    const { graceMs = 10_000, timeoutMs = 60_000, logger = console, exactTime = false } = options;
+    const { graceMs = 10_000, timeoutMs = 60_000, logger = console, exactTime = true } = options;
     checkStrict({ strict: options.strict, strictIdempotency: options.strictIdempotency });
     if (typeof exactTime !== "boolean") throw new TypeError("exactTime: expected true or false");
     checkHandler(handler);
@@ -128,7 +125,7 @@ export class TestShards<State = undefined> {
       installation: { packagedBinary, installAdvice, nameThisPackage },
       objects: parts.objects as ObjectsLayer,
       logger,
-      options: { release, shard_count: shardCount, grace_ms: Math.ceil(graceMs), exact_time: exactTime },
+      options: { release, shard_count: shardCount, grace_ms: Math.ceil(graceMs), exact_time: true },
       unreleased: member.table.assignments,
       isFrozen: () => this.#frozen,
       onReleased: () => this.#claimed.notify(),
@@ -446,7 +443,7 @@ export interface TestApplication<App> {
  * ```
  * @param start Starts the application. It must join or connect once before it returns.
  * @param options.shardCount How many shards the cluster has. Default: the option of `join`, or 16.
- * @param options.exactTime Uses the same timing as production, as in {@link TestOptions}.
+ * @param options.exactTime Changes nothing, as in {@link TestOptions}.
  */
 export async function withoutManager<App>(
   start: () => Awaitable<App>,

@@ -8,8 +8,9 @@ import { Cache } from "#internal/objects/owner/cache";
 import type { running } from "./chat.js";
 import { type Actions, act, type Box, type Boxes, expanded, type Json, play, type Script } from "./contract-boxes.js";
 import { SimulatedClock } from "./contract-clock.js";
-import { interceptCommits, metricOf, refuseCommit } from "./live.js";
+import { metricOf } from "./live.js";
 import { collect, LONG_MS } from "./support.js";
+import { healthSetter } from "./testkit-link.js";
 
 /** Some steps first let this much time pass. */
 const MOMENT_MS = 10;
@@ -260,15 +261,14 @@ export class Rooms {
   readonly #boxes: Boxes;
   readonly #live: LiveObjects<Model, Client>;
   readonly #clients = new Map<string, Client>();
-  readonly #database: ReturnType<typeof interceptCommits>;
-  #releaseCommits = (): void => {};
+  readonly #setHealth: ReturnType<typeof healthSetter>;
   #cache: Cache | undefined;
 
   constructor(t: TestContext, boxes: Boxes, options: Json = {}) {
     this.clock = new SimulatedClock(t);
     this.#boxes = boxes;
     this.#live = defineLive(boxes, options);
-    this.#database = interceptCommits(t);
+    this.#setHealth = healthSetter(t);
 
     const { find } = Cache.prototype;
     const rooms = this;
@@ -341,21 +341,8 @@ export class Rooms {
   }
 
   setDatabase(how: string): void {
-    const database = this.#database;
-    const states: Actions = {
-      away: () => {
-        database.before = () => refuseCommit();
-      },
-      slow: () => {
-        this.#releaseCommits = database.hold();
-      },
-      well: () => {
-        database.before = () => {};
-        this.#releaseCommits();
-      },
-      rewound: () => this.#cache?.dropRows(),
-    };
-    act(states, [how]);
+    if (how === "rewound") this.#cache?.dropRows();
+    else this.#setHealth(how as never);
   }
 
   #connect(name: string, step: Json): Client {

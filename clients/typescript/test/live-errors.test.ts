@@ -64,6 +64,6 @@ for (const [what, make] of Object.entries(UNREADABLE)) {
       turn.alarm = turn.now();
     });
     await cluster.advance(0);
-    await until(() => logs.filter((line) => line.includes("cannot be inspected")).length === 4);
+    await until(() => logs.filter((line) => /^error .*cannot be inspected/s.test(line)).length === 4);
   });
 }

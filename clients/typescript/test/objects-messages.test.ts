@@ -21,7 +21,7 @@ test("M13: leaving throws a failure that no step has thrown", async () => {
   broken.add("1");
   await from("a", (turn) => turn.send(note, "b", "1"));
   await turns();
-  await assert.rejects(shards.leave(), /the message inbox.note from inbox "a" to "b" failed: Error: it is broken/);
+  await assert.rejects(shards.leave(), /has failed: inbox "b" .*: note: Error: it is broken/);
 });
 
 test("M9: a rejection consumes its message, and is logged", async () => {
@@ -29,7 +29,7 @@ test("M9: a rejection consumes its message, and is logged", async () => {
   await from("a", (turn) => [turn.send(note, "b", ""), turn.send(note, "b", "next")]);
   await cluster.deliver();
   assert.deepEqual(await kind.read("b"), ["next"]);
-  assert.match(logs.join(), /rejected: it is empty$/);
+  assert.match(logs.join(), /has rejected a message .*why="it is empty"/);
 });
 
 test("M10: a timer needs exactly one valid time", async () => {

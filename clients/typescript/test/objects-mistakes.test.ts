@@ -58,13 +58,13 @@ test("K7: an alarm of a kind without onAlarm is logged once", async () => {
 test("M2: an idempotency key keeps the user's error, and none of ours that passes", async () => {
   const { payOnce, errors } = await accounts();
   errors.push(
-    new NotRun("UNREACHABLE", "away"),
     new NotRun("BACKLOG_FULL", "full"),
     new QuotaError("QUOTA_EXHAUSTED", "later", 50),
-    new NotMine(1, "HANDOFF_IN_PROGRESS", "moving"),
   );
   for (const { message } of [...errors])
     await assert.rejects(payOnce.call("a", { amount: 5 }), { name: "NotRun", message });
+  // The holder repeats the call after these.
+  errors.push(new NotRun("UNREACHABLE", "away"), new NotMine(1, "HANDOFF_IN_PROGRESS", "moving"));
   assert.equal(await payOnce.call("a", { amount: 5 }), 5);
   errors.push(new RangeError("mine"));
   for (const _ of [1, 2]) await assert.rejects(payOnce.call("b", { amount: 5 }), { errorName: "RangeError" });

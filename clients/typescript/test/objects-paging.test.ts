@@ -7,6 +7,9 @@ import { running } from "./chat.js";
 import { scripted } from "./scripted-runs.js";
 import { collect } from "./support.js";
 
+/** The most entries that the holder gives a follower at once. */
+const FOLLOWED_PAGE = 256;
+
 const upTo = (count: number): number[] => Array.from({ length: count }, (_, at) => at + 1);
 const keyOf = (number: number): string => String(number).padStart(4, "0");
 const positions = <P>(entries: [P, unknown][]): P[] => entries.map(([position]) => position);
@@ -45,7 +48,7 @@ test("M7: all goes on after a page that is short because of its bytes", async ()
   await running([kind]);
   for (const _ of upTo(7)) await kind.open("a", (turn) => turn.log("parts").append("x".repeat(1_000_000)));
   const parts = kind.at("a").log("parts");
-  assert.deepEqual([(await parts.page()).length, (await parts.all()).length], [5, 7]);
+  assert.deepEqual([(await parts.page()).length, (await parts.all()).length], [4, 7]);
 });
 
 test("M7: a turn may delete each entry as it iterates", async () => {
@@ -88,16 +91,13 @@ test("M7: entries and all refuse a limit, a bad bound, and a method that is not 
 });
 
 test("M7: a follower has caught up once it has what was committed before it began, and stays so", async () => {
-  const { log, append, move } = await filled(2500);
+  const { log, append, move } = await filled(600);
   const pages = log.followPages();
   const next = async () => (await pages.next()).value ?? undefined;
   const [first, second, third] = [await next(), await next(), await next()];
-  assert.deepEqual([first, second, third].map(summary), [
-    [1000, false],
-    [1000, false],
-    [500, true],
-  ]);
-  assert.deepEqual(first?.entries, await collect(log.follow(), 1000));
+  assert.deepEqual([first?.caughtUp, second?.caughtUp, third?.caughtUp], [false, false, true]);
+  const entries = [first, second, third].flatMap((page) => page?.entries);
+  assert.deepEqual(entries, await collect(log.follow(), 600));
 
   await move();
   await append();
@@ -105,7 +105,7 @@ test("M7: a follower has caught up once it has what was committed before it bega
   await pages.return();
 
   const [resumed] = await collect(log.followPages({ after: second?.cursor }), 1);
-  assert.deepEqual([resumed?.entries[0]?.number, resumed?.caughtUp], [2001, true]);
+  assert.deepEqual([resumed?.entries[0]?.number, resumed?.caughtUp], [third?.entries[0]?.number, true]);
 });
 
 test("M7: the first page comes at once even if it is empty, and its cursor misses nothing", async () => {
@@ -126,11 +126,11 @@ test("M7: a follower catches up with a log whose last entries were deleted", asy
 });
 
 test("M7: a follower whose goal was deleted catches up, and then waits for appends", async () => {
-  const { kind, log, append } = await filled(1001);
+  const { kind, log, append } = await filled(FOLLOWED_PAGE + 1);
   const pages = log.followPages();
   const next = async () => summary((await pages.next()).value ?? undefined);
-  assert.deepEqual(await next(), [1000, false]);
-  await kind.open("a", (turn) => turn.log("log").delete(1001));
+  assert.deepEqual(await next(), [FOLLOWED_PAGE, false]);
+  await kind.open("a", (turn) => turn.log("log").delete(FOLLOWED_PAGE + 1));
   assert.deepEqual(await next(), [0, true]);
 
   const coming = next();

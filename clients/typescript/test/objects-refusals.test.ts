@@ -118,7 +118,7 @@ test("M16: nobody reads the data of a message's or a task's rejection, so it is 
   await cluster.deliver();
 
   assert.equal(runs.count, 1);
-  assert.match(logs.join(), /was rejected: too few/);
+  assert.match(logs.join(), /has rejected a message .*why="too few"/);
   assert.deepEqual([failures[0]?.code, failures[0]?.message], ["CLOSED", "closed"]);
 });
 

@@ -13,6 +13,8 @@ import { TestShards } from "leasehold/testkit";
 
 /** Longer than any test. */
 export const LONG_MS = 600_000;
+/** The real holder, which the testkit starts. `make trial NAME=node` sets the variable. */
+export const EXECUTOR = process.env.LEASEHOLD_EXECUTOR ?? "shard-executor";
 const PATIENCE_MS = 30_000;
 /** Tests move `performance.now`. */
 const realNow = performance.now.bind(performance);
@@ -23,6 +25,14 @@ export async function until<T>(ask: () => T): Promise<NonNullable<T>> {
     if (answer) return answer;
   }
   assert.fail(`waited in vain for ${ask}`);
+}
+
+/** Makes `program` the holder during this test. The testkits of later tests need the real one again. */
+export function useExecutor(t: TestContext, program: string): void {
+  process.env.LEASEHOLD_EXECUTOR = program;
+  t.after(() => {
+    process.env.LEASEHOLD_EXECUTOR = EXECUTOR;
+  });
 }
 
 export function gate(): { opened: Promise<void>; open: () => void } {
@@ -131,8 +141,7 @@ export class ScriptedHolder {
   async worker(t: TestContext, start: () => Promise<Client>): Promise<Line> {
     const program = `${this.path}.sh`;
     writeFileSync(program, `#!/bin/sh\nln -sf "${this.path}" "$4" && exec sleep 600\n`, { mode: 0o700 });
-    process.env.LEASEHOLD_EXECUTOR = program;
-    t.after(() => delete process.env.LEASEHOLD_EXECUTOR);
+    useExecutor(t, program);
     const connecting = start();
     const hello = await until(() => this.objects.lines.shift());
     this.send(this.greeting, this.objects.socket);

@@ -6,7 +6,6 @@ import { join } from "leasehold";
 import { type TestOptions, withoutManager } from "leasehold/testkit";
 import { running } from "./chat.js";
 import { Boxes } from "./contract-boxes.js";
-import { turns } from "./serving.js";
 import { until } from "./support.js";
 
 /** The object `a` has a task with one try, which waits for the flag `go`, and then plays `actions`. */
@@ -18,17 +17,20 @@ async function waitingTask(actions: unknown[], options: TestOptions = {}) {
   return { boxes, cluster };
 }
 
-test("M13: only with exactTime does an alarm run by itself, and a message pause after a lost commit", async () => {
+test("M13: with or without exactTime, an alarm runs by itself, and a message pauses after a lost commit", async () => {
   for (const exactTime of [undefined, true]) {
     const boxes = new Boxes([["mark", "alarm"]]);
     const options = { name: "a", store: "sqlite:unused", kinds: [boxes.kind] };
     const { test: cluster } = await withoutManager(() => join("m.invalid:1", options), { exactTime });
-    await boxes.open("a", [["send", "b", [["note", 1]]]]);
+    await boxes.open("a", [["send", "b", [["note", 1]], { after: 1 }]]);
     cluster.failNextCommit({ stored: false });
-    await cluster.deliver();
+    await cluster.advance(1);
     await boxes.open("a", [["alarm", 0]]);
-    await (exactTime ? until(() => boxes.marks.length) : turns());
-    assert.deepEqual([boxes.marks, await boxes.kind.read("b")], exactTime ? [["alarm"], []] : [[], [1]]);
+    await until(() => boxes.marks.length);
+    assert.deepEqual([boxes.marks, await boxes.kind.read("b")], [["alarm"], []]);
+
+    await cluster.advance(1000);
+    assert.deepEqual(await boxes.kind.read("b"), [1]);
   }
 });
 

@@ -82,6 +82,10 @@ export class Store {
     return this.#write !== undefined;
   }
 
+  get hasRequests(): boolean {
+    return this.#pending.size + this.#attemptCalls.size > 0;
+  }
+
   /** Whether a request is under way that must end soon. Long polls and the requests of attempts may wait for ever. */
   get awaitsAnswer(): boolean {
     for (const pending of this.#pending.values()) if (!pending.isPoll) return true;

@@ -3,6 +3,7 @@
 import { setImmediate as nextIteration } from "node:timers/promises";
 import { LeaseholdError, type LeaseOver } from "../core/errors.js";
 import type { HeldShard } from "../core/interface.js";
+import { MAX_DELAY_MS } from "../core/waiting.js";
 import { type LinkSetup, TestLink } from "./link.js";
 import type { KeptMessage, Stage } from "./protocol.js";
 
@@ -84,7 +85,7 @@ export class TestHolder {
       if (!step.busy && step.moved_ms === undefined) return cache.trim();
 
       awaited = step.busy ?? "the clock";
-      if (step.busy) await link.rounds.next(100);
+      if (step.busy) await link.rounds.next(Math.min(deadline - performance.now(), MAX_DELAY_MS));
     } while (performance.now() < deadline);
 
     const advice = waitForTasks ? "; if the test keeps a task waiting, pass { waitForTasks: false }" : "";

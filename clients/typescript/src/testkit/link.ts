@@ -23,6 +23,12 @@ import type { Outgoing } from "../objects/wire.js";
 import { HolderProcess } from "./process.js";
 import type { ClusterOptions, Command, Request, Response } from "./protocol.js";
 
+/**
+ * A request without an end, such as a watcher's, keeps the process alive only until the link has been quiet for this
+ * long. That covers the holder's own pauses, and a forgotten watcher still lets the test end.
+ */
+const LINGER_MS = 500;
+
 export interface LinkSetup {
   readonly installation: Installation;
   readonly objects: ObjectsLayer;
@@ -55,6 +61,8 @@ export class TestLink {
   #isRoundDue = false;
   #uptimeMs = 0;
   #nextUptimeMs = 0;
+  /** The uptime at the application's last line or command. */
+  #activeAtMs = 0;
   #timer: NodeJS.Timeout | undefined;
 
   constructor(setup: LinkSetup) {
@@ -108,6 +116,7 @@ export class TestLink {
     const lines = this.#unsent;
     this.#unsent = "";
     this.#uptimeMs = Math.max(this.#uptimeMs, Math.floor(performance.now() - this.#openedAt));
+    if (lines || command) this.#activeAtMs = this.#uptimeMs;
     return this.request({ lines, command });
   }
 
@@ -147,6 +156,7 @@ export class TestLink {
     clearTimeout(this.#timer);
     this.#holder?.closed.push(this.#cluster);
     this.#setup.objects.close();
+    this.rounds.notify();
   }
 
   #take(response: Response): Response {
@@ -176,7 +186,9 @@ export class TestLink {
 
   /** Unless a request waits for the holder, the timer keeps neither the process nor this testkit alive. */
   #setTimer(): void {
-    const isAwaited = this.#setup.objects.store.awaitsAnswer;
+    const { store } = this.#setup.objects;
+    const isLingering = store.hasRequests && this.#uptimeMs < this.#activeAtMs + LINGER_MS;
+    const isAwaited = isLingering || store.awaitsAnswer;
     const link = isAwaited ? { deref: () => this } : new WeakRef(this);
     const delayMs = this.#nextUptimeMs - this.#uptimeMs;
 

@@ -1,0 +1,133 @@
+/** How the testkit starts, shares and ends its holder. Each program runs in a process of its own. */
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { type TestContext, test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import { EXECUTOR } from "./support.js";
+
+const PACKAGE = fileURLToPath(new URL("../..", import.meta.url));
+const PRELUDE = `
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { Kind } from "leasehold";
+import { TestShards } from "leasehold/testkit";
+
+async function counter() {
+  const kind = new Kind("count", { initial: () => 0 });
+  const add = kind.method("add", (count) => ++count.state);
+  const test = new TestShards(undefined, 1, { kinds: [kind], logger: { warn() {}, error() {} } });
+  await test.assignAll();
+  return { test, kind, add };
+}
+`;
+
+function newFolder(t: TestContext): string {
+  const folder = mkdtempSync(join(tmpdir(), "testkit-"));
+  t.after(() => rmSync(folder, { recursive: true }));
+  return folder;
+}
+
+/** A shell script that takes the holder's place. */
+function executor(t: TestContext, script: string): string {
+  const path = join(newFolder(t), "shard-executor");
+  writeFileSync(path, `#!/bin/sh\n${script}\n`, { mode: 0o700 });
+  return path;
+}
+
+/** Returns when the program has succeeded, and its holder, which shares its standard error, has ended too. */
+async function run(program: string, variables: Record<string, string> = {}): Promise<void> {
+  const args = ["--expose-gc", "--no-warnings", "--input-type=module", "--eval", PRELUDE + program];
+  await promisify(execFile)(process.execPath, args, { cwd: PACKAGE, env: { ...process.env, ...variables } });
+}
+
+test("without a binary a handler can be tested, and objects say what is missing", async () => {
+  const program = `
+    const test = new TestShards();
+    await test.assignAll();
+    assert.equal(await test.revoke(0), "HANDED_OVER");
+
+    const missing = { code: "NO_EXECUTOR", message: /cannot start .missing.*LEASEHOLD_EXECUTOR/ };
+    await assert.rejects(counter(), missing);
+    await assert.rejects(test.shards.objects("count", { initial: () => 0 }).open("a", () => {}), missing);
+    await test.shards.leave();
+  `;
+  await run(program, { LEASEHOLD_EXECUTOR: "/missing" });
+});
+
+test("a binary without the command is named as one of another release", async (t) => {
+  const program = `await assert.rejects(counter(), { code: "UNSUPPORTED_VERSION", message: /same release/ });`;
+  await run(program, { LEASEHOLD_EXECUTOR: executor(t, "exit 2") });
+});
+
+test("testkits share one holder; if it dies their calls and steps fail, and the next one gets another", async (t) => {
+  const program = `
+    const holders = () => readFileSync(process.env.LEASEHOLD_EXECUTOR + ".pids", "utf8").trim().split("\\n");
+    const first = await counter();
+    const second = await counter();
+    assert.deepEqual([await first.add.call("a"), await second.add.call("a"), holders().length], [1, 1, 1]);
+
+    process.kill(Number(holders()[0]), "SIGKILL");
+    const ended = { code: "FAILED", message: /the testkit's holder, has ended/ };
+    await assert.rejects(first.add.call("a"));
+    await assert.rejects(first.test.deliver(), ended);
+    await assert.rejects(second.test.shards.leave(), ended);
+
+    const third = await counter();
+    assert.deepEqual([await third.add.call("a"), holders().length], [1, 2]);
+  `;
+  await run(program, { LEASEHOLD_EXECUTOR: executor(t, `echo $$ >>"$0.pids"; exec "${EXECUTOR}" "$@"`) });
+});
+
+test("a waiting call keeps the process alive, a watcher does not, and no file is left", async (t) => {
+  const program = `
+    const { test, kind, add } = await counter();
+    const watcher = kind.at("a").watch()[Symbol.asyncIterator]();
+    await watcher.next();
+    void watcher.next();
+    await test.revoke(0);
+    await assert.rejects(add.with({ timeoutMs: 300 }).call("a"), { code: "UNREACHABLE" });
+  `;
+  const folder = newFolder(t);
+  await run(program, { TMPDIR: folder });
+  assert.deepEqual(readdirSync(folder), []);
+});
+
+test("the cluster of a testkit that has left, or is garbage, is closed", async () => {
+  await run(`
+    const { HolderProcess } = await import("#internal/testkit/process");
+    const { test } = await counter();
+    const holder = HolderProcess.shared();
+    const isOpen = (cluster) => !holder.ask({ cluster, uptime_ms: 0 }).error;
+
+    await counter().then(() => {});
+    while (isOpen(2)) {
+      await new Promise((resolve) => setTimeout(resolve, 10));
+      gc();
+    }
+
+    assert.ok(isOpen(1));
+    await test.shards.leave();
+    assert.deepEqual([isOpen(1), test.keptMessages()], [false, []]);
+  `);
+});
+
+test("calls and steps work while the timers and the date are faked", async () => {
+  await run(`
+    const { mock } = await import("node:test");
+    const { test, add } = await counter();
+    mock.timers.enable({ apis: ["setTimeout", "setInterval"] });
+    const tomorrow = Date.now() + 86_400_000;
+    Date.now = () => tomorrow;
+    performance.now = () => 0;
+
+    assert.equal(await add.call("a"), 1);
+    await test.advance(3_600_000);
+    test.failNextCommit({ stored: false });
+    assert.equal(await add.call("a"), 2);
+  `);
+});
