@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import cluster from "node:cluster";
 import { once } from "node:events";
-import { type TestContext, test } from "node:test";
+import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { type Handler, type JoinOptions, join } from "leasehold";
-import { LONG_MS, recorder, ScriptedHolder } from "./support.js";
+import { LONG_MS, recorder, ScriptedHolder, useExecutor } from "./support.js";
 
 const { handler, logger } = recorder();
 
@@ -14,11 +14,6 @@ test("options compile without a handler, as in 0.1.2, and can be declared to hav
   const without: Without<string> = {};
   assert.equal(handlerOf({ ...without, handler }), handler);
 });
-
-function useExecutor(t: TestContext, path: string): void {
-  process.env.LEASEHOLD_EXECUTOR = path;
-  t.after(() => delete process.env.LEASEHOLD_EXECUTOR);
-}
 
 test("a wrong option fails at once, under the name that the user wrote", async (t) => {
   useExecutor(t, "/no/such/program");

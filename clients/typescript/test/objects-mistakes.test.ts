@@ -57,10 +57,7 @@ test("K7: an alarm of a kind without onAlarm is logged once", async () => {
 
 test("M2: an idempotency key keeps the user's error, and none of ours that passes", async () => {
   const { payOnce, errors } = await accounts();
-  errors.push(
-    new NotRun("BACKLOG_FULL", "full"),
-    new QuotaError("QUOTA_EXHAUSTED", "later", 50),
-  );
+  errors.push(new NotRun("BACKLOG_FULL", "full"), new QuotaError("QUOTA_EXHAUSTED", "later", 50));
   for (const { message } of [...errors])
     await assert.rejects(payOnce.call("a", { amount: 5 }), { name: "NotRun", message });
   // The holder repeats the call after these.

@@ -143,7 +143,15 @@ export class Store {
       const lastTick = this.#ticks + Math.ceil(withinMs / TICK_MS);
       // The first read of an output is no long poll, but may also wait long for its owner.
       const endsAtStop = isPoll(question) || "output" in question;
-      const pending = { type: question.type, endsAtStop, isPoll: isPoll(question), withinMs, lastTick, resolve, reject };
+      const pending = {
+        type: question.type,
+        endsAtStop,
+        isPoll: isPoll(question),
+        withinMs,
+        lastTick,
+        resolve,
+        reject,
+      };
       this.#requestsLike(question).set(line, pending);
       this.#timer ??= unscoped(() => setInterval(() => this.#tick(), TICK_MS).unref());
     }) as Promise<Answers[Q["type"]]>;

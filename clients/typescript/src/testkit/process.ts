@@ -44,7 +44,10 @@ export class HolderProcess {
     this.#responses = output.reader;
 
     // A detached holder outlives Ctrl-C, at which the application under test may still leave.
-    const child = spawn(this.#program, ["testkit"], { detached: true, stdio: [input.reader, output.writer, "inherit"] });
+    const child = spawn(this.#program, ["testkit"], {
+      detached: true,
+      stdio: [input.reader, output.writer, "inherit"],
+    });
     child.unref();
     closeSync(input.reader);
     closeSync(output.writer);
@@ -66,7 +69,9 @@ export class HolderProcess {
       return response;
     } catch (error) {
       if (this.#hasAnswered) {
-        this.#end(new LeaseholdError("FAILED", `${this.#program}, the testkit's holder, has ended: ${describe(error)}`));
+        this.#end(
+          new LeaseholdError("FAILED", `${this.#program}, the testkit's holder, has ended: ${describe(error)}`),
+        );
       }
       const advice = "The testkit needs a shard-executor of the same release as this package";
       const message = `${this.#program} does not run the command testkit: ${describe(error)}. ${advice}`;
