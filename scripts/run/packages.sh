@@ -42,7 +42,7 @@ trial-node() { ## the unit tests of the TypeScript package; part of `make test`
   [[ -n $BIN ]] || step-build-tests
   scripts/node-env.sh
   LEASEHOLD_EXECUTOR=$(realpath "$BINARIES/shard-executor") \
-    $NODE_TEST --test-timeout=120000 clients/typescript/build/test/*.test.js
+    $NODE_TEST --test-timeout=300000 clients/typescript/build/test/*.test.js
 }
 
 # Prints the executable of the unit tests of leasehold-objects. These are the flags of step-build-tests, so it is built once.

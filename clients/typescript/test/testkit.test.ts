@@ -58,7 +58,8 @@ test("J4: a timeout stands still while the attempt's call waits for an owner", a
   await cluster.advance(3_600_000);
   await cluster.assign(0);
   await until(() => boxes.marks.length === 2);
-  await cluster.advance(299_999, { waitForTasks: false });
+  // The call itself is charged a second, because the testkit reports no times of methods.
+  await cluster.advance(298_999, { waitForTasks: false });
   assert.deepEqual(await boxes.kind.read("a"), []);
   await cluster.advance(1, { waitForTasks: false });
   assert.equal((await boxes.kind.read("a")).length, 1);
