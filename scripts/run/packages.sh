@@ -26,12 +26,14 @@ trial-check-library() { ## the Rust library compiles alone, with the fewest feat
 }
 
 trial-python() { ## the unit tests of the Python package, and the tests of the harness; part of `make test`
+  [[ -n $BIN ]] || step-build-tests
   scripts/python-env.sh
   $PYTEST clients/python
   $PYTEST tests/selftest --ignore=tests/selftest/test_teardown.py -m "not root"
 }
 
 trial-python-newest() { ## the Python package's unit tests on Python 3.14, which micromamba fetches; ONLY=WORD for some
+  [[ -n $BIN ]] || step-build-tests
   TOOLS=$PWD/target/python3.14 scripts/conda-tool.sh python=3.14:python3.14
   PATH=$PWD/target/python3.14/bin:$PATH python3.14 -m venv --without-pip target/python-newest-base
   PATH=$PWD/target/python-newest-base/bin:$PATH scripts/python-env.sh target/python-newest

@@ -1,7 +1,6 @@
 """Carts on one shard of the testkit, with a database whose lines a test can see, hold back and answer."""
 
 import asyncio
-import json
 import re
 from contextlib import asynccontextmanager, contextmanager
 
@@ -9,16 +8,18 @@ import leasehold
 import pytest
 from leasehold.testkit import without_manager
 from support import PATIENCE_S, until
+from tapped_link import TappedLink
 from web import begin_move
 
 
 class Shop:
     def __init__(self, test, carts):
         self.test, self.shards, self.carts = test, test.shards, carts
-        self.database, self.lines = test._holder.database, []
+        self.lines = []
         # Lines of the types in `holding` wait until the test passes them on or fails them.
         self.holding, self._held = set(), []
-        self.pass_on, self.database.handle = self.database.handle, self._handle
+        self.link = TappedLink(test, self._handle)
+        self.pass_on = self.link.pass_on
 
     def _handle(self, line):
         self.lines.append(line)
@@ -29,19 +30,19 @@ class Shop:
         return self._held.pop(0)
 
     def fail(self, line, code):
-        self.shards._objects.store.receive({"type": "error", "to": line["line"], "code": code, "message": "at db.invalid:5432"})
+        self.link.refuse(line, code, "at db.invalid:5432")
 
     def sent(self, kind):
         return [line for line in self.lines if line["type"] == kind]
 
     def put(self, key, text, **fields):
-        self.database.rows["cart", key] = {"version": 1, "json": text} | fields
+        self.link.put(self.carts._kind.name, key, text, **fields)
 
     def row(self, key="a"):
-        return self.database.rows.get(("cart", key))
+        return self.link.row(self.carts._kind.name, key)
 
     def stored(self, key="a"):
-        return self.row(key) and json.loads(self.row(key)["json"])
+        return self.link.state(self.carts._kind.name, key)
 
     async def add(self, key="a", once=None, during=None):
         async with self.carts.open(key, idempotency_key=once) as cart:

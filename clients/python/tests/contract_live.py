@@ -6,7 +6,6 @@ import logging
 
 from contract_boxes import numbered
 from leasehold import Live, LiveDocument
-from live_boards import Database
 
 # How long a step may wait, and the moment that some steps let pass first. Both are simulated.
 STEP_S = 3
@@ -238,7 +237,6 @@ class Rooms:
     def __init__(self, test, boxes, options, caplog):
         self.test, self.boxes, self.caplog = test, boxes, caplog
         self.live = make_live(boxes, options)
-        self.database = Database(test)
         self.clients, self.routes = {}, []
 
     async def aclose(self):
@@ -254,13 +252,8 @@ class Rooms:
 
     def set_database(self, how):
         match how:
-            case "away":
-                self.database.refusals["commit"] = "STORE_UNAVAILABLE"
-            case "slow":
-                self.database.hold_commits()
-            case "well":
-                self.database.refusals.clear()
-                self.database.answer_commits()
+            case "away" | "slow" | "well":
+                self.test._holder.objects.request({"type": "health", "health": how})
             case "rewound":
                 self.test.shards._objects.store.cache.drop_rows()
             case _:

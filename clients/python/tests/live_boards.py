@@ -4,9 +4,9 @@ import asyncio
 from contextlib import asynccontextmanager
 
 from leasehold import Kind, Live
-from leasehold._core.channel import failure
 from leasehold.testkit import TestShards
 from support import PATIENCE_S
+from tapped_link import TappedLink
 
 
 class Board(Live):
@@ -50,17 +50,16 @@ class Database:
 
     def __init__(self, test):
         self.requests, self.refusals, self.held = [], {}, None
-        self._real = test._holder.database
-        self._handle, self._real.handle = self._real.handle, self.handle
+        self.link = TappedLink(test, self.handle)
 
     def handle(self, line):
         self.requests.append(line)
         if code := self.refusals.get(line["type"]):
-            self._real._runner.reply(line, failure(code, "postgres://secret is away"))
+            self.link.refuse(line, code, "postgres://secret is away")
         elif line["type"] == "commit" and self.held is not None:
             self.held.append(line)
         else:
-            self._handle(line)
+            self.link.pass_on(line)
 
     def sent(self, request):
         return [line for line in self.requests if line["type"] == request]
@@ -71,10 +70,16 @@ class Database:
     def answer_commits(self):
         held, self.held = self.held or [], None
         for line in held:
-            self._handle(line)
+            self.link.pass_on(line)
 
     def notes(self, key="a"):
-        return [text[1:-1] for text in self._real.life(("board", key)).entries.get(("log", "notes"), {}).values()]
+        notes = []
+        request = {"type": "page", "kind": "board", "key": key, "log": "notes", "limit": 1000, "timeout_ms": 1000}
+        after = 0
+        while entries := self.link.ask(request | {"after": after})["entries"]:
+            notes += [text[1:-1] for _, text in entries]
+            after = entries[-1][0]
+        return notes
 
 
 class World:

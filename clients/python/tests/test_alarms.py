@@ -69,7 +69,7 @@ async def k7_an_alarm_of_a_repaired_row_runs_once_though_its_line_is_repeated():
     bell = Bell()
     async with opened(on_alarm=bell.ring) as shop:
         await shop.add()
-        shop.put("a", "{}", version=2, alarm=5)
+        shop.put("a", "{}", alarm=5)
         for _ in range(2):
             shop.shards._objects.store.receive({"type": "alarm", "kind": "cart", "key": "a", "epoch": 1, "alarm": 5})
             await idle()

@@ -89,7 +89,7 @@ async def k10_a_row_that_cannot_be_decoded_fails_its_own_key_until_it_is_repaire
                 await call
         await shop.assign("b", state=CART)
         assert shop.row() == {"version": 1, "json": row}
-        shop.put("a", '{"stage":"paid"}', version=2)
+        shop.put("a", '{"stage":"paid"}')
         assert (await shop.carts.read("a")).stage == "paid"
 
 

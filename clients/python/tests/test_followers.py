@@ -7,10 +7,12 @@ import pytest
 from carts import idle, started
 from leasehold import CursorLost, NotRun, ObjectError
 from leasehold._objects.caller import feeds
-from leasehold._testkit.tables import FOLLOW_PAGE
 from leasehold.asgi import ShardMiddleware
 from rooms import note, opened, raises, rooms, run, say
 from support import until
+
+# The most entries in one of the holder's answers to `follow`.
+FOLLOW_PAGE = 256
 
 
 def following(of=object, **options):

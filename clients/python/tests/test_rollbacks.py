@@ -83,10 +83,8 @@ both = pytest.mark.parametrize("initial", [Order, OrderModel])
 async def stored(initial, row=None, **options):
     async with opened() as shop:
         shop.carts = shop.shards.objects("order", initial=initial, **options)
-        rows = shop.database.rows
         if row is not None:
-            rows["order", "a"] = {"version": 1, "json": json.dumps(row)}
-        shop.row = lambda key="a": rows.get(("order", key))
+            shop.put("a", json.dumps(row))
         yield shop
 
 

@@ -14,6 +14,7 @@ from leasehold import Codec, InvalidOption, Kind, NotRun, ObjectError, Turn, _wo
 from leasehold.testkit import TestShards, without_manager
 from rooms import opened, raises
 from support import join, scripted
+from tapped_link import TappedLink
 
 BERLIN = ZoneInfo("Europe/Berlin")
 
@@ -54,7 +55,8 @@ async def is_refused(work, code):
 async def drop_unknown_field(test, carts):
     """Copies the items of a row that a newer release has written, which loses their field `colour`."""
     row = '{"items":[{"name":"a","colour":"red"},{"name":"b","colour":"blue"}]}'
-    test._holder.database.rows["cart", "newer"] = {"version": 1, "json": row}
+    link = TappedLink(test, lambda line: link.pass_on(line))
+    link.put("cart", "newer", row)
     async with carts.open("newer") as cart:
         cart.state.items = [Item("c"), Item("d"), Item("e")]
 
@@ -227,4 +229,4 @@ async def a2_a_varying_initial_is_stored_by_the_first_method_and_never_by_a_read
         assert await look.call("a") == await look.call("a") == await kind.read("a")
         await kind.read("b")
         await live.use("b", lambda model: model.number)
-        assert list(shop.database.rows) == [("k", "a")]
+        assert await kind.keys() == ["a"]

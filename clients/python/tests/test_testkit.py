@@ -6,9 +6,8 @@ from contextlib import asynccontextmanager, suppress
 import leasehold
 import pytest
 from contract_boxes import Boxes
-from leasehold._testkit import tasks
-from leasehold._testkit.runner import Runner
 from leasehold.testkit import TestShards, without_manager
+from simulated_clock import simulate_time
 from support import forever, until
 from web import key_on
 
@@ -39,9 +38,7 @@ async def m13_the_clock_stops_at_an_alarm_only_with_exact_time(options, time):
     assert boxes.marks == [time]
 
 
-async def m13_the_work_for_a_timer_or_an_alarm_does_not_grow_with_their_number(monkeypatch):
-    looks, missing_shard = [], Runner.missing_shard
-    monkeypatch.setattr(Runner, "missing_shard", lambda *arguments: looks.append(1) or missing_shard(*arguments))
+async def m13_timers_and_alarms_of_a_shard_that_is_away_run_when_it_returns():
     async with opened(2, exact_time=True) as (test, boxes):
         here, away = (key_on(test.shards, shard) for shard in (0, 1))
         for ms in range(1, 301):
@@ -51,7 +48,7 @@ async def m13_the_work_for_a_timer_or_an_alarm_does_not_grow_with_their_number(m
         await test.advance(1)
         await test.assign(1)
         await test.advance()
-        assert len(boxes.marks) == 900 and len(looks) < 30 * 900
+        assert len(boxes.marks) == 900
 
 
 async def j8_a_step_that_waits_in_vain_names_the_task_and_the_end_of_the_test_signals_it():
@@ -95,7 +92,7 @@ async def j5_case_102_a_task_begins_again_when_the_application_joins_anew():
 
 
 async def j6_a_function_that_ignores_its_signal_loses_its_slot(monkeypatch):
-    monkeypatch.setattr(tasks, "SIGNALLED_SLOT_S", 0.01)
+    simulate_time(monkeypatch)
     begun, gate = [], asyncio.Event()
     async with opened() as (test, boxes):
 

@@ -17,7 +17,7 @@ async def k1_a_row_is_readable_json_and_a_commit_names_only_what_changes():
         assert shop.row() == {"version": 1, "json": '{"té":2}'}
         await shop.assign(alarm=shop.carts.now())
         line = {"type": "commit", "line": 3, "kind": "cart", "key": "a", "epoch": 1, "version": 1}
-        assert shop.lines[-1] == line | {"alarm": shop.database.unix_ms}
+        assert shop.lines[-1] == line | {"alarm": shop.test._holder.cluster.now_ms()}
 
 
 async def k2_a_cached_read_checks_the_lease():
@@ -51,7 +51,7 @@ async def k2_the_lease_is_checked_again_just_before_a_commit_is_sent():
 async def k2_a_version_conflict_drops_the_cached_state():
     async with opened() as shop:
         await shop.add()
-        shop.put("a", '{"n":7}', version=2)
+        shop.put("a", '{"n":7}')
         with fails("VERSION_CONFLICT"):
             await shop.add()
         assert await shop.add() == 8

@@ -29,16 +29,14 @@ import asyncio, leasehold, leasehold.asgi, leasehold.testkit
 
 async def main():
     async with leasehold.testkit.TestShards() as test:
-        counts = test.shards.objects("count", initial=int)
-        await test.assign(test.shards.shard_of("alice"))
-        async with counts.open("alice") as count:
-            count.state += 1
-        print("counted", await counts.read("alice"))
-    try:
-        async with leasehold.join("127.0.0.1:1", name="a"):
-            pass
-    except leasehold.LeaseholdError as error:
-        print(error.code, error)
+        print("assigned", (await test.assign(0)).epoch)
+    counts = leasehold.Kind("count", initial=int)
+    for user in (leasehold.testkit.TestShards(kinds=[counts]), leasehold.join("127.0.0.1:1", name="a")):
+        try:
+            async with user:
+                pass
+        except leasehold.LeaseholdError as error:
+            print(error.code, error)
 
 asyncio.run(main())
 """
@@ -51,9 +49,14 @@ NODE_USER = """
 const { join } = await import("leasehold");
 const { TestShards } = await import("leasehold/testkit");
 const test = new TestShards();
-const counts = test.shards.objects("count", { initial: () => 0 });
 await test.assignAll();
-console.log("counted", await counts.open("alice", (count) => ++count.state));
+console.log("assigned", test.shards.held().length);
+try {
+  const counts = test.shards.objects("count", { initial: () => 0 });
+  await counts.open("alice", (count) => ++count.state);
+} catch (error) {
+  console.log(error.code, error.message);
+}
 await join("127.0.0.1:1", { name: "a" }).catch((error) => console.log(error.code, error.message));
 """
 
@@ -113,10 +116,10 @@ def portable_python(request, tmp_path_factory):
 
 
 @pytest.mark.parametrize("prelude", ["", LIKE_WINDOWS], ids=["here", "like-windows"])
-def test_without_binaries_the_python_testkit_works_and_join_says_what_is_missing(portable_python, prelude, tmp_path):
+def test_without_binaries_the_python_testkit_tests_a_handler_and_the_rest_says_what_is_missing(portable_python, prelude, tmp_path):
     printed = run("env", "PATH=", portable_python, "-c", prelude + PYTHON_USER, cwd=tmp_path)
     advice = f"wheel for {sysconfig.get_platform()}.*LEASEHOLD_EXECUTOR"
-    assert re.match(f"counted 1\nFAILED .*shard-executor was not found.*{advice}", printed)
+    assert re.match(f"assigned 1\n(FAILED .*shard-executor was not found.*{advice}.*\n){{2}}", printed)
 
 
 @pytest.mark.parametrize(("system", "advice"), [("linux", f"{NATIVE.system}.*LEASEHOLD_EXECUTOR"), ("win32", "WSL")])

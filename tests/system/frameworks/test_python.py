@@ -10,6 +10,7 @@ from system.frameworks.programs import HERE, PAGE, PYTHON_BIN, in_shell, open_so
 from testbed import calls, commands
 from testbed.clusters.units import LocalUnits
 from testbed.pages import block
+from testbed.paths import BIN
 from testbed.waiting import PATIENCE
 
 # It prints the cookie of a new user's session.
@@ -84,7 +85,8 @@ def test_n5_a_socket_is_heard_and_is_told_of_a_stop(units: LocalUnits, server_na
         assert ann.close_code == 1012
 
 
-def test_n5_a_socket_that_would_hear_nothing_is_refused_with_the_cure() -> None:
+def test_n5_a_socket_that_would_hear_nothing_is_refused_with_the_cure(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
     channels, litestar, aiohttp = commands.run(PYTHON_BIN / "python", HERE / "refused_sockets.py").splitlines()
     assert "channels" in channels and "starlette.websockets.WebSocket(scope, receive, send)" in channels
     assert "litestar" in litestar and "WebSocket(socket.scope, socket.receive, socket.send)" in litestar

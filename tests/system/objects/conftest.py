@@ -7,7 +7,7 @@ import pytest
 
 from system.objects.cluster import Cluster
 from system.objects.front import Front
-from testbed.paths import LANGUAGES
+from testbed.paths import BIN, LANGUAGES
 from testbed.stores.postgres import postgres_server
 
 STORES = ("postgres", "sqlite")
@@ -22,6 +22,12 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     for name, choices in (("language", LANGUAGES), ("store", STORES)):
         if name in metafunc.fixturenames:
             metafunc.parametrize(name, [it for it in choices if it in only] or choices)
+
+
+@pytest.fixture
+def testkit_binary(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets the programs that a test starts find the holder for their testkit."""
+    monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
 
 
 @pytest.fixture(scope="package")

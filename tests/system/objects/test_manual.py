@@ -208,18 +208,21 @@ def run_on_testkit(folder, language, page, steps):
 
 @pytest.mark.slow
 @pytest.mark.only("python", "node")
+@pytest.mark.usefixtures("testkit_binary")
 def test_the_manuals_test_of_messages_passes(language, tmp_path):
     run_on_testkit(tmp_path, language, "messages", samples("testing", language, "Calls, messages and timers"))
 
 
 @pytest.mark.slow
 @pytest.mark.only("python")
+@pytest.mark.usefixtures("testkit_binary")
 def test_the_manuals_test_of_tasks_passes(language, tmp_path):
     run_on_testkit(tmp_path, language, "tasks", samples("tasks", language, "Testing"))
 
 
 @pytest.mark.slow
 @pytest.mark.only("node")
+@pytest.mark.usefixtures("testkit_binary")
 def test_the_manuals_typescript_sends_an_output_as_an_event_stream_that_resumes(language, tmp_path):
     check = """
 await new TestShards(undefined, 1, { kinds: [chats] }).assignAll();

@@ -140,6 +140,7 @@ def program(folder, language, steps):
     return command
 
 
+@pytest.mark.usefixtures("testkit_binary")
 def test_the_manuals_note_is_stored_exported_and_imported(language, tmp_path):
     subprocess.run(program(tmp_path, language, WITH_TESTKIT[language]), check=True, timeout=PATIENCE)
 

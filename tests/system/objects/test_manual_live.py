@@ -191,6 +191,7 @@ def test_the_browser_does_not_return_after_a_message_that_is_too_large(chat):
     assert messages_of(ann)[-1] == {"code": 1009}
 
 
+@pytest.mark.usefixtures("testkit_binary")
 def test_the_manuals_test_of_a_document_passes(language, tmp_path):
     chat, _server, document, *_, test = samples(language)
     program = "\n".join([chat, document, script(language, [test])])

@@ -1,4 +1,4 @@
-"""Test a service without a manager or a holder. The test plays the cluster; the rest is the production code.
+"""Test a service without a manager or a database. The test plays the cluster; the rest is the production code.
 
     async with TestShards(Carts(), 16) as test:
         shard = test.shards.shard_of("tenant-42")
@@ -7,7 +7,7 @@
             ...
         assert (await test.revoke(shard)).handed_over
 
-Objects are kept in memory, across moves. Their calls, messages, timers, tasks and followers work as in a cluster:
+Objects are kept in memory, across moves. They are served by the program `shard-executor`, which is found as in `join`:
 
     async with TestShards(kinds=[carts, stock], exact_time=True) as test:
         await test.assign_all()
@@ -21,11 +21,11 @@ import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Generic, Self, TypeVar, overload
 
 from ._core.assignment import Assignment, Stage
-from ._core.clock import now
 from ._core.errors import LeaseholdError, LeaseOver, Lost, Over
 from ._core.grace import holders_grace_ms
 from ._core.member import Member
@@ -39,12 +39,27 @@ from ._objects.values.rules import check_strict
 from ._shards import Shards
 from ._testkit.holder import PretendHolder, PretendQuota
 from ._testkit.live import LiveClient
-from ._testkit.outbox import KeptMessage
 
 __all__ = ["KeptMessage", "LiveClient", "TestShards", "without_manager"]
 
 S = TypeVar("S")
 V = TypeVar("V")
+
+
+@dataclass(frozen=True)
+class KeptMessage:
+    """A message or a timer that its receiver has rejected."""
+
+    kind: str
+    """The receiver's kind."""
+    key: str
+    """The receiver's key."""
+    method: str
+    """The method's name."""
+    code: str
+    """The rejection's code. It is `LEASEHOLD_DELETED` if the receiver was deleted after the message was sent."""
+    reason: str
+    """The rejection's text."""
 
 
 class TestShards(Generic[S]):
@@ -111,8 +126,7 @@ class TestShards(Generic[S]):
             timeout: How many seconds a step may take.
             strict: Can only be `True`, as in `join`.
             strict_idempotency: Can only be `True`, as in `join`.
-            exact_time: Uses the same timing as production. `advance` then also stops at each alarm. A message whose
-                commit had an unknown outcome is repeated after a pause, and not at once.
+            exact_time: Whether `advance` also stops at each alarm, so that each runs at its time as in production.
         """
         handler = checked_handler(handler)
         check_strict(strict=strict, strict_idempotency=strict_idempotency)
@@ -121,8 +135,8 @@ class TestShards(Generic[S]):
 
         options = {"name": "test", "store": "memory", "grace_ms": grace * 1000}
         flushes = callback(handler, "on_revoked") is not None
-        self._holder = PretendHolder(shard_count, holders_grace_ms(options, flushes=flushes))
-        self._holder.database.exact_time = exact_time
+        grace_ms = holders_grace_ms(options, flushes=flushes)
+        self._holder = PretendHolder(shard_count, grace_ms, exact_time=exact_time)
 
         self.shards: Shards[S] = Shards(handler, options, self._holder.attach)
         """The shards to give to the code under test."""
@@ -145,7 +159,7 @@ class TestShards(Generic[S]):
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
         await self.shards.__aexit__(kind, error, traceback)
         if error is None:
-            self._holder.database.raise_failure()
+            self._holder.cluster.raise_failure()
 
     async def assign(self, shard: int) -> Lease:
         """Assigns `shard` and waits until it is loaded. Its epochs are 1, 3, 5 and so on; `other` gets those between.
@@ -225,7 +239,7 @@ class TestShards(Generic[S]):
         Nothing is admitted, but no callback has run yet. Write through an earlier entry to check that your storage
         refuses it. The first use of `guard`, `write` or a quota notices the loss.
         """
-        self._holder.frozen = True
+        self._holder.freeze()
         self._member.deadline = -math.inf
         if self._member.watch is not None:
             self._member.watch.cancel()
@@ -233,7 +247,7 @@ class TestShards(Generic[S]):
     async def thaw(self) -> None:
         """Ends a `freeze`: every shard is lost, and the process goes on as a new writer."""
         self._holder.thaw()
-        await self._until(lambda: not self._member.assignments, "the loss of every shard")
+        await self._until(lambda: not self._member.assignments and not self._holder.objects.held(), "the loss of every shard")
 
     def define_quota(self, name: str, limit: int, *, slots: bool = False, reject: bool = False) -> None:
         """Defines or changes a quota.
@@ -257,7 +271,7 @@ class TestShards(Generic[S]):
         Args:
             wait_for_tasks: Whether to wait for the functions of tasks. Turn it off while the test keeps one waiting.
         """
-        await self._run_due(now() + self._timeout, alarms=False, tasks=wait_for_tasks)
+        await self._run_due(None, wait_for_tasks=wait_for_tasks)
 
     async def advance(self, by: timedelta | float = 0, *, wait_for_tasks: bool = True) -> None:
         """Moves `Objects.now()` on, and returns when the due messages, timers, tasks and alarms have run.
@@ -276,47 +290,22 @@ class TestShards(Generic[S]):
         if step < timedelta(0):
             raise ValueError(f"by must not be negative, but is {by!r}")
 
-        database = self._holder.database
-        end = database.unix_ms + step // MILLISECOND
-        deadline = now() + self._timeout
-        await self._run_due(deadline, alarms=database.exact_time, tasks=wait_for_tasks)
+        await self._run_due(self._holder.cluster.now_ms() + step // MILLISECOND, wait_for_tasks=wait_for_tasks)
 
-        while True:
-            database.move_clock(end)
-            await self._run_due(deadline, alarms=True, tasks=wait_for_tasks)
-            if database.unix_ms >= end:
-                return
-
-    async def _run_due(self, deadline: float, *, alarms: bool, tasks: bool) -> None:
-        """Runs the due messages and timers. The flags say whether it also waits for alarms and for task functions."""
-        database = self._holder.database
-        too_long = f"took longer than {self._timeout:g} s"
-
-        def unfinished() -> str | None:
-            if not database.outbox.is_idle():
-                return f"running the due messages and timers {too_long}"
-            if alarms and not database.alarms.is_idle():
-                return f"running the due alarms {too_long}"
-            if tasks and (task := database.tasks.running()):
-                return f"{task} {too_long}; if the test keeps it waiting, pass wait_for_tasks=False"
-            return None if database.tasks.is_idle() else f"beginning the due tasks {too_long}"
-
-        database.start_due()
-        if not tasks:
-            # Let the functions of due tasks begin before the clock moves on.
-            await asyncio.sleep(0)
-
-        await self._member.changes.until(lambda: database.failure or not unfinished(), deadline - now())
-        database.raise_failure()
-        if why := unfinished():
-            raise TimeoutError(why)
+    async def _run_due(self, until_ms: int | None, *, wait_for_tasks: bool) -> None:
+        unfinished = await self._holder.objects.run_due(until_ms, self._timeout, wait_for_tasks=wait_for_tasks)
+        self._holder.cluster.raise_failure()
+        if unfinished is not None:
+            advice = "; if the test keeps a task waiting, pass wait_for_tasks=False" if wait_for_tasks else ""
+            raise TimeoutError(f"{unfinished} took longer than {self._timeout:g} s{advice}")
 
     def kept_messages(self) -> list[KeptMessage]:
         """The messages and timers that were rejected in the last 30 days, the oldest first.
 
         A cluster would keep them for an operator. They do not fail the test.
         """
-        return self._holder.database.outbox.kept()
+        response = self._holder.cluster.request({"type": "kept"}, passes_time=False)
+        return [KeptMessage(**fields) for fields in response["kept"]]
 
     async def interrupt_tasks(self, kind: Kind[Any], key: str) -> int:
         """Interrupts the running task attempts of an object, as stopping the process would. Returns their number.
@@ -330,10 +319,8 @@ class TestShards(Generic[S]):
         if not isinstance(kind, Kind):
             raise TypeError(f"kind must be a leasehold.Kind, not {kind!r:.128}")
         check_key("key", key, MAX_KEY_BYTES)
-        database = self._holder.database
-        count = database.tasks.interrupt((kind._kind.name, key))
-        database.start_due()
-        return count
+        response = self._holder.objects.request({"type": "interrupt", "kind": kind._kind.name, "key": key})
+        return int(response["interrupted"])
 
     def connect(self, live: LiveObjects[Live[V]], key: str, value: V) -> LiveClient:
         """Connects a client to a live object, as a route does with `accept`. It does not wait for the instance.
@@ -356,7 +343,7 @@ class TestShards(Generic[S]):
         Args:
             stored: Whether the commit is stored despite the error.
         """
-        self._holder.database.unknown_commits.append(stored)
+        self._holder.cluster.request({"type": "fail_next_commit", "stored": stored}, passes_time=False)
 
     def load_of(self, shard: int) -> int:
         """The calls and costs counted in the last assignment of `shard`."""
@@ -410,7 +397,7 @@ def without_manager(
     Args:
         shards: What `leasehold.join` returned. They must not have joined yet.
         shard_count: How many shards the cluster has. By default it is the option of `join`, or 16.
-        exact_time: Uses the same timing as production, as in `TestShards`.
+        exact_time: Whether `advance` also stops at each alarm, as in `TestShards`.
     """
     if not isinstance(shards, Shards):
         raise TypeError(f"shards must be the result of leasehold.join, not {shards!r}")
@@ -431,4 +418,4 @@ def without_manager(
         yield test
     finally:
         shards._connect = connect
-    test._holder.database.raise_failure()
+    test._holder.cluster.raise_failure()

@@ -16,9 +16,14 @@ def check_release(greeting: Message) -> None:
     raise LeaseholdError("UNSUPPORTED_VERSION", f"{why}; upgrade shard-executor")
 
 
-def _this_package() -> str:
+def installed_release() -> str | None:
+    """This package's release. `None` if it is imported from its sources, or from a frozen application."""
     try:
-        return f"leasehold {metadata.version('leasehold')}"
+        return metadata.version("leasehold")
     except metadata.PackageNotFoundError:
-        # It is imported from its sources, or from a frozen application.
-        return "this package"
+        return None
+
+
+def _this_package() -> str:
+    release = installed_release()
+    return "this package" if release is None else f"leasehold {release}"

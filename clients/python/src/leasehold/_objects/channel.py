@@ -100,7 +100,7 @@ class StoreChannel:
             self._refuse_soon(pending, "too many bytes wait for the holder and the database")
         else:
             if len(self._unsent) >= FLUSH_AT:
-                self._flush()
+                self.flush()
             self._unsent.append(pending)
             self._flush_soon()
             if self._timer is None:
@@ -184,14 +184,15 @@ class StoreChannel:
     def _flush_soon(self) -> None:
         if not self._flush_due:
             self._flush_due = True
-            asyncio.get_running_loop().call_soon(self._flush)
+            asyncio.get_running_loop().call_soon(self.flush)
 
     def _waits_after_stall(self, again: Callable[[], None]) -> bool:
         """Whether sending must wait for the holder's decision after a stall. If so, `again` is called afterwards."""
         return bool(self._unsent) and self._defer_after_stall(again)
 
-    def _flush(self) -> None:
-        if self._waits_after_stall(self._flush):
+    def flush(self) -> None:
+        """Sends the queued lines now."""
+        if self._waits_after_stall(self.flush):
             return
         self._flush_due = False
         if self.write is None:

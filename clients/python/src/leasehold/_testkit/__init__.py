@@ -1,5 +1,5 @@
-"""The holder and the database that the testkit simulates in memory.
+"""The cluster of the testkit. docs/internals/testkits.md describes its parts.
 
-They speak the real holder's protocol, so all the other code under test is the production code. A test may leave and
-join again, and each join begins a new membership. Data that a real database would store is kept across memberships.
+`holder` plays the manager. Objects are served by the real holder's code, in a child process. A test may leave and join
+again, and each join begins a new membership. Data that a real database would store is kept across memberships.
 """

@@ -16,7 +16,8 @@ from .._core.clock import now
 from .._core.errors import Lost
 from .._core.member import Member
 from .._objects.owner.store import Store
-from .database import PretendStore
+from .cluster import Cluster
+from .link import ObjectsLink
 
 # The lease is long, so that a test can stop at a breakpoint.
 VALID_MS = 24 * 3600 * 1000
@@ -39,17 +40,18 @@ class PretendHolder:
     _member: Member
     _store: Store
 
-    def __init__(self, shard_count: int, grace_ms: float) -> None:
+    def __init__(self, shard_count: int, grace_ms: float, *, exact_time: bool) -> None:
         self._shard_count = shard_count
         self._grace_ms = grace_ms
-        self.database = PretendStore()
+        self.cluster = Cluster(shard_count, grace_ms, exact_time=exact_time)
+        self.objects = ObjectsLink(self.cluster, self._note_release)
         self._epochs: dict[int, int] = {}
         self._quotas: dict[str, PretendQuota] = {}
         self._granted: dict[int, Message] = {}
         self._begin_membership()
 
     def _begin_membership(self) -> None:
-        self.frozen = False
+        self.objects.is_frozen = False
         # Whether the shards that `attach` has offered are still loading.
         self._starting = False
         self.last_assignments: dict[int, Assignment] = {}
@@ -83,24 +85,28 @@ class PretendHolder:
 
     async def run(self) -> None:
         self._member.stall.holder_answers = False
+        self.objects.start(self._member, self._store)
         self._member.connected({"holder": "test", "grace_ms": self._grace_ms}, self._read)
-        self.database.connect(self._member, self._store)
 
         await self._asked_to_leave.wait()
-        if not self._lets_go:
-            await self._member.changes.until(self.database.outbox.is_idle, LAST_DELIVERIES_S)
-            self._lets_go = True
-            self._take_claim(self._claim)
+        if self.objects.held():
+            await self.objects.run_due(None, LAST_DELIVERIES_S, wait_for_tasks=False)
+        self._lets_go = True
+        self._take_claim(self._claim)
         # Run until the task is cancelled.
         await asyncio.Future()
 
     async def close(self) -> None:
         self._member.channel.disconnect()
-        self.database.disconnect()
-        self._store.disconnected()
+        self.objects.close()
 
     def lists(self, shard: int) -> bool:
-        return shard in self._own or shard in self._leaving
+        return shard in self._own or shard in self._leaving or shard in self.objects.held()
+
+    def _note_release(self) -> None:
+        self._member.changes.notify()
+        if self._claim:
+            self._answer()
 
     def assign(self, shard: int) -> None:
         self._offer(shard)
@@ -128,8 +134,12 @@ class PretendHolder:
             self._coming.discard(shard)
         self._answer()
 
+    def freeze(self) -> None:
+        self.objects.is_frozen = True
+        self.objects.update()
+
     def thaw(self) -> None:
-        self.frozen = False
+        self.objects.is_frozen = False
         self._writer = str(uuid.uuid4())
         self._coming = set()
         for shard in [*self._own, *self._leaving]:
@@ -160,8 +170,8 @@ class PretendHolder:
             case "claim":
                 self._claim = message
                 self._claimed_at = sent_at
+                self.objects.update()
                 self._take_claim(message)
-                self.database.start_due()
             case "locate":
                 self._reply(line, self._location(message["shard"]))
             case "reserve":
@@ -185,7 +195,6 @@ class PretendHolder:
                 self._offer(shard)
 
         if claim.get("leave"):
-            self._lets_go |= self.database.outbox.is_idle()
             self._asked_to_leave.set()
         to_revoke = [*self._own] if self._lets_go else claim.get("refuse", ())
         for shard in to_revoke:
@@ -199,14 +208,17 @@ class PretendHolder:
         if self._starting and self._own.keys() <= self._member.serving.keys():
             self._starting = False
             self.last_assignments = dict(self._member.serving)
-        if self.frozen and claim.get("leave"):
+        if self.objects.is_frozen and claim.get("leave"):
             self.thaw()
         self._answer()
 
     def _answer(self) -> None:
         """Sends the member a `shards` answer, if anything has changed since the last one."""
-        left = self._claim.get("leave") and not self._own and not self._leaving
-        said = {"own": dict(self._own), "leaving": dict(self._leaving), "prepare": sorted(self._coming)}
+        held = self.objects.held()
+        left = self._claim.get("leave") and not self._own and not self._leaving and not held
+        # A shard is offered only after the holder has finished its last assignment.
+        own = {shard: epoch for shard, epoch in self._own.items() if held.get(shard, epoch) == epoch}
+        said = {"own": own, "leaving": dict(self._leaving), "prepare": sorted(self._coming)}
         ready = not self._starting
         truth = said | {
             "writer": self._writer,
@@ -215,7 +227,7 @@ class PretendHolder:
             "left": left,
             "ready": ready,
         }
-        if self.frozen or self._member.ended or truth == self._said:
+        if self.objects.is_frozen or self._member.ended or truth == self._said:
             return
 
         self._said = truth
@@ -230,7 +242,7 @@ class PretendHolder:
         location: Message = {"type": "location"}
         if shard in self._own:
             location["owner"] = {"name": "test", "address": "test.invalid:1", "epoch": self._own[shard]}
-        if self.frozen:
+        if self.objects.is_frozen:
             return location | {"reason": "SHARDING_NOT_READY", "message": "executor test holds no live lease"}
         if self.lists(shard):
             return location | {"reason": "HANDOFF_IN_PROGRESS", "message": f"shard {shard} is being handed off"}

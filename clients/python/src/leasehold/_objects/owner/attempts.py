@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..._core.caller import without_caller
 from ..._core.channel import Message
+from ..._core.stopwatch import Stopwatch
 from ..._core.tasks import start_task
 from ..caller.task import Task
 from ..errors import AttemptEnded, ObjectError, Rejected
@@ -68,6 +69,10 @@ class Attempts:
         for number in self._open:
             self.stop(number, "the connection to the holder has ended")
         self._open.clear()
+
+    def stopwatches(self) -> dict[int, Stopwatch | None]:
+        """The stopwatch of each attempt that has no answer yet. `None` before its function begins, and after it ends."""
+        return {number: self._store.stopwatches.of_attempt(number) for number in self._open}
 
     def begin(self, line: Message) -> None:
         task = Task(self._store.requests, line)
