@@ -1,6 +1,7 @@
 """Carts on one shard of the testkit, with a database whose lines a test can see, hold back and answer."""
 
 import asyncio
+import json
 import re
 from contextlib import asynccontextmanager, contextmanager
 
@@ -42,7 +43,7 @@ class Shop:
         return self.link.row(self.carts._kind.name, key)
 
     def stored(self, key="a"):
-        return self.link.state(self.carts._kind.name, key)
+        return self.row(key) and json.loads(self.row(key)["json"])
 
     async def add(self, key="a", once=None, during=None):
         async with self.carts.open(key, idempotency_key=once) as cart:
@@ -65,6 +66,11 @@ class Shop:
 
     async def begin_move(self):
         return await begin_move(self.test, self.shards.held()[0])
+
+    async def end_move(self, moving):
+        """Waits for an orderly hand-over, and takes the shard again, so that its rows can be read."""
+        assert (await moving).handed_over
+        await self.test.assign(0)
 
     def near_half_grace(self):
         """Dates the hand-over back, so that half its grace ends in a moment and the rest is still long."""

@@ -10,6 +10,7 @@ from leasehold.testkit import TestShards
 
 # The package's own line numbers stay below these.
 _line_numbers = itertools.count(2**40)
+MAX_WAIT_MS = 200
 
 
 class TappedLink:
@@ -23,7 +24,7 @@ class TappedLink:
 
         def write(lines: bytes) -> None:
             for line in lines.splitlines():
-                test._member.loop.call_soon(handle, json.loads(line), context=self._link._context)
+                handle(json.loads(line))
 
         self._store.channel.write = write
 
@@ -32,16 +33,34 @@ class TappedLink:
             self._write(json.dumps(line).encode() + b"\n")
 
     def refuse(self, line: Message, code: str, message: str) -> None:
-        self._store.receive(failure(code, message) | {"to": line["line"]})
+        self._link.cluster.unread.append(failure(code, message) | {"to": line["line"]})
+        self._link.update()
+
+    def watch_answers(self, watcher: Callable[[Message], None]) -> None:
+        """Shows `watcher` each of the holder's lines, just before the package reads it."""
+        receive = self._store.receive
+
+        def watched(line: Message) -> None:
+            watcher(line)
+            receive(line)
+
+        vars(self._store)["receive"] = watched
 
     def ask(self, request: Message) -> Message:
         """Makes a request that the package does not see, and returns its answer."""
         number = next(_line_numbers)
         self._link.request(lines=json.dumps(request | {"line": number}) + "\n")
 
-        unread = self._link.cluster.unread
-        [answer] = [line for line in unread if line.get("to") == number]
-        unread.remove(answer)
+        # The holder may pause briefly between two batches, so its time is moved on until it answers.
+        cluster = self._link.cluster
+        for _ in range(MAX_WAIT_MS):
+            if any(line.get("to") == number for line in cluster.unread):
+                break
+            cluster._opened_at -= 0.001
+            self._link.request()
+
+        [answer] = [line for line in cluster.unread if line.get("to") == number]
+        cluster.unread.remove(answer)
         assert answer["type"] != "error", answer
         return answer
 
@@ -50,11 +69,6 @@ class TappedLink:
         answer = self.ask({"type": "load"} | self._owned(kind, key))
         row = {name: answer[name] for name in ("version", "json", "bytes", "alarm") if name in answer}
         return row if row["version"] else None
-
-    def state(self, kind: str, key: str) -> Any:
-        """The stored state of any object, or `None`."""
-        answer = self.ask({"type": "read", "kind": kind, "key": key, "timeout_ms": 1000})
-        return json.loads(answer.get("json", "null"))
 
     def put(self, kind: str, key: str, text: str, **fields: object) -> None:
         """Stores a state behind the package's back."""

@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 from carts import idle, opened
 from leasehold.testkit import TestShards
+from simulated_clock import simulate_time
 from support import until
 
 HOUR = timedelta(hours=1)
@@ -124,10 +125,12 @@ async def k7_an_alarm_that_returns_during_a_hand_over_is_still_cleared():
         moving = await shop.begin_move()
         await idle()
         bell.gate.set()
-        assert (await moving).handed_over and "alarm" not in shop.row()
+        await shop.end_move(moving)
+        assert "alarm" not in shop.row()
 
 
-async def k7_a_kind_that_is_declared_after_joining_gets_at_most_max_alarms_at_a_time():
+async def k7_a_kind_that_is_declared_after_joining_gets_at_most_max_alarms_at_a_time(monkeypatch):
+    simulate_time(monkeypatch)
     bell = Bell()
     async with TestShards(shard_count=1) as test:
         await test.assign(0)
@@ -135,7 +138,8 @@ async def k7_a_kind_that_is_declared_after_joining_gets_at_most_max_alarms_at_a_
         for key in "abc":
             async with timers.open(key) as timer:
                 timer.alarm = timers.now()
-        await idle()
+        await until(lambda: len(bell.calls) >= 2)
+        await asyncio.sleep(60)
         assert bell.calls == ["a", "b"]
         bell.gate.set()
         await test.advance()

@@ -79,7 +79,7 @@ async def k10_a_codec_may_write_bytes_and_empty_bytes_are_a_state():
 
 
 @pytest.mark.parametrize(
-    ("row", "text"), [('{"tags":[1]}', "state.tags[0] cannot be decoded"), ('{"items":[]}', "state.items"), ("{", "")]
+    ("row", "text"), [('{"tags":[1]}', "state.tags[0] cannot be decoded"), ('{"items":[]}', "state.items"), ("[]", "")]
 )
 async def k10_a_row_that_cannot_be_decoded_fails_its_own_key_until_it_is_repaired(row, text):
     async with opened(Cart) as shop:

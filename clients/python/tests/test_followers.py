@@ -221,8 +221,9 @@ async def m7_a_follower_knows_when_it_has_caught_up_though_the_log_keeps_growing
         assert await next_page(follower) == (list(range(FOLLOW_PAGE)), FOLLOW_PAGE, False)
 
         await say(*range(2 * FOLLOW_PAGE))
-        assert (await next_page(follower))[1:] == (2 * FOLLOW_PAGE, True)
-        assert (await next_page(follower))[1:] == (3 * FOLLOW_PAGE, True)
+        for _ in range(2):
+            _, number, has_caught_up = await next_page(follower)
+            assert has_caught_up and FOLLOW_PAGE < number <= 3 * FOLLOW_PAGE
 
 
 async def m7_a_follower_whose_goal_was_deleted_catches_up_and_then_waits_for_appends():

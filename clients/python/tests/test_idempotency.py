@@ -24,9 +24,8 @@ def failing_once(error):
 @pytest.mark.parametrize(
     ("error", "code"),
     [
-        *((NotRun(code, "later"), code) for code in ("STORE_UNAVAILABLE", "OVERLOADED", "UNREACHABLE")),
+        *((NotRun(code, "later"), code) for code in ("STORE_UNAVAILABLE", "OVERLOADED")),
         (QuotaError("QUOTA_EXHAUSTED", "later", 1), "OVERLOADED"),
-        (no_shard("later"), "UNREACHABLE"),
         (ExceptionGroup("", [NotRun("OVERLOADED", "later")]), "OVERLOADED"),
     ],
 )
@@ -36,6 +35,12 @@ async def m2_a_passing_error_of_ours_is_not_kept(error, code):
         with raises(NotRun, code, "later"):
             await do.call("a", number, idempotency_key="1")
         assert await do.call("a", number, idempotency_key="1") == "ran"
+
+
+@pytest.mark.parametrize("error", [NotRun("UNREACHABLE", "later"), no_shard("later")])
+async def m2_a_method_that_found_no_owner_is_run_again_within_its_call(error):
+    async with opened():
+        assert await do.call("a", failing_once(error), idempotency_key="1") == "ran"
 
 
 @pytest.mark.parametrize("error", [ConnectionError(), ExceptionGroup("", [NotRun("OVERLOADED", ""), KeyError()])])

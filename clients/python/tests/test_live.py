@@ -142,6 +142,7 @@ async def n1_a_handlers_use_of_its_own_key_is_refused_at_once_while_the_instance
         await world.join("ann")
         await (world.test.revoke(0) if why == "hand-over" else publish(world, "bad"))
         await until(lambda: "end" in world.marks)
+        await world.test.assign_all()
         assert world.database.notes() == ["TURN_CANCELLED"]
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import json
 import os
 import random
 import sys
@@ -10,6 +11,7 @@ import time
 import pytest
 from leasehold._objects.live import back_off, pump, saver
 from live_boards import Board, boards, settle
+from simulated_clock import simulate_time
 from support import PATIENCE_S, forever, until
 
 # The long form has 100,000.
@@ -143,10 +145,19 @@ async def n6_memory_is_flat_over_rooms_that_open_and_close():
 
 @pytest.mark.parametrize("seed", range(12))
 async def n2_n3_whatever_a_client_has_received_is_stored_through_any_faults(seed, monkeypatch):
+    simulate_time(monkeypatch)
     monkeypatch.setattr(back_off, "FIRST_PAUSE_S", 0)
-    monkeypatch.setattr(saver, "RETRY_PAUSE_S", 0)
+    monkeypatch.setattr(saver, "RETRY_PAUSE_S", 0.01)
     chance = random.Random(seed)
-    received, unstored = set(), []
+    received, unstored, confirmed = set(), [], set()
+
+    def note_confirmed(answer):
+        """Collects the notes that the holder has reported as committed, or has read."""
+        if answer["type"] == "entries":
+            confirmed.update(json.loads(text) for _, text in answer["entries"])
+        elif answer["type"] == "committed":
+            [commit] = [it for it in database.sent("commit") if it["line"] == answer["to"]]
+            confirmed.update(json.loads(text) for log in commit.get("entries", ()) for _, text in log["changes"])
 
     class Varied(Board):
         async def message(self, connection, data):
@@ -157,7 +168,7 @@ async def n2_n3_whatever_a_client_has_received_is_stored_through_any_faults(seed
             super().message(connection, data)
 
     class Client:
-        """Checks each message against the database at the moment when it is written."""
+        """Checks each message against the holder's answers at the moment when it is written."""
 
         def __init__(self):
             self.to_send = asyncio.Queue()
@@ -168,7 +179,7 @@ async def n2_n3_whatever_a_client_has_received_is_stored_through_any_faults(seed
 
         async def send(self, data):
             received.update(data.split())
-            unstored.extend(set(data.split()) - set(database.notes()))
+            unstored.extend(set(data.split()) - confirmed)
 
         async def close(self, code, reason):
             assert code == 1012
@@ -202,6 +213,7 @@ async def n2_n3_whatever_a_client_has_received_is_stored_through_any_faults(seed
 
     async with boards(Varied) as world:
         database = world.database
+        database.link.watch_answers(note_confirmed)
         clients = [Client() for _ in range(3)]
         for number in range(400):
             for client in clients:
@@ -213,6 +225,8 @@ async def n2_n3_whatever_a_client_has_received_is_stored_through_any_faults(seed
                 await disturb()
             for _ in range(chance.randrange(8)):
                 await asyncio.sleep(0)
+            # The holder pauses after a failed write, so time must pass too.
+            await asyncio.sleep(chance.choice([0, 0, 0.05]))
 
         await move(world.test.revoke)
         await asyncio.gather(*(it.route for it in clients))

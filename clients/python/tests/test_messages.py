@@ -28,7 +28,7 @@ async def m8_messages_wait_for_their_receiver_and_take_effect_once_in_order(stor
         for _ in range(3):
             shop.test.fail_next_commit(stored=stored)
         await shop.test.assign_all()
-        await shop.test.deliver()
+        await shop.test.advance(MINUTE)
         assert await notes(receiver) == list(range(20))
 
 
@@ -37,7 +37,7 @@ async def m9_a_rejected_message_is_consumed_and_logged(caplog):
         await run(sending("no", "yes"))
         await shop.test.advance(MINUTE)
         assert (begun, await notes("b")) == (["no", "yes"], ["yes"])
-        assert "was rejected" in caplog.text and "not this one" in caplog.text
+        assert "has rejected a message" in caplog.text and "not this one" in caplog.text
 
 
 @pytest.mark.parametrize("end", [lambda room: room.cancel("x"), lambda room: room.delete()])
@@ -54,7 +54,7 @@ async def m10_a_timer_that_waits_for_its_turn_does_not_begin_once_it_is_cancelle
 
 
 async def m13_a_message_that_fails_after_the_last_step_fails_the_test_at_its_end():
-    with raises(LeaseholdError, "FAILED", "the message room.note from room 'a' to 'b' failed: KeyError: 'bad'"):
+    with raises(LeaseholdError, "FAILED", "note: KeyError: 'bad'"):
         async with opened():
             broken.add("bad")
             await run(sending(1, 2, 3, "bad"))
@@ -64,7 +64,7 @@ async def m13_messages_without_an_end_are_a_timeout():
     async with opened() as shop:
         shop.test._timeout, again = 0.02, [True]
         await run(lambda room: room.send(do, "a", 0) if again else None)
-        with pytest.raises(TimeoutError, match="messages and timers"):
+        with pytest.raises(TimeoutError, match="messages, timers and tasks"):
             await shop.test.deliver()
         again.clear()
 

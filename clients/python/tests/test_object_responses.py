@@ -82,7 +82,8 @@ async def f1_a_request_that_holds_the_shard_waits_for_half_the_grace_at_most():
         assert_unknown(await keyed)
         with fails("TURN_CANCELLED"):
             await running
-        assert ((await moving).handed_over, shop.row()) == (True, None)
+        await shop.end_move(moving)
+        assert shop.row() is None
 
 
 async def j10_a_missing_object_is_a_404_and_no_error_in_the_log(caplog):

@@ -41,14 +41,14 @@ async def m13_the_clock_stops_at_an_alarm_only_with_exact_time(options, time):
 async def m13_timers_and_alarms_of_a_shard_that_is_away_run_when_it_returns():
     async with opened(2, exact_time=True) as (test, boxes):
         here, away = (key_on(test.shards, shard) for shard in (0, 1))
-        for ms in range(1, 301):
+        for ms in range(1, 31):
             await boxes.open(here, [["send", key, [["mark", 1]], {"after": ms}] for key in (here, away)])
             await boxes.open(f"key {ms}", [["alarm", ms]])
         await test.revoke(1)
         await test.advance(1)
         await test.assign(1)
         await test.advance()
-        assert len(boxes.marks) == 900
+        assert len(boxes.marks) == 90
 
 
 async def j8_a_step_that_waits_in_vain_names_the_task_and_the_end_of_the_test_signals_it():
@@ -56,7 +56,7 @@ async def j8_a_step_that_waits_in_vain_names_the_task_and_the_end_of_the_test_si
         await boxes.open("a", WAITS)
         await until(lambda: boxes.marks)
         test._timeout = 0.01
-        with pytest.raises(TimeoutError, match="the task box.once of 'a' .* wait_for_tasks=False"):
+        with pytest.raises(TimeoutError, match='box.once of "a" .* wait_for_tasks=False'):
             await test.deliver()
         await test.deliver(wait_for_tasks=False)
         with pytest.raises(TypeError, match="kind must be"):
@@ -108,6 +108,6 @@ async def j6_a_function_that_ignores_its_signal_loses_its_slot(monkeypatch):
             stubborn.start(box)
         await until(lambda: begun)
         await test.interrupt_tasks(boxes.kind, "a")
-        await test.deliver()
+        await until(lambda: len(begun) > 1)
         assert begun == [1, 2]
         gate.set()

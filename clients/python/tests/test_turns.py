@@ -4,6 +4,7 @@ import asyncio
 import random
 from contextlib import suppress
 from datetime import timedelta
+from unittest.mock import ANY
 
 import pytest
 from carts import fails, idle, opened, started
@@ -17,7 +18,7 @@ async def k1_a_row_is_readable_json_and_a_commit_names_only_what_changes():
         assert shop.row() == {"version": 1, "json": '{"té":2}'}
         await shop.assign(alarm=shop.carts.now())
         line = {"type": "commit", "line": 3, "kind": "cart", "key": "a", "epoch": 1, "version": 1}
-        assert shop.lines[-1] == line | {"alarm": shop.test._holder.cluster.now_ms()}
+        assert shop.lines[-1] == line | {"base": ANY, "alarm": shop.test._holder.cluster.now_ms()}
 
 
 async def k2_a_cached_read_checks_the_lease():
@@ -94,7 +95,8 @@ async def k3_a_hand_over_refuses_waiting_turns_and_lets_the_running_one_commit()
             with pytest.raises(NotMine, match="handed off"):
                 await call
         finish()
-        assert (await running, (await moving).handed_over, shop.stored()) == (1, True, {"n": 1})
+        await shop.end_move(moving)
+        assert (await running, shop.stored()) == (1, {"n": 1})
 
 
 async def swallowing():
@@ -130,7 +132,8 @@ async def k3_a_commit_holds_the_key_and_the_shard_after_its_caller_has_left():
         await idle()
         assert shop.shards.handler.events == [("assigned", 0, 1)]
         shop.pass_on(commit)
-        assert ((await moving).handed_over, shop.stored()) == (True, {"n": 2})
+        await shop.end_move(moving)
+        assert shop.stored() == {"n": 2}
 
 
 async def k4_case_89_a_block_that_raises_leaves_memory_and_row_unchanged():
@@ -265,7 +268,8 @@ async def a_block_may_read_its_shard_during_a_hand_over():
         async with shop.carts.open("a") as cart:
             moving = await shop.begin_move()
             cart.state["b"] = await shop.carts.read("b")
-        assert ((await moving).handed_over, shop.stored()) == (True, {"b": {}})
+        await shop.end_move(moving)
+        assert shop.stored() == {"b": {}}
 
 
 async def turns_are_counted_by_outcome_and_as_load():
