@@ -56,7 +56,7 @@ async def j8_a_step_that_waits_in_vain_names_the_task_and_the_end_of_the_test_si
         await boxes.open("a", WAITS)
         await until(lambda: boxes.marks)
         test._timeout = 0.01
-        with pytest.raises(TimeoutError, match='box.once of "a" .* wait_for_tasks=False'):
+        with pytest.raises(TimeoutError, match='the task box.once of "a" .* wait_for_tasks=False'):
             await test.deliver()
         await test.deliver(wait_for_tasks=False)
         with pytest.raises(TypeError, match="kind must be"):

@@ -121,7 +121,7 @@ class ObjectsLink:
             # An attempt would time out before its function has begun, if the clock moved now.
             stopwatches = self._store.attempts.stopwatches()
             if None in stopwatches.values() or any(line["type"] == "attempt" for line in self.cluster.unread):
-                return {"busy": "beginning the due tasks"}
+                return {"busy": "the start of the due tasks"}
             paused = [number for number, stopwatch in stopwatches.items() if stopwatch and stopwatch.quota_waits]
 
         # No time passes, since one of the holder's timers might begin another attempt.
