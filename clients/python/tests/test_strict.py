@@ -225,7 +225,7 @@ async def a2_a_varying_initial_is_stored_by_the_first_method_and_never_by_a_read
             self.number = turn.state
 
     live = kind.live(Model)
-    async with opened(kind) as shop:
+    async with opened(kind):
         assert await look.call("a") == await look.call("a") == await kind.read("a")
         await kind.read("b")
         await live.use("b", lambda model: model.number)

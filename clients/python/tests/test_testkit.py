@@ -1,6 +1,7 @@
 """What the testkit does for objects beyond the contract: its defaults, its own steps, and its cost."""
 
 import asyncio
+import time
 from contextlib import asynccontextmanager, suppress
 
 import leasehold
@@ -27,15 +28,15 @@ def joining(boxes):
     return leasehold.join("manager.invalid:1", name="a", store="sqlite:unused", kinds=[boxes.kind])
 
 
-@pytest.mark.parametrize(("options", "time"), [({}, 1000), ({"exact_time": True}, 5)])
-async def m13_the_clock_stops_at_an_alarm_only_with_exact_time(options, time):
+@pytest.mark.parametrize(("options", "due"), [({}, 1000), ({"exact_time": True}, 5)])
+async def m13_the_clock_stops_at_an_alarm_only_with_exact_time(options, due):
     boxes = Boxes([["mark", "$now"]])
     with without_manager(joining(boxes), 1, **options) as test:
         async with test:
             boxes.start = boxes.kind.now()
             await boxes.open("a", [["alarm", 5]])
             await test.advance(1)
-    assert boxes.marks == [time]
+    assert boxes.marks == [due]
 
 
 async def m13_timers_and_alarms_of_a_shard_that_is_away_run_when_it_returns():
@@ -77,6 +78,34 @@ async def j4_a_timeout_stands_still_while_the_attempts_call_waits_for_an_owner()
         for seconds, failures in ((299, 0), (1, 1)):
             await test.advance(seconds, wait_for_tasks=False)
             assert len(await boxes.kind.read("a")) == failures
+
+
+async def j8_the_clock_waits_until_the_functions_of_new_attempts_have_begun():
+    began_at = []
+    async with opened() as (test, boxes):
+
+        @boxes.kind.task()
+        async def blocks(task):
+            began_at.append(boxes.since_start(boxes.kind.now()))
+            time.sleep(0.01)  # noqa: ASYNC251 - This uses up the slice, so that the next attempt must wait.
+            await forever()
+
+        async with boxes.kind.open("a") as box:
+            for _ in range(5):
+                blocks.start(box)
+        await test.advance(60, wait_for_tasks=False)
+        assert began_at == [0] * 5
+
+
+async def m13_the_clock_can_be_moved_between_two_joins():
+    boxes = Boxes([])
+    with without_manager(joining(boxes), 1) as test:
+        async with test:
+            await boxes.open("a", [["send", "a", [["note", 1]], {"after": 500}]])
+        await test.advance(1)
+        async with test:
+            await test.deliver()
+            assert await boxes.kind.read("a") == [1]
 
 
 async def j5_case_102_a_task_begins_again_when_the_application_joins_anew():

@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import os
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -111,9 +110,7 @@ async def a_binary_of_another_release_is_refused(monkeypatch):
 async def a_child_that_dies_fails_its_test_and_the_next_test_gets_another():
     with pytest.raises(LeaseholdError, match="testkit` ended with -9"):
         async with counting() as (_, counts):
-            child = process.shared_process()._child
-            child.kill()
-            os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+            process.shared_process()._child.kill()
             with pytest.raises(LeaseholdError):
                 await counts.at("a").read()
     assert await count_to(1) == 1

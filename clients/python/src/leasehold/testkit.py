@@ -17,7 +17,6 @@ Objects are kept in memory, across moves. They are served by the program `shard-
 `without_manager` does the same for a whole application.
 """
 
-import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
