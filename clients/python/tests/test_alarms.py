@@ -60,7 +60,7 @@ async def k7_an_alarm_that_is_cleared_while_its_line_waits_never_fires():
         await shop.assign(alarm=shop.carts.now() + HOUR)
         async with shop.carts.open("a") as cart:
             advancing = asyncio.create_task(shop.test.advance(HOUR))
-            await idle()
+            await until(lambda: shop.shards._objects.store.waiting_turns)
             cart.alarm = None
         await advancing
         assert (calls, len(shop.sent("alarm_done"))) == ([], 1)

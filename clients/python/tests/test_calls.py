@@ -237,7 +237,7 @@ async def m3_a_leaving_shard_admits_only_the_calls_of_requests_that_hold_a_shard
             assert begun == ["holds"]
         await moving
         await shop.test.assign(0)
-        assert await all_of(plain, late) == [(2, True), (3, True)]
+        assert sorted(await all_of(plain, late)) == [(2, True), (3, True)]
 
 
 async def m5_plain_methods_share_a_commit_and_nothing_leaves_before_it_is_durable():
