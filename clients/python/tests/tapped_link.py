@@ -34,7 +34,7 @@ class TappedLink:
 
     def refuse(self, line: Message, code: str, message: str) -> None:
         self._link.cluster.unread.append(failure(code, message) | {"to": line["line"]})
-        self._link.update()
+        self._link.request()
 
     def watch_answers(self, watcher: Callable[[Message], None]) -> None:
         """Shows `watcher` each of the holder's lines, just before the package reads it."""

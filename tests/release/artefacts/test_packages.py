@@ -123,12 +123,12 @@ def test_without_binaries_the_python_testkit_tests_a_handler_and_the_rest_says_w
 
 
 @pytest.mark.parametrize(("system", "advice"), [("linux", f"{NATIVE.system}.*LEASEHOLD_EXECUTOR"), ("win32", "WSL")])
-def test_without_binaries_the_node_testkit_works_and_join_says_what_is_missing(system, advice, tmp_path):
+def test_without_binaries_the_node_testkit_tests_a_handler_and_the_rest_says_what_is_missing(system, advice, tmp_path):
     npm_install(tmp_path, "--omit=optional", PORTABLE_NPM)  # This leaves out the hash's addon too.
     prelude = f'Object.defineProperty(process, "platform", {{ value: "{system}" }});'
     (tmp_path / "user.mjs").write_text(prelude + NODE_USER)
     printed = run("env", "PATH=", f"TEMP={tmp_path}", shutil.which("node"), "user.mjs", cwd=tmp_path)
-    assert re.match(f"counted 1\nNO_EXECUTOR .*shard-executor.*{advice}", printed)
+    assert re.match(f"assigned 16\n(NO_EXECUTOR .*shard-executor.*{advice}.*\n){{2}}", printed)
 
 
 def test_a_command_names_the_missing_package_and_runs_once_that_is_installed(tmp_path):

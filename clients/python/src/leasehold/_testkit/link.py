@@ -72,8 +72,8 @@ class ObjectsLink:
         return self.cluster.held if self._is_connected else {}
 
     def update(self) -> None:
-        """Reports the assignments, and lets the holder's timers run."""
-        if self._is_connected:
+        """Reports the assignments that have changed."""
+        if self._is_connected and any(self._stages.get(it) != self._stage_of(it) for it in self._assignments()):
             self._write(b"")
 
     def request(self, command: Message | None = None, *, lines: str = "") -> Message:
@@ -137,24 +137,29 @@ class ObjectsLink:
         if not waiter.done():
             self.request()
 
-    def _report_stages(self) -> None:
-        # A shard's earlier assignment must end before its next one begins.
-        for assignment in dict.fromkeys([*self._stages, *self._member.assignments.values()]):
-            is_over = self._member.assignments.get(assignment.shard) is not assignment
-            stage = self._stage_of(assignment, is_over=is_over)
+    def _assignments(self) -> list[Assignment]:
+        """Those of the member, and those that it had at the last report. A shard's earlier assignment comes first."""
+        return list(dict.fromkeys([*self._stages, *self._member.assignments.values()]))
 
+    def _report_stages(self) -> None:
+        for assignment in self._assignments():
+            stage = self._stage_of(assignment)
             if assignment not in self._stages:
                 self.cluster.held[assignment.shard] = assignment.epoch
             if self._stages.get(assignment) != stage:
                 self._stages[assignment] = stage
-                self.cluster.request({"type": "shard", "shard": assignment.shard, "epoch": assignment.epoch, "stage": stage})
-            if is_over:
+                report = {"type": "shard", "shard": assignment.shard, "epoch": assignment.epoch, "stage": stage}
+                self.cluster.request(report)
+            if self._is_dropped(assignment):
                 del self._stages[assignment]
 
-    def _stage_of(self, assignment: Assignment, *, is_over: bool) -> str:
+    def _is_dropped(self, assignment: Assignment) -> bool:
+        return self._member.assignments.get(assignment.shard) is not assignment
+
+    def _stage_of(self, assignment: Assignment) -> str:
         if self.is_frozen or (assignment.over is not None and assignment.over.lost is not None):
             return "lost"
-        if is_over:
+        if self._is_dropped(assignment):
             return "released"
         if assignment.ending:
             return "leaving"
@@ -182,7 +187,7 @@ class ObjectsLink:
 
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = loop.call_later(self.cluster.time_to_next_request(), self.update, context=self._context)
+        self._timer = loop.call_later(self.cluster.time_to_next_request(), self._write, b"", context=self._context)
 
     def _read(self) -> None:
         if not self._is_connected:
