@@ -9,16 +9,18 @@ import leasehold
 import pytest
 from leasehold.testkit import without_manager
 from support import PATIENCE_S, until
+from tapped_link import TappedLink
 from web import begin_move
 
 
 class Shop:
     def __init__(self, test, carts):
         self.test, self.shards, self.carts = test, test.shards, carts
-        self.database, self.lines = test._holder.database, []
+        self.lines = []
         # Lines of the types in `holding` wait until the test passes them on or fails them.
         self.holding, self._held = set(), []
-        self.pass_on, self.database.handle = self.database.handle, self._handle
+        self.link = TappedLink(test, self._handle)
+        self.pass_on = self.link.pass_on
 
     def _handle(self, line):
         self.lines.append(line)
@@ -29,16 +31,16 @@ class Shop:
         return self._held.pop(0)
 
     def fail(self, line, code):
-        self.shards._objects.store.receive({"type": "error", "to": line["line"], "code": code, "message": "at db.invalid:5432"})
+        self.link.refuse(line, code, "at db.invalid:5432")
 
     def sent(self, kind):
         return [line for line in self.lines if line["type"] == kind]
 
     def put(self, key, text, **fields):
-        self.database.rows["cart", key] = {"version": 1, "json": text} | fields
+        self.link.put(self.carts._kind.name, key, text, **fields)
 
     def row(self, key="a"):
-        return self.database.rows.get(("cart", key))
+        return self.link.row(self.carts._kind.name, key)
 
     def stored(self, key="a"):
         return self.row(key) and json.loads(self.row(key)["json"])
@@ -64,6 +66,11 @@ class Shop:
 
     async def begin_move(self):
         return await begin_move(self.test, self.shards.held()[0])
+
+    async def end_move(self, moving):
+        """Waits for an orderly hand-over, and takes the shard again, so that its rows can be read."""
+        assert (await moving).handed_over
+        await self.test.assign(0)
 
     def near_half_grace(self):
         """Dates the hand-over back, so that half its grace ends in a moment and the rest is still long."""

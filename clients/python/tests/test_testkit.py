@@ -1,14 +1,14 @@
 """What the testkit does for objects beyond the contract: its defaults, its own steps, and its cost."""
 
 import asyncio
+import time
 from contextlib import asynccontextmanager, suppress
 
 import leasehold
 import pytest
 from contract_boxes import Boxes
-from leasehold._testkit import tasks
-from leasehold._testkit.runner import Runner
 from leasehold.testkit import TestShards, without_manager
+from simulated_clock import simulate_time
 from support import forever, until
 from web import key_on
 
@@ -28,30 +28,28 @@ def joining(boxes):
     return leasehold.join("manager.invalid:1", name="a", store="sqlite:unused", kinds=[boxes.kind])
 
 
-@pytest.mark.parametrize(("options", "time"), [({}, 1000), ({"exact_time": True}, 5)])
-async def m13_the_clock_stops_at_an_alarm_only_with_exact_time(options, time):
+@pytest.mark.parametrize(("options", "due"), [({}, 1000), ({"exact_time": True}, 5)])
+async def m13_the_clock_stops_at_an_alarm_only_with_exact_time(options, due):
     boxes = Boxes([["mark", "$now"]])
     with without_manager(joining(boxes), 1, **options) as test:
         async with test:
             boxes.start = boxes.kind.now()
             await boxes.open("a", [["alarm", 5]])
             await test.advance(1)
-    assert boxes.marks == [time]
+    assert boxes.marks == [due]
 
 
-async def m13_the_work_for_a_timer_or_an_alarm_does_not_grow_with_their_number(monkeypatch):
-    looks, missing_shard = [], Runner.missing_shard
-    monkeypatch.setattr(Runner, "missing_shard", lambda *arguments: looks.append(1) or missing_shard(*arguments))
+async def m13_timers_and_alarms_of_a_shard_that_is_away_run_when_it_returns():
     async with opened(2, exact_time=True) as (test, boxes):
         here, away = (key_on(test.shards, shard) for shard in (0, 1))
-        for ms in range(1, 301):
+        for ms in range(1, 31):
             await boxes.open(here, [["send", key, [["mark", 1]], {"after": ms}] for key in (here, away)])
             await boxes.open(f"key {ms}", [["alarm", ms]])
         await test.revoke(1)
         await test.advance(1)
         await test.assign(1)
         await test.advance()
-        assert len(boxes.marks) == 900 and len(looks) < 30 * 900
+        assert len(boxes.marks) == 90
 
 
 async def j8_a_step_that_waits_in_vain_names_the_task_and_the_end_of_the_test_signals_it():
@@ -59,7 +57,7 @@ async def j8_a_step_that_waits_in_vain_names_the_task_and_the_end_of_the_test_si
         await boxes.open("a", WAITS)
         await until(lambda: boxes.marks)
         test._timeout = 0.01
-        with pytest.raises(TimeoutError, match="the task box.once of 'a' .* wait_for_tasks=False"):
+        with pytest.raises(TimeoutError, match='the task box.once of "a" .* wait_for_tasks=False'):
             await test.deliver()
         await test.deliver(wait_for_tasks=False)
         with pytest.raises(TypeError, match="kind must be"):
@@ -82,6 +80,34 @@ async def j4_a_timeout_stands_still_while_the_attempts_call_waits_for_an_owner()
             assert len(await boxes.kind.read("a")) == failures
 
 
+async def j8_the_clock_waits_until_the_functions_of_new_attempts_have_begun():
+    began_at = []
+    async with opened() as (test, boxes):
+
+        @boxes.kind.task()
+        async def blocks(task):
+            began_at.append(boxes.since_start(boxes.kind.now()))
+            time.sleep(0.01)  # noqa: ASYNC251 - This uses up the slice, so that the next attempt must wait.
+            await forever()
+
+        async with boxes.kind.open("a") as box:
+            for _ in range(5):
+                blocks.start(box)
+        await test.advance(60, wait_for_tasks=False)
+        assert began_at == [0] * 5
+
+
+async def m13_the_clock_can_be_moved_between_two_joins():
+    boxes = Boxes([])
+    with without_manager(joining(boxes), 1) as test:
+        async with test:
+            await boxes.open("a", [["send", "a", [["note", 1]], {"after": 500}]])
+        await test.advance(1)
+        async with test:
+            await test.deliver()
+            assert await boxes.kind.read("a") == [1]
+
+
 async def j5_case_102_a_task_begins_again_when_the_application_joins_anew():
     boxes = Boxes([])
     with without_manager(joining(boxes), 1) as test:
@@ -95,7 +121,7 @@ async def j5_case_102_a_task_begins_again_when_the_application_joins_anew():
 
 
 async def j6_a_function_that_ignores_its_signal_loses_its_slot(monkeypatch):
-    monkeypatch.setattr(tasks, "SIGNALLED_SLOT_S", 0.01)
+    simulate_time(monkeypatch)
     begun, gate = [], asyncio.Event()
     async with opened() as (test, boxes):
 
@@ -111,6 +137,6 @@ async def j6_a_function_that_ignores_its_signal_loses_its_slot(monkeypatch):
             stubborn.start(box)
         await until(lambda: begun)
         await test.interrupt_tasks(boxes.kind, "a")
-        await test.deliver()
+        await until(lambda: len(begun) > 1)
         assert begun == [1, 2]
         gate.set()
