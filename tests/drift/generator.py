@@ -91,9 +91,11 @@ class Generator:
     def _disturbances(self) -> list[Option]:
         dice = self._dice
         has_times = any(dice.has(it) for it in (Feature.TIMERS, Feature.ALARMS, Feature.TASKS))
+        # A reader may lag, and so miss the items that a deletion or another attempt replaces at once.
+        keeps_items = not dice.has(Feature.DELETIONS) and not dice.has(Feature.ERRORS)
         return [
             Option(3 * has_times, lambda: self._add(advance=dice.one_of(1, 1, 2, 3, 12) * SECOND_MS)),
-            Option(2, self._read_output, [Feature.OUTPUTS]),
+            Option(2 * keeps_items, lambda: self._read_output(self._key(), dice.choice(NAMES)), [Feature.OUTPUTS]),
             Option(1, self._follow, [Feature.FOLLOWERS]),
             Option(1.5, self._move, [Feature.MOVES]),
             Option(2, self._unknown_commit, [Feature.UNKNOWN_COMMITS]),
@@ -193,11 +195,10 @@ class Generator:
         self._add(heard=name)
         self._add(leave=name)
 
-    def _read_output(self) -> None:
-        dice = self._dice
-        name = f"reader {dice.fresh()}"
-        self._readers.append(name)
-        self._steps.append({"output": self._key(), "name": dice.choice(NAMES), "as": name})
+    def _read_output(self, key: str, name: str) -> None:
+        reader = f"reader {self._dice.fresh()}"
+        self._readers.append(reader)
+        self._steps.append({"output": key, "name": name, "as": reader})
 
     def _follow(self) -> None:
         dice = self._dice
@@ -309,15 +310,20 @@ class Generator:
         flag = self._flag()
         task = "stream" if dice.has(Feature.OUTPUTS) else dice.one_of("work", "once")
         script: Script = [["emit", "$attempt"]] if task == "stream" else []
-        script += [["wait", flag], ["return", self._turns.script(Place(key, depth=MAX_DEPTH))]]
+        # A deletion right after the task's end would race with its reader.
+        then = [it for it in self._turns.script(Place(key, depth=MAX_DEPTH)) if it != ["delete"]]
+        script += [["wait", flag], ["return", then]]
 
-        self._add(open=key, do=[["start", task, script, {"name": dice.choice(NAMES)}]])
+        # No other script has this name, so no other task takes the place of this one.
+        name = "held" if task == "stream" else dice.choice(NAMES)
+        self._add(open=key, do=[["start", task, script, {"name": name}]])
         for _ in range(dice.randint(1, 3)):
             dice.follow(
                 [
                     Option(3, lambda: self._steps.append(self._turn_step(key, may_chain=False))),
                     Option(1, lambda: self._add(interrupt=key)),
-                    Option(1, self._read_output, [Feature.OUTPUTS]),
+                    Option(0.5, lambda: self._add(call=key, do=[["cancel", name]])),
+                    Option(2, lambda: self._read_output(key, name), [Feature.OUTPUTS]),
                     Option(1, self._move, [Feature.MOVES]),
                 ]
             )

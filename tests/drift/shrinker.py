@@ -5,8 +5,8 @@ from typing import Any
 
 from drift.language import Scenario, Step
 
-# Without one of these, a step is no step.
-NEEDED_FIELDS = ("do", "of", "as", "name", "after", "take", "sorted")
+# Without one of these, a step may no longer be valid.
+NEEDED_FIELDS = ("do", "method", "of", "as", "name", "after", "take", "sorted")
 
 
 def shrink(scenario: Scenario, still_differs: Callable[[Scenario], bool]) -> Scenario:

@@ -10,6 +10,11 @@ import sys
 
 import pytest
 from contract_player import Hangs, Json, code_of, numbered_steps, playing
+from leasehold._testkit.process import SharedProcess
+
+# An idle holder asks for a request after 1 ms, and then less and less often. Those requests would take most of the time,
+# so each pause is this many times as long. To the holder, that looks like a busy machine.
+PAUSE_FACTOR = 16
 
 
 class Log(logging.Handler):
@@ -19,6 +24,18 @@ class Log(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         self.records.append(record)
+
+
+def lengthen_pauses() -> None:
+    exchange = SharedProcess.exchange
+
+    def exchange_and_lengthen(process: SharedProcess, request: Json) -> Json:
+        response = exchange(process, request)
+        uptime_ms = request.get("uptime_ms", 0)
+        response["next_uptime_ms"] = uptime_ms + (response["next_uptime_ms"] - uptime_ms) * PAUSE_FACTOR
+        return response
+
+    SharedProcess.exchange = exchange_and_lengthen
 
 
 async def play(scenario: Json, monkeypatch: pytest.MonkeyPatch, log: Log, outcomes: list[Json]) -> None:
@@ -37,6 +54,7 @@ async def play(scenario: Json, monkeypatch: pytest.MonkeyPatch, log: Log, outcom
 
 
 def serve() -> None:
+    lengthen_pauses()
     log = Log()
     logging.getLogger().addHandler(log)
 

@@ -28,20 +28,17 @@ export class SimulatedClock {
     const once = (action: (value: unknown) => void, ms = 0, value?: unknown) => this.#add(() => action(value), ms);
     const clear = (real: typeof clearTimeout) => (timer: never) => this.#timers.delete(timer) || real(timer);
 
-    t.mock.method(performance, "now", () => this.#now);
-    t.mock.method(globalThis, "setTimeout", once);
-    t.mock.method(globalThis, "setInterval", (action: () => void, ms: number) => this.#add(action, ms, ms));
-    t.mock.method(globalThis, "clearTimeout", clear(clearTimeout));
-    t.mock.method(globalThis, "clearInterval", clear(clearInterval));
-    t.mock.method(timers, "setTimeout", once);
-    t.mock.method(timers, "clearTimeout", clear(timers.clearTimeout));
-    t.mock.method(timerPromises, "setTimeout", (ms: number) => new Promise((resolve) => once(resolve, ms)));
+    replace(t, performance, "now", () => this.#now);
+    replace(t, globalThis, "setTimeout", once);
+    replace(t, globalThis, "setInterval", (action: () => void, ms: number) => this.#add(action, ms, ms));
+    replace(t, globalThis, "clearTimeout", clear(clearTimeout));
+    replace(t, globalThis, "clearInterval", clear(clearInterval));
+    replace(t, timers, "setTimeout", once);
+    replace(t, timers, "clearTimeout", clear(timers.clearTimeout));
+    replace(t, timerPromises, "setTimeout", (ms: number) => new Promise((resolve) => once(resolve, ms)));
     syncBuiltinESMExports();
 
-    t.after(() => {
-      t.mock.restoreAll();
-      syncBuiltinESMExports();
-    });
+    t.after(syncBuiltinESMExports);
   }
 
   /** Moves the clock, and runs what is due on the way. */
@@ -84,6 +81,13 @@ export class SimulatedClock {
     timer.action();
     return true;
   }
+}
+
+/** Replaces a function until the test ends. A mock would record each call with its stack, which is slow. */
+function replace(t: TestContext, owner: object, name: string, simulated: unknown): void {
+  const real = Reflect.get(owner, name);
+  Reflect.set(owner, name, simulated);
+  t.after(() => Reflect.set(owner, name, real));
 }
 
 /** Waits until only timers can cause further work. */

@@ -6,9 +6,25 @@
 
 import { createInterface } from "node:readline";
 import { mock, type TestContext } from "node:test";
+import { HolderProcess } from "#internal/testkit/process";
 import type { Json } from "./contract-boxes.js";
 import { Hangs } from "./contract-clock.js";
 import { codeOf, numberedSteps, Player } from "./contract-player.js";
+
+/**
+ * An idle holder asks for a request after 1 ms, and then less and less often. Those requests would take most of the
+ * time, so each pause is this many times as long. To the holder, that looks like a busy machine.
+ */
+const PAUSE_FACTOR = 16;
+
+function lengthenPauses(): void {
+  const { ask } = HolderProcess.prototype;
+  HolderProcess.prototype.ask = function (this: HolderProcess, request) {
+    const response = ask.call(this, request);
+    const pauseMs = response.next_uptime_ms - request.uptime_ms;
+    return { ...response, next_uptime_ms: request.uptime_ms + pauseMs * PAUSE_FACTOR };
+  };
+}
 
 async function play(t: TestContext, scenario: Json, outcomes: Json[]): Promise<void> {
   const player = await Player.start(t, scenario, true);
@@ -47,6 +63,7 @@ async function outcomesOf(scenario: Json): Promise<Json[]> {
   return outcomes;
 }
 
+lengthenPauses();
 for await (const line of createInterface(process.stdin)) {
   console.log(JSON.stringify(await outcomesOf(JSON.parse(line))));
 }
