@@ -169,7 +169,7 @@ impl Gate {
     /// Moves the output on that waits for no unsaved change. Call it only between steps.
     pub fn settle(&self) {
         let state = &mut *lock(&self.state);
-        let sends_at_once = self.save_delay.is_some();
+        let sends_at_once = self.save_delay.is_some() && !state.is_stopping;
         if state.changed_at.is_some() && !sends_at_once {
             return;
         }
@@ -216,7 +216,7 @@ impl Gate {
         self.progress.notify_waiters();
     }
 
-    /// Saves each change at once from now on.
+    /// Saves each change at once from now on, and lets output wait for that.
     pub fn stop_delaying(&self) {
         lock(&self.state).is_stopping = true;
         self.progress.notify_waiters();

@@ -234,7 +234,12 @@ impl Saver {
         match lock(&self.parts).changed_by_others(changed) {
             Verdict::GoOn => {}
             Verdict::Probe => instance.gate.probe(),
-            Verdict::Obsolete(conflict) => instance.enter(Stage::Obsolete(End::obsolete(conflict))),
+            Verdict::Obsolete(conflict) => {
+                // With a delay of saves, the events of that turn must still leave at once.
+                instance.gate.settle();
+                instance.gate.stop_delaying();
+                instance.enter(Stage::Obsolete(End::obsolete(conflict)));
+            }
         }
     }
 
