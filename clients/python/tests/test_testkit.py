@@ -70,12 +70,14 @@ async def j4_a_timeout_stands_still_while_the_attempts_call_waits_for_an_owner()
         await boxes.open(
             "a", [["start", "once", [["wait", "go"], ["own_call", [["give", "$now"]]], ["wait", "never"]]]]
         )
+        await test.deliver(wait_for_tasks=False)
         await test.revoke(0)
         boxes.flags["go"].set()
         await test.advance(3600)
         await test.assign(0)
         assert await until(lambda: boxes.marks) == [3_600_000]
-        for seconds, failures in ((299, 0), (1, 1)):
+        # The call itself is charged up to a second.
+        for seconds, failures in ((298, 0), (2, 1)):
             await test.advance(seconds, wait_for_tasks=False)
             assert len(await boxes.kind.read("a")) == failures
 
