@@ -11,7 +11,7 @@ from typing import Any
 from drift.dice import Dice, Feature, Option
 from drift.handlers import CLIENTS, LOADED, Handlers
 from drift.language import Scenario, Script, Step
-from drift.turns import MAX_DEPTH, MENDED, NAMES, SECOND_MS, UPDATES, Place, Turns
+from drift.turns import MAX_DEPTH, MENDED, NAMES, SECOND_MS, SPARE_KEY, UPDATES, Place, Turns
 
 # No pause or time limit of live objects ends near a multiple of this, so none races with a step.
 PACE_MS = 430
@@ -98,6 +98,7 @@ class Generator:
             Option(2 * keeps_items, lambda: self._read_output(self._key(), dice.choice(NAMES)), [Feature.OUTPUTS]),
             Option(1, self._follow, [Feature.FOLLOWERS]),
             Option(1.5, self._move, [Feature.MOVES]),
+            Option(1.5, self._move_during_work, [Feature.MOVES]),
             Option(2, self._unknown_commit, [Feature.UNKNOWN_COMMITS]),
             Option(1, self._slow_database, [Feature.OUTAGES]),
             Option(1, self._absent_database, [Feature.OUTAGES]),
@@ -244,6 +245,38 @@ class Generator:
         self._add(shard=self._dice.one_of("revoke", "lose"))
         self._add(shard="assign")
 
+    def _move_during_work(self) -> None:
+        """Only one thing is under way, since calls that a move has refused come back in any order."""
+        dice = self._dice
+        key = self._key()
+        flag = self._flag()
+        release: Step = {"set": flag}
+
+        with self._episode():
+            if self._present and dice.chance(0.7):
+                script = self._handlers.script(has_connection=True)
+                if dice.chance(0.5):
+                    script.insert(dice.randint(0, len(script)), ["wait", flag])
+                else:
+                    self._add(database="slow")
+                    release = {"database": "well"}
+                self._add(say=dice.choice(self._present), do=script)
+            else:
+                script = self._turns.script(Place(key, may_wait=True, may_chain=False, has_caller=True))
+                script.insert(dice.randint(0, len(script)), ["wait", flag])
+                self._add_request(dice.one_of({"open": key}, {"call": key, "method": "run_async"}) | {"do": script})
+
+            move = f"move {dice.fresh()}"
+            how = dice.one_of("revoke", "lose")
+            self._steps.append({"shard": how, "as": move})
+            # Each testkit plays its own manager, and they name the next owner of a lost shard at different times.
+            if how == "revoke" and dice.chance(0.5):
+                self._add(open=key, do=[["note", dice.fresh()]])
+            # The work ends within its share of the grace, or after it.
+            if dice.chance(0.3):
+                self._steps.append({"pass": 14 * PACE_MS})
+            self._steps += [release, {"await": move}, {"shard": "assign"}]
+
     def _unknown_commit(self) -> None:
         self._add(lose_commits=[self._dice.chance(0.5)])
         if self._present and self._dice.chance(0.6):
@@ -365,3 +398,5 @@ class Generator:
                 self._add(page=key, of=UPDATES)
         if dice.has(Feature.LIVE, Feature.MESSAGES):
             self._add(read="z")
+        if dice.has(Feature.LIVE, Feature.TIMERS):
+            self._add(read=SPARE_KEY)

@@ -35,6 +35,10 @@ class Handlers:
 
         if has_connection and dice.chance(0.08):
             script.insert(dice.randint(0, len(script)), ["close", dice.one_of(1000, 4000)])
+        # The call comes first, so that it does not race with a save.
+        if has_connection and dice.chance(0.2, Feature.MESSAGES):
+            called: Script = [["reject", "NO"]] if dice.chance(0.3, Feature.ERRORS) else [["note", "called"]]
+            script.insert(0, dice.one_of(["call", "x", called], ["call_existing", "x"]))
         if dice.chance(0.2, Feature.ERRORS):
             script.append(self._failure() if has_connection else dice.one_of(["throw"], ["reject", "NO"]))
         return script
@@ -115,6 +119,9 @@ class Handlers:
             save.append(["if_saving", SPECIAL, self._failure()])
 
         options: dict[str, Any] = {"save": save}
+        # The connections of an instance that ends leave in any order, and share their saves in any way.
+        if not save and not dice.has(Feature.DOCUMENT) and dice.chance(0.6):
+            options["disconnect"] = [["edit", "left"], ["broadcast", "left"]]
         if dice.chance(0.15):
             options["save_delay"] = dice.one_of(1000, 600_000)
         return options

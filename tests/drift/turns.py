@@ -17,6 +17,8 @@ MAX_DEPTH = 2
 # The flag that ends the failures of the alarm.
 MENDED = "mended"
 UPDATES = "log:leasehold.updates"
+# No client connects to it.
+SPARE_KEY = "w"
 NAMES = ("t", "u")
 # UTF-16 has the last two in the other order.
 MAP_KEYS = ("k", "k", "l", "K", "10", "9", "é", "\uff5e", "\U0001f600")
@@ -45,6 +47,7 @@ class Turns:
         self._dice = dice
         self._keys = keys
         self._live = live
+        self._timed_keys: set[str] = set()
         self._phases = dice.sample(range(1, SECOND_MS), 300)
         self.collections = ["log:l", "map:m"] if dice.has(Feature.ENTRIES) or dice.has(Feature.FOLLOWERS) else []
         if dice.has(Feature.LIVE):
@@ -125,7 +128,7 @@ class Turns:
                 Option(0.7, lambda: add(["cancel", dice.choice(NAMES)]), [Feature.TIMERS]),
                 Option(2 * may_delay, lambda: add(self._delayed_task(place)), [Feature.TASKS]),
                 Option(0.7, lambda: add(["cancel", dice.choice(NAMES)]), [Feature.TASKS]),
-                Option(1.5, lambda: add(["alarm", self._delay(place)[0]]), [Feature.ALARMS]),
+                Option(1.5, lambda: add(self._alarm(place)), [Feature.ALARMS]),
                 Option(0.5, lambda: add(["alarm", None]), [Feature.ALARMS]),
                 Option(2, lambda: add(self.event()), [Feature.LIVE]),
                 Option(1, lambda: add(["append", UPDATES, self._document_entry()]), [Feature.DOCUMENT]),
@@ -187,6 +190,17 @@ class Turns:
         phase = self._phases.pop()
         return self._dice.randint(0, 2) * SECOND_MS + (phase - place.phase) % SECOND_MS, phase
 
+    def _claim(self, key: str) -> bool:
+        """Whether delayed work may have a turn of this key. `advance` does not wait for an instance's reaction to one."""
+        if not self._live or key not in self._keys:
+            return True
+        is_free = key not in self._timed_keys
+        self._timed_keys.add(key)
+        return is_free
+
+    def _alarm(self, place: Place) -> Action:
+        return ["alarm", self._delay(place)[0]] if self._claim(place.key) else ["note", "$alarm"]
+
     def _named(self, when: dict[str, Any]) -> dict[str, Any]:
         return when | {"name": self._dice.choice(NAMES)} if self._dice.chance(0.6) else when
 
@@ -197,7 +211,8 @@ class Turns:
 
     def _timer(self, place: Place) -> Action:
         after, phase = self._delay(place)
-        receiver = Place(self._dice.choice(self._keys), phase, place.depth + 1)
+        key = self._dice.choice(self._keys)
+        receiver = Place(key if self._claim(key) else SPARE_KEY, phase, place.depth + 1)
         return self._message(receiver, self._named({"after": after}))
 
     def _immediate_work(self, place: Place) -> Script:
@@ -213,10 +228,16 @@ class Turns:
             return []
 
         last = Place(dice.choice(receivers), place.phase, place.depth + 1, visited=visited)
+        if last.phase != 0 and not self._claim(last.key):
+            return []
+
         earlier = [replace(last, may_chain=False)] * (0 if is_live else dice.one_of(0, 0, 1, 2))
         return [self._message(it, {}) for it in (*earlier, last)]
 
     def _delayed_task(self, place: Place) -> Action:
+        if not self._claim(place.key):
+            return ["cancel", self._dice.choice(NAMES)]
+
         after, phase = self._delay(place)
         return self._task(Place(place.key, phase, place.depth + 1), {"after": after}, may_retry=True)
 
