@@ -19,6 +19,8 @@ FIRST_BACK_OFF_MS = 250
 LONGEST_BACK_OFF_MS = 10_000
 # Longer than an instance that has ended waits for its handlers.
 WIND_DOWN_MS = 5 * PACE_MS
+# Longer than a save with a short `retry` waits for the database.
+LONG_OUTAGE_MS = 30 * PACE_MS
 # Longer than any chain of timers and retries.
 DRAIN_MS = 100_000
 
@@ -296,7 +298,9 @@ class Generator:
         self._add(database="away")
         if self._present and self._dice.chance(0.6):
             self._say()
-            self._steps.append({"pass": self._dice.one_of(0, 3) * PACE_MS})
+            # Refused commits are repeated after random pauses, so the outage must not end near the limit of `retry`.
+            outage_ms = self._dice.one_of(0, 3) * PACE_MS
+            self._steps.append({"pass": LONG_OUTAGE_MS if "retry" in self._handlers.options else outage_ms})
         else:
             key = self._key()
             self._add(open=key, do=self._turns.script(Place(key, may_wait=True, has_caller=True)))
