@@ -20,10 +20,12 @@ const PIPE_BYTES: usize = 64 << 10;
 /// The package lets the holder's timers run after this share of the time for which the connection has been quiet. So
 /// a timer is late by at most that share, and a quiet test makes few requests.
 const QUIET_SHARE: u64 = 4;
+/// A timer must not be so late that the package gives up waiting for the answer to a call.
+const LONGEST_PAUSE_MS: u64 = 500;
 /// The holder pauses for a few milliseconds between two reads of due work. After each move of the clock, this much of
 /// its time may pass at once, so that a long `advance` does not wait for those pauses.
 const SKIPPED_PER_MOVE_MS: u32 = 12;
-/// The same for a shard that the application has loaded.
+/// The same for a shard that the application has loaded or released.
 const SKIPPED_PER_SHARD_MS: u32 = 30;
 
 pub(super) struct Cluster {
@@ -86,7 +88,7 @@ impl Cluster {
         if is_active || !lines.is_empty() {
             parts.active_ms = uptime_ms;
         }
-        let pause_ms = (uptime_ms.saturating_sub(parts.active_ms) / QUIET_SHARE).max(1);
+        let pause_ms = (uptime_ms.saturating_sub(parts.active_ms) / QUIET_SHARE).clamp(1, LONGEST_PAUSE_MS);
         Ok(Response {
             lines,
             now_ms: parts.steps.storage.now_ms(),
@@ -148,8 +150,10 @@ impl Parts {
             }
             Command::Shard { shard, epoch, stage } => {
                 self.assignments.note(shard, epoch, stage)?;
-                if stage == Stage::Serving {
-                    self.take_over(runtime, shard);
+                match stage {
+                    Stage::Serving => self.skip_while(runtime, || self.steps.is_taking_over(shard)),
+                    Stage::Released | Stage::Lost => self.skip_while(runtime, || !self.assignments.is_released(shard)),
+                    Stage::Loading | Stage::Leaving => {}
                 }
             }
             Command::Step(step) => return Ok(self.step(runtime, &step)),
@@ -169,11 +173,11 @@ impl Parts {
         Ok(None)
     }
 
-    /// Skips the holder's pauses until it serves `shard`, and has begun the work that is due.
-    fn take_over(&self, runtime: &PausedRuntime, shard: u32) {
+    /// Skips the holder's pauses while it takes a shard over, or lets go of one.
+    fn skip_while(&self, runtime: &PausedRuntime, is_under_way: impl Fn() -> bool) {
         runtime.run_until_idle();
         for _ in 0..SKIPPED_PER_SHARD_MS {
-            if !self.steps.is_taking_over(shard) {
+            if !is_under_way() {
                 return;
             }
             runtime.run_for(Duration::from_millis(1), &self.has_written);

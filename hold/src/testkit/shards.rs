@@ -87,6 +87,11 @@ impl Assignments {
         Ok(())
     }
 
+    /// Whether the next response will name `shard` as released.
+    pub fn is_released(&self, shard: u32) -> bool {
+        lock(&self.released).contains(&shard)
+    }
+
     pub fn take_released(&self) -> Vec<u32> {
         std::mem::take(&mut lock(&self.released))
     }

@@ -60,6 +60,12 @@ fn the_holders_time_passes_only_by_requests_and_stops_at_a_line_that_needs_an_an
 }
 
 #[test]
+fn a_quiet_cluster_asks_for_requests_often_enough_to_answer_a_call_in_time() {
+    let response = Holder::serving().ask(json!({ "cluster": 1, "uptime_ms": 29_000 }));
+    assert!(response.next_uptime_ms <= 29_500, "{}", response.next_uptime_ms);
+}
+
+#[test]
 fn a_step_stops_the_clock_at_an_alarm_and_waits_for_it() {
     let mut holder = Holder::serving();
     let start_ms = holder.ask(json!({ "cluster": 1 })).now_ms;
