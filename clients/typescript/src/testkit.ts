@@ -143,9 +143,10 @@ export class TestShards<State = undefined> {
     member.receive({ type: "hello", holder: "test", grace_ms: graceMs });
     this.#answer();
 
-    // When the service leaves, revoke every shard. A failure that no step has thrown then becomes the error of `leave`.
+    // A failure that no step has thrown becomes the error of `leave`.
+    const revokeAll = () => Promise.all([...this.#leases.keys()].map((shard) => this.revoke(shard)));
     member.leaveAsked.promise
-      .then(() => Promise.all([...this.#leases.keys()].map((shard) => this.revoke(shard))))
+      .then(() => this.#holder.deliverLast().finally(revokeAll))
       .then(
         () => member.end(this.#holder.close()),
         (error) => member.end(this.#holder.close() ?? error),

@@ -64,3 +64,10 @@ test("J4: a timeout stands still while the attempt's call waits for an owner", a
   await cluster.advance(1, { waitForTasks: false });
   assert.equal((await boxes.kind.read("a")).length, 1);
 });
+
+test("M13: a message that is due at the end runs, and its failure becomes the error of leave", async () => {
+  const boxes = new Boxes();
+  const { cluster } = await running([boxes.kind]);
+  await boxes.methods.run.call("a", [["send", "b", [["fail", "never"]]]]);
+  await assert.rejects(cluster.shards.leave(), { code: "FAILED", message: /never/ });
+});

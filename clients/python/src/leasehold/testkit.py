@@ -296,7 +296,7 @@ class TestShards(Generic[S]):
         self._holder.cluster.raise_failure()
         if unfinished is not None:
             advice = "; if the test keeps a task waiting, pass wait_for_tasks=False" if wait_for_tasks else ""
-            raise TimeoutError(f"{unfinished} took longer than {self._timeout:g} s{advice}")
+            raise TimeoutError(f"{unfinished} took longer than {self._timeout:g} s, the testkit's timeout{advice}")
 
     def kept_messages(self) -> list[KeptMessage]:
         """The messages and timers that were rejected in the last 30 days, the oldest first.

@@ -9,6 +9,7 @@ import type { KeptMessage, Stage } from "./protocol.js";
 
 /** A step lets the lines under way arrive first, but for no more rounds than this: the test may never stop calling. */
 const MAX_SETTLING_ROUNDS = 32;
+const LAST_DELIVERIES_MS = 1000;
 
 interface HolderSetup extends Omit<LinkSetup, "onOpened"> {
   /** The executor's assignments that are not yet released, by shard. */
@@ -63,7 +64,21 @@ export class TestHolder {
   }
 
   /** Runs the due work, and moves the clock by `ms`. Without `ms`, it does not wait for alarms. */
-  async advance(ms: number | undefined, { waitForTasks, timeoutMs }: Patience): Promise<void> {
+  async advance(ms: number | undefined, patience: Patience): Promise<void> {
+    const awaited = await this.#runDue(ms, patience);
+    if (awaited === undefined) return;
+
+    const advice = patience.waitForTasks ? "; if the test keeps a task waiting, pass { waitForTasks: false }" : "";
+    throw new Error(`gave up waiting for ${awaited}${advice}`);
+  }
+
+  /** Gives the due messages a moment before the executor leaves, so that the test notices one that fails. */
+  async deliverLast(): Promise<void> {
+    if (this.link.isOpen) await this.#runDue(undefined, { waitForTasks: false, timeoutMs: LAST_DELIVERIES_MS });
+  }
+
+  /** Returns the name of the work that is unfinished at the timeout, if any. */
+  async #runDue(ms: number | undefined, { waitForTasks, timeoutMs }: Patience): Promise<string | undefined> {
     const { link } = this;
     const { cache, scheduler, stopwatches } = this.#setup.objects;
     const untilMs = ms === undefined ? undefined : link.nowMs + ms;
@@ -82,14 +97,15 @@ export class TestHolder {
       const paused = stopwatches.waitingForQuotas();
       const step = link.request({ command: { type: "step", until_ms: untilMs, wait_for_tasks: waitForTasks, paused } });
       if (step.failure) throw new LeaseholdError("FAILED", step.failure);
-      if (!step.busy && step.moved_ms === undefined) return cache.trim();
+      if (!step.busy && step.moved_ms === undefined) {
+        cache.trim();
+        return undefined;
+      }
 
       awaited = step.busy ?? "the clock";
       if (step.busy) await link.rounds.next(Math.min(deadline - performance.now(), MAX_DELAY_MS));
     } while (performance.now() < deadline);
-
-    const advice = waitForTasks ? "; if the test keeps a task waiting, pass { waitForTasks: false }" : "";
-    throw new Error(`gave up waiting for ${awaited}${advice}`);
+    return awaited;
   }
 
   /** Returns the number of the object's attempts, once their signals have aborted. */
