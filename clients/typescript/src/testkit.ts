@@ -144,9 +144,8 @@ export class TestShards<State = undefined> {
     this.#answer();
 
     // A failure that no step has thrown becomes the error of `leave`.
-    const revokeAll = () => Promise.all([...this.#leases.keys()].map((shard) => this.revoke(shard)));
     member.leaveAsked.promise
-      .then(() => this.#holder.deliverLast().finally(revokeAll))
+      .then(() => this.#leave())
       .then(
         () => member.end(this.#holder.close()),
         (error) => member.end(this.#holder.close() ?? error),
@@ -340,6 +339,14 @@ export class TestShards<State = undefined> {
   /** What the code under test gave to `unfit`. The testkit moves no shard because of it. */
   get unfitReason(): string | undefined {
     return this.#member.unfit;
+  }
+
+  async #leave(): Promise<void> {
+    try {
+      await this.#holder.deliverLast();
+    } finally {
+      await Promise.all([...this.#leases.keys()].map((shard) => this.revoke(shard)));
+    }
   }
 
   #lease(shard: number): Lease {
