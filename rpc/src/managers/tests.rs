@@ -1,11 +1,19 @@
 //! Scripted managers in virtual time.
 
 use super::*;
+use crate::routing::Updates;
 use crate::tests::samples::{deregistration, grant, registration, renewal};
+use async_trait::async_trait;
+use leasehold_model::membership::Routing;
 use leasehold_model::message::Owner;
 use leasehold_model::message::RoutingTable;
+use leasehold_model::message::ShardExplanation;
+use leasehold_model::protocol::{Deregistration, Registration, Renewal};
+use leasehold_model::routing::Pace;
+use leasehold_model::status::ClusterStatus;
 use leasehold_model::status::Detail;
 use leasehold_model::{ClusterName, ManagerId, Revision};
+use leasehold_model::{ExecutorName, ShardId};
 
 #[derive(Debug, Clone, PartialEq)]
 enum Conduct {
