@@ -91,6 +91,9 @@ mod watch;
 #[cfg(test)]
 extern crate self as leasehold_objects;
 #[cfg(test)]
+#[path = "../../tests/parts.rs"]
+mod parts;
+#[cfg(test)]
 mod tests;
 
 pub use binary::Bytes;

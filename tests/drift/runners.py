@@ -12,7 +12,7 @@ from testbed.processes import Child, Group
 from testbed.waiting import PATIENCE
 
 REFERENCE = "rust"
-RUST_TEST = "tests::contract::every_scenario_of_the_contract_holds"
+RUST_TEST = "tests::contract::every_scenario_of_the_contract_holds::a"
 
 # The outcomes in each language.
 Reports = dict[str, list[Outcome]]

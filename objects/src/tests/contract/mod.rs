@@ -11,6 +11,7 @@ mod steps;
 
 use super::cluster::paused_runtime;
 use crate::MethodError;
+use crate::parts::{Part, in_parts};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -62,18 +63,19 @@ fn play(scenario: &Scenario) -> Result<(), String> {
     })
 }
 
-#[test]
-fn every_scenario_of_the_contract_holds() {
+in_parts!(every_scenario_of_the_contract_holds: a b c d);
+fn every_scenario_of_the_contract_holds(part: Part) {
     if std::env::var_os("REPORT_OUTCOMES").is_some() {
         return report::serve();
     }
 
-    let (only, mut scenarios) = (std::env::var("ONLY").unwrap_or_default(), scenarios());
+    let only = std::env::var("ONLY").unwrap_or_default();
+    let mut scenarios = scenarios();
     scenarios.retain(|name, _| name.contains(&only));
     assert!(!scenarios.is_empty(), "no scenario has {only:?} in its name");
-    let failures = Vec::from_iter(scenarios.iter().filter_map(|(name, scenario)| {
+    let failures = Vec::from_iter(part.of(&scenarios).filter_map(|(name, scenario)| {
         let played = catch_unwind(|| play(scenario)).unwrap_or_else(|why| Err(MethodError::panic(&*why).to_string()));
         played.err().map(|why| format!("{name}\n    {why}"))
     }));
-    assert!(failures.is_empty(), "{} of {} scenarios fail:\n{}", failures.len(), scenarios.len(), failures.join("\n"));
+    assert!(failures.is_empty(), "{} scenarios fail:\n{}", failures.len(), failures.join("\n"));
 }
