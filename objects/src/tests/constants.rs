@@ -206,7 +206,8 @@ async fn the_limits_and_close_codes_are_those_of_the_table() {
     let names = BTreeSet::from_iter(table.keys().map(String::as_str).chain(constants.keys().copied()));
     let mut differences = Vec::new();
     for name in names {
-        let (listed, own) = (table.get(name), constants.get(name));
+        let listed = table.get(name);
+        let own = constants.get(name);
         if listed != own {
             differences.push(format!("{name}: the table has {listed:?}, and Rust {own:?}"));
         }
