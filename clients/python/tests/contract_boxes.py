@@ -7,14 +7,11 @@ from dataclasses import asdict
 from datetime import timedelta
 from typing import Any
 
-from leasehold import Kind, NotFound, ObjectError, OutcomeUnknown, Rejected, Task, TaskFailure
+from contract_tables import INSERTED, Broken, box_kind
+from leasehold import NotFound, ObjectError, OutcomeUnknown, Rejected, Task, TaskFailure
 
 MS = timedelta(milliseconds=1)
 ERROR_CLASSES = {"OUTCOME_UNKNOWN": OutcomeUnknown, "NOT_FOUND": NotFound}
-
-
-class Broken(Exception):
-    pass
 
 
 def numbered(value, count):
@@ -34,8 +31,8 @@ class Panic(BaseException):
 class Boxes:
     """Each scenario has its own. `actor` is a turn or an attempt. An action returns the list of what it gives."""
 
-    def __init__(self, on_alarm):
-        self.kind = Kind("box", initial=list, on_alarm=self.on_alarm)
+    def __init__(self, on_alarm, tables=()):
+        self.kind = box_kind(tables, self.on_alarm)
         self.alarm_script, self.start = on_alarm, None
         self.marks, self.attempts, self.ids, self.flags = [], [], {}, defaultdict(asyncio.Event)
         # The ids of the tasks with an output, and the cursor of the last event that a step has taken.
@@ -168,6 +165,9 @@ class Boxes:
                 collection(actor, of).put(position, self.value(actor, value))
             case ["remove", of, position]:
                 collection(actor, of).delete(position)
+            case ["insert", name, fields]:
+                table, make_row = INSERTED[name]
+                actor.insert(table, make_row(**fields))
             case ["repeat", count, repeated]:
                 return self.run(actor, numbered(repeated, count))
             case ["return", result]:

@@ -6,8 +6,9 @@ from contextlib import aclosing, asynccontextmanager
 from typing import Any
 
 import pytest
-from contract_boxes import MS, Boxes, Broken, collection
+from contract_boxes import MS, Boxes, collection
 from contract_live import STEP_S, Rooms
+from contract_tables import DDL, Broken
 from leasehold import LeaseholdError
 from leasehold.testkit import TestShards
 from simulated_clock import simulate_time
@@ -94,6 +95,8 @@ async def perform(test, boxes, rooms, step):
             return [[it.key, it.method, it.code, it.reason] for it in test.kept_messages()]
         case {"interrupt": key}:
             return await test.interrupt_tasks(kind, key)
+        case {"sql": text}:
+            return test.sql(text, *step.get("with", []))
         case {"set": flag}:
             boxes.flags[flag].set()
         case {"marks": count}:
@@ -169,8 +172,8 @@ async def playing(scenario: Json, monkeypatch: pytest.MonkeyPatch, log: Any, *, 
     if is_live or pace_ms is not None:
         simulate_time(monkeypatch)
 
-    boxes = Boxes(scenario.get("on_alarm", []))
-    test = TestShards(shard_count=1, kinds=[boxes.kind], exact_time=True)
+    boxes = Boxes(scenario.get("on_alarm", []), scenario.get("tables", []))
+    test = TestShards(shard_count=1, kinds=[boxes.kind], exact_time=True, ddl=DDL if "tables" in scenario else "")
     rooms = Rooms(test, boxes, scenario.get("live", {}), log)
     async with test, aclosing(rooms):
         await test.assign(0)

@@ -4,9 +4,9 @@ import json
 from pathlib import Path
 
 import pytest
-from contract_boxes import Broken
 from contract_player import code_of, numbered_steps, playing
-from leasehold import LeaseholdError
+from contract_tables import Broken
+from leasehold import ConstraintViolated, LeaseholdError
 
 SCENARIOS = {
     f"{file.stem}: {name}": scenario
@@ -29,6 +29,8 @@ async def check(step, work):
         with pytest.raises((LeaseholdError, Broken)) as raised:
             await work
         assert code_of(raised.value) == step["fails"] and step.get("saying", "") in str(raised.value)
+        if "violates" in step:
+            assert isinstance(raised.value, ConstraintViolated) and fits(vars(raised.value), step["violates"])
         return
     given = await work
     assert "gives" not in step or fits(given, step["gives"]), f"it gave {given}"

@@ -37,10 +37,12 @@ from ._objects.caller.task import Task
 from ._objects.definitions.handle import Objects
 from ._objects.definitions.kind import Kind
 from ._objects.definitions.method import Method, MethodWithRefusal
+from ._objects.definitions.table import Table
 from ._objects.definitions.task import TaskDefinition, TaskFailure
 from ._objects.definitions.task_with_output import TaskWithOutput
 from ._objects.errors import (
     AttemptEnded,
+    ConstraintViolated,
     CursorLost,
     MethodError,
     NotFound,
@@ -65,6 +67,7 @@ __all__ = [
     "AttemptEnded",
     "Codec",
     "Connection",
+    "ConstraintViolated",
     "Cursor",
     "CursorLost",
     "Entry",
@@ -110,6 +113,7 @@ __all__ = [
     "Reservation",
     "Shards",
     "Socket",
+    "Table",
     "Task",
     "TaskDefinition",
     "TaskFailure",

@@ -16,6 +16,7 @@ from ._core.link import Link
 from ._core.member import Member
 from ._core.not_mine import Owner
 from ._core.quotas import Quotas
+from ._core.release import check_features
 from ._entry import Entry
 from ._handler import Handler, NoHandler, callback, checked_handler
 from ._http.signals import catching_stop
@@ -24,6 +25,7 @@ from ._objects.current import Runtime
 from ._objects.definitions.definition import Definition
 from ._objects.definitions.handle import Objects
 from ._objects.definitions.kind import Kind, checked_kinds
+from ._objects.definitions.table import Table
 from ._objects.link import StoreLink
 from ._objects.owner.store import Store
 from ._objects.values.codec import Codec
@@ -112,6 +114,9 @@ class HandlerService:
     def kinds(self) -> list[str]:
         return self._shards._objects.kind_names()
 
+    def needed_features(self) -> set[str]:
+        return self._shards._objects.needed_features()
+
     def metrics(self) -> str:
         return self._shards._objects.metrics()
 
@@ -149,8 +154,11 @@ class Shards(Generic[S]):
             kind._runtime = self._objects
 
     def _declare(self, kind: Definition) -> None:
-        self._objects.declare(kind)
         member = self._executor.member
+        if member.channel.write is not None:
+            check_features(member.features, kind.needed_features)
+
+        self._objects.declare(kind)
         # A claim, this process's regular report to its holder, lists the declared kinds. So send a new one.
         if member.channel.write is not None:
             member.on_loop(member.changed)
@@ -167,6 +175,7 @@ class Shards(Generic[S]):
         strict: bool = True,
         store_initial: bool = False,
         strict_values: bool = True,
+        inserts: Iterable[Table[Any]] = (),
     ) -> Objects[T]:
         """Declares a kind of object, once, before or after joining. It needs `store`. Raises `InvalidOption`.
 
@@ -185,6 +194,7 @@ class Shards(Generic[S]):
             store_initial: Stores a new object at its first turn, even if the turn changes nothing. That also happens
                 without this option if two calls of `initial` differ.
             strict_values: Can only be `True`. A value is refused if its type would change or reject it.
+            inserts: Your own tables into which its turns insert rows.
         """
         self._check_store()
         declared = Definition(
@@ -197,6 +207,7 @@ class Shards(Generic[S]):
             strict=strict,
             store_initial=store_initial,
             strict_values=strict_values,
+            inserts=inserts,
         )
         self._declare(declared)
         return Objects(self._objects, declared)

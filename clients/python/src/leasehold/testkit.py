@@ -18,6 +18,7 @@ Objects are kept in memory, across moves. They are served by the program `shard-
 """
 
 import math
+from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -34,6 +35,7 @@ from ._objects.definitions.definition import MAX_KEY_BYTES, MILLISECOND, check_k
 from ._objects.definitions.kind import Kind
 from ._objects.live.handle import LiveObjects
 from ._objects.live.model import Live
+from ._objects.values.rows import cell_of
 from ._objects.values.rules import check_strict
 from ._shards import Shards
 from ._testkit.holder import PretendHolder, PretendQuota
@@ -89,6 +91,7 @@ class TestShards(Generic[S]):
         strict: bool = True,
         strict_idempotency: bool = True,
         exact_time: bool = False,
+        ddl: str = "",
     ) -> None: ...
     @overload
     def __init__(
@@ -102,6 +105,7 @@ class TestShards(Generic[S]):
         strict: bool = True,
         strict_idempotency: bool = True,
         exact_time: bool = False,
+        ddl: str = "",
     ) -> None: ...
     def __init__(
         self,
@@ -114,6 +118,7 @@ class TestShards(Generic[S]):
         strict: bool = True,
         strict_idempotency: bool = True,
         exact_time: bool = False,
+        ddl: str = "",
     ) -> None:
         """Makes a process without shards, which joins in an `async with`.
 
@@ -126,16 +131,19 @@ class TestShards(Generic[S]):
             strict: Can only be `True`, as in `join`.
             strict_idempotency: Can only be `True`, as in `join`.
             exact_time: Whether `advance` also stops at each alarm, so that each runs at its time as in production.
+            ddl: The statements that create your own tables, in SQLite's dialect. They run first.
         """
         handler = checked_handler(handler)
         check_strict(strict=strict, strict_idempotency=strict_idempotency)
         if not 1 <= shard_count <= 65_536:
             raise ValueError(f"shard_count must be 1 to 65536, not {shard_count}")
+        if not isinstance(ddl, str):
+            raise TypeError(f"ddl must be the text of SQL statements, not {ddl!r:.128}")
 
         options = {"name": "test", "store": "memory", "grace_ms": grace * 1000}
         flushes = callback(handler, "on_revoked") is not None
         grace_ms = holders_grace_ms(options, flushes=flushes)
-        self._holder = PretendHolder(shard_count, grace_ms, exact_time=exact_time)
+        self._holder = PretendHolder(shard_count, grace_ms, exact_time=exact_time, ddl=ddl)
 
         self.shards: Shards[S] = Shards(handler, options, self._holder.attach)
         """The shards to give to the code under test."""
@@ -306,6 +314,19 @@ class TestShards(Generic[S]):
         response = self._holder.cluster.request({"type": "kept"}, passes_time=False)
         return [KeptMessage(**fields) for fields in response["kept"]]
 
+    def sql(self, text: str, /, *parameters: object) -> list[dict[str, Any]]:
+        """Runs SQL on the testkit's SQLite, and returns the rows by column. Raises `LeaseholdError` if that fails.
+
+        A value is `None`, a number, a string or bytes. Booleans come back as 0 and 1, and arrays as JSON text.
+
+        Args:
+            text: One statement, or several if there are no parameters.
+            *parameters: A value for each `?`, of any type that a row's field may have.
+        """
+        command = {"type": "sql", "sql": text, "parameters": [cell_of(it) for it in parameters]}
+        response = self._holder.cluster.request(command, passes_time=False)
+        return [{column: _value_of(cell) for column, cell in row.items()} for row in response["rows"]]
+
     async def interrupt_tasks(self, kind: Kind[Any], key: str) -> int:
         """Interrupts the running task attempts of an object, as stopping the process would. Returns their number.
 
@@ -380,9 +401,13 @@ class TestShards(Generic[S]):
             raise TimeoutError(f"{what} took longer than {self._timeout:g} s")
 
 
+def _value_of(cell: object) -> object:
+    return b64decode(cell["bytes"]) if isinstance(cell, dict) else cell
+
+
 @contextmanager
 def without_manager(
-    shards: Shards[S], shard_count: int | None = None, *, exact_time: bool = False
+    shards: Shards[S], shard_count: int | None = None, *, exact_time: bool = False, ddl: str = ""
 ) -> Iterator[TestShards[S]]:
     """Within the block, `shards` from `leasehold.join` join a pretend cluster, and start with every shard loaded.
 
@@ -397,6 +422,7 @@ def without_manager(
         shards: What `leasehold.join` returned. They must not have joined yet.
         shard_count: How many shards the cluster has. By default it is the option of `join`, or 16.
         exact_time: Whether `advance` also stops at each alarm, as in `TestShards`.
+        ddl: The statements that create your own tables, as in `TestShards`.
     """
     if not isinstance(shards, Shards):
         raise TypeError(f"shards must be the result of leasehold.join, not {shards!r}")
@@ -405,7 +431,7 @@ def without_manager(
 
     count = shards._options.get("shard_count", 16) if shard_count is None else shard_count
     grace = shards._options.get("grace_ms", 10_000) / 1000
-    test = TestShards(shards.handler, count, grace=grace, exact_time=exact_time)
+    test = TestShards(shards.handler, count, grace=grace, exact_time=exact_time, ddl=ddl)
 
     # Bind the kinds to these shards again, since a worker or another test may have had them since `join`.
     shards._serve(shards._kinds)

@@ -58,6 +58,9 @@ class Service(Protocol):
     def kinds(self) -> list[str]:
         """The names of the kinds of object that the service has declared so far."""
 
+    def needed_features(self) -> set[str]:
+        """What the holder's `hello` must list to serve those kinds."""
+
     def metrics(self) -> str:
         """The metrics of objects that only this process knows, as OpenMetrics text."""
 

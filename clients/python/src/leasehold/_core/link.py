@@ -20,7 +20,7 @@ from .errors import InvalidOption, LeaseholdError
 from .interface import HolderAddress, SecondConnection
 from .member import Member
 from .process import HolderProcess
-from .release import check_release
+from .release import check_features, check_release
 from .tasks import start_task
 from .watch.sampler import Sampler
 
@@ -243,6 +243,7 @@ class Link:
             while greeting["type"] != "hello":
                 greeting = await self._read(reader)
         check_release(greeting)
+        check_features(greeting.get("features", ()), member.service.needed_features())
 
         if greeting["holder"] != member.holder:
             self._stop_showing()

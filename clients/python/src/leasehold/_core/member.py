@@ -75,6 +75,8 @@ class Member:
 
         # From the holder's messages.
         self.holder: str | None = None
+        # The optional parts of the protocol that the holder has listed.
+        self.features: list[str] = []
         self.grace = 0.0
         self.reserve = 0.0
         self.deadline = -math.inf
@@ -176,6 +178,7 @@ class Member:
         if hello["holder"] != self.holder:
             self.forget_holder()
         self.holder = hello["holder"]
+        self.features = hello.get("features", [])
         self.channel.write = write
 
         flushes = self.service.has("on_revoked")

@@ -1,5 +1,6 @@
 """Refuses a holder that is too old for this package. Such a holder would silently ignore lines that it does not know."""
 
+from collections.abc import Iterable
 from importlib import metadata
 
 from .channel import Message
@@ -14,6 +15,13 @@ def check_release(greeting: Message) -> None:
 
     why = f"the holder is of release 0.1.6 or earlier, and {_this_package()} needs 0.1.7 or later"
     raise LeaseholdError("UNSUPPORTED_VERSION", f"{why}; upgrade shard-executor")
+
+
+def check_features(offered: Iterable[str], needed: set[str]) -> None:
+    """Raises unless the features that a holder's `hello` has `offered` include the `needed` ones."""
+    if missing := needed.difference(offered):
+        why = f"the holder lacks the feature {min(missing)}, which a kind uses"
+        raise LeaseholdError("UNSUPPORTED_VERSION", f"{why}; upgrade shard-executor")
 
 
 def installed_release() -> str | None:

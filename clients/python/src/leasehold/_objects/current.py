@@ -41,7 +41,7 @@ class Runtime:
 
         store = self.store
         if store.channel.write is not None:
-            store.membership.on_loop(lambda: store.alarms.subscribe(kind))
+            store.membership.on_loop(lambda: store.announce(kind))
 
     def add_task(self, task: TaskDefinition[*tuple[Any, ...]]) -> None:
         self._check_room_for_tasks(1)
@@ -55,6 +55,9 @@ class Runtime:
 
     def kind_names(self) -> list[str]:
         return sorted(self._kinds)
+
+    def needed_features(self) -> set[str]:
+        return {feature for kind in list(self._kinds.values()) for feature in kind.needed_features}
 
     def metrics(self) -> str:
         """The metrics that the holder cannot know, in the OpenMetrics text format."""

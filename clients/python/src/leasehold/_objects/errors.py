@@ -1,7 +1,7 @@
 """Why a turn, a call or a read failed, and the HTTP response that says so."""
 
 import logging
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from .._core.channel import Message
 from .._core.responses import PROBLEM_HEADERS, ErrorWithResponse, problem_body
@@ -18,6 +18,8 @@ RETRY_AFTER_MS = 1000
 RESPONSES = {
     "OVERLOADED": (429, "too many calls wait for this key or for the database"),
     "STORE_UNAVAILABLE": (503, "the database is unavailable"),
+    "TABLE_UNAVAILABLE": (503, "a table of the service is unavailable"),
+    "CONSTRAINT_VIOLATED": (409, "the change breaks a constraint of the database"),
     "TURN_CANCELLED": (504, "the request outlasted the grace of a hand-over, or the lease"),
     "OUTCOME_UNKNOWN": (504, "the change may or may not have been stored"),
     "VERSION_CONFLICT": (409, "somebody else has changed the object's row"),
@@ -37,6 +39,8 @@ RESPONSES = {
 }
 # A method's outcome reports `NotFound` as a rejection with this code.
 NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND"
+# A method's outcome reports `ConstraintViolated` as a rejection with this code.
+CONSTRAINT_CODE = "LEASEHOLD_CONSTRAINT"
 # A message that would bring a deleted object back is rejected with this code.
 DELETED_CODE = "LEASEHOLD_DELETED"
 LOST_CURSOR = ("OBJECT_DELETED", "LOG_TRIMMED", "LOG_REWOUND")
@@ -117,6 +121,43 @@ class NotRun(ObjectError):
 
 class NotFound(NotRun):
     """The object of a method with `must_exist` has no row, or an output does not exist. The HTTP response is a 404."""
+
+
+class ConstraintViolated(ObjectError):
+    """A constraint of the database has refused a turn, and nothing of that turn was stored.
+
+    The HTTP response is a 409 with `table`, `constraint` and `sort`. No field has the values of another row.
+    """
+
+    def __init__(
+        self,
+        message: str,
+        table: str,
+        constraint: str,
+        sort: Literal["unique", "foreign_key", "check", "not_null", "exclusion"],
+    ) -> None:
+        super().__init__("CONSTRAINT_VIOLATED", message)
+        self.args = (message, table, constraint, sort)
+        """The constructor's arguments, which `pickle` needs to rebuild the error."""
+        self.table = table
+        """The table that has the constraint, as `SCHEMA.TABLE`."""
+        self.constraint = constraint
+        """The name of the constraint or of the unique index. For `not_null`, it is the column's name."""
+        self.sort = sort
+        """What sort of constraint it is."""
+
+    @property
+    def body(self) -> bytes:
+        """The body of the HTTP response, as `application/problem+json`."""
+        return problem_body(self.status, self.code, self._detail, violation_of(self))
+
+
+def violation_of(error: ConstraintViolated) -> Message:
+    return {"table": error.table, "constraint": error.constraint, "sort": error.sort}
+
+
+def constraint_violated(message: str, violation: Message) -> ConstraintViolated:
+    return ConstraintViolated(message, violation["table"], violation["constraint"], violation["sort"])
 
 
 class AttemptEnded(ObjectError):
@@ -225,11 +266,14 @@ def remote_error(answer: Message) -> ObjectError:
     return NotRun(code, message, _detail(code, message), too_large=answer.get("too_large", False))
 
 
-def object_error(code: str, message: str, *, too_large: bool = False) -> ObjectError:
-    """An error of the class that `code` calls for."""
+def object_error(answer: Message, message: str) -> ObjectError:
+    """The error to raise for the holder's answer to a request of an object's owner, with the text `message`."""
+    code = answer["code"]
     if code == "OUTCOME_UNKNOWN":
         return OutcomeUnknown(code, message)
-    return ObjectError(code, message, _detail(code, message), too_large=too_large)
+    if code == "CONSTRAINT_VIOLATED":
+        return constraint_violated(message, answer["violation"])
+    return ObjectError(code, message, _detail(code, message), too_large=answer.get("too_large", False))
 
 
 def _detail(code: str, message: str) -> str | None:

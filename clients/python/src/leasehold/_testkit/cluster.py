@@ -23,8 +23,9 @@ _numbers = itertools.count(1)
 class Cluster:
     """It is opened by its first request, and closed once it is garbage. Any thread may make a request."""
 
-    def __init__(self, shard_count: int, grace_ms: float, *, exact_time: bool) -> None:
+    def __init__(self, shard_count: int, grace_ms: float, *, exact_time: bool, ddl: str) -> None:
         self._options = {"shard_count": shard_count, "grace_ms": round(grace_ms), "exact_time": exact_time}
+        self._ddl = ddl
         self._number = next(_numbers)
         self._lock = threading.RLock()
         self._process: SharedProcess | None = None
@@ -79,6 +80,8 @@ class Cluster:
         weakref.finalize(self, process.closed.append, self._number)
         self._opened_at = now()
         self._process = process
+        if self._ddl:
+            self.request({"type": "sql", "sql": self._ddl}, passes_time=False)
         return process
 
     def _exchange(self, process: SharedProcess, request: Message) -> Message:

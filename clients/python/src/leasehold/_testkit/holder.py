@@ -40,10 +40,10 @@ class PretendHolder:
     _member: Member
     _store: Store
 
-    def __init__(self, shard_count: int, grace_ms: float, *, exact_time: bool) -> None:
+    def __init__(self, shard_count: int, grace_ms: float, *, exact_time: bool, ddl: str) -> None:
         self._shard_count = shard_count
         self._grace_ms = grace_ms
-        self.cluster = Cluster(shard_count, grace_ms, exact_time=exact_time)
+        self.cluster = Cluster(shard_count, grace_ms, exact_time=exact_time, ddl=ddl)
         self.objects = ObjectsLink(self.cluster, self._note_release)
         self._epochs: dict[int, int] = {}
         self._quotas: dict[str, PretendQuota] = {}
@@ -86,7 +86,7 @@ class PretendHolder:
     async def run(self) -> None:
         self._member.stall.holder_answers = False
         self.objects.start(self._member, self._store)
-        self._member.connected({"holder": "test", "grace_ms": self._grace_ms}, self._read)
+        self._member.connected({"holder": "test", "grace_ms": self._grace_ms, "features": ["tables"]}, self._read)
 
         await self._asked_to_leave.wait()
         if self.objects.held():

@@ -12,7 +12,16 @@ from typing import Any
 from ..._core.caller import noted
 from ..._core.channel import Message
 from ..definitions.definition import MAX_IDEMPOTENCY_KEY_BYTES, MAX_KEY_BYTES, check_key
-from ..errors import NOT_FOUND_CODE, MethodError, NotFound, NotRun, ObjectError, Rejected
+from ..errors import (
+    CONSTRAINT_CODE,
+    NOT_FOUND_CODE,
+    MethodError,
+    NotFound,
+    NotRun,
+    ObjectError,
+    Rejected,
+    constraint_violated,
+)
 from ..idempotency import check_repeat
 from ..owner.block import refuse_inside_turn
 from ..tracing import call_span
@@ -109,6 +118,8 @@ class Call:
     def _rejection(self, fields: Message) -> ObjectError:
         if fields["code"] == NOT_FOUND_CODE:
             return NotFound("NOT_FOUND", fields["message"])
+        if fields["code"] == CONSTRAINT_CODE:
+            return constraint_violated(fields["message"], fields["data"])
 
         received = fields.get("data")
         data = received

@@ -7,7 +7,7 @@ the size limit, and decoding it must work. Fields of the row that this code does
 import inspect
 import logging
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -19,6 +19,7 @@ from ..values.codec import Codec, RecordCodec, codec_of
 from ..values.json import SURROGATE, BadValue, from_json, is_same_json, size_of, to_json
 from ..values.outline import Node, unknown_fields
 from ..values.rules import Rules, check_strict, parser, with_unknown_fields
+from .table import Table, Tables
 
 if TYPE_CHECKING:
     from ..live.model import LiveDefinition
@@ -61,6 +62,7 @@ class Definition:
         strict: bool,
         store_initial: bool,
         strict_values: bool,
+        inserts: Iterable[Table[Any]],
     ) -> None:
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise InvalidOption(f"kind must be 1 to 128 letters, digits, '.', '_' or '-', not {name!r}")
@@ -96,11 +98,17 @@ class Definition:
         self.turns = dict.fromkeys(OUTCOMES, 0)
         self.methods: dict[str, Method[*tuple[Any, ...], Any]] = {}
         self.tasks: dict[str, TaskDefinition[*tuple[Any, ...]]] = {}
+        self.tables = Tables(name, inserts)
         self.live: LiveDefinition | None = None
 
     @property
     def is_document(self) -> bool:
         return self.live is not None and self.live.is_document
+
+    @property
+    def needed_features(self) -> set[str]:
+        """What the holder's `hello` must list to serve this kind."""
+        return {"tables"} if self.tables else set()
 
     def decode(self, key: str, data: Encoded | None) -> Any:
         """A fresh copy of the state in `data`, or of the initial state if `data` is `None`.

@@ -15,6 +15,7 @@ from ..values.codec import Codec
 from .definition import Definition
 from .handle import Objects
 from .method import Method, MethodWithRefusal
+from .table import DerivedTable, Table
 from .task import TaskDefinition, TaskFailure, TaskOptions
 from .task_with_output import TaskWithOutput
 
@@ -105,6 +106,7 @@ class Kind(Objects[T]):
         strict: bool = True,
         store_initial: bool = False,
         strict_values: bool = True,
+        inserts: Iterable[Table[Any]] = (),
     ) -> None:
         """Takes the options of [`Shards.objects`][leasehold.Shards.objects]. Raises `InvalidOption`.
 
@@ -119,6 +121,7 @@ class Kind(Objects[T]):
             store_initial: Stores a new object at its first turn, even if the turn changes nothing. That also happens
                 without this option if two calls of `initial` differ.
             strict_values: Can only be `True`. A value is refused if its type would change or reject it.
+            inserts: Your own tables into which its turns insert rows.
         """
         definition = Definition(
             name,
@@ -130,6 +133,7 @@ class Kind(Objects[T]):
             strict=strict,
             store_initial=store_initial,
             strict_values=strict_values,
+            inserts=inserts,
         )
         super().__init__(Unbound(name), definition)
 
@@ -307,6 +311,31 @@ class Kind(Objects[T]):
             return task
 
         return add if function is None else add(function)
+
+    def table(
+        self, name: str, /, *, key: str, version: int = 1
+    ) -> Callable[[Callable[[str, T], R]], Callable[[str, T], R]]:
+        """A decorator for the function that gives an object's rows in one of your own tables.
+
+        Each commit that stores a state also stores its rows, and deleting the object deletes them. The function takes
+        the key and a copy of the state. It must be pure, and not async. Annotate it as returning `Row`, `Row | None` or
+        `list[Row]`, where `Row` is a class as for [`Table`][leasehold.Table]. A list may have 1,000 rows.
+
+        Use it before the kind is given to `join`. Raises `InvalidOption`.
+
+        Args:
+            name: `TABLE` or `SCHEMA.TABLE`, without SQL's quotes. The default schema is `public`. SQLite ignores it.
+            key: The column that holds the object's key. The row need not have it.
+            version: Raise it when the function gives other rows with the same columns. The table is then filled again.
+        """
+
+        def add(function: Callable[[str, T], R]) -> Callable[[str, T], R]:
+            if not isinstance(self._runtime, Unbound):
+                raise InvalidOption(f"kind {self._kind.name} is in use already; define its table {name} before `join`")
+            self._kind.tables.add(DerivedTable(name, key, version, function))
+            return function
+
+        return add
 
     @with_defaults_of_documents
     def live(

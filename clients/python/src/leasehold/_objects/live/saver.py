@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from .instance import Instance
 
 # After a failure with one of these codes nothing is stored, and the same request may succeed later.
-TEMPORARY = ("STORE_UNAVAILABLE", "OVERLOADED")
+TEMPORARY = ("STORE_UNAVAILABLE", "TABLE_UNAVAILABLE", "OVERLOADED")
 RETRY_PAUSE_S = 0.2
 # A message that has arrived needs this many iterations of the event loop to reach its handler. A save waits for those,
 # so that edits which arrive together share it.

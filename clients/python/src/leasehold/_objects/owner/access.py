@@ -33,10 +33,19 @@ log = logging.getLogger("leasehold")
 LONG_TURN_S = 10
 # A commit that failed with one of these codes has changed nothing. After any other failure, the row may differ from the
 # cached state.
-ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID_STATE", "BACKLOG_FULL")
-DATABASE_IS_AWAY = ("STORE_UNAVAILABLE", "OUTCOME_UNKNOWN")
-# When a request fails because the database is unavailable, queued turns that have waited for this fraction of
-# `store_timeout` fail too. The fraction is below 1, to include the turns that arrived just after the request was sent.
+ROW_IS_UNCHANGED = (
+    "STORE_UNAVAILABLE",
+    "TABLE_UNAVAILABLE",
+    "OVERLOADED",
+    "INVALID_FIELD",
+    "INVALID_STATE",
+    "BACKLOG_FULL",
+    "CONSTRAINT_VIOLATED",
+)
+OUTAGES = ("STORE_UNAVAILABLE", "OUTCOME_UNKNOWN", "TABLE_UNAVAILABLE")
+# When a request fails because the database or a table is unavailable, the object's queued turns that have waited for
+# this fraction of `store_timeout` fail too. The fraction is below 1, to include the turns that arrived just after the
+# request was sent.
 WAITED_ENOUGH = 0.9
 # A caller that has waited this long for a key overtakes the background work in that key's queue.
 OVERTAKE_S = 0.1
@@ -171,9 +180,7 @@ class Access:
         while cached.turns[0] is not self:
             await self.wait()
         if self._has_waited_enough():
-            waited = cached.failed_at - self._arrived
-            why = f"the database is away, and the turn has waited for {waited:.1f} s; it has not run, so try again"
-            raise object_error("STORE_UNAVAILABLE", f"{cached}: {why}")
+            raise self._outage_error()
 
         # Loading is safe here: the holder answers in order, so a loaded row is never older than the cached state.
         if cached.loading or not cached.loaded:
@@ -199,8 +206,15 @@ class Access:
                 return
 
     def _has_waited_enough(self) -> bool:
-        """Whether a request found the database unavailable after this turn had waited nearly all of `store_timeout`."""
+        """Whether a request met an outage after this turn had waited nearly all of `store_timeout`."""
         return self.cached.failed_at - self._arrived >= WAITED_ENOUGH * self.store.channel.timeout
+
+    def _outage_error(self) -> ObjectError:
+        cached = self.cached
+        why = f"the turn has waited for {cached.failed_at - self._arrived:.1f} s; it has not run, so try again"
+        if cached.table_failure is not None:
+            return ObjectError("TABLE_UNAVAILABLE", f"{cached.table_failure}; {why}")
+        return ObjectError("STORE_UNAVAILABLE", f"{cached}: the database is away, and {why}")
 
     def _log_if_long(self) -> None:
         began = self.store.long_turns.running.get(self)
@@ -428,7 +442,9 @@ class Access:
         return {"type": request, "kind": cached.kind.name, "key": cached.key, "epoch": self.assignment.epoch}
 
     def _note_outage(self, answer: Message) -> None:
-        self.cached.failed_at = now() if answer.get("code") in DATABASE_IS_AWAY else 0.0
+        code = answer.get("code")
+        self.cached.failed_at = now() if code in OUTAGES else 0.0
+        self.cached.table_failure = answer["message"] if code == "TABLE_UNAVAILABLE" else None
 
     def _ask(self, request: str, fields: Message, on_answer: Callable[[Message], None]) -> None:
         def answered(answer: Message) -> None:
@@ -443,7 +459,7 @@ class Access:
         # The holder names the object in its errors about it. An answer without `to` was made in this process.
         if "to" not in answer:
             why = f"{self.cached}: {why}"
-        return object_error(answer["code"], why, too_large=answer.get("too_large", False))
+        return object_error(answer, why)
 
     def _read_error(self, answer: Message) -> Exception:
         return ShardLeft() if answer["code"] == "TURN_CANCELLED" else self._error(answer)

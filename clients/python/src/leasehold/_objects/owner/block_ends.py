@@ -7,7 +7,7 @@ from asyncio import CancelledError
 
 from ..._core.errors import LeaseOver
 from ..._core.not_mine import NotMine
-from ..errors import ObjectError
+from ..errors import ConstraintViolated, ObjectError
 from .access import ShardLeft
 from .figures import Tally
 from .holds import WorkHeld
@@ -43,7 +43,7 @@ def _is_interruption(error: BaseException) -> bool:
 
 def _is_on_purpose(error: BaseException) -> bool:
     if isinstance(error, ObjectError):
-        return error.status in OWN_CLIENT_STATUSES
+        return error.status in OWN_CLIENT_STATUSES or isinstance(error, ConstraintViolated)
     if any(f"{it.__module__}.{it.__name__}" in CLIENT_ERRORS for it in type(error).__mro__):
         return True
 

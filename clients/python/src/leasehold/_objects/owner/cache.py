@@ -61,6 +61,7 @@ class Cached:
         "sharing",
         "size",
         "stamp",
+        "table_failure",
         "turns",
         "undecodable",
         "used_at",
@@ -91,8 +92,10 @@ class Cached:
         # How many turns have assigned to the alarm, or may have.
         self.alarm_sets = 0
         self.used_at = 0.0
-        # When the object's last request failed because the database was away, or 0 if it did not fail that way.
+        # When the object's last request failed because the database or a table was unavailable, or else 0.
         self.failed_at = 0.0
+        # The holder's text for that failure, if a table was its cause.
+        self.table_failure: str | None = None
         # The decoded state that watchers share, once one has asked for it.
         self.shared: tuple[Any] | None = None
 

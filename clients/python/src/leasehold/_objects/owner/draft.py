@@ -1,7 +1,8 @@
 """Collects what turns do besides changing their state, until it is committed.
 
-A draft holds entries, messages, timers and tasks. In the holder's protocol, a message, a timer or a task is called a
-send. A draft also holds the events that were published, which are never sent to the holder.
+A draft holds entries, rows of the user's tables, messages, timers and tasks. In the holder's protocol, a message, a timer
+or a task is called a send, and the rows of one turn are called a step. A draft also holds the events that were published,
+which are never sent to the holder.
 """
 
 from ..._core.channel import Message
@@ -25,16 +26,22 @@ def is_timer(send: Message) -> bool:
     return "at" in send or "task" in send
 
 
-class Draft:
-    """The entries and sends of one commit. Whatever would exceed a limit raises `OverflowError`, and is not added."""
+def rows_text(rows: list[str]) -> str:
+    return f"[{','.join(rows)}]"
 
-    __slots__ = ("bytes", "cancelled", "changes", "entries", "events", "logs", "outputs", "sends", "timers")
+
+class Draft:
+    """The entries, rows and sends of one commit. Whatever would exceed a limit raises `OverflowError`, and is not added."""
+
+    __slots__ = ("bytes", "cancelled", "changes", "entries", "events", "logs", "outputs", "sends", "steps", "timers")
 
     def __init__(self) -> None:
         # JSON text for each entry that is put, and `None` for each that is deleted.
         self.entries: dict[Collection, dict[Position, str | None]] = {}
         # The last number of each log in `entries`.
         self.logs: dict[str, int] = {}
+        # The encoded rows of each turn that has any, by table.
+        self.steps: list[dict[str, list[str]]] = []
         # Messages, and timers without a name.
         self.sends: list[Message] = []
         # The timers that have a name, and `None` for each name that is cancelled.
@@ -52,7 +59,7 @@ class Draft:
 
     def __bool__(self) -> bool:
         """Whether the draft has anything to store."""
-        return bool(self.entries or self.sends or self.timers or self.outputs)
+        return bool(self.entries or self.sends or self.timers or self.outputs or self.steps)
 
     def needs_row(self) -> bool:
         """Whether the draft has something that belongs to the object's row: an entry, an output, a timer or a task."""
@@ -67,6 +74,13 @@ class Draft:
             more += size_of(position)
         self._make_room(changes=int(is_new), sends=0, size=more)
         self.entries.setdefault(of, known)[position] = text
+
+    def add_rows(self, table: str, rows: list[str]) -> None:
+        """Adds encoded rows to the draft of one turn. A derived table is added even if it has none."""
+        self._make_room(changes=0, sends=0, size=sum(size_of(row) + 1 for row in rows))
+        if not self.steps:
+            self.steps.append({})
+        self.steps[0].setdefault(table, []).extend(rows)
 
     def send(self, send: Message, keep_output_ms: int) -> None:
         """Adds a message, a timer or a task. `keep_output_ms` is 0, unless it is a task with an output."""
@@ -99,6 +113,7 @@ class Draft:
         for of, changes in later.entries.items():
             self.entries.setdefault(of, {}).update(changes)
         self.logs |= later.logs
+        self.steps += later.steps
         self.sends += later.sends
         self.outputs += later.outputs
         self.events += later.events
@@ -106,7 +121,7 @@ class Draft:
         self.cancelled |= later.cancelled
 
     def keep_messages(self) -> None:
-        """Drops everything except the messages and the events, because only those outlive a deleted object."""
+        """Drops everything except the messages, the events and the rows, because only those outlive a deleted object."""
         self.entries = {}
         self.logs = {}
         self.timers = {}
@@ -120,6 +135,8 @@ class Draft:
                 {form: name, "last": self.logs[name] if form == "log" else 0, "changes": list(changes.items())}
                 for (form, name), changes in self.entries.items()
             ]
+        if self.steps:
+            commit["rows"] = [{table: rows_text(rows) for table, rows in step.items()} for step in self.steps]
         if sends := self.sends + [timer for timer in self.timers.values() if timer]:
             commit["sends"] = sends
         if self.outputs:
@@ -141,7 +158,7 @@ class Draft:
         if self._count_sends() + sends > MAX_SENDS:
             raise OverflowError(mark_too_large(f"a turn may have {MAX_SENDS} sends and cancels at most"))
         if self.bytes + size > MAX_BYTES:
-            why = f"the entries and arguments of a turn may have {MAX_BYTES} bytes at most"
+            why = f"the entries, rows and arguments of a turn may have {MAX_BYTES} bytes at most"
             raise OverflowError(mark_too_large(why))
         self.changes += changes
         self.bytes += size

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from ..._core.channel import Message
 from ..._core.interface import HeldShard
-from ..errors import ObjectError
+from ..errors import ObjectError, object_error
 from .access import Access, ShardLeft
 from .batch import not_here
 
@@ -79,4 +79,4 @@ class Operation:
             self._access.cached.begin_commit()
         self._store.channel.ask(line, answered, self._assignment)
         answer = await outcome
-        return ObjectError(answer["code"], answer["message"]) if answer["type"] == "error" else None
+        return object_error(answer, answer["message"]) if answer["type"] == "error" else None

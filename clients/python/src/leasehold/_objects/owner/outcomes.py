@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable
 
 from ..._core.channel import Message
-from ..errors import ObjectError, Rejected
+from ..errors import ConstraintViolated, ObjectError, Rejected, violation_of
 from .evidence import text_of, well_formed
 
 MAX_ERROR_CHARS = 2000
@@ -33,7 +33,10 @@ def error_outcome(error: BaseException, evidence_of: Callable[[BaseException], M
 
 
 def refusal_fields(refusal: ObjectError) -> Message:
-    return {"code": refusal.code, "message": _shortened(refusal.message)}
+    fields: Message = {"code": refusal.code, "message": _shortened(refusal.message)}
+    if isinstance(refusal, ConstraintViolated):
+        fields["violation"] = violation_of(refusal)
+    return fields
 
 
 def _shortened(text: str) -> str:

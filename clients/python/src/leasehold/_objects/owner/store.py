@@ -28,6 +28,7 @@ from .figures import Figures
 from .holds import Holds
 from .long_turns import LongTurns
 from .peeks import answer_peek
+from .rows import Derivations
 from .run_intake import RunIntake
 from .stopwatches import Stopwatches
 
@@ -66,6 +67,7 @@ class Store:
         self.alarms = Alarms(self)
         self.attempts = Attempts(self)
         self.runs = RunIntake(self)
+        self.derivations = Derivations(self)
         self.figures = Figures(self.channel, kinds)
         self.holds = Holds()
         self.live = Registry(self)
@@ -84,17 +86,24 @@ class Store:
         self.channel.connect(write)
         self.holds.replace([])
         for kind in list(self.kinds.values()):
-            self.alarms.subscribe(kind)
+            self.announce(kind)
         self.attempts.connected()
         if reports:
             self.long_turns.start()
             self.figures.start()
+
+    def announce(self, kind: Definition) -> None:
+        """Tells the holder of the kind's tables, before any other line of that kind, and asks for its alarms."""
+        if kind.tables:
+            self.channel.tell_unnumbered(kind.tables.line())
+        self.alarms.subscribe(kind)
 
     def disconnected(self) -> None:
         self._drop = 0
         self.attempts.disconnected()
         self.channel.disconnect()
         self.runs.forget_all()
+        self.derivations.forget_all()
         self.stopwatches.forget_all()
         self.long_turns.stop()
         self.figures.stop()
@@ -116,6 +125,8 @@ class Store:
             self.attempts.stop(message["attempt"], message["why"])
         elif message["type"] == "alarm":
             self.alarms.receive(message)
+        elif message["type"] == "derive":
+            self.derivations.receive(message)
         elif message["type"] == "held":
             self.holds.replace(message["work"])
         elif message["type"] == "drop_cache":

@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 from ..._core.channel import Message
 from ..definitions.definition import check_key, time_at
 from ..definitions.method import Method
+from ..definitions.table import Table
 from ..errors import ObjectError
 from ..tracing import current_trace
 from ..values.json import BadValue
@@ -16,8 +17,9 @@ from ..values.records import record_of
 from ..values.typed import values_of
 from .block import Block
 from .change import Change
-from .draft import is_timer
+from .draft import Draft, is_timer
 from .entries import Log, Map
+from .rows import derive_rows, encode_row
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -94,8 +96,9 @@ class Turn(Generic[T]):
     def delete(self) -> None:
         """Removes the row, the alarm, the entries, the timers and the tasks when the turn commits.
 
-        Of the turn's other changes, only its result and its messages are stored. Setting a state, an alarm or a
-        timer after this call fails the turn with `ObjectError`, and so does adding an entry or a task.
+        Its derived rows are removed too. Of the turn's other changes, only its result, its messages and its inserted
+        rows are stored. Setting a state, an alarm or a timer after this call fails the turn with `ObjectError`, and so
+        does adding an entry or a task.
         """
         if hasattr(self, "_block"):
             self._block.delete(self._state)
@@ -129,6 +132,26 @@ class Turn(Generic[T]):
                 are in the new form already.
         """
         return Map(self._block, name, of, migrate)
+
+    def insert(self, table: Table[V], row: V, /) -> None:
+        """Inserts a row into one of your own tables, once, if and only if this turn commits.
+
+        The row stays when the object is deleted. If it breaks a constraint, the turn fails with `ConstraintViolated`.
+
+        Args:
+            table: A table that the kind lists in `inserts`.
+            row: An instance of the table's class. Its values are read now. A turn may insert 1,000 rows into one table.
+        """
+        if not isinstance(table, Table):
+            raise TypeError(f"insert takes a leasehold.Table, not {table!r:.128}")
+        cached = self._block.access.cached
+        kind = cached.kind
+        draft = self._block.open_draft()
+        if kind.tables.inserted.get(table.name) is not table:
+            why = f"kind {kind.name} does not list this table {table.name}; add it to `inserts` of the kind"
+            raise ObjectError("INVALID_FIELD", why)
+
+        _add_rows(self._block, draft, table, [encode_row(kind, cached.key, table, row)])
 
     def send(
         self,
@@ -238,7 +261,7 @@ def begin_turn(block: Block) -> Turn[Any]:
 
 
 def writes_besides_state(turn: Turn[Any]) -> bool:
-    """Whether a turn has written entries, sent or published something, assigned to the alarm, or called `delete`."""
+    """Whether a turn has written entries or rows, sent or published something, assigned to the alarm, or called `delete`."""
     draft = turn._block.draft
     has_writes = draft is not None and bool(draft or draft.events)
     return has_writes or turn._sets_alarm or turn._block.deletes
@@ -246,6 +269,24 @@ def writes_besides_state(turn: Turn[Any]) -> bool:
 
 def change_of(turn: Turn[Any]) -> Change:
     """What a turn that has ended must store."""
-    if turn._block.deletes:
-        return turn._block.deletion(turn._state)
-    return turn._block.only_change or turn._block.change(turn._state, (turn.alarm,) if turn._sets_alarm else None)
+    block = turn._block
+    if block.deletes:
+        return block.deletion(turn._state)
+
+    change = block.only_change or block.change(turn._state, (turn.alarm,) if turn._sets_alarm else None)
+    cached = block.access.cached
+    if change.data is not None:
+        for derived in cached.kind.tables.derived.values():
+            rows = derive_rows(block.access.store, cached.kind, cached.key, change.data, derived)
+            if change.draft is None:
+                change.draft = Draft()
+            _add_rows(block, change.draft, derived.table, rows)
+    return change
+
+
+def _add_rows(block: Block, draft: Draft, table: Table[Any], rows: list[str]) -> None:
+    try:
+        draft.add_rows(table.name, rows)
+    except OverflowError as error:
+        cached = block.access.cached
+        raise cached.kind.invalid(cached.key, "row", f" of {table.name}: {error}", too_large=True) from None
