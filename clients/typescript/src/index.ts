@@ -43,6 +43,14 @@ export type {
   OutputTaskDefinition,
   OutputTaskOptions,
 } from "./objects/definitions/output.js";
+export {
+  type Columns,
+  type DerivedTableOptions,
+  type OptionalColumn,
+  type RowOf,
+  Table,
+  type TableOptions,
+} from "./objects/definitions/table.js";
 export type {
   Receiver,
   Task,
@@ -63,6 +71,7 @@ export type {
 } from "./objects/definitions/turn.js";
 export {
   AttemptEnded,
+  ConstraintViolated,
   CursorLost,
   MethodError,
   NotFound,
@@ -71,6 +80,7 @@ export {
   type ObjectErrorCode,
   OutcomeUnknown,
   Rejected,
+  TableUnavailable,
 } from "./objects/errors.js";
 export type {
   Live,

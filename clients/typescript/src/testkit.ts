@@ -28,8 +28,9 @@ import { MemoryClient, type TestClient } from "./testkit/client.js";
 import { TestHolder } from "./testkit/holder.js";
 import type { KeptMessage } from "./testkit/protocol.js";
 import { type TestQuota, TestQuotas } from "./testkit/quotas.js";
+import { rowsIn, type SqlValue, sqlCommand } from "./testkit/sql.js";
 
-export type { KeptMessage, TestClient, TestQuota };
+export type { KeptMessage, SqlValue, TestClient, TestQuota };
 
 /** Longer than any test, so that nothing needs to be renewed. */
 const VALID_MS = 86_400_000;
@@ -43,6 +44,8 @@ leasehold_executor_unflushed_handovers_total 0
 export interface TestOptions extends CacheOptions {
   /** The kinds whose methods, messages, timers and tasks run here. */
   kinds?: readonly AnyKind[];
+  /** Statements in SQLite's dialect that create the service's own tables. They run before anything else. */
+  ddl?: string;
   /** How long a hand-over waits for calls, tasks and `onRevoked`. Default: 10,000. */
   graceMs?: number;
   /** How long a step may take beyond the grace before it throws, and a client may wait. Default: 60,000. */
@@ -104,9 +107,10 @@ export class TestShards<State = undefined> {
    * `join`. Without `kinds`, the first use of an object throws this.
    */
   constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
-    const { graceMs = 10_000, timeoutMs = 60_000, logger = console, exactTime = true } = options;
+    const { graceMs = 10_000, timeoutMs = 60_000, logger = console, exactTime = true, ddl } = options;
     checkStrict({ strict: options.strict, strictIdempotency: options.strictIdempotency });
     if (typeof exactTime !== "boolean") throw new TypeError("exactTime: expected true or false");
+    if (ddl !== undefined && typeof ddl !== "string") throw new TypeError("ddl: expected a string of SQL");
     checkHandler(handler);
     checkCacheOptions(options);
     if (!Number.isInteger(shardCount) || shardCount < 1 || shardCount > 65_536) {
@@ -131,6 +135,7 @@ export class TestShards<State = undefined> {
       onReleased: () => this.#claimed.notify(),
     });
     if (options.kinds?.length) this.#holder.link.open();
+    if (ddl !== undefined) this.#holder.link.request({ command: sqlCommand(ddl, []) });
     this.#member = member;
     this.#graceMs = graceMs;
     this.#timeoutMs = timeoutMs;
@@ -295,6 +300,23 @@ export class TestShards<State = undefined> {
   }
 
   /**
+   * Runs SQL on the testkit's SQLite database, and returns the rows. Booleans come back as 0 and 1, and arrays and
+   * objects as JSON text. `Row` is not checked.
+   * @param text One statement, with a `?` for each parameter. Without parameters, it may be several.
+   * @param parameters Values like the fields of a table's row.
+   * @throws LeaseholdError if the database refuses the statement.
+   */
+  sql<Row = Record<string, SqlValue>>(text: string, ...parameters: unknown[]): Row[] {
+    if (typeof text !== "string") throw new TypeError("text: expected a string of SQL");
+    const command = sqlCommand(text, parameters);
+
+    // Send the waiting lines in a request of their own, so that their answers are not lost if the statement fails.
+    const { link } = this.#holder;
+    link.exchange();
+    return rowsIn(link.request({ command })) as Row[];
+  }
+
+  /**
    * Interrupts the running task attempts of an object, as stopping the process would. Their signals abort, and the
    * tasks begin again at once. This does not count against `tries`. Returns how many attempts there were.
    */
@@ -451,11 +473,12 @@ export interface TestApplication<App> {
  * ```
  * @param start Starts the application. It must join or connect once before it returns.
  * @param options.shardCount How many shards the cluster has. Default: the option of `join`, or 16.
+ * @param options.ddl Creates the service's own tables, as in {@link TestOptions}.
  * @param options.exactTime Changes nothing, as in {@link TestOptions}.
  */
 export async function withoutManager<App>(
   start: () => Awaitable<App>,
-  options: { shardCount?: number; exactTime?: boolean } = {},
+  options: { shardCount?: number; ddl?: string; exactTime?: boolean } = {},
 ): Promise<TestApplication<App>> {
   if (pretending.join) throw new Error("withoutManager is starting another application; await that first");
 
@@ -463,7 +486,11 @@ export async function withoutManager<App>(
   pretending.join = async <State>(given: JoinOptions<State>): Promise<Shards<State>> => {
     if (joined) throw new Error("the application joins twice, and withoutManager has one pretend executor");
     const shardCount = options.shardCount ?? given.shardCount;
-    const test = new TestShards(given.handler, shardCount, { ...given, exactTime: options.exactTime });
+    const test = new TestShards(given.handler, shardCount, {
+      ...given,
+      ddl: options.ddl,
+      exactTime: options.exactTime,
+    });
     joined = { test, loaded: test.assignAll() };
     await joined.loaded;
     return test.shards;

@@ -13,6 +13,7 @@ import {
   type Turn,
 } from "leasehold";
 import { unlessAborted } from "#internal/core/waiting";
+import { BoxTables } from "./contract-tables.js";
 import { gate } from "./support.js";
 
 // biome-ignore lint/suspicious/noExplicitAny: The scenario files give it its shape.
@@ -61,11 +62,18 @@ export class Boxes {
   readonly tasks: Record<string, Json>;
   /** The ids that `start` has returned. */
   readonly started: string[] = [];
+  readonly #tables: BoxTables;
   readonly #ids: string[] = [];
   readonly #flags = new Map<string, ReturnType<typeof gate> & { isSet?: true }>();
 
-  constructor(onAlarm: Script = []) {
-    const kind = new Kind<unknown[]>("box", { initial: () => [], onAlarm: (key) => this.open(key, onAlarm) });
+  constructor(onAlarm: Script = [], tables: string[] = []) {
+    this.#tables = new BoxTables(tables);
+    const kind = new Kind<unknown[]>("box", {
+      initial: () => [],
+      onAlarm: (key) => this.open(key, onAlarm),
+      inserts: this.#tables.inserts,
+    });
+    this.#tables.deriveFrom(kind);
     const plain = (box: Box, script: Script): unknown[] => {
       const actions = this.inTurn(box, script);
       return expanded(script)
@@ -184,6 +192,7 @@ export class Boxes {
       give: (value) => this.value(box, value),
       delete: () => box.delete(),
       publish: (value) => box.publish(this.value(box, value)),
+      insert: (table, row) => this.#tables.insert(box, table, row),
       cancel: (name) => box.cancel(name),
       alarm: (ms) => {
         box.alarm = ms === null ? null : new Date(box.now().getTime() + ms);

@@ -7,6 +7,7 @@ import type { TestShards } from "leasehold/testkit";
 import { running } from "./chat.js";
 import { type Actions, Boxes, collection, type Json } from "./contract-boxes.js";
 import { Rooms } from "./contract-live.js";
+import { DDL } from "./contract-tables.js";
 import { collect, until } from "./support.js";
 
 const GRACE_MS = 10_000;
@@ -70,6 +71,7 @@ function stepsOf(cluster: TestShards, boxes: Boxes, step: Json): Actions {
       for (const stored of commits) cluster.failNextCommit({ stored });
     },
     kept: () => cluster.keptMessages().map(({ key, method, code, reason }) => [key, method, code, reason]),
+    sql: (text) => cluster.sql(text, ...(step.with ?? [])),
     interrupt: (key) => cluster.interruptTasks(kind, key),
     set: (flag) => boxes.set(flag),
     async marks(count) {
@@ -120,10 +122,14 @@ export class Player {
   }
 
   /** Gives the player of a new testkit. */
-  static async start(t: TestContext, { on_alarm, live, pace }: Json, isLive: boolean): Promise<Player> {
-    const boxes = new Boxes(on_alarm);
+  static async start(t: TestContext, { on_alarm, live, pace, tables }: Json, isLive: boolean): Promise<Player> {
+    const boxes = new Boxes(on_alarm, tables);
     const rooms = isLive || pace !== undefined ? new Rooms(t, boxes, live) : undefined;
-    const kit = await running([boxes.kind], { exactTime: true, ...(rooms && { graceMs: GRACE_MS }) });
+    const kit = await running([boxes.kind], {
+      exactTime: true,
+      ddl: tables && DDL,
+      ...(rooms && { graceMs: GRACE_MS }),
+    });
     boxes.start = boxes.kind.now().getTime();
     return new Player(kit, boxes, rooms, pace);
   }

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { type TestContext, test } from "node:test";
+import { ConstraintViolated } from "leasehold";
 import type { Json } from "./contract-boxes.js";
 import { codeOf, type Ended, numberedSteps, Player } from "./contract-player.js";
 
@@ -20,6 +21,10 @@ function check(step: Json, ended: Ended): void {
   if (ended.status === "rejected") {
     const { reason } = ended;
     if (!step.fails || codeOf(reason) !== step.fails || !reason.message.includes(step.saying ?? "")) throw reason;
+    if (step.violates) {
+      assert.ok(reason instanceof ConstraintViolated);
+      assert.deepEqual(narrowed({ ...reason }, step.violates), step.violates);
+    }
     return;
   }
   assert.ok(!step.fails, "it has succeeded");

@@ -7,7 +7,7 @@
 
 import type { Scope } from "./scope.js";
 import type { Logger } from "./service.js";
-import type { WireInteger } from "./wire.js";
+import type { Hello, WireInteger } from "./wire.js";
 
 /** The `id` of an executor that has not joined. */
 export const NOT_JOINED = "none";
@@ -150,6 +150,8 @@ export interface HeartbeatWait {
 
 /** A further connection to the holder. The core says when to open and close it, and knows nothing of its lines. */
 export interface SecondConnection {
+  /** Gets the greeting of the first connection, and throws if that holder must not be used. */
+  checkGreeting(greeting: Hello): void;
   /** Connects unless it is connected. It is called at each answer of a holder that has joined. */
   open(): void;
   /**

@@ -152,6 +152,7 @@ export class Link<S, L> {
 
     if (message.type === "hello") {
       checkRelease(message, this.#installation.nameThisPackage);
+      this.#second?.checkGreeting(message);
       if (message.holder !== this.#greeter) this.#onNewHolder(message);
       this.#left = false;
       this.#member.requests.connect((line) => connection.write(line));

@@ -57,6 +57,14 @@ export interface Failure {
   too_large?: boolean;
   held?: boolean;
   field?: string;
+  violation?: Violation;
+}
+
+/** The constraint that has refused a commit. */
+export interface Violation {
+  table: string;
+  constraint: string;
+  sort: "unique" | "foreign_key" | "check" | "not_null" | "exclusion";
 }
 
 export interface Location {
@@ -112,9 +120,19 @@ export function decode<Line = Incoming>(line: string): Line {
   return message;
 }
 
+/** A value that is encoded already. */
+export class JsonText {
+  readonly text: string;
+
+  constructor(text: string) {
+    this.text = text;
+  }
+}
+
 /** Like `JSON.stringify`, with a `bigint` as a number, and without the lone surrogates that UTF-8 cannot carry. */
 export function encode(value: unknown): string {
   if (value instanceof ShardNumbers) return value.encode();
+  if (value instanceof JsonText) return value.text;
   if (typeof value === "bigint") return value.toString();
   if (typeof value === "string") return JSON.stringify(value.toWellFormed());
   if (typeof value !== "object" || value === null || Array.isArray(value)) return JSON.stringify(value);

@@ -26,6 +26,8 @@ const NOTICES = new Set<Outgoing["type"]>([
   "time_used",
   "emit",
   "attempt_done",
+  "tables",
+  "derived",
 ]);
 
 /** This process's end of the connection. */

@@ -154,6 +154,7 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
     strict,
     strictValues,
     entries = {},
+    inserts: _checkedByTheDefinition,
     storeInitial,
     ...others
   } = options ?? {};
@@ -163,7 +164,7 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
     refuse(
       "options",
       name,
-      "initial, codec, parse, migrate, strict, strictValues, entries, storeInitial, onAlarm or maxAlarms",
+      "initial, codec, parse, migrate, strict, strictValues, entries, inserts, storeInitial, onAlarm or maxAlarms",
     );
   }
 

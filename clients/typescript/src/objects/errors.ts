@@ -4,6 +4,7 @@ import type { ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
 import { describe, LeaseholdError, shareWithCopies, ValueTooLarge } from "../core/errors.js";
 import { currentScope } from "../core/scope.js";
+import type { Violation } from "../core/wire.js";
 import { ERROR_HEADER, FAILURE } from "../responses/failure.js";
 import { outcomeUnknown, type Problem, problem, refuseUpgrade, respond } from "../responses/problem.js";
 import { toJsonWithBytes } from "./values/json.js";
@@ -37,13 +38,15 @@ const RESPONSES = {
 } as const;
 
 /**
- * Adds two codes that have classes of their own. They are not in `ObjectErrorCode`, where they would break users'
+ * Adds the codes that have classes of their own. They are not in `ObjectErrorCode`, where they would break users'
  * exhaustive `switch` statements.
  */
 const ALL_RESPONSES = {
   ...RESPONSES,
   NOT_FOUND: [404, "the object does not exist"],
   ATTEMPT_ENDED: [409, "the task's attempt is over"],
+  CONSTRAINT_VIOLATED: [409, "a constraint of the database has refused the change"],
+  TABLE_UNAVAILABLE: [503, "a table of the service is unavailable"],
 } as const;
 
 /** @internal Ends the message and the detail of each refusal of held work. Its code is `OVERLOADED`. */
@@ -85,7 +88,7 @@ export class ObjectError extends LeaseholdError {
 
   /** @param options.cause The error that led to this one. */
   constructor(code: ObjectErrorCode, message: string, options?: { cause: unknown }) {
-    super(code, message, [429, 503].includes(RESPONSES[code]?.[0]) ? RETRY_AFTER_MS : undefined);
+    super(code, message, [429, 503].includes(ALL_RESPONSES[code]?.[0]) ? RETRY_AFTER_MS : undefined);
     if (options) this.cause = options.cause;
     this.#facts = { tooLarge: isTooLarge(options?.cause) };
   }
@@ -313,6 +316,55 @@ export class NotFound extends NotRun {
   }
 }
 
+/** A constraint of the database has refused the turn, which stored nothing. The HTTP status is 409. */
+export class ConstraintViolated extends ObjectError {
+  /** The name of the class. */
+  override name = "ConstraintViolated";
+  /** `CONSTRAINT_VIOLATED` */
+  // biome-ignore lint/suspicious/noExplicitAny: A subclass cannot add a code.
+  declare readonly code: any;
+  /** The constraint's table, with its schema, such as `public.members`. */
+  readonly table: string;
+  /** The constraint's name. With `not_null`, it is the column's. */
+  readonly constraint: string;
+  /** What the constraint demands. */
+  readonly sort: "unique" | "foreign_key" | "check" | "not_null" | "exclusion";
+
+  constructor(message: string, violation: Pick<ConstraintViolated, "table" | "constraint" | "sort">) {
+    super("CONSTRAINT_VIOLATED" as ObjectErrorCode, message);
+    this.table = violation.table;
+    this.constraint = violation.constraint;
+    this.sort = violation.sort;
+  }
+
+  /** @internal */
+  get violation(): Violation {
+    return { table: this.table, constraint: this.constraint, sort: this.sort };
+  }
+
+  /** @internal */
+  override get problem(): Problem {
+    const [status, detail] = ALL_RESPONSES.CONSTRAINT_VIOLATED;
+    return problem(status, this.reason, detail, this.violation);
+  }
+}
+
+/**
+ * A table that the turn writes is missing, locked or slow, lacks a column or a grant, or has a trigger that failed. The
+ * turn stored nothing. The HTTP status is 503.
+ */
+export class TableUnavailable extends NotRun {
+  /** The name of the class. */
+  override name = "TableUnavailable";
+  /** `TABLE_UNAVAILABLE` */
+  // biome-ignore lint/suspicious/noExplicitAny: A subclass cannot add a code.
+  declare readonly code: any;
+
+  constructor(message: string) {
+    super("TABLE_UNAVAILABLE" as ObjectErrorCode, message);
+  }
+}
+
 /** A task's attempt is over, so let its function end. A call that was under way may have been stored before that. */
 export class AttemptEnded extends ObjectError {
   /** The name of the class. */
@@ -334,7 +386,18 @@ export class CursorLost extends ObjectError {
   declare readonly code: "OBJECT_DELETED" | "LOG_TRIMMED" | "LOG_REWOUND";
 }
 
-shareWithCopies({ ObjectError, OutcomeUnknown, Rejected, MethodError, NotRun, NotFound, AttemptEnded, CursorLost });
+shareWithCopies({
+  ObjectError,
+  OutcomeUnknown,
+  Rejected,
+  MethodError,
+  NotRun,
+  NotFound,
+  AttemptEnded,
+  CursorLost,
+  ConstraintViolated,
+  TableUnavailable,
+});
 
 /**
  * @internal Notes `error` in the request's scope, and returns it. The middleware can then send the error's own

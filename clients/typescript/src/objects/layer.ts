@@ -23,6 +23,7 @@ import { onPeek } from "./owner/peeks.js";
 import { RunIntake } from "./owner/run-intake.js";
 import type { Scheduler } from "./owner/scheduler.js";
 import type { Stopwatches } from "./owner/stopwatches.js";
+import { Tables } from "./owner/tables.js";
 import { Tasks } from "./owner/tasks.js";
 import type { Store, Write } from "./store.js";
 import type { Incoming } from "./wire.js";
@@ -39,6 +40,7 @@ export class ObjectsLayer implements Endpoint {
   readonly #alarms: Alarms;
   readonly #runs: RunIntake;
   readonly #tasks: Tasks;
+  readonly #tables: Tables;
   readonly #longTurns: LongTurns;
   readonly #caller: Caller;
   readonly #kinds = new Set<string>();
@@ -58,6 +60,7 @@ export class ObjectsLayer implements Endpoint {
     this.#alarms = new Alarms(context);
     this.#runs = new RunIntake(context);
     this.#tasks = new Tasks(context);
+    this.#tables = new Tables(context);
     this.#longTurns = new LongTurns(context);
     this.#caller = new Caller(context.store, context.pacer);
   }
@@ -71,12 +74,15 @@ export class ObjectsLayer implements Endpoint {
     if (this.#kinds.has(kind)) {
       throw new LeaseholdError("INVALID_OPTION", `kind: "${kind}" is declared already; keep the first call's result`);
     }
+    this.#tables.checkSupport(definition.tables.line);
 
     this.#kinds.add(kind);
     this.#onDeclared(kind);
 
+    const local = new LocalKind(this.#context, definition);
+    // The holder must know a kind's tables before any other line of that kind.
+    this.#tables.serve(local);
     if (options.onAlarm) this.#alarms.subscribe(kind, options.onAlarm.bind(options), options.maxAlarms);
-    const local = new LocalKind(this.#context, kind, options);
     this.#runs.serve(definition, local);
     return local;
   }
@@ -98,11 +104,16 @@ export class ObjectsLayer implements Endpoint {
     }
   }
 
+  checkGreeting(greeting: Hello): void {
+    this.#tables.checkGreeting(greeting);
+  }
+
   connect(write: Write, { isTestkit = false } = {}): void {
     // A new holder numbers its orders to drop the cache from the start.
     this.#dropped = 0;
     this.#context.holds.replace([]);
     this.store.connect(write);
+    this.#tables.onConnected();
     this.#alarms.onConnected();
     this.#tasks.onConnected();
 
@@ -118,6 +129,7 @@ export class ObjectsLayer implements Endpoint {
     this.#context.figures.stop();
     this.#runs.onDisconnected();
     this.#tasks.onDisconnected();
+    this.#tables.onDisconnected();
     this.stopwatches.forgetAll();
   }
 
@@ -152,6 +164,9 @@ export class ObjectsLayer implements Endpoint {
         break;
       case "peek":
         onPeek(this.#context, line);
+        break;
+      case "derive":
+        this.#tables.onDerive(line);
         break;
       case "withdraw":
         this.#runs.onWithdraw(line.run);

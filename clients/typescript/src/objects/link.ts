@@ -8,6 +8,7 @@ import { HELLO_WITHIN_MS } from "../core/connection.js";
 import { describe } from "../core/errors.js";
 import type { SecondConnection } from "../core/interface.js";
 import type { Logger } from "../core/service.js";
+import type { Hello } from "../core/wire.js";
 import { Channel } from "./channel.js";
 import type { ObjectsLayer } from "./layer.js";
 
@@ -38,6 +39,10 @@ export class ObjectsLink implements SecondConnection {
     const hello = { application: this.#application, channel: "objects", ...ABILITIES };
     this.#channel = new Channel(this.#path, hello, HELLO_WITHIN_MS, this.#objects);
     void this.#channel.closed.then((error) => this.#onClosed(error));
+  }
+
+  checkGreeting(greeting: Hello): void {
+    this.#objects.checkGreeting(greeting);
   }
 
   onDrop(drop: number): void {

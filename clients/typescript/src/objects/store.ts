@@ -11,6 +11,7 @@ import { Changes, InFlight } from "../core/waiting.js";
 import type { Failure } from "../core/wire.js";
 import {
   AttemptEnded,
+  ConstraintViolated,
   CursorLost,
   isCursorLoss,
   isObjectErrorCode,
@@ -18,8 +19,9 @@ import {
   NotRun,
   ObjectError,
   OutcomeUnknown,
+  TableUnavailable,
 } from "./errors.js";
-import type { Answer, Answers, Emit, Notice, Outgoing, Question } from "./wire.js";
+import type { Answer, Answers, Notice, Outgoing, Question, Unnumbered } from "./wire.js";
 
 /** How much longer than a request's timeout the holder may take to answer. */
 const ANSWER_MARGIN_MS = 2000;
@@ -171,8 +173,13 @@ export class Store {
    * Sends a line that gets no answer. Without a connection the line is dropped. That is safe, because alarms and runs
    * start afresh on the next connection.
    */
-  tell(notice: Notice | Emit): void {
-    this.#write?.(notice.type === "emit" ? notice : { line: ++this.#line, ...notice });
+  tell(notice: Notice): void {
+    this.#write?.({ line: ++this.#line, ...notice });
+  }
+
+  /** Like `tell`, for a line without a number. */
+  tellUnnumbered(line: Unnumbered): void {
+    this.#write?.(line);
   }
 
   receive(answer: Answer | Failure): void {
@@ -239,7 +246,9 @@ function errorIn(failure: Failure, type: Question["type"]): ObjectError {
 }
 
 function errorOfCode(failure: Failure, type: Question["type"]): ObjectError {
-  const { code, message } = failure;
+  const { code, message, violation } = failure;
+  if (code === "CONSTRAINT_VIOLATED" && violation) return new ConstraintViolated(message, violation);
+  if (code === "TABLE_UNAVAILABLE") return new TableUnavailable(message);
   if (isCursorLoss(code)) return new CursorLost(code, message);
   if (type === "follow" && code === "NOT_FOUND") return new NotFound(message);
   if (type === "attempt_call" && code !== "ATTEMPT_ENDED") return errorOfCode(failure, "call");

@@ -1,7 +1,7 @@
 /** The messages on the second connection to the holder, as "Objects" in docs/reference/holder.md defines them. */
 
 import type { Work } from "../core/watch/code.js";
-import type { Failure, Hello, WireInteger } from "../core/wire.js";
+import type { Failure, Hello, Violation, WireInteger } from "../core/wire.js";
 
 /** The method of the run that stores a migration. */
 export const MIGRATE_METHOD = "#migrate";
@@ -11,6 +11,8 @@ export const WOULD_MIGRATE_METHOD = "#would_migrate";
 export const NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND";
 /** The code of the rejection of a message that would bring a deleted object back. */
 export const DELETED_CODE = "LEASEHOLD_DELETED";
+/** The code of the rejection that says that a constraint has refused the turn. Its data is a `Violation`. */
+export const CONSTRAINT_CODE = "LEASEHOLD_CONSTRAINT";
 
 export interface Address {
   kind: string;
@@ -88,6 +90,9 @@ export interface NewOutput {
   keep_ms: number;
 }
 
+/** The rows that one turn has derived and inserted: JSON text with an array of rows, by the name of the table. */
+export type RowsStep = Record<string, string>;
+
 export interface Change extends WireState {
   alarm?: number | null;
   delete?: true;
@@ -98,6 +103,7 @@ export interface Change extends WireState {
   sends?: Send[];
   cancels?: string[];
   outputs?: NewOutput[];
+  rows?: RowsStep[];
   runs?: { run: number; outcome: string; elapsed_us?: number }[];
 }
 
@@ -160,6 +166,21 @@ export interface TaskLine {
   keep_output_ms?: number;
 }
 
+/** A table with a `key` is derived. */
+export type TableDeclaration = { name: string; columns: string[]; key?: string; version?: number };
+export type TablesLine = { type: "tables"; kind: string; tables: TableDeclaration[] };
+
+/** Asks for the rows that a derived table should have for some stored states. */
+export interface DeriveLine {
+  type: "derive";
+  run: number;
+  kind: string;
+  table: string;
+  objects: ({ key: string } & WireState)[];
+}
+export type DerivedResult = { rows: string } | { error: string };
+export type Derived = { type: "derived"; run: number; results: DerivedResult[] };
+
 /** What a failed task, message or alarm adds to its error. */
 export interface Evidence {
   /** From the outermost to the root cause. */
@@ -171,7 +192,7 @@ export type WireError = { name: string; message: string } & Evidence;
 export type Rejection = { code: string; message: string; data?: unknown };
 /** What the text of an outcome holds. */
 export type Outcome = { result: unknown } | { rejected: Rejection } | { error: WireError };
-export type Refusal = { code: string; message: string };
+export type Refusal = { code: string; message: string; violation?: Violation };
 export type Verdict = { outcome: string } | Refusal;
 
 /** The milliseconds that attempts and runs have used since the last such line, by their numbers. */
@@ -229,7 +250,9 @@ export interface AlarmOutcome extends Evidence {
   /** With `failed`: the type and text of what was thrown. */
   error?: string;
 }
-export type Outgoing = ((Question | Notice) & { line: number }) | (Emit & { line?: undefined });
+/** A line that gets no answer, and has no number. */
+export type Unnumbered = Emit | TablesLine | Derived;
+export type Outgoing = ((Question | Notice) & { line: number }) | (Unnumbered & { line?: undefined });
 
 export interface Answers {
   load: {
@@ -309,6 +332,7 @@ export type Incoming =
   | RunLine
   | OperationLine
   | PeekLine
+  | DeriveLine
   | AttemptLine
   | StopAttempt
   | { type: "held"; work: HeldWork[] }

@@ -13,6 +13,7 @@ import { cannotStart, executorProgram, type Installation } from "../core/child.j
 import { describe, LeaseholdError } from "../core/errors.js";
 import { encode } from "../core/wire.js";
 import type { Request, Response } from "./protocol.js";
+import { keepLongIntegers } from "./sql.js";
 
 const NEWLINE = 10;
 const CHUNK_BYTES = 64 * 1024;
@@ -64,7 +65,8 @@ export class HolderProcess {
 
     try {
       writeFileSync(this.#requests, line);
-      const response: Response = JSON.parse(this.#readLine());
+      const text = this.#readLine();
+      const response: Response = JSON.parse(request.command?.type === "sql" ? keepLongIntegers(text) : text);
       this.#hasAnswered = true;
       return response;
     } catch (error) {

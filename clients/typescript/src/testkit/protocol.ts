@@ -1,5 +1,7 @@
 /** The requests and responses of `shard-executor testkit`. docs/internals/testkits.md describes each field. */
 
+import type { JsonText } from "../core/wire.js";
+
 /** A message or a timer that its receiver has rejected. */
 export interface KeptMessage {
   /** The receiver's kind. */
@@ -22,6 +24,7 @@ export type Command =
   | { type: "step"; until_ms: number | undefined; wait_for_tasks: boolean; paused: number[] }
   | { type: "fail_next_commit"; stored: boolean }
   | { type: "interrupt"; kind: string; key: string }
+  | { type: "sql"; sql: string; parameters?: JsonText }
   | { type: "health"; health: "well" | "slow" | "away" };
 
 export interface ClusterOptions {
@@ -51,4 +54,8 @@ export interface Response {
   failure?: string;
   interrupted?: number;
   kept?: KeptMessage[];
+  rows?: Record<string, SqlCell>[];
 }
+
+/** The holder writes every integer as a number. `keepLongIntegers` turns a long one into `digits`. */
+export type SqlCell = null | number | string | { bytes: string } | { digits: string };

@@ -13,10 +13,20 @@ import {
   holdsShard,
   noteCall,
 } from "../../core/scope.js";
+import type { Violation } from "../../core/wire.js";
 import { callOptionsIn, checkKey, checkName } from "../checks.js";
 import type { CallOptions, KeysOptions } from "../definitions/api.js";
 import { encodeArguments, type MethodDefinition } from "../definitions/definition.js";
-import { asNotRun, MethodError, NotFound, NotRun, noted, ObjectError, Rejected } from "../errors.js";
+import {
+  asNotRun,
+  ConstraintViolated,
+  MethodError,
+  NotFound,
+  NotRun,
+  noted,
+  ObjectError,
+  Rejected,
+} from "../errors.js";
 import { checkRepeat } from "../idempotency.js";
 import type { Pacer } from "../pacer.js";
 import { keysRange } from "../ranges.js";
@@ -26,6 +36,7 @@ import { fromJsonKeepingDigits, fromJsonWithBytes } from "../values/json.js";
 import {
   type Answers,
   type Call,
+  CONSTRAINT_CODE,
   type Keys,
   NOT_FOUND_CODE,
   type Outcome,
@@ -166,6 +177,7 @@ function outcomeIn(text: string): Outcome {
 
 function errorFor({ code, message, data }: Rejection, method: MethodDefinition | undefined): ObjectError {
   if (code === NOT_FOUND_CODE) return new NotFound(message);
+  if (code === CONSTRAINT_CODE && data) return new ConstraintViolated(message, data as Violation);
 
   const error = new Rejected(message, { code, data });
   const decoded = method?.decodeRefusal(data);

@@ -2,6 +2,7 @@
 
 import type { Awaitable } from "../../core/service.js";
 import type { ArgumentsOf, Method } from "./method.js";
+import type { RowOf, Table } from "./table.js";
 import type { Entries, Log, TimerOptions } from "./turn.js";
 
 /**
@@ -55,6 +56,8 @@ export interface KindOptions<T, Stored = unknown> {
    * The options of logs and maps, by their names. Default: an entry is any JSON value, and is read as it was stored.
    */
   entries?: Readonly<Record<string, EntryOptions>>;
+  /** The tables into which the kind's turns may insert rows. */
+  inserts?: readonly Table[];
   /**
    * Stores a new object at its first turn, even if the turn changes nothing. That also happens without this option
    * if two calls of `initial` differ. Default: `false`.
@@ -85,8 +88,9 @@ export interface Turn<T, E = any> {
   /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
   readonly signal: AbortSignal;
   /**
-   * Removes the row, the alarm, entries, timers and tasks when the turn commits. Messages are still sent. Setting a
-   * state, an alarm or a timer after it fails the turn with `INVALID_STATE`, and so does adding an entry or a task.
+   * Removes the row, the alarm, entries, timers, tasks and derived rows when the turn commits. Messages are still sent,
+   * and rows are still inserted. Setting a state, an alarm or a timer after it fails the turn with `INVALID_STATE`, and
+   * so does adding an entry or a task.
    */
   delete(): void;
   /** The time for which the timer was set, if one began this turn. */
@@ -103,6 +107,11 @@ export interface Turn<T, E = any> {
   send<M extends Method>(method: M, key: string, ...args: ArgumentsOf<M>): void;
   /** Sets a timer: a message with a time. Deleting this object cancels it. */
   schedule<M extends Method>(when: TimerOptions, method: M, key: string, ...args: ArgumentsOf<M>): void;
+  /**
+   * Inserts `row` once, if and only if the turn commits. The kind must list `table` in its option `inserts`. If a
+   * constraint refuses the row, the turn stores nothing, and its caller gets `ConstraintViolated`.
+   */
+  insert<Into extends Table>(table: Into, row: RowOf<Into>): void;
   /** Cancels this object's timer or task of that name, if there is one. */
   cancel(name: string): void;
   /**

@@ -1,5 +1,5 @@
 /**
- * The internal form of what the service has defined: kinds, methods and tasks.
+ * The internal form of what the service has defined: kinds, methods, tasks and tables.
  *
  * Services define these when a module is loaded, before they have joined. So a definition knows nothing of a cluster
  * until `join` or `connect` gives it a `Binding`.
@@ -21,6 +21,8 @@ import { MIGRATE_METHOD, type TaskLine } from "../wire.js";
 import type { KindOptions } from "./api.js";
 import { Method } from "./method.js";
 import type { OutputTaskOptions } from "./output.js";
+import { Table } from "./table.js";
+import { type DerivedTable, KindTables } from "./table-definition.js";
 
 export const MAX_ARGUMENT_BYTES = 1024 * 1024;
 export const TASK_DEFAULTS = { tries: 5, timeoutMs: 300_000, limit: 256, keepOutputMs: 3_600_000 };
@@ -52,6 +54,7 @@ export class KindDefinition<T = unknown> {
    * A stand-in method, so that `objects migrate` queues like any call. Its body is empty: `MethodRun` does the work.
    */
   readonly migration: MethodDefinition;
+  readonly tables: KindTables;
   readonly #tasks = new Map<string, TaskFunction>();
   #live: LiveDefinition | undefined;
   #bindings: Binding<T>[] = [];
@@ -61,6 +64,22 @@ export class KindDefinition<T = unknown> {
     this.name = name;
     this.options = options;
     this.migration = new MethodDefinition(this as KindDefinition, MIGRATE_METHOD, {}, () => {});
+
+    const { inserts = [] } = options;
+    if (!Array.isArray(inserts) || !inserts.every((table) => table instanceof Table)) {
+      refuse("inserts", inserts, "an array of Table");
+    }
+    this.tables = new KindTables(name);
+    for (const table of inserts) this.tables.add(table.definition);
+  }
+
+  addTable(table: DerivedTable): void {
+    // The turns that have run so far would have left the table without their rows.
+    if (this.#bindings.some(isOpen)) {
+      const message = `table: "${table.name}" comes too late, because "${this.name}" is in use; define it before join`;
+      throw new LeaseholdError("INVALID_OPTION", message);
+    }
+    this.tables.add(table);
   }
 
   addMethod(name: string, settings: MethodSettings, body: Body): MethodDefinition {

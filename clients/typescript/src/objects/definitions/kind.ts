@@ -13,6 +13,8 @@ import type { CallOptions, KeysOptions, KindOptions, Objects, OpenOptions, Turn,
 import { type Body, KindDefinition } from "./definition.js";
 import { Method, type MethodOptions, type ResultOf } from "./method.js";
 import type { OutputTask, OutputTaskDefinition, OutputTaskOptions } from "./output.js";
+import type { DerivedTableOptions } from "./table.js";
+import { DerivedTable, type RowsFunction } from "./table-definition.js";
 import { type Task, type TaskBody, TaskDefinition, type TaskOptions } from "./task.js";
 import type { AnyEntries } from "./turn.js";
 
@@ -105,6 +107,21 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
   ): TaskDefinition<Args, T>;
   task(name: string, ...rest: unknown[]): TaskDefinition {
     return new TaskDefinition(this.definition.addTask(name, ...settingsAndBody(rest)), {});
+  }
+
+  /**
+   * Keeps rows of a table of the service's own equal to a function of each object's state, in the object's commits.
+   * Call it before `join`. {@link Table} says what a field of a row may be.
+   * @param name `schema.table`, or `table` for one in the schema `public`. SQLite ignores the schema.
+   * @param rows Gives an object's row, its rows, or `null`. It must depend only on the key and the state, and must not
+   * be `async`. If it throws, the turn fails.
+   */
+  table<Row extends object>(
+    name: string,
+    options: DerivedTableOptions<Row>,
+    rows: (key: string, state: T) => readonly Row[] | Row | null,
+  ): void {
+    this.definition.addTable(new DerivedTable(name, options, rows as RowsFunction));
   }
 
   /** Makes the kind's objects live documents, whose updates Leasehold stores. */

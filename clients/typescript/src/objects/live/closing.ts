@@ -55,7 +55,8 @@ export function closeFor(error: unknown): Close {
   if (error instanceof NotMine || error instanceof LeaseOver || hasCode(error, "TURN_CANCELLED")) return MOVED;
   if (hasCode(error, "OUTCOME_UNKNOWN", "VERSION_CONFLICT")) return STALE;
   if (error instanceof Held) return HELD;
-  if (hasCode(error, "STORE_UNAVAILABLE", "OVERLOADED", "BACKLOG_FULL", "UNREACHABLE")) return UNAVAILABLE;
+  if (hasCode(error, "STORE_UNAVAILABLE", "TABLE_UNAVAILABLE", "OVERLOADED", "BACKLOG_FULL", "UNREACHABLE"))
+    return UNAVAILABLE;
   return FAILED;
 }
 

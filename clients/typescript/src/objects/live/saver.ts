@@ -386,7 +386,8 @@ export class Saver {
       try {
         return await attempt();
       } catch (error) {
-        if (!hasCode(error, "STORE_UNAVAILABLE", "OVERLOADED") || performance.now() >= deadline) throw error;
+        const mayPass = hasCode(error, "STORE_UNAVAILABLE", "TABLE_UNAVAILABLE", "OVERLOADED");
+        if (!mayPass || performance.now() >= deadline) throw error;
       }
 
       const pause = sleep(RETRY_PAUSE_MS);

@@ -7,7 +7,7 @@
  */
 
 import { currentScope, unscoped } from "../../core/scope.js";
-import { ObjectError } from "../errors.js";
+import { ObjectError, TableUnavailable } from "../errors.js";
 import type { Change } from "../wire.js";
 import type { MethodRun } from "./method-run.js";
 import type { CachedObject, Row } from "./object.js";
@@ -16,8 +16,9 @@ import type { Job } from "./scheduler.js";
 /** If a turn has run this long when another joins the queue behind it, a warning is logged. */
 export const LONG_TURN_MS = 10_000;
 /**
- * When a load or commit fails because the database is unavailable, the queued turns that have waited for this fraction
- * of the store's timeout fail too. It is below 1, to include the turns that arrived just after that request was sent.
+ * When a load or commit fails because the database or a table is unavailable, the object's queued turns that have
+ * waited for this fraction of the store's timeout fail too. It is below 1, to include the turns that arrived just after
+ * that request was sent.
  */
 const WAITED_ENOUGH = 0.9;
 
@@ -136,10 +137,10 @@ export class Access {
 
   /**
    * Returns the row once this access has the turn after a wait, either for other turns or for a refused commit. Throws
-   * if the database was unavailable for most of the store's timeout during that wait.
+   * if the database or a table was unavailable for most of the store's timeout during that wait.
    */
   rowAfterWaiting(): Row | Promise<Row> {
-    this.#failIfDatabaseIsAway(this.#arrived);
+    this.#failIfUnavailable(this.#arrived);
     return this.#begin(this.object.shard.context.steadyClock());
   }
 
@@ -214,14 +215,18 @@ export class Access {
     shard.context.logger.warn(`leasehold: ${address.kind} ${JSON.stringify(address.key)}: ${what}`);
   }
 
-  #failIfDatabaseIsAway(arrived: number): void {
-    const { failedAt = arrived, shard } = this.object;
-    const waitedMs = failedAt - arrived;
+  #failIfUnavailable(arrived: number): void {
+    const { unavailable, shard, address } = this.object;
+    if (!unavailable) return;
+    const waitedMs = unavailable.at - arrived;
     if (waitedMs < WAITED_ENOUGH * shard.context.store.timeoutMs) return;
 
-    const why = `the database is away, and the turn has waited for ${Math.round(waitedMs)} ms; it has not run, so try again`;
-    const { kind, key } = this.object.address;
-    throw new ObjectError("STORE_UNAVAILABLE", `${kind} ${JSON.stringify(key)}: ${why}`);
+    const object = `${address.kind} ${JSON.stringify(address.key)}`;
+    const waited = `the turn has waited for ${Math.round(waitedMs)} ms; it has not run, so try again`;
+    if (unavailable.error instanceof TableUnavailable) {
+      throw new TableUnavailable(`${object}: ${unavailable.error.message}, and ${waited}`);
+    }
+    throw new ObjectError("STORE_UNAVAILABLE", `${object}: the database is away, and ${waited}`);
   }
 
   #begin(now: number): Row | Promise<Row> {

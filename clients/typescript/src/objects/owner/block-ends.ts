@@ -35,7 +35,7 @@ function isInterruption(error: unknown): boolean {
 }
 
 function isOnPurpose(error: unknown): boolean {
-  if (error instanceof Held) return true;
+  if (error instanceof Held || hasCode(error, "CONSTRAINT_VIOLATED")) return true;
   if (error instanceof ObjectError) return OWN_CLIENT_STATUSES.includes(error.status);
 
   // Express, Koa, Hono and a thrown `Response` use `status`, and Fastify uses `statusCode`.

@@ -10,6 +10,7 @@ import { checkKey, taskTime, timerTime } from "../checks.js";
 import type { Turn } from "../definitions/api.js";
 import type { Signature, TaskFunction } from "../definitions/definition.js";
 import { Method } from "../definitions/method.js";
+import { Table } from "../definitions/table.js";
 import type { AnyEntries, Entries, Log, TimerOptions } from "../definitions/turn.js";
 import { hasCode, invalidField, ObjectError } from "../errors.js";
 import { currentTraceparent } from "../traces.js";
@@ -156,6 +157,18 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     return id;
   }
 
+  insert(table: Table, row: unknown): void {
+    if (!(table instanceof Table)) throw new TypeError("table: expected a Table");
+    if (!this.#kind.tables.includes(table.definition)) {
+      const { kind } = this.#access.object.address;
+      throw invalidField(
+        "table",
+        `the kind "${kind}" does not list ${table.name}; add this Table to its option inserts`,
+      );
+    }
+    this.writes.insert(table.name, table.definition.encodeRow(row));
+  }
+
   cancel(name: string): void {
     checkKey("name", name);
     this.writes.cancel(name);
@@ -170,7 +183,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     return this.#entryValues?.keys() ?? [];
   }
 
-  /** Whether the block has written entries, sent or published something, assigned to the alarm, or called `delete`. */
+  /** Whether the block has written entries or rows, sent or published, assigned to the alarm, or called `delete`. */
   get writesBesidesState(): boolean {
     const hasWrites = this.#writes !== undefined && !this.#writes.isEmpty;
     return hasWrites || this.#alarmAssigned || this.#deleted !== undefined;
@@ -226,7 +239,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     this.#checkProperties();
     const row = this.#row;
     const { version, stamp } = row;
-    const writes = this.#writesWithEffect();
+    let writes = this.#writesWithEffect();
 
     if (this.#deleted) {
       if (!Object.is(this.state, this.#deleted.state) || this.#differsFrom(this.#deleted.encoded))
@@ -245,6 +258,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     const changesState = !isSame(after, this.#before);
     if (isCreated || changesState) {
       state = this.#encoding.rowFor(this.state, after, this.#unknown);
+      writes = this.#kind.withDerivedRows(writes, this.key, state, row.logs);
     }
 
     const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
@@ -257,7 +271,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     if (!writes || writes.isEmpty) return undefined;
 
     const isCreated = writes.needsRow && !this.#deleted;
-    return this.isStored || isCreated || writes.hasMessagesOrEvents ? writes : undefined;
+    return this.isStored || isCreated || writes.hasEffectWithoutRow ? writes : undefined;
   }
 
   /** Refuses an assignment such as `turn.stat = 1`, which plain JavaScript allows. */

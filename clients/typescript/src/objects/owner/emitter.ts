@@ -70,7 +70,7 @@ export class Emitter {
 
     const isWindowFull = sent.items >= WINDOW.items || sent.bytes >= WINDOW.bytes;
     if (isWindowFull && !this.#room) this.#room = this.#handled(this.#stopwatch.pausedFor(this.#askForRoom(line)));
-    else this.#context.store.tell(line);
+    else this.#context.store.tellUnnumbered(line);
   }
 
   async #askForRoom(line: Emit): Promise<void> {

@@ -10,10 +10,12 @@ import { blockAssignment, currentRole, currentScope, hasOwnRules, inBlock, noteC
 import type { Awaitable } from "../../core/service.js";
 import type { Code } from "../../core/watch/code.js";
 import { checkKey, checkSignal, idempotencyKeyIn } from "../checks.js";
-import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "../definitions/api.js";
+import type { Objects, OpenOptions, Turn, WatchOptions } from "../definitions/api.js";
+import type { KindDefinition } from "../definitions/definition.js";
+import type { KindTables } from "../definitions/table-definition.js";
 import { hasCode, noted, ObjectError, OutcomeUnknown } from "../errors.js";
 import { checkRepeat, requestLine } from "../idempotency.js";
-import { decodeResult, Encoding, encodeResult, storedForm } from "../values/encoding.js";
+import { decodeResult, type Encoded, Encoding, encodeResult, storedForm } from "../values/encoding.js";
 import { Access } from "./access.js";
 import { countError } from "./block-ends.js";
 import type { OwnerContext } from "./context.js";
@@ -23,12 +25,14 @@ import type { MethodRun } from "./method-run.js";
 import type { TurnCounts } from "./metrics.js";
 import type { CachedObject, Row } from "./object.js";
 import { type View, watchStates } from "./watch.js";
+import { type LogNumbers, Writes } from "./writes.js";
 
 export const MAX_WAITING_TURNS = 1024;
 
 export class LocalKind<T> implements Objects<T> {
   readonly context: OwnerContext;
   readonly encoding: Encoding<T>;
+  readonly tables: KindTables;
   readonly turns: TurnCounts;
   readonly #blocks: Tally;
   readonly #membership: Membership;
@@ -37,7 +41,7 @@ export class LocalKind<T> implements Objects<T> {
   /** Whether setting an alarm gets a warning, as it does once for a kind without `onAlarm`. */
   #warnsOfAlarm: boolean;
 
-  constructor(context: OwnerContext, name: string, options: KindOptions<T>) {
+  constructor(context: OwnerContext, { name, options, tables }: KindDefinition<T>) {
     this.context = context;
     this.#membership = context.membership;
     this.#stall = context.stall;
@@ -45,6 +49,7 @@ export class LocalKind<T> implements Objects<T> {
     this.#warnsOfAlarm = options.onAlarm === undefined;
     this.encoding = new Encoding(options);
     this.encoding.sampleInitial();
+    this.tables = tables;
     this.turns = context.metrics.addKind(name);
     this.#blocks = context.figures.addTally(name, "open");
   }
@@ -148,6 +153,25 @@ export class LocalKind<T> implements Objects<T> {
     this.#warnsOfAlarm = false;
     const message = "a turn has set an alarm, but the kind has no onAlarm in this process, so it does not run here";
     this.context.logger.warn(`leasehold: ${this.#name} ${JSON.stringify(key)}: ${message}`);
+  }
+
+  /**
+   * Adds the derived rows of `state` to the writes of the turn that stores it. `logs` are those before that turn.
+   *
+   * Each function gets the state decoded anew. So it sees what a later fill of its table will, and can change nothing.
+   */
+  withDerivedRows(
+    writes: Writes | undefined,
+    key: string,
+    state: Encoded,
+    logs: LogNumbers | undefined,
+  ): Writes | undefined {
+    const { derived } = this.tables;
+    if (derived.length === 0) return writes;
+
+    const all = writes ?? new Writes(logs);
+    for (const table of derived) all.derive(table.name, table.rowsText(key, this.encoding.decode(state)));
+    return all;
   }
 
   /** Admits a run of a method, and returns its access. It returns nothing if the shard is not served here. */

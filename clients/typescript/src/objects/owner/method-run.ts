@@ -264,19 +264,21 @@ function notFound({ kind, key }: RunLine): Rejected {
  * The turn of `objects migrate`, which applies the kind's `migrate` to the state, and stores the result. It creates no
  * object.
  */
-function migrate({ object }: Access, { encoding }: LocalKind<unknown>, row: Row): Execution {
+function migrate({ object }: Access, kind: LocalKind<unknown>, row: Row): Execution {
+  const { encoding } = kind;
   // Decode first. That throws if the state is unreadable even after `migrate`, which the operator must learn.
   if (row.state) object.decode(encoding, row.state);
   const state = row.state && encoding.afterMigration(row.state);
+  const isWritten = state !== undefined && state !== row.state;
   // Every reader has applied `migrate` already, so none of them sees a change.
   const effect = {
     next: { ...row, state },
-    writes: undefined,
+    writes: isWritten ? kind.withDerivedRows(undefined, object.address.key, state, row.logs) : undefined,
     changesState: false,
     alarmAssigned: false,
     deletes: false,
   };
-  return { effect, verdict: returned(String(state !== row.state)) };
+  return { effect, verdict: returned(String(isWritten)) };
 }
 
 /** Says for each of `states` whether a migration would change it. It stores nothing. */

@@ -7,7 +7,7 @@
 
 import { Deferred } from "../../core/waiting.js";
 import type { WireInteger } from "../../core/wire.js";
-import { hasCode, OutcomeUnknown } from "../errors.js";
+import { hasCode, type ObjectError, OutcomeUnknown } from "../errors.js";
 import { type Encoded, type Encoding, stateIn } from "../values/encoding.js";
 import type { Address, Answers, Change, EntriesQuery, LocalQuestion, OperationLine } from "../wire.js";
 import type { Access } from "./access.js";
@@ -58,8 +58,8 @@ export class CachedObject {
   loading: Promise<Row> | undefined;
   /** Whether a turn has assigned to the alarm since `onAlarm` began. */
   alarmAssigned = false;
-  /** When the object's last request failed because the database was away. It is unset if that request did not. */
-  failedAt: number | undefined;
+  /** Set if the object's last request failed because the database or a table was unavailable: when, and with what. */
+  unavailable: { readonly at: number; readonly error: ObjectError } | undefined;
   /** The decoded state of `row` that watchers share, once one has asked for it. */
   shared: { readonly state: unknown } | undefined;
   // The cache uses these three fields for its list of objects to evict.
@@ -273,10 +273,11 @@ export class CachedObject {
     const { store, steadyClock } = this.shard.context;
     try {
       const answer = await store.ask(question);
-      this.failedAt = undefined;
+      this.unavailable = undefined;
       return answer;
     } catch (error) {
-      this.failedAt = hasCode(error, "STORE_UNAVAILABLE", "OUTCOME_UNKNOWN") ? steadyClock() : undefined;
+      const isUnavailable = hasCode(error, "STORE_UNAVAILABLE", "TABLE_UNAVAILABLE", "OUTCOME_UNKNOWN");
+      this.unavailable = isUnavailable ? { at: steadyClock(), error: error as ObjectError } : undefined;
       throw error;
     }
   }

@@ -1,7 +1,7 @@
 /** Builds verdicts, which tell the holder how a method or a task has ended: with an outcome, or with a refusal. */
 
 import { cutMessage, describe } from "../../core/errors.js";
-import { ObjectError, Rejected } from "../errors.js";
+import { ConstraintViolated, ObjectError, Rejected } from "../errors.js";
 import type { Refusal, Verdict } from "../wire.js";
 import { evidenceOf } from "./evidence.js";
 
@@ -30,6 +30,9 @@ export function thrown(error: unknown, { withEvidence = false } = {}): Verdict {
 }
 
 export function refusalFor(error: unknown): Refusal {
+  if (error instanceof ConstraintViolated) {
+    return { code: error.reason, message: messageOf(error), violation: error.violation };
+  }
   return { code: error instanceof ObjectError ? error.reason : "INVALID_STATE", message: messageOf(error) };
 }
 

@@ -1,12 +1,12 @@
 /**
- * Collects what a turn writes beside its state: entries, messages, timers, tasks and events.
+ * Collects what a turn writes beside its state: entries, messages, timers, tasks, events, and rows of tables.
  *
  * It enforces the limits of one commit as each write is made. The writes of turns that share a commit are merged.
  */
 
 import { markTooLarge } from "../../core/errors.js";
 import { ObjectError } from "../errors.js";
-import type { Change, Collection, EntryChanges, NewOutput, Position, Send } from "../wire.js";
+import type { Change, Collection, EntryChanges, NewOutput, Position, RowsStep, Send } from "../wire.js";
 
 export const MAX_ENTRY_CHANGES = 10_000;
 export const MAX_SENDS = 1000;
@@ -44,6 +44,12 @@ export class Writes {
   #outputs: NewOutput[] | undefined;
   /** The JSON text of each published event. Events never go to the holder. */
   #events: string[] | undefined;
+  /** The JSON text of each row that the turn has inserted, by the name of its table. */
+  #inserted: Map<string, string[]> | undefined;
+  /** The JSON text of all the object's rows after the turn, by the name of their derived table. */
+  #derived: Map<string, string> | undefined;
+  /** The rows of the later turns in the same commit. Each turn's stay apart, so that constraints judge each. */
+  #laterSteps: RowsStep[] | undefined;
   /** The value of `unannouncedParts`, once these are the writes of several turns. */
   #unannounced: Set<string> | undefined;
   #logs: LogNumbers | undefined;
@@ -81,15 +87,15 @@ export class Writes {
   }
 
   get isEmpty(): boolean {
-    return this.#entries === 0 && this.#sends === 0;
+    return this.#entries === 0 && this.#sends === 0 && !this.#inserted && !this.#derived && !this.#laterSteps;
   }
 
-  /** Only these have an effect if the object has no row. */
-  get hasMessagesOrEvents(): boolean {
-    return this.#events !== undefined || this.#unnamed.some((send) => !isTimer(send));
+  /** Only messages, events and inserted rows have an effect if the object has no row. */
+  get hasEffectWithoutRow(): boolean {
+    return this.#events !== undefined || this.#inserted !== undefined || this.#unnamed.some((send) => !isTimer(send));
   }
 
-  /** Whether these writes need the object to have a row. Entries and timers do, and messages do not. */
+  /** Whether these writes need the object to have a row. Entries and timers do. Messages and inserts do not. */
   get needsRow(): boolean {
     return this.#entries > 0 || this.#allSends().some(isTimer);
   }
@@ -143,6 +149,23 @@ export class Writes {
     this.#events.push(event);
   }
 
+  /** Adds the JSON text of one row. */
+  insert(table: string, row: string): void {
+    const rows = this.#inserted?.get(table) ?? [];
+    const punctuation = rows.length === 0 ? "[]" : ",";
+    this.#count({ bytes: sizeOf(row) + punctuation.length });
+    rows.push(row);
+    this.#inserted ??= new Map();
+    this.#inserted.set(table, rows);
+  }
+
+  /** Sets the JSON text of all the object's rows in a derived table. Call it once for each table. */
+  derive(table: string, rows: string): void {
+    this.#count({ bytes: sizeOf(rows) });
+    this.#derived ??= new Map();
+    this.#derived.set(table, rows);
+  }
+
   startWithOutput(task: Send, output: NewOutput): void {
     this.#check({ entries: ENTRIES_PER_OUTPUT });
     this.send({ ...task, id: output.id });
@@ -186,14 +209,24 @@ export class Writes {
     if (later.#outputs) this.#outputs = [...(this.#outputs ?? []), ...later.#outputs];
     if (later.#events) this.#events = [...(this.#events ?? []), ...later.#events];
 
+    const step = later.#ownStep();
+    if (step) {
+      this.#laterSteps ??= [];
+      this.#laterSteps.push(step);
+    }
+
     this.#logs = later.#logs;
     this.#count(later.#total);
   }
 
-  /** Adds these writes to a commit. If the object has no row after the commit, only the messages are kept. */
+  /** Adds these writes to a commit. If the object has no row after the commit, only messages and rows are kept. */
   addTo(change: Change, hasRow: boolean): void {
     const sends = hasRow ? this.#allSends() : this.#unnamed.filter((send) => !isTimer(send));
     if (sends.length > 0) change.sends = sends;
+
+    const step = this.#ownStep();
+    if (step) change.rows = [step, ...(this.#laterSteps ?? [])];
+    else if (this.#laterSteps) change.rows = this.#laterSteps;
     if (!hasRow) return;
 
     if (this.#cancelled) change.cancels = [...this.#cancelled];
@@ -210,6 +243,14 @@ export class Writes {
 
   get #total(): Amount {
     return { entries: this.#entries, sends: this.#sends, bytes: this.#bytes };
+  }
+
+  /** The rows of the turn for which these writes were made, if it has any. */
+  #ownStep(): RowsStep | undefined {
+    if (!this.#derived && !this.#inserted) return undefined;
+    const tables = [...(this.#derived ?? [])];
+    for (const [table, rows] of this.#inserted ?? []) tables.push([table, `[${rows.join(",")}]`]);
+    return Object.fromEntries(tables);
   }
 
   #allSends(): Send[] {
@@ -253,7 +294,7 @@ export class Writes {
   #exceededLimit({ entries = 0, sends = 0, bytes = 0 }: Amount): string | undefined {
     if (this.#entries + entries > MAX_ENTRY_CHANGES) return `${MAX_ENTRY_CHANGES} changes of entries`;
     if (this.#sends + sends > MAX_SENDS) return `${MAX_SENDS} messages, timers and cancellations`;
-    return this.#bytes + bytes > MAX_BYTES ? `${MAX_BYTES} bytes of entries and arguments` : undefined;
+    return this.#bytes + bytes > MAX_BYTES ? `${MAX_BYTES} bytes of entries, arguments and rows` : undefined;
   }
 }
 
