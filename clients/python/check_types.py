@@ -1,4 +1,4 @@
-"""What mypy says about a user's methods, tasks and live objects. `make lint` checks it; nothing runs it.
+"""What mypy says about a user's methods, tasks, tables and live objects. `make lint` checks it; nothing runs it.
 
 Each `type: ignore` marks a mistake that mypy must find. If mypy misses the mistake, it reports the ignore as unused,
 and the check fails.
@@ -7,7 +7,7 @@ and the check fails.
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, assert_type
+from typing import Any, Literal, assert_type
 
 import leasehold
 from leasehold import Connection, Cursor, Task, TaskDefinition, TaskFailure, TaskWithOutput, Turn
@@ -244,6 +244,29 @@ async def live_objects(socket: WebSocket, test: TestShards[None]) -> None:
     assert_type(await chats.use("lobby", Chat.count), int)
     assert_type(await test.connect(chats, "lobby", "ann").receive(), str | bytes)
     test.connect(chats, "lobby", 1)  # type: ignore[misc]
+
+
+lines = leasehold.Table("lines", Line)
+
+
+@rooms.table("topics", key="room")
+def topic(key: str, room: Room) -> Line | None:
+    return Line(room.topic)
+
+
+@users.table("topics", key="room")  # type: ignore[arg-type]
+def topic_of_another_kind(key: str, room: Room) -> list[Line]:
+    return []
+
+
+def rows_have_the_type_of_their_table(room: Turn[Room], error: leasehold.ConstraintViolated) -> None:
+    assert_type(lines, leasehold.Table[Line])
+    assert_type(topic("lobby", Room()), Line | None)
+    assert_type(leasehold.Kind("room", initial=Room, inserts=[lines]), leasehold.Kind[Room])
+    assert_type(error.sort, Literal["unique", "foreign_key", "check", "not_null", "exclusion"])
+    room.insert(lines, Line("hi"))
+    room.insert(lines, Room())  # type: ignore[misc]
+    room.insert("lines", Line("hi"))  # type: ignore[arg-type]
 
 
 def kinds_of_different_states_make_one_list() -> None:

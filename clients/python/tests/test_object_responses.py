@@ -14,7 +14,13 @@ from starlette.responses import JSONResponse
 from support import until
 from web import assert_failure, assert_unknown, calling
 
-STATUSES = {"OVERLOADED": 429, "STORE_UNAVAILABLE": 503, "VERSION_CONFLICT": 409, "INVALID_STATE": 500}
+STATUSES = {
+    "OVERLOADED": 429,
+    "STORE_UNAVAILABLE": 503,
+    "TABLE_UNAVAILABLE": 503,
+    "VERSION_CONFLICT": 409,
+    "INVALID_STATE": 500,
+}
 
 
 def application(shop, layout="added"):

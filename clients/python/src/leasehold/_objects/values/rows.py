@@ -57,10 +57,10 @@ class RowType:
         cells = []
         for name, column in self._columns.items():
             try:
-                cells.append(converted(cell_of, converted(getattr, row, name)))
+                cells.append(converted(_cell_text, row, name))
             except BadValue as error:
                 raise error.within(f".{column}") from error.__cause__
-        return converted(_encode, cells)
+        return f"[{','.join(cells)}]"
 
     def _refuse_other_fields(self, row: object) -> None:
         record = self._record
@@ -70,6 +70,10 @@ class RowType:
         if record.has_new_attributes(row):
             rebuilt = record.build(self.cls, {name: getattr(row, name) for name in record.fields})
             record.check_attributes(row, SimpleNamespace() if rebuilt is None else rebuilt)
+
+
+def _cell_text(row: object, name: str) -> str:
+    return _encode(cell_of(getattr(row, name)))
 
 
 def cell_of(value: object) -> object:
