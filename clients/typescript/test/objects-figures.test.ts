@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ObjectError, Rejected } from "leasehold";
+import { ConstraintViolated, ObjectError, Rejected } from "leasehold";
 import { scripted } from "./scripted-runs.js";
 import { mockIntervals } from "./support.js";
 
@@ -21,6 +21,7 @@ test("V8: blocks are reported together, and an error on purpose or a cancel is n
   ];
   const rejections = [
     new Rejected("no"),
+    new ConstraintViolated("taken", { table: "public.members", constraint: "one_email", sort: "unique" }),
     withFields({ statusCode: 409 }),
     withFields({ digest: "NEXT_REDIRECT;replace;/login;307;" }),
     new Response(null, { status: 404 }),
@@ -35,7 +36,7 @@ test("V8: blocks are reported together, and an error on purpose or a cancel is n
 
   tick(1000);
   const [{ errors, ...counts }] = (await expect("figures")).ends;
-  assert.deepEqual(counts, { kind: "counter", step: "open", succeeded: 1, rejected: 4, failed: 6 });
+  assert.deepEqual(counts, { kind: "counter", step: "open", succeeded: 1, rejected: 5, failed: 6 });
   assert.deepEqual([errors.length, errors[0].key, errors[0].error], [5, "a", "TypeError: no title"]);
   assert.match(errors[0].traceback, /objects-figures\.test/);
 

@@ -63,6 +63,12 @@ const rooms = new Kind("room", { initial: () => 0, onAlarm: fault });
 const edit = rooms.method("edit", async () => void (await fault()));
 rooms.method("count", (turn) => turn.state++);
 rooms.task("render", {}, async () => void (await fault()));
+/** The state whose rows have the fault. */
+const UNLUCKY = 13;
+rooms.table("seats", { key: "room", columns: {} }, (_, state) => {
+  if (state === UNLUCKY) fault();
+  return null;
+});
 const live = rooms.live({
   load(_, instance) {
     instance.onEnd(faultIn("clean-up"));
@@ -70,7 +76,10 @@ const live = rooms.live({
     return faultIn("load")();
   },
   reload: faultIn("reload"),
-  save: faultIn("save"),
+  save(turn) {
+    if (place === "save's rows") turn.state = UNLUCKY;
+    return faultIn("save")();
+  },
   connect: faultIn("connect"),
   message: faultIn("message"),
   disconnect: faultIn("disconnect"),
@@ -105,6 +114,8 @@ const PLACES: Record<string, () => unknown> = {
   open: () => rooms.open("a", fault),
   use: () => live.use("a", fault),
   save: () => live.use("a", (_, it) => it.changed()),
+  "block's rows": () => rooms.open("a", (turn) => (turn.state += UNLUCKY)),
+  "save's rows": () => live.use("a", (_, it) => it.changed()),
   event: () => live.use("a", () => {}).then(() => rooms.open("a", (turn) => turn.publish(1))),
   reload: () => live.use("a", () => {}).then(() => rooms.open("a", (turn) => turn.state++)),
   "clean-up": endInstance,

@@ -51,6 +51,7 @@ export async function watched(t: TestContext, fault: string, setup: Setup = {}) 
   const descriptor = openSync(file === "missing" ? `${path}.other` : path, "w+");
   writeSync(descriptor, Buffer.alloc(FILE_BYTES));
   holder.ignored.delete("figures");
+  holder.greeting.features = ["tables"];
   holder.greeting.running_file = file !== "unknown" || undefined;
 
   const child = spawn(process.execPath, [...flags, program, holder.path, fault]);
@@ -104,6 +105,7 @@ export async function watched(t: TestContext, fault: string, setup: Setup = {}) 
       "stored message": { ...run, message: true },
       "background call": { ...run, background: true },
       alarm: { type: "alarm", ...ROOM, alarm: 5 },
+      derive: { type: "derive", run: 1, kind: "room", table: "seats", objects: [{ key: "a", json: "13" }] },
       task: { type: "attempt", attempt: 1, ...ROOM, task: "render", args: "[]", id: "1", count: 1 },
     };
     if (lines[place]) send(lines[place]);

@@ -322,9 +322,12 @@ export class Saver {
 
     try {
       this.document?.writer?.save(draft.log(UPDATES_LOG), instance.isRunning);
-      const result = instance.runAs("save", () => inBlock(instance.held, () => settings.save?.(draft, instance.model)));
-      if (isThenable(result)) throw new TypeError("it returned a promise, but must be synchronous");
-      return draft.finish();
+      // `finish` belongs to the step, because it runs the functions of derived tables.
+      return instance.runAs("save", () => {
+        const result = inBlock(instance.held, () => settings.save?.(draft, instance.model));
+        if (isThenable(result)) throw new TypeError("it returned a promise, but must be synchronous");
+        return draft.finish();
+      });
     } catch (thrown) {
       draft.close();
       const error = readable(thrown);

@@ -92,7 +92,10 @@ export class LocalKind<T> implements Objects<T> {
       const value = running instanceof Promise ? await access.wait(running) : running;
 
       while (this.#stall.mustWait()) await this.#stall.decided;
-      return succeeded(tally, await this.#commit(access, row, draft.finish(), value, idempotencyKey));
+      // The functions of derived tables run in `finish`, so the watch must be able to name them.
+      const effect =
+        this.tables.derived.length > 0 ? this.context.watch.run(code, () => begun.finish()) : begun.finish();
+      return succeeded(tally, await this.#commit(access, row, effect, value, idempotencyKey));
     } catch (error) {
       this.turns[call ? "failed" : "refused"]++;
       if (tally) countError(tally, key, error);

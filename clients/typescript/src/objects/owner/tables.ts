@@ -85,7 +85,8 @@ export class Tables {
       const job = scheduler.job(`table ${line.table} of ${line.kind}`);
       await job.admission();
       while (heartbeat.mustWait()) await heartbeat.answered;
-      job.run(false, () => derivation.goOn(performance.now() + JOB_MS));
+      if (this.#open.has(line)) job.run(false, () => derivation.goOn(performance.now() + JOB_MS));
+      job.end();
     }
     return derivation.results;
   }
