@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from carts import fails, idle, started
-from leasehold import ConstraintViolated, Kind, LeaseholdError, Shards, Table, Turn
+from carts import idle, started
+from leasehold import ConstraintViolated, Kind, LeaseholdError, Shards, Table, TableUnavailable, Turn
 from leasehold._core.watch.work import current_work
 from leasehold._objects.owner import access, rows
 from support import GREETING, PATIENCE_S, ScriptedHolder, join, joined, scripted, until
@@ -204,7 +204,7 @@ async def x4_turns_that_waited_long_behind_an_unavailable_table_fail_without_a_w
         monkeypatch.setattr(access, "now", lambda real=access.now: real() + 600)
         refuse(holder, commit, "TABLE_UNAVAILABLE")
         for turn in (first, queued):
-            with fails("TABLE_UNAVAILABLE", "table names"):
+            with pytest.raises(TableUnavailable, match="table names"):
                 await turn
 
         later = asyncio.create_task(block())

@@ -50,6 +50,7 @@ from ._objects.errors import (
     ObjectError,
     OutcomeUnknown,
     Rejected,
+    TableUnavailable,
 )
 from ._objects.live.connection import Connection
 from ._objects.live.handle import LiveObjects
@@ -114,6 +115,7 @@ __all__ = [
     "Shards",
     "Socket",
     "Table",
+    "TableUnavailable",
     "Task",
     "TaskDefinition",
     "TaskFailure",

@@ -123,6 +123,13 @@ class NotFound(NotRun):
     """The object of a method with `must_exist` has no row, or an output does not exist. The HTTP response is a 404."""
 
 
+class TableUnavailable(NotRun):
+    """One of your own tables is missing, locked or slow, lacks a column or a grant, or its trigger has raised.
+
+    Nothing was stored. The HTTP response is a 503, and omits the text that names the table.
+    """
+
+
 class ConstraintViolated(ObjectError):
     """A constraint of the database has refused a turn, and nothing of that turn was stored.
 
@@ -259,6 +266,8 @@ def remote_error(answer: Message) -> ObjectError:
         return AttemptEnded(code, message)
     if code == "NOT_FOUND":
         return NotFound(code, message, "the output does not exist")
+    if code == "TABLE_UNAVAILABLE":
+        return TableUnavailable(code, message)
     if code in LOST_CURSOR:
         return CursorLost(code, message)
     if answer.get("held"):
@@ -271,6 +280,8 @@ def object_error(answer: Message, message: str) -> ObjectError:
     code = answer["code"]
     if code == "OUTCOME_UNKNOWN":
         return OutcomeUnknown(code, message)
+    if code == "TABLE_UNAVAILABLE":
+        return TableUnavailable(code, message)
     if code == "CONSTRAINT_VIOLATED":
         return constraint_violated(message, answer["violation"])
     return ObjectError(code, message, _detail(code, message), too_large=answer.get("too_large", False))

@@ -19,7 +19,7 @@ from ..._core.clock import now
 from ..._core.interface import HeldShard
 from ..._core.stopwatch import held_back
 from ..definitions.definition import Definition
-from ..errors import ObjectError, object_error
+from ..errors import ObjectError, TableUnavailable, object_error
 from ..scheduler import Job
 from .cache import NO_LOGS
 from .change import Change
@@ -213,7 +213,7 @@ class Access:
         cached = self.cached
         why = f"the turn has waited for {cached.failed_at - self._arrived:.1f} s; it has not run, so try again"
         if cached.table_failure is not None:
-            return ObjectError("TABLE_UNAVAILABLE", f"{cached.table_failure}; {why}")
+            return TableUnavailable("TABLE_UNAVAILABLE", f"{cached.table_failure}; {why}")
         return ObjectError("STORE_UNAVAILABLE", f"{cached}: the database is away, and {why}")
 
     def _log_if_long(self) -> None:
