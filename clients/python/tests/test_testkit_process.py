@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -117,9 +118,23 @@ async def a_child_that_dies_fails_its_test_and_the_next_test_gets_another():
 
 
 @pytest.mark.usefixtures("own_child")
+@pytest.mark.parametrize("size", [0, 10_000_000], ids=["reading", "writing"])
+async def a_child_that_does_not_answer_is_killed_and_the_next_test_gets_another(monkeypatch, size):
+    with monkeypatch.context() as impatient:
+        impatient.setattr(process, "ANSWER_WITHIN_S", 0.1)
+        frozen = process.shared_process()
+        frozen._child.send_signal(signal.SIGSTOP)
+        with pytest.raises(LeaseholdError, match="testkit` has not answered for 0.1 s, and was killed"):
+            frozen.exchange({"cluster": 1, "lines": " " * size})
+
+    assert frozen._child.returncode == -signal.SIGKILL
+    assert await count_to(1) == 1
+
+
+@pytest.mark.usefixtures("own_child")
 async def an_interrupted_request_leaves_no_response_for_the_next_test(monkeypatch):
     def interrupt(line: bytes) -> None:
-        child._input.write(line)
+        child._socket.sendall(line)
         raise KeyboardInterrupt
 
     child = process.shared_process()

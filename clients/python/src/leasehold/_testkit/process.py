@@ -7,6 +7,7 @@ processes are scheduled.
 import atexit
 import json
 import os
+import socket
 import subprocess
 import threading
 from collections import deque
@@ -17,6 +18,8 @@ from .._core.process import find_executor
 from .._objects.values.json import from_json
 
 READ_BYTES = 64 * 1024
+# A request waits for no timer, so a child that is silent for this long hangs.
+ANSWER_WITHIN_S = 60
 
 
 class SharedProcess:
@@ -24,17 +27,20 @@ class SharedProcess:
 
     def __init__(self) -> None:
         self._program = find_executor()
+        # Unlike a pipe, a socket has a timeout.
+        self._socket, childs_end = socket.socketpair()
+        self._socket.settimeout(ANSWER_WITHIN_S)
         try:
             # In a session of its own, it survives a Ctrl-C in a debugger. It ends when its input does.
             self._child = subprocess.Popen(
-                [self._program, "testkit"], bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
+                [self._program, "testkit"], stdin=childs_end.fileno(), stdout=childs_end.fileno(), start_new_session=True
             )
         except OSError as error:
+            self._socket.close()
             raise LeaseholdError("FAILED", f"cannot start {self._program}: {error}") from error
+        finally:
+            childs_end.close()
 
-        assert self._child.stdin is not None and self._child.stdout is not None
-        self._input = self._child.stdin
-        self._output = self._child.stdout
         self._lock = threading.Lock()
         self._has_answered = False
         # Why no more requests can be made.
@@ -44,15 +50,17 @@ class SharedProcess:
         atexit.register(self.end, "this process is exiting")
 
     def exchange(self, request: Message) -> Message:
-        """Blocks until the response has come. Raises `LeaseholdError` if the child has ended."""
+        """Blocks until the response has come. Raises `LeaseholdError` if the child has ended, or does not answer."""
         with self._lock:
             if self.why_ended is None:
                 closed = [self.closed.popleft() for _ in range(len(self.closed))]
                 line = json.dumps(request | {"closed": closed}) + "\n"
                 try:
                     response = self._round_trip(line.encode())
-                except (BrokenPipeError, EOFError):
+                except (ConnectionError, EOFError):
                     self.end(self._describe_exit())
+                except TimeoutError:
+                    self.end(f"`{self._program} testkit` has not answered for {ANSWER_WITHIN_S} s, and was killed")
                 except BaseException:
                     # The next request would get the response to this one.
                     self.end("a request to the testkit's holder was interrupted")
@@ -63,13 +71,11 @@ class SharedProcess:
         raise LeaseholdError("FAILED", str(self.why_ended))
 
     def _round_trip(self, line: bytes) -> Message:
-        unsent = memoryview(line)
-        while unsent:
-            unsent = unsent[self._input.write(unsent) :]
+        self._socket.sendall(line)
 
         received = bytearray()
         while not received.endswith(b"\n"):
-            part = self._output.read(READ_BYTES)
+            part = self._socket.recv(READ_BYTES)
             if not part:
                 raise EOFError
             received += part
@@ -85,8 +91,7 @@ class SharedProcess:
     def end(self, why: str) -> None:
         if self.why_ended is None:
             self.why_ended = why
-            self._input.close()
-            self._output.close()
+            self._socket.close()
             self._child.kill()
             self._child.wait()
 
