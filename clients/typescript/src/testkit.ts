@@ -25,6 +25,7 @@ import { checkCacheOptions, checkHandler, type JoinOptions } from "./options.js"
 import { pretending } from "./pretending.js";
 import type { Shards } from "./shards.js";
 import { MemoryClient, type TestClient } from "./testkit/client.js";
+import { refuseFakes } from "./testkit/fakes.js";
 import { TestHolder } from "./testkit/holder.js";
 import type { KeptMessage } from "./testkit/protocol.js";
 import { type TestQuota, TestQuotas } from "./testkit/quotas.js";
@@ -56,8 +57,6 @@ export interface TestOptions extends CacheOptions {
   strict?: boolean;
   /** Can only be `true`, as in `join`. */
   strictIdempotency?: boolean;
-  /** Changes nothing: this testkit always has the timing of production, and its clock stops at each alarm. */
-  exactTime?: boolean;
 }
 
 /** The options of {@link TestShards.advance} and {@link TestShards.deliver}. */
@@ -107,15 +106,15 @@ export class TestShards<State = undefined> {
    * `join`. Without `kinds`, the first use of an object throws this.
    */
   constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
-    const { graceMs = 10_000, timeoutMs = 60_000, logger = console, exactTime = true, ddl } = options;
+    const { graceMs = 10_000, timeoutMs = 60_000, logger = console, ddl } = options;
     checkStrict({ strict: options.strict, strictIdempotency: options.strictIdempotency });
-    if (typeof exactTime !== "boolean") throw new TypeError("exactTime: expected true or false");
     if (ddl !== undefined && typeof ddl !== "string") throw new TypeError("ddl: expected a string of SQL");
     checkHandler(handler);
     checkCacheOptions(options);
     if (!Number.isInteger(shardCount) || shardCount < 1 || shardCount > 65_536) {
       throw new RangeError(`shardCount: ${shardCount} is not accepted; expected 1 to 65536`);
     }
+    refuseFakes();
 
     const now = (): number => this.#holder.link.nowMs;
     const objects = { ...options, wallClock: now, steadyClock: now };
@@ -344,6 +343,7 @@ export class TestShards<State = undefined> {
     ...value: undefined extends Value ? [(Value | PromiseLike<Value>)?] : [Value | PromiseLike<Value>]
   ): TestClient {
     if (typeof live?.accept !== "function") throw new TypeError("live: expected what kind.live returns");
+    refuseFakes();
     const accept = (socket: LiveSocket) => (live as LiveObjects<Model>).accept(key, socket, value[0]);
     return new MemoryClient(accept, this.#timeoutMs);
   }
@@ -384,6 +384,7 @@ export class TestShards<State = undefined> {
 
   /** Waits until the executor's claim shows that it has applied every answer so far, and `isDone` is true. */
   async #until(what: string, isDone: () => boolean): Promise<void> {
+    refuseFakes();
     const answers = this.#answers;
     const deadline = bootClock() + this.#graceMs + this.#timeoutMs;
     while (this.#claim.seen < answers || !isDone()) {
@@ -474,11 +475,10 @@ export interface TestApplication<App> {
  * @param start Starts the application. It must join or connect once before it returns.
  * @param options.shardCount How many shards the cluster has. Default: the option of `join`, or 16.
  * @param options.ddl Creates the service's own tables, as in {@link TestOptions}.
- * @param options.exactTime Changes nothing, as in {@link TestOptions}.
  */
 export async function withoutManager<App>(
   start: () => Awaitable<App>,
-  options: { shardCount?: number; ddl?: string; exactTime?: boolean } = {},
+  options: { shardCount?: number; ddl?: string } = {},
 ): Promise<TestApplication<App>> {
   if (pretending.join) throw new Error("withoutManager is starting another application; await that first");
 
@@ -486,11 +486,7 @@ export async function withoutManager<App>(
   pretending.join = async <State>(given: JoinOptions<State>): Promise<Shards<State>> => {
     if (joined) throw new Error("the application joins twice, and withoutManager has one pretend executor");
     const shardCount = options.shardCount ?? given.shardCount;
-    const test = new TestShards(given.handler, shardCount, {
-      ...given,
-      ddl: options.ddl,
-      exactTime: options.exactTime,
-    });
+    const test = new TestShards(given.handler, shardCount, { ...given, ddl: options.ddl });
     joined = { test, loaded: test.assignAll() };
     await joined.loaded;
     return test.shards;

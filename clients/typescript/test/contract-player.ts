@@ -125,11 +125,7 @@ export class Player {
   static async start(t: TestContext, { on_alarm, live, pace, tables }: Json, isLive: boolean): Promise<Player> {
     const boxes = new Boxes(on_alarm, tables);
     const rooms = isLive || pace !== undefined ? new Rooms(t, boxes, live) : undefined;
-    const kit = await running([boxes.kind], {
-      exactTime: true,
-      ddl: tables && DDL,
-      ...(rooms && { graceMs: GRACE_MS }),
-    });
+    const kit = await running([boxes.kind], { ddl: tables && DDL, ...(rooms && { graceMs: GRACE_MS }) });
     boxes.start = boxes.kind.now().getTime();
     return new Player(kit, boxes, rooms, pace);
   }

@@ -13,7 +13,7 @@ async function messageOf(error: Error): Promise<string> {
   });
   const pay = orders.task("pay", { tries: 1, onFailure }, () => Promise.reject(error));
   const buy = orders.method("buy", (order) => pay.start(order));
-  const cluster = new TestShards(undefined, 1, { kinds: [orders], exactTime: true });
+  const cluster = new TestShards(undefined, 1, { kinds: [orders] });
   try {
     await cluster.assignAll();
     await buy.call("a");

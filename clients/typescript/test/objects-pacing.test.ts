@@ -66,7 +66,7 @@ for (const form of ["task", "message", "alarm"]) {
       const echo = kind.method("echo", (_, item: number) => item);
       const method = kind.method("method", async () => await work());
       const task = kind.task("task", { tries: 1 }, (it) => work((item) => it.call(echo, item)));
-      const cluster = new TestShards(undefined, 1, { kinds: [kind], exactTime: true });
+      const cluster = new TestShards(undefined, 1, { kinds: [kind] });
       await cluster.assignAll();
       for (let reader = 0; reader < READERS; reader++) {
         await kind.open(String(reader), (turn) => {
@@ -89,7 +89,7 @@ test("J12: in the testkit, a timeout pauses for a quota, and a spent budget uses
     events.push("asks");
     (await cluster.shards.quotas.reserve("budget")).release();
   });
-  const cluster = new TestShards(undefined, 1, { kinds: [kind], exactTime: true, logger: recorder().logger });
+  const cluster = new TestShards(undefined, 1, { kinds: [kind], logger: recorder().logger });
   await cluster.assignAll();
   cluster.defineQuota("budget", { capacity: 1 });
   const all = await cluster.shards.quotas.reserve("budget");

@@ -83,6 +83,18 @@ test("testkits share one holder; if it dies their calls and steps fail, and the 
   await run(program, { LEASEHOLD_EXECUTOR: executor(t, `echo $$ >>"$0.pids"; exec "${EXECUTOR}" "$@"`) });
 });
 
+test("a holder that does not answer is killed, also behind a wrapper, and while a request is written", async (t) => {
+  const program = `
+    const { HolderProcess } = await import("#internal/testkit/process");
+    for (const size of [0, 10_000_000]) {
+      const holder = new HolderProcess({}, 100);
+      const killed = { code: "FAILED", message: /has not answered for 100 ms, and was killed/ };
+      assert.throws(() => holder.ask({ cluster: 1, uptime_ms: 0, lines: " ".repeat(size) }), killed);
+    }
+  `;
+  await run(program, { LEASEHOLD_EXECUTOR: executor(t, "sleep 600; exit") });
+});
+
 test("a waiting call keeps the process alive, a watcher does not, and no file is left", async (t) => {
   const program = `
     const { test, kind, add } = await counter();
@@ -129,5 +141,55 @@ test("calls and steps work while the timers and the date are faked", async () =>
     await test.advance(3_600_000);
     test.failNextCommit({ stored: false });
     assert.equal(await add.call("a"), 2);
+  `);
+});
+
+test("jobs go on after their pause, and a step that waits in vain gives up, while the timers are faked", async () => {
+  await run(`
+    const { mock } = await import("node:test");
+    mock.timers.enable({ apis: ["setTimeout", "setInterval"] });
+    const kind = new Kind("busy", { initial: () => 0 });
+    const block = kind.method("block", () => void Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 30));
+    const spread = kind.method("spread", (busy) => {
+      for (const key of ["a", "b", "c", "d"]) busy.send(block, key);
+    });
+    const test = new TestShards(undefined, 1, { kinds: [kind] });
+    await test.assignAll();
+
+    await spread.call("a");
+    await Promise.all([test.deliver(), block.call("e")]);
+    await test.shards.leave();
+
+    const handler = { onAssigned: () => new Promise(() => {}), onLost() {} };
+    const stuck = new TestShards(handler, 1, { graceMs: 100, timeoutMs: 100 });
+    await assert.rejects(stuck.assign(0), /gave up waiting for shard 0 to load/);
+  `);
+});
+
+test("a fake with which the testkit would hang fails each call and step at once, and is named", async () => {
+  await run(`
+    const { mock } = await import("node:test");
+    const { test, kind, add } = await counter();
+    const live = kind.live({});
+    const faked = (name) => ({ code: "FAILED", message: new RegExp(name + " is faked.* Fake only setTimeout") });
+
+    mock.timers.enable();
+    assert.throws(() => new TestShards(), faked("setImmediate"));
+    assert.throws(() => test.connect(live, "a"), faked("setImmediate"));
+    await assert.rejects(add.call("a"), faked("setImmediate"));
+    await assert.rejects(test.advance(1), faked("setImmediate"));
+    mock.timers.reset();
+
+    // This is how Jest, Vitest and Sinon mark their fakes.
+    for (const [name, fake] of Object.entries({ nextTick: process.nextTick, queueMicrotask, performance })) {
+      fake.clock = {};
+      await assert.rejects(test.deliver(), faked(name));
+      delete fake.clock;
+    }
+    assert.equal(await add.call("a"), 1);
+
+    mock.timers.enable();
+    await assert.rejects(test.revoke(0), faked("setImmediate"));
+    await assert.rejects(test.shards.leave(), faked("setImmediate"));
   `);
 });

@@ -17,21 +17,19 @@ async function waitingTask(actions: unknown[], options: TestOptions = {}) {
   return { boxes, cluster };
 }
 
-test("M13: with or without exactTime, an alarm runs by itself, and a message pauses after a lost commit", async () => {
-  for (const exactTime of [undefined, true]) {
-    const boxes = new Boxes([["mark", "alarm"]]);
-    const options = { name: "a", store: "sqlite:unused", kinds: [boxes.kind] };
-    const { test: cluster } = await withoutManager(() => join("m.invalid:1", options), { exactTime });
-    await boxes.open("a", [["send", "b", [["note", 1]], { after: 1 }]]);
-    cluster.failNextCommit({ stored: false });
-    await cluster.advance(1);
-    await boxes.open("a", [["alarm", 0]]);
-    await until(() => boxes.marks.length);
-    assert.deepEqual([boxes.marks, await boxes.kind.read("b")], [["alarm"], []]);
+test("M13: an alarm runs by itself, and a message pauses after a lost commit", async () => {
+  const boxes = new Boxes([["mark", "alarm"]]);
+  const options = { name: "a", store: "sqlite:unused", kinds: [boxes.kind] };
+  const { test: cluster } = await withoutManager(() => join("m.invalid:1", options));
+  await boxes.open("a", [["send", "b", [["note", 1]], { after: 1 }]]);
+  cluster.failNextCommit({ stored: false });
+  await cluster.advance(1);
+  await boxes.open("a", [["alarm", 0]]);
+  await until(() => boxes.marks.length);
+  assert.deepEqual([boxes.marks, await boxes.kind.read("b")], [["alarm"], []]);
 
-    await cluster.advance(1000);
-    assert.deepEqual(await boxes.kind.read("b"), [1]);
-  }
+  await cluster.advance(1000);
+  assert.deepEqual(await boxes.kind.read("b"), [1]);
 });
 
 test("J8: a step that waits in vain names the task", async () => {

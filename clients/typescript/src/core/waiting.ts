@@ -1,6 +1,8 @@
 /** Small tools for promises, signals and work that waits. */
 
 import { setMaxListeners } from "node:events";
+// A test may fake the globals, and the testkit's waits must still end.
+import { clearTimeout, setTimeout } from "node:timers";
 
 /** The longest delay that `setTimeout` takes. */
 export const MAX_DELAY_MS = 2 ** 31 - 1;

@@ -4,6 +4,7 @@ import { setImmediate as nextIteration } from "node:timers/promises";
 import { LeaseholdError, type LeaseOver } from "../core/errors.js";
 import type { HeldShard } from "../core/interface.js";
 import { MAX_DELAY_MS } from "../core/waiting.js";
+import { refuseFakes } from "./fakes.js";
 import { type LinkSetup, TestLink } from "./link.js";
 import type { KeptMessage, Stage } from "./protocol.js";
 
@@ -79,6 +80,7 @@ export class TestHolder {
 
   /** Returns the name of the work that is unfinished at the timeout, if any. */
   async #runDue(ms: number | undefined, { waitForTasks, timeoutMs }: Patience): Promise<string | undefined> {
+    refuseFakes();
     const { link } = this;
     const { cache, scheduler, stopwatches } = this.#setup.objects;
     const untilMs = ms === undefined ? undefined : link.nowMs + ms;

@@ -20,6 +20,7 @@ import { decode } from "../core/wire.js";
 import { stringify } from "../objects/channel.js";
 import type { ObjectsLayer } from "../objects/layer.js";
 import type { Outgoing } from "../objects/wire.js";
+import { refuseFakes } from "./fakes.js";
 import { HolderProcess } from "./process.js";
 import type { ClusterOptions, Command, Request, Response } from "./protocol.js";
 
@@ -103,6 +104,8 @@ export class TestLink {
   write(line: Outgoing): boolean {
     // Here the timeouts of tasks go by the clock that the test moves.
     if (line.type === "time_used") return true;
+    // Only a line with a timeout has a caller, who would wait for a method.
+    if ("timeout_ms" in line) refuseFakes();
 
     this.open();
     this.#unsent += `${stringify(line)}\n`;

@@ -14,7 +14,10 @@ import { describe, LeaseholdError } from "../core/errors.js";
 import { encode } from "../core/wire.js";
 import type { Request, Response } from "./protocol.js";
 import { keepLongIntegers } from "./sql.js";
+import { Watchdog } from "./watchdog.js";
 
+/** A request waits for no timer, so a holder that needs this long hangs. */
+const ANSWER_WITHIN_MS = 60_000;
 const NEWLINE = 10;
 const CHUNK_BYTES = 64 * 1024;
 
@@ -26,6 +29,8 @@ export class HolderProcess {
   readonly #program: string;
   readonly #requests: number;
   readonly #responses: number;
+  readonly #timeoutMs: number;
+  readonly #watchdog: Watchdog;
   readonly #chunk = Buffer.alloc(CHUNK_BYTES);
   #hasAnswered = false;
   /** Why no further request can be made. */
@@ -37,8 +42,9 @@ export class HolderProcess {
     return shared;
   }
 
-  private constructor(installation: Installation) {
+  constructor(installation: Installation, timeoutMs = ANSWER_WITHIN_MS) {
     this.#program = executorProgram(installation);
+    this.#timeoutMs = timeoutMs;
     const input = openPipe();
     const output = openPipe();
     this.#requests = input.writer;
@@ -52,11 +58,14 @@ export class HolderProcess {
     child.unref();
     closeSync(input.reader);
     closeSync(output.writer);
-    if (child.pid !== undefined) return;
 
-    // The event would report the same failure, but only after this has thrown.
-    child.once("error", () => {});
-    this.#end(cannotStart(this.#program, "it is missing or not executable", installation));
+    if (child.pid === undefined) {
+      // The event would report the same failure, but only after this has thrown.
+      child.once("error", () => {});
+      this.#closePipes();
+      throw cannotStart(this.#program, "it is missing or not executable", installation);
+    }
+    this.#watchdog = new Watchdog(child.pid, timeoutMs);
   }
 
   ask(request: Request): Response {
@@ -64,21 +73,34 @@ export class HolderProcess {
     const line = `${encode({ ...request, closed: this.closed.splice(0) })}\n`;
 
     try {
-      writeFileSync(this.#requests, line);
-      const text = this.#readLine();
+      const text = this.#watchdog.watch(() => this.#roundTrip(line));
       const response: Response = JSON.parse(request.command?.type === "sql" ? keepLongIntegers(text) : text);
       this.#hasAnswered = true;
       return response;
     } catch (error) {
-      if (this.#hasAnswered) {
-        this.#end(
-          new LeaseholdError("FAILED", `${this.#program}, the testkit's holder, has ended: ${describe(error)}`),
-        );
-      }
-      const advice = "The testkit needs a shard-executor of the same release as this package";
-      const message = `${this.#program} does not run the command testkit: ${describe(error)}. ${advice}`;
-      this.#end(new LeaseholdError("UNSUPPORTED_VERSION", message));
+      this.#failure = this.#explain(error);
+      this.#watchdog.stop();
+      this.#closePipes();
+      throw this.#failure;
     }
+  }
+
+  #roundTrip(line: string): string {
+    writeFileSync(this.#requests, line);
+    return this.#readLine();
+  }
+
+  /** Says why a request has failed with `error`. */
+  #explain(error: unknown): LeaseholdError {
+    const holder = `${this.#program}, the testkit's holder,`;
+    if (this.#watchdog.hasKilled) {
+      return new LeaseholdError("FAILED", `${holder} has not answered for ${this.#timeoutMs} ms, and was killed`);
+    }
+    if (this.#hasAnswered) return new LeaseholdError("FAILED", `${holder} has ended: ${describe(error)}`);
+
+    const advice = "The testkit needs a shard-executor of the same release as this package";
+    const message = `${this.#program} does not run the command testkit: ${describe(error)}. ${advice}`;
+    return new LeaseholdError("UNSUPPORTED_VERSION", message);
   }
 
   /** The holder writes nothing behind a response, so the line ends where a chunk does. */
@@ -92,11 +114,9 @@ export class HolderProcess {
     }
   }
 
-  #end(failure: LeaseholdError): never {
-    this.#failure = failure;
+  #closePipes(): void {
     closeSync(this.#requests);
     closeSync(this.#responses);
-    throw failure;
   }
 }
 

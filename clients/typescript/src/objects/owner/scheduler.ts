@@ -9,6 +9,8 @@
  * begins no more jobs. So its jobs begin no faster than the event loop could finish them.
  */
 
+// A test may fake the globals, and jobs must still go on after a pause.
+import { clearTimeout, setTimeout } from "node:timers";
 import { callerCount, unscoped } from "../../core/scope.js";
 import { Meter } from "./meter.js";
 
