@@ -42,7 +42,7 @@ export class Access {
   #onTurn: (() => void) | undefined;
   /** Whether the present turn has been logged as too long. */
   #isLogged = false;
-  /** When the access joined the queue. */
+  /** When the access joined the queue. Like the store's timeout, this goes by real time, also in a testkit. */
   #arrived = 0;
 
   /** `end` must follow. */
@@ -125,7 +125,7 @@ export class Access {
   /** Waits for the object's turn, and for its row. */
   takeTurn(): Row | Promise<Row> {
     const waiting = this.#joinQueue();
-    if (waiting === undefined) return this.#begin(this.#arrived);
+    if (waiting === undefined) return this.#begin();
     return waiting.then(() => this.rowAfterWaiting());
   }
 
@@ -141,7 +141,7 @@ export class Access {
    */
   rowAfterWaiting(): Row | Promise<Row> {
     this.#failIfUnavailable(this.#arrived);
-    return this.#begin(this.object.shard.context.steadyClock());
+    return this.#begin();
   }
 
   /** Passes the turn on, or leaves the queue. */
@@ -175,9 +175,9 @@ export class Access {
 
   /** Joins the queue for the object's turn, and waits for the turn. Returns nothing if the turn is free. */
   #joinQueue(): Promise<void> | undefined {
-    const { queue, shard } = this.object;
+    const { queue } = this.object;
     const [first] = queue;
-    this.#arrived = shard.context.steadyClock();
+    this.#arrived = performance.now();
     if (first) first.#logIfLong();
     const turn = this.#join(queue);
     return turn === undefined ? undefined : this.wait(turn);
@@ -229,9 +229,9 @@ export class Access {
     throw new ObjectError("STORE_UNAVAILABLE", `${object}: the database is away, and ${waited}`);
   }
 
-  #begin(now: number): Row | Promise<Row> {
-    const { row, loading } = this.object;
-    this.began = now;
+  #begin(): Row | Promise<Row> {
+    const { row, loading, shard } = this.object;
+    this.began = shard.context.steadyClock();
     this.#isLogged = false;
     if (row && !loading) return row;
     this.run?.trace?.step("load");

@@ -270,14 +270,14 @@ export class CachedObject {
   }
 
   async #ask<Q extends LocalQuestion>(question: Q): Promise<Answers[Q["type"]]> {
-    const { store, steadyClock } = this.shard.context;
+    const { store } = this.shard.context;
     try {
       const answer = await store.ask(question);
       this.unavailable = undefined;
       return answer;
     } catch (error) {
       const isUnavailable = hasCode(error, "STORE_UNAVAILABLE", "TABLE_UNAVAILABLE", "OUTCOME_UNKNOWN");
-      this.unavailable = isUnavailable ? { at: steadyClock(), error: error as ObjectError } : undefined;
+      this.unavailable = isUnavailable ? { at: performance.now(), error: error as ObjectError } : undefined;
       throw error;
     }
   }
