@@ -45,6 +45,8 @@ class Generator:
         self._loading: str | None = None
         # The clients whose messages the episode holds up.
         self._held: list[str] = []
+        # The keys whose model a turn of this episode may make obsolete.
+        self._outdated: set[str] = set()
         # Rust runs `load` before it reads a document's updates, and the others after. That shows if those are damaged.
         # And an instance that stops because its `event` has failed need not reload.
         self._compares_marks = not dice.has(Feature.DOCUMENT) and not {"event", "reload"} <= set(self._handlers.options)
@@ -73,7 +75,19 @@ class Generator:
         if self._waiting is not None:
             step["as"] = f"step {self._dice.fresh()}"
             self._waiting.append(step["as"])
+            self._avoid_late_events(step)
         self._steps.append(step)
+
+    def _avoid_late_events(self, step: Step) -> None:
+        """An obsolete instance may end before or after the next turn in the key's queue, so that publishes nothing."""
+        key = step.get("call") or step.get("open")
+        if key is None:
+            return
+
+        if key in self._outdated:
+            step["do"] = [action for action in step["do"] if action[0] != "publish"]
+        if self._handlers.may_be_outdated_by(step["do"]):
+            self._outdated.add(key)
 
     def _key(self) -> str:
         return self._dice.choice(["a", *self._keys])
@@ -225,6 +239,7 @@ class Generator:
         self._waiting = None
         self._loading = None
         self._held = []
+        self._outdated = set()
 
     def _meanwhile(self) -> None:
         for _ in range(self._dice.randint(1, 4)):

@@ -10,6 +10,8 @@ LOADED = "loaded"
 # The note that a `save` may treat in a way of its own.
 SPECIAL = "special"
 CLIENTS = ("ann", "bob", "cat", "dan", "eve", "fay")
+ENTRY_CHANGES = ("append", "put", "remove", "trim")
+STATE_CHANGES = ("note", "clear")
 LIBRARY_ERRORS = (
     *("OUTCOME_UNKNOWN", "VERSION_CONFLICT", "TURN_CANCELLED", "STORE_UNAVAILABLE", "OVERLOADED", "BACKLOG_FULL"),
     *("UNREACHABLE", "UNKNOWN_METHOD", "BAD_SECRET", "NOT_FOUND", "INVALID_FIELD", "INVALID_ARGUMENT", "INVALID_STATE"),
@@ -25,6 +27,17 @@ class Handlers:
     def shows_saves(self) -> bool:
         """Whether the outcomes show which changes have shared a save."""
         return bool(self.options.get("save") or self.options.get("document"))
+
+    def may_be_outdated_by(self, turn: Script) -> bool:
+        """Whether this script of another turn may make the model obsolete."""
+        save = self.options.get("save")
+        verbs = {action[0] for action in turn}
+        changes_entries = not verbs.isdisjoint(ENTRY_CHANGES)
+        if self.options.get("document") and changes_entries:
+            return True
+        if save is None or "reload" in self.options:
+            return False
+        return changes_entries or (["write_copy"] in save and not verbs.isdisjoint(STATE_CHANGES))
 
     def script(self, *, has_connection: bool) -> Script:
         """The script of a `connect` or a `message`, or else of a `use`."""
