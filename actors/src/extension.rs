@@ -8,7 +8,7 @@
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use leasehold_model::message::Owner;
+use leasehold_model::message::{Owner, RoutingTable};
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::{End, JoinOptions, ServiceTls, VARIABLE};
@@ -104,6 +104,9 @@ pub trait Membership<L, R>: Send + Sync {
 
     /// The shard of `key`.
     fn shard_of(&self, key: &str) -> u32;
+
+    /// Who owns each shard, once a leader has said so.
+    fn routing_table(&self) -> Option<Arc<RoutingTable>>;
 
     /// The latest lease of `shard`. It may be loading, or over.
     fn lease(&self, shard: u32) -> Option<L>;

@@ -124,6 +124,7 @@ fn reply(to: u64, answer: Answer) -> Reply {
         | Answer::DeliveredWith(_)
         | Answer::Failed(..)
         | Answer::Operated(_)
+        | Answer::Rows(_)
         | Answer::Turn(_) => Reply::refusal(to, "UNREACHABLE", "the owner has answered another request"),
     }
 }

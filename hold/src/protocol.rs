@@ -29,6 +29,7 @@ pub(crate) const FEATURES: &[&str] = &[
     "stopwatches",
     "outputs",
     "figures",
+    "tables",
 ];
 /// The most bytes in one line, without its newline. A claim of 65,536 shards takes about half of that.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
@@ -349,6 +350,12 @@ pub(crate) enum Reply {
         key: Arc<str>,
         epoch: u64,
     },
+    Derive {
+        run: u64,
+        kind: Arc<str>,
+        table: Arc<str>,
+        objects: Vec<StoredState>,
+    },
     Withdraw {
         run: u64,
     },
@@ -395,6 +402,16 @@ impl Reply {
         let too_large = is_too_large_outcome(&outcome);
         Self::Outcome { to, outcome, too_large }
     }
+}
+
+/// An object whose rows the application is asked for.
+#[derive(Debug, Serialize)]
+pub(crate) struct StoredState {
+    pub(crate) key: Arc<str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) json: Option<Arc<str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) bytes: Option<String>,
 }
 
 /// Asks the application to run a method.

@@ -56,6 +56,8 @@ pub(crate) async fn serve(greeted: Greeted) {
             | Request::AttemptDone { .. }
             | Request::TimeUsed { .. }
             | Request::Peeked(..)
+            | Request::Tables(..)
+            | Request::Derived(..)
             | Request::Ran(..) => Err(Error::InvalidField("type: a worker holds no shards".to_owned())),
         });
 

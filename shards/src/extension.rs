@@ -14,7 +14,7 @@ use leasehold_actors::extension::{
     AnyEntry, Failure, Health, HeartbeatGate, KeyedRequest, LeaseExt, Membership, OpenProblem, Reach, Reporter,
     ShardsExt,
 };
-use leasehold_model::message::Owner;
+use leasehold_model::message::{Owner, RoutingTable};
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::{End, MAX_KINDS};
@@ -148,6 +148,10 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn name(&self) -> &str {
         self.0.host.member.identity.name.as_str()
+    }
+
+    fn routing_table(&self) -> Option<Arc<RoutingTable>> {
+        Some(self.0.host.member.routing()?.table)
     }
 
     fn health(&self) -> Health {

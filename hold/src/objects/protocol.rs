@@ -3,12 +3,13 @@
 use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_objects_calls::{
-    Call as MethodCall, Figures, Follow, InstanceChange, LongTurn, OutputRead, Query, StepEnds, TaskDefinition,
-    WhichTask,
+    Call as MethodCall, Declaration, Derived, Figures, Follow, InstanceChange, LongTurn, OutputRead, Query, StepEnds,
+    TaskDefinition, WhichTask,
 };
 use leasehold_objects_storage::entries::{self, Changes, Collection, EntryChanges, Position, Range};
+use leasehold_objects_storage::tables::Violation;
 use leasehold_objects_storage::{
-    Change, Commit, Draft, Encoded, Error, ErrorReport, NewOutput, ObjectId, Outgoing, Row,
+    Change, Commit, Draft, Encoded, Error, ErrorReport, NewOutput, ObjectId, Outgoing, Row, RowStep,
 };
 use serde::{Deserialize, Deserializer};
 use std::sync::Arc;
@@ -59,6 +60,10 @@ pub(crate) enum Request {
     Ran(u64, Option<Instant>, Result<Arc<str>, Error>),
     /// The state for the `peek` with this number.
     Peeked(u64, Option<Encoded>),
+    /// The tables of a kind.
+    Tables(Arc<str>, Vec<Declaration>),
+    /// The rows for the `derive` with this number.
+    Derived(u64, Vec<Derived>),
     /// The complete list of the turns that have been running for a long time. It replaces the previous list.
     LongTurns(Vec<LongTurn>),
     /// How blocks and the steps of live objects have ended since the last such line, and which instances have changed.
@@ -160,6 +165,8 @@ enum Type {
     Serve,
     Ran,
     Peeked,
+    Tables,
+    Derived,
     Operate,
     LongTurns,
     Figures,
@@ -208,6 +215,10 @@ struct Fields {
     sends: Option<Vec<Outgoing>>,
     cancels: Option<Vec<Arc<str>>>,
     runs: Option<Vec<Completed>>,
+    rows: Option<Vec<RowStep>>,
+    tables: Option<Vec<Declaration>>,
+    results: Option<Vec<Derived>>,
+    violation: Option<Box<Violation>>,
     log: Option<Arc<str>>,
     map: Option<Arc<str>>,
     only: Option<Position>,
@@ -344,6 +355,10 @@ impl Fields {
                 Call::Entries(range, changed.map_err(|why| why.to_string())?)
             }
             Type::Peeked => return Ok(Request::Peeked(required("run", self.run)?, self.state()?)),
+            Type::Tables => return Ok(Request::Tables(self.kind, required("tables", self.tables)?)),
+            Type::Derived => {
+                return Ok(Request::Derived(required("run", self.run)?, required("results", self.results)?));
+            }
             Type::LongTurns => return Ok(Request::LongTurns(required("turns", self.turns)?)),
             Type::Figures => {
                 return Ok(Request::Figures(Figures { ends: self.ends, live: self.live, live_kinds: self.live_kinds }));
@@ -396,9 +411,10 @@ impl Fields {
     /// The outcome of a run or an attempt, or the error that has kept it from having one. The outer error means that
     /// the line itself is malformed.
     fn ended(self) -> Result<Result<Arc<str>, Error>, String> {
-        Ok(match self.outcome {
-            Some(outcome) => Ok(outcome),
-            None => Err(Error::from_code(&required("outcome", self.code)?, self.message.unwrap_or_default())),
+        Ok(match (self.outcome, self.violation) {
+            (Some(outcome), _) => Ok(outcome),
+            (None, Some(violation)) => Err(Error::ConstraintViolated(*violation)),
+            (None, None) => Err(Error::from_code(&required("outcome", self.code)?, self.message.unwrap_or_default())),
         })
     }
 
@@ -454,6 +470,7 @@ impl Fields {
             sends: self.sends.take().unwrap_or_default(),
             cancels: self.cancels.take().unwrap_or_default(),
             outputs: self.outputs.take().unwrap_or_default(),
+            rows: self.rows.take().unwrap_or_default(),
         })
     }
 
@@ -492,13 +509,18 @@ fn changes(of: &Collection, list: ChangeList) -> Result<Changes, Error> {
     list.into_iter().map(|(position, value)| Ok((position.place("changes", of)?, value))).collect()
 }
 
-/// The answer to a `load`.
-pub(super) fn object(to: u64, row: Row, deleted: bool) -> Reply {
-    let Row { version, state, alarm, logs, stamp } = row;
-    let (json, bytes) = match state {
+/// The fields `json` and `bytes` of a line that has `state`.
+pub(super) fn state_fields(state: Option<Encoded>) -> (Option<Arc<str>>, Option<String>) {
+    match state {
         Some(Encoded::Json(json)) => (Some(json), None),
         Some(Encoded::Bytes(bytes)) => (None, Some(BASE64_STANDARD.encode(bytes))),
         None => (None, None),
-    };
+    }
+}
+
+/// The answer to a `load`.
+pub(super) fn object(to: u64, row: Row, deleted: bool) -> Reply {
+    let Row { version, state, alarm, logs, stamp } = row;
+    let (json, bytes) = state_fields(state);
     Reply::Object { to, version, stamp: stamp.map(|it| it.to_string()), json, bytes, alarm, logs, deleted }
 }

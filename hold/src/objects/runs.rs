@@ -1,9 +1,10 @@
 //! Sends work to the application, as lines of the protocol. The work is a *run* of a method, an *attempt* of a task, an
 //! *operation* (an operator's command) or a *peek* (a read from the application's memory).
 
+use super::protocol::state_fields;
 use crate::calls::send;
-use crate::protocol::{AttemptLine, Hello, Reply, RunLine};
-use leasehold_objects_calls::{Attempt, Run, Runner, StopReason};
+use crate::protocol::{AttemptLine, Hello, Reply, RunLine, StoredState};
+use leasehold_objects_calls::{Attempt, Derivation, Run, Runner, StopReason};
 use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
 use tokio::sync::mpsc;
@@ -134,6 +135,15 @@ impl Runner for Lines {
             return Err(Error::UnknownMethod("the owner's package does not read from memory".to_owned()));
         }
         self.send(Reply::Peek { run: number, kind: id.kind.clone(), key: id.key.clone(), epoch: lease.epoch() })
+    }
+
+    fn derive(&self, derivation: Derivation) -> Result<(), Error> {
+        let Derivation { number, kind, table, states } = derivation;
+        let stored = |(key, state)| {
+            let (json, bytes) = state_fields(Some(state));
+            StoredState { key, json, bytes }
+        };
+        self.send(Reply::Derive { run: number, kind, table, objects: states.into_iter().map(stored).collect() })
     }
 
     fn attempt(&self, attempt: Attempt) -> Result<(), Error> {

@@ -270,6 +270,17 @@ impl Server {
                 self.calls.peeked(run, state);
                 Ok(())
             }
+            Request::Tables(kind, tables) => {
+                // Refusing the connection would also stop the other kinds. This one's commits get the error.
+                if let Err(error) = self.calls.declare_tables(&kind, tables) {
+                    tracing::error!(kind = &*kind, %error, "the tables of a kind are refused, and so are its commits");
+                }
+                Ok(())
+            }
+            Request::Derived(run, results) => {
+                self.calls.derived(run, results);
+                Ok(())
+            }
             Request::LongTurns(turns) => {
                 self.calls.note_long_turns(turns);
                 Ok(())

@@ -1,7 +1,7 @@
 //! One test's holder: the server for objects on a database in memory, with the application at the other end of a pipe.
 
 use super::Error;
-use super::protocol::{Command, Health, KeptMessage, Options, Outcome, Request, Response, Stage, Step};
+use super::protocol::{Command, Health, KeptMessage, Options, Outcome, Request, Response, ResultRow, Stage, Step};
 use super::runtime::PausedRuntime;
 use super::shards::Assignments;
 use super::steps::Steps;
@@ -9,6 +9,7 @@ use crate::objects::{Arrival, Server, SpeakingTime, Stream, Takes};
 use leasehold_model::ShardCount;
 use leasehold_objects_calls::Calls;
 use leasehold_objects_calls::testkit::TestDatabase;
+use leasehold_objects_storage::tables::Value;
 use leasehold_objects_storage::{Database, ObjectId, lock};
 use leasehold_persistence::objects::{self, MemoryObjectStore};
 use std::sync::{Arc, Mutex};
@@ -139,7 +140,10 @@ impl Parts {
         let _context = runtime.enter();
         let Steps { rows, database, calls, .. } = &self.steps;
         match command {
-            Command::Connect => runtime.block_on(self.connect())?,
+            Command::Connect => {
+                calls.forget_tables();
+                runtime.block_on(self.connect())?;
+            }
             Command::Disconnect => {
                 // As at the stop of a process, running attempts use no try.
                 calls.tasks().interrupt(|_| true);
@@ -163,6 +167,12 @@ impl Parts {
                 return Ok(Some(Outcome::Interrupted(calls.tasks().interrupt(|object| *object == wanted))));
             }
             Command::Kept => return Ok(Some(Outcome::Kept(database.kept_messages().into_iter().map(kept).collect()))),
+            Command::Sql { sql, parameters } => {
+                let text = serde_json::Value::from(parameters).to_string();
+                let parameters: Vec<Value> =
+                    serde_json::from_str(&text).map_err(|why| Error::Invalid(format!("parameters: {why}")))?;
+                return Ok(Some(Outcome::Rows(database.sql(&sql, &parameters)?.into_iter().map(ResultRow).collect())));
+            }
             Command::Failure => return Ok(self.steps.failure()),
             Command::Health { health } => rows.set_health(match health {
                 Health::Well => objects::Health::Well,

@@ -1,6 +1,7 @@
 //! The requests and responses of a testkit. docs/internals/testkits.md describes each field.
 
-use serde::{Deserialize, Serialize};
+use leasehold_objects_storage::tables::NamedRow;
+use serde::{Deserialize, Serialize, Serializer};
 use std::sync::Arc;
 
 #[derive(Deserialize)]
@@ -34,13 +35,29 @@ pub(super) struct Options {
 pub(super) enum Command {
     Connect,
     Disconnect,
-    Shard { shard: u32, epoch: u64, stage: Stage },
+    Shard {
+        shard: u32,
+        epoch: u64,
+        stage: Stage,
+    },
     Step(Step),
-    FailNextCommit { stored: bool },
-    Interrupt { kind: Arc<str>, key: Arc<str> },
+    FailNextCommit {
+        stored: bool,
+    },
+    Interrupt {
+        kind: Arc<str>,
+        key: Arc<str>,
+    },
     Kept,
     Failure,
-    Health { health: Health },
+    Health {
+        health: Health,
+    },
+    Sql {
+        sql: String,
+        #[serde(default)]
+        parameters: Vec<serde_json::Value>,
+    },
 }
 
 /// How far an assignment has come in the application. It only moves forward.
@@ -105,6 +122,16 @@ pub(super) enum Outcome {
     Failure(String),
     Interrupted(usize),
     Kept(Vec<KeptMessage>),
+    Rows(Vec<ResultRow>),
+}
+
+/// A row of a query's result. It is written as an object, with its columns in their order.
+pub(super) struct ResultRow(pub NamedRow);
+
+impl Serialize for ResultRow {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.0.iter().map(|(name, value)| (name, value)))
+    }
 }
 
 #[derive(Serialize)]

@@ -30,6 +30,7 @@ mod outcome;
 mod owner;
 mod plain_text;
 mod secret;
+mod tables;
 mod tasks;
 pub mod testkit;
 mod wire;
@@ -39,10 +40,13 @@ pub use metrics::{
     BLOCK_STEP, EndCounts, Figures, InstanceChange, InstanceEnd, LastError, LiveCounts, LiveStatus, LiveSummary,
     MethodStatistics, Room, RoomSelection, Sort, StepEnds, StepError, Subject,
 };
-pub use outcome::{DELETED_CODE, NOT_FOUND_CODE, Outcome, is_too_large_outcome};
-pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
+pub use outcome::{CONSTRAINT_CODE, DELETED_CODE, NOT_FOUND_CODE, Outcome, is_too_large_outcome, violation_in};
+pub use owner::{
+    Derivation, LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD,
+};
 pub use plain_text::plain_text_check;
 pub use secret::{SecretSource, stored_secret};
+pub use tables::{Declaration, Derived, RowsVerdict};
 pub use tasks::{Attempt, StopReason, TaskDefinition, Tasks};
 pub use wire::{
     Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operation, OutputRead, Query, RunningTurn, State,
@@ -166,6 +170,24 @@ impl Calls {
         self.owner.runs.end_peek(number, state);
     }
 
+    /// Declares the tables of `kind`. Call it before any commit of that kind. It begins to check and to fill them.
+    ///
+    /// # Errors
+    /// A name is wrong, or a table is declared twice. Each commit of the kind then fails with this error too.
+    pub fn declare_tables(&self, kind: &Arc<str>, tables: Vec<Declaration>) -> Result<(), Error> {
+        self.owner.declare_tables(kind, tables)
+    }
+
+    /// For a test in which another application begins: forgets all declared tables.
+    pub fn forget_tables(&self) {
+        self.owner.tables.clear();
+    }
+
+    /// Answers [`Runner::derive`] with a result for each of its first objects, and for at least one.
+    pub fn derived(&self, number: u64, results: Vec<Derived>) {
+        self.owner.runs.end_derivation(number, results);
+    }
+
     /// Adds to `commit` what its turns have drafted, and the outcome of each run that it completes.
     ///
     /// `runs` pairs the number of a run with an outcome. If a number occurs again, the further outcomes belong to that
@@ -177,13 +199,19 @@ impl Calls {
     pub fn prepare(
         &self,
         mut commit: Commit,
-        draft: Draft,
+        mut draft: Draft,
         runs: Vec<(u64, Arc<str>)>,
         request_line: Option<&str>,
     ) -> Result<Commit, Error> {
         let fingerprint =
             commit.result.as_ref().zip(request_line).map(|((key, _), line)| Fingerprint::of_block(key, line));
-        if draft.is_empty() && runs.is_empty() && fingerprint.is_none() {
+        commit.tables =
+            self.owner.tables.changes(&commit, std::mem::take(&mut draft.rows), runs.len() > 1)?.map(Arc::new);
+
+        // Inserted rows need a receipt, since the object's row does not show whether they were stored.
+        let inserts =
+            commit.tables.iter().flat_map(|it| it.steps.iter().flatten()).any(|rows| !rows.table.is_derived());
+        if draft.is_empty() && runs.is_empty() && fingerprint.is_none() && !inserts {
             return Ok(commit);
         }
 
@@ -209,13 +237,13 @@ impl Calls {
         Ok(Commit { effects: Some(Arc::new(effects)), ..commit })
     }
 
-    /// Stores a commit with [`Storage::commit`], and then tells the waiting readers, the running tasks and the outbox.
+    /// Stores a commit, and then tells the waiting readers, the running tasks and the outbox.
     /// Every commit of a turn goes through here.
     ///
     /// # Errors
     /// As [`Storage::commit`].
     pub async fn commit(&self, lease: &Lease, commit: &Commit, deadline: Instant) -> Result<Option<Stamp>, Error> {
-        let committed = self.storage.commit(lease, commit, deadline).await;
+        let committed = self.owner.commit(lease, commit, deadline).await;
         if matches!(committed, Ok(_) | Err(Error::OutcomeUnknown(_))) {
             self.owner.note_commit(commit);
             self.outbox.note_commit(lease.shard(), commit);

@@ -2,13 +2,17 @@
 //! get the stored outcome.
 
 use leasehold_objects_storage::Error;
+use leasehold_objects_storage::tables::Violation;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The code with which a method is rejected if it requires its object and finds none.
 pub const NOT_FOUND_CODE: &str = "LEASEHOLD_NOT_FOUND";
 /// The code with which a message is rejected if it would bring a deleted object back.
 pub const DELETED_CODE: &str = "LEASEHOLD_DELETED";
+/// The code of the rejection that a call ends with if a constraint refuses its turn. Its data is the [`Violation`].
+pub const CONSTRAINT_CODE: &str = "LEASEHOLD_CONSTRAINT";
 
 /// How a method, or the function of a task, has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +63,23 @@ impl<R> Outcome<R> {
             Self::Error { name, message, .. } => Err(Error::MethodError { name, message }),
         }
     }
+}
+
+/// The text of the outcome of a call whose turn `violation` has refused.
+pub(crate) fn of_violation(violation: &Violation) -> Arc<str> {
+    let outcome =
+        Outcome::Rejected { code: CONSTRAINT_CODE.to_owned(), message: violation.to_string(), data: Some(violation) };
+    serde_json::to_string(&outcome).expect("it has no map").into()
+}
+
+/// The constraint that has refused a call's turn, if `text` is such an outcome.
+#[must_use]
+pub fn violation_in(text: &str) -> Option<Violation> {
+    if is_plain_result(text) {
+        return None;
+    }
+    let Ok(Outcome::Rejected { code, data, .. }) = serde_json::from_str(text) else { return None };
+    if code == CONSTRAINT_CODE { data } else { None }
 }
 
 /// Whether `text` begins as the outcome of a method that has returned. A result may be large, so it is not parsed.

@@ -1,7 +1,8 @@
 //! What the testkits of all languages share: a database in memory, and a clock that the test moves.
 
 use crate::Calls;
-use leasehold_objects_storage::{KeptMessage, Storage, lock};
+use leasehold_objects_storage::tables::{NamedRow, Value};
+use leasehold_objects_storage::{Error, KeptMessage, Storage, lock};
 use leasehold_persistence::objects::memos::Sort;
 use leasehold_persistence::objects::messages::{MessageId, Waiting};
 use leasehold_persistence::objects::tasks::task_of;
@@ -102,6 +103,15 @@ impl TestDatabase {
     /// Makes one more commit end with an unknown outcome. If `stored` is set, it is stored nevertheless.
     pub fn fail_next_commit(&self, stored: bool) {
         self.rows.fail_next_write(if stored { Fault::AnswerLost } else { Fault::Delayed }, true);
+    }
+
+    /// Runs the test's own SQL on the user's tables, and returns its rows.
+    ///
+    /// # Errors
+    /// [`Error::InvalidField`] with SQLite's message.
+    pub fn sql(&self, sql: &str, parameters: &[Value]) -> Result<Vec<NamedRow>, Error> {
+        let (_, namespace) = self.storage.store();
+        self.rows.sql(namespace, sql, parameters).map_err(|why| Error::InvalidField(format!("sql: {why}")))
     }
 
     /// The rejected messages, the oldest first.

@@ -5,10 +5,14 @@
 //! is a request to run a stored message. Its *successors* are the next messages from the same sender to the same
 //! receiver.
 
-use crate::{EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Room, RoomSelection, Sort, Subject};
+use crate::{
+    EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Room, RoomSelection, RowsVerdict, Sort, Subject,
+};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_model::ExecutorId;
 use leasehold_objects_storage::entries::{Listing, Range};
+use leasehold_objects_storage::error::Facts;
+use leasehold_objects_storage::tables::{TableName, Violation};
 use leasehold_objects_storage::{Encoded, Error, ErrorReport, ObjectId, TaskId, unix_ms};
 use leasehold_persistence::objects::outputs::Offset;
 use leasehold_persistence::objects::tasks::TaskChange;
@@ -102,6 +106,11 @@ pub(crate) enum Wants {
     Operation(Operation),
     /// Asks which of these states the kind's `migrate` would change. The request's key only selects an executor.
     WouldMigrate(Arc<[String]>),
+    /// Compares the object's rows in a derived table with its state. With `fills`, the owner also corrects them.
+    Rows {
+        table: TableName,
+        fills: bool,
+    },
     /// Asks for the turn that has the object now, if that turn is a long one.
     Turn,
     /// Asks for the statistics of each method. The request's object only selects an executor.
@@ -318,6 +327,8 @@ pub enum Answer {
     Heard,
     /// Answers an [`Operation`]: whether the row, the alarm or the message existed.
     Operated(bool),
+    /// How the object's rows compare with its state.
+    Rows(RowsVerdict),
     /// The object's long turn, if it has one.
     Turn(Option<RunningTurn>),
     /// The executor that answers, and the statistics of each method that it has run.
@@ -451,11 +462,25 @@ pub(crate) struct Response {
 pub(crate) struct Refusal {
     pub code: String,
     pub message: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub violation: Option<Violation>,
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Self {
+        Self { code: error.code().to_owned(), message: error.to_string(), violation: Facts::from(&error).violation }
+    }
+}
+
+impl From<Refusal> for Error {
+    fn from(Refusal { code, message, violation }: Refusal) -> Self {
+        violation.map_or_else(|| Self::from_code(&code, message), Self::ConstraintViolated)
+    }
 }
 
 impl Response {
     pub fn new(answers: Option<Arc<str>>, answer: Result<Answer, Error>) -> Self {
-        let with = answer.map_err(|error| Refusal { code: error.code().to_owned(), message: error.to_string() });
+        let with = answer.map_err(Refusal::from);
         Self { bundles: answers.is_some(), answers, with, later: None }
     }
 

@@ -81,6 +81,10 @@ impl Runner for Turns {
         Ok(())
     }
 
+    fn derive(&self, derivation: leasehold_objects_calls::Derivation) -> Result<(), Error> {
+        Err(Error::UnknownMethod(format!("{} has no tables", derivation.kind)))
+    }
+
     fn withdraw(&self, number: u64) {
         lock(&self.withdrawals).remove(&number);
         self.queues.withdraw(number);

@@ -4,13 +4,13 @@
 //! Each sort of call has one task for each partition. The task sends one batch at a time, and the calls that arrive
 //! meanwhile form the next batch.
 
-use crate::partitions;
+use crate::{lock, partitions};
 use futures::future::BoxFuture;
 use leasehold_persistence::objects::{Acquired, Error, Fence, Found, ObjectStore, Read, Wanted, Write, Written};
 use leasehold_persistence::queue::{self, BatchLimits, KeyHash, Queue, Queued, Submitter};
 use leasehold_shards::Lease;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -39,6 +39,12 @@ pub(super) trait Call: Send + Sync + 'static {
     /// A batch has one call of each key at most.
     fn key(&self) -> KeyHash;
     fn bytes(&self) -> usize;
+
+    /// The call is not sent if less than this is left until its deadline.
+    fn time_needed(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Self::Answer>;
 
     /// Whether the call has failed with its whole batch, perhaps because of another call.
@@ -110,18 +116,49 @@ impl Call for Write {
 
     fn failed_with_batch(answer: &Self::Answer) -> bool {
         let (written, _) = answer;
-        *written == Written::BatchLocked
+        *written == Written::BatchLocked || matches!(written, Written::Rows(error) if error.may_be_of_one_commit())
     }
+}
+
+/// Whether a call may have an effect. The batch and the caller both change this, so the caller knows it for certain.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Waiting,
+    Sent,
+    /// The caller has timed out.
+    GivenUp,
 }
 
 struct Job<C: Call> {
     call: C,
     lease: Option<Lease>,
     deadline: Instant,
-    /// Whether the call goes to the database. The batch sets it before sending, unless the caller has timed out and set
-    /// it to `false` first. So the caller knows for certain whether its call may have had an effect.
-    is_sent: Arc<OnceLock<bool>>,
+    stage: Arc<Mutex<Stage>>,
     reply: oneshot::Sender<Result<C::Answer, Error>>,
+}
+
+impl<C: Call> Job<C> {
+    /// Marks the call as sent, unless it is no longer wanted. Returns whether it has done so.
+    fn begin(&self) -> bool {
+        let time_needed = self.call.time_needed();
+        let has_time = time_needed.is_zero() || Instant::now() + time_needed < self.deadline;
+        let has_lease = self.lease.as_ref().is_none_or(|it| !it.valid_for().is_zero());
+
+        let mut stage = lock(&self.stage);
+        let is_wanted = *stage == Stage::Waiting && has_time && has_lease && !self.reply.is_closed();
+        if is_wanted {
+            *stage = Stage::Sent;
+        }
+        is_wanted
+    }
+
+    /// Notes that the call has had no effect, and waits to be sent again.
+    fn wait_again(&self) {
+        let mut stage = lock(&self.stage);
+        if *stage == Stage::Sent {
+            *stage = Stage::Waiting;
+        }
+    }
 }
 
 impl<C: Call> Queued for Job<C> {
@@ -156,16 +193,20 @@ impl<C: Call> Batches<C> {
         lease: Option<&Lease>,
         deadline: Instant,
     ) -> Result<C::Answer, Error> {
-        let is_sent = Arc::new(OnceLock::new());
+        let stage = Arc::new(Mutex::new(Stage::Waiting));
         let (reply, answer) = oneshot::channel();
-        let job = Job { call, lease: lease.cloned(), deadline, is_sent: Arc::clone(&is_sent), reply };
+        let job = Job { call, lease: lease.cloned(), deadline, stage: Arc::clone(&stage), reply };
 
         let jobs = partitions::of_shard(&self.0, shard);
         let answer = async { if jobs.send(job).await { answer.await.ok() } else { None } };
         match timeout_at(deadline, answer).await {
             Ok(Some(answer)) => answer,
-            _ if *is_sent.get_or_init(|| false) => Err(Error::Unknown("the database has not answered".to_owned())),
-            _ => Err(Error::Unavailable("the database is busy with earlier calls".to_owned())),
+            _ => match std::mem::replace(&mut *lock(&stage), Stage::GivenUp) {
+                Stage::Sent => Err(Error::Unknown("the database has not answered".to_owned())),
+                Stage::Waiting | Stage::GivenUp => {
+                    Err(Error::Unavailable("the database is busy with earlier calls".to_owned()))
+                }
+            },
         }
     }
 }
@@ -207,14 +248,16 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
         if let Some(failure) = &failure {
             failure.hold_back(&*store, &mut batch).await;
         }
-        let is_wanted =
-            |job: &Job<C>| !job.reply.is_closed() && job.lease.as_ref().is_none_or(|it| !it.valid_for().is_zero());
-        batch.retain(|job| *job.is_sent.get_or_init(|| is_wanted(job)));
 
         let began = Instant::now();
         let answered = batch.len();
         let mut parts = vec![batch];
-        while let Some(mut part) = parts.pop().filter(|part| !part.is_empty()) {
+        while let Some(mut part) = parts.pop() {
+            part.retain(Job::begin);
+            if part.is_empty() {
+                continue;
+            }
+
             let calls = Vec::from_iter(part.iter().map(|job| &job.call));
             let answers = C::send(&*store, &namespace, &calls).await;
             let may_be_one_call = match &answers {
@@ -223,9 +266,10 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
             };
 
             match answers {
-                // One call may have failed them all, by a value that the database refuses or by a lock. Halving finds
-                // it.
+                // One call may have failed them all, by a value that the database refuses, a constraint or a lock.
+                // Halving finds it.
                 _ if may_be_one_call && part.len() > 1 => {
+                    part.iter().for_each(Job::wait_again);
                     let second_half = part.split_off(part.len() / 2);
                     parts.push(second_half);
                     parts.push(part);

@@ -16,6 +16,7 @@
 //! A cluster's mark never changes. So an executor needs a leader only until it has learnt the mark, and it offers the
 //! mark again whenever the managers may have lost it.
 
+use crate::refusals::Refusals;
 use crate::{AnyShards, lock};
 use leasehold_actors::extension::Reach;
 use leasehold_model::error::{CallError, Refusal};
@@ -116,6 +117,9 @@ pub(crate) struct MarkGuard {
     agreed_as: Mutex<Option<ExecutorId>>,
     /// Why the database is refused. A comparison that cannot be completed leaves this as it is.
     mismatch: Mutex<Option<Mismatch>>,
+    refusals: Arc<Refusals>,
+    /// Set while there is a mismatch.
+    refusal: Mutex<Option<crate::Refusal>>,
     /// Locked during a comparison, so that the shards of one acquisition share it.
     verdict: tokio::sync::Mutex<Verdict>,
     doubted: Notify,
@@ -123,7 +127,12 @@ pub(crate) struct MarkGuard {
 
 impl MarkGuard {
     /// Makes the first comparison. Returns `None` in a testkit, which has no managers.
-    pub async fn start(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>, shards: &AnyShards) -> Option<Self> {
+    pub async fn start(
+        store: &Arc<dyn ObjectStore>,
+        namespace: &Arc<str>,
+        shards: &AnyShards,
+        refusals: &Arc<Refusals>,
+    ) -> Option<Self> {
         let guard = Self {
             store: Arc::clone(store),
             namespace: Arc::clone(namespace),
@@ -132,6 +141,8 @@ impl MarkGuard {
             expected: Mutex::new(Expected::Unknown),
             agreed_as: Mutex::default(),
             mismatch: Mutex::default(),
+            refusals: Arc::clone(refusals),
+            refusal: Mutex::default(),
             verdict: Verdict { answers_until: Instant::now(), result: Err(Failure::Undecided) }.into(),
             doubted: Notify::new(),
         };
@@ -257,7 +268,7 @@ impl MarkGuard {
             Some(why) => tracing::error!(namespace, "no object is served: {why}"),
             None => tracing::info!(namespace, "the database of objects has this cluster's mark, and is served from"),
         }
-        self.shards.refuse_database(why.as_deref());
+        *lock(&self.refusal) = why.map(|why| self.refusals.add(&why));
     }
 
     async fn compare(&self, occasion: Occasion) -> Result<(), Failure> {

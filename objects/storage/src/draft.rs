@@ -9,7 +9,7 @@ use leasehold_persistence::objects::messages::NewMessage;
 use leasehold_persistence::objects::outputs::{self, Offset, OutputStatus};
 use leasehold_persistence::objects::tasks::METHOD_PREFIX;
 use serde::{Deserialize, Serialize};
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 /// The id of a task. It is serialized as text, because a JavaScript number cannot hold 64 bits.
@@ -120,7 +120,10 @@ impl Outgoing {
     }
 }
 
-/// The entries, messages, timers and tasks of the turns that share one commit.
+/// What one turn gives the user's tables: the text of the rows, by the declared name of their table.
+pub type RowStep = BTreeMap<Arc<str>, Arc<str>>;
+
+/// The entries, messages, timers, tasks and rows of the turns that share one commit.
 #[derive(Debug, Clone, Default)]
 pub struct Draft {
     /// The changed entries, with one element for each log or map.
@@ -131,13 +134,20 @@ pub struct Draft {
     pub cancels: Vec<Arc<str>>,
     /// The outputs of new tasks, in order. That includes tasks which a later turn of this commit has cancelled.
     pub outputs: Vec<NewOutput>,
+    /// The rows for the user's tables, with one step for each turn that has any. They are no effects, so
+    /// [`into_effects`](Self::into_effects) leaves them out.
+    pub rows: Vec<RowStep>,
 }
 
 impl Draft {
     /// Whether it stores nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.sends.is_empty() && self.cancels.is_empty() && self.outputs.is_empty()
+        self.entries.is_empty()
+            && self.sends.is_empty()
+            && self.cancels.is_empty()
+            && self.outputs.is_empty()
+            && self.rows.is_empty()
     }
 
     /// Checks the draft, and turns it into the effects of a commit. Its messages get their ids here.

@@ -5,6 +5,7 @@
 
 use http::{HeaderValue, Response, StatusCode, header};
 use leasehold_persistence::objects::ObjectId;
+use leasehold_persistence::objects::tables::Violation;
 use leasehold_rpc::problem::{response as problem_response, unknown as unknown_response};
 use leasehold_shards::{Lease, NotMine};
 use serde::Serialize;
@@ -94,6 +95,13 @@ pub enum Error {
     /// The attempt of a task has ended, or was cancelled or replaced. It can store nothing more.
     #[error("{0}")]
     AttemptEnded(String),
+    /// A constraint of your own tables, or your unique index on the table of objects, refuses the turn.
+    #[error(transparent)]
+    ConstraintViolated(Violation),
+    /// One of your own tables cannot be written: it is missing, locked or slow, it lacks a column or a grant, or its
+    /// trigger has failed.
+    #[error("{0}")]
+    TableUnavailable(String),
 }
 
 /// Why a follower cannot go on.
@@ -120,7 +128,9 @@ impl Error {
             "STORE_UNAVAILABLE" => Self::StoreUnavailable(why),
             "OUTCOME_UNKNOWN" => Self::OutcomeUnknown(why),
             "INVALID_FIELD" => Self::InvalidField(why),
-            "INVALID_STATE" => Self::InvalidState(why),
+            "TABLE_UNAVAILABLE" => Self::TableUnavailable(why),
+            // A violation has more than a text, so its sender gives the fields too. A package of 0.1.7 does not.
+            "INVALID_STATE" | "CONSTRAINT_VIOLATED" => Self::InvalidState(why),
             "BACKLOG_FULL" => Self::BacklogFull(why),
             "UNKNOWN_METHOD" => Self::UnknownMethod(why),
             "INVALID_ARGUMENT" => Self::InvalidArgument(why),
@@ -177,6 +187,8 @@ impl Error {
             Self::InvalidResult(_) => ("INVALID_RESULT", StatusCode::INTERNAL_SERVER_ERROR),
             Self::NotFound(_) => ("NOT_FOUND", StatusCode::NOT_FOUND),
             Self::AttemptEnded(_) => ("ATTEMPT_ENDED", StatusCode::CONFLICT),
+            Self::ConstraintViolated(_) => ("CONSTRAINT_VIOLATED", StatusCode::CONFLICT),
+            Self::TableUnavailable(_) => ("TABLE_UNAVAILABLE", StatusCode::SERVICE_UNAVAILABLE),
             Self::CursorLost(CursorLoss::ObjectDeleted, _) => ("OBJECT_DELETED", StatusCode::GONE),
             Self::CursorLost(CursorLoss::LogTrimmed, _) => ("LOG_TRIMMED", StatusCode::GONE),
             Self::CursorLost(CursorLoss::LogRewound, _) => ("LOG_REWOUND", StatusCode::GONE),
@@ -196,6 +208,9 @@ pub struct Facts {
     /// The name of the field that is wrong.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
+    /// The constraint that has refused the turn.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub violation: Option<Violation>,
 }
 
 impl From<&Error> for Facts {
@@ -204,6 +219,7 @@ impl From<&Error> for Facts {
             too_large: error.is_too_large(),
             held: matches!(error, Error::Overloaded(why) if why.ends_with(HELD_MARK)),
             field: wrong_field(error).map(str::to_owned),
+            violation: if let Error::ConstraintViolated(violation) = error { Some(violation.clone()) } else { None },
         }
     }
 }
@@ -243,7 +259,11 @@ impl<B: From<String>> From<Error> for Response<B> {
     fn from(error: Error) -> Self {
         let may_retry = matches!(
             error,
-            Error::Overloaded(_) | Error::StoreUnavailable(_) | Error::BacklogFull(_) | Error::Unreachable(_)
+            Error::Overloaded(_)
+                | Error::StoreUnavailable(_)
+                | Error::BacklogFull(_)
+                | Error::Unreachable(_)
+                | Error::TableUnavailable(_)
         );
         let details = if may_retry { serde_json::json!({ "retry_after_ms": 1000 }) } else { serde_json::json!({}) };
         let problem = |detail: &str| problem_response(error.status(), error.code(), detail, details.clone());
@@ -258,7 +278,14 @@ impl<B: From<String>> From<Error> for Response<B> {
             Error::Rejected { code, message } => {
                 problem_response(error.status(), error.code(), message, serde_json::json!({ "code": code }))
             }
-            Error::BacklogFull(_) | Error::Unreachable(_) | Error::UnknownMethod(_) | Error::BadSecret(_) => {
+            Error::ConstraintViolated(violation) => {
+                problem_response(error.status(), error.code(), &violation.to_string(), serde_json::json!(violation))
+            }
+            Error::BacklogFull(_)
+            | Error::Unreachable(_)
+            | Error::UnknownMethod(_)
+            | Error::BadSecret(_)
+            | Error::TableUnavailable(_) => {
                 tracing::warn!(%error, "a call or a turn was refused");
                 problem("nothing was stored; see the service's log")
             }

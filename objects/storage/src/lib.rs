@@ -18,6 +18,7 @@
 //! | has another fence | Acquires the shard again. If another owner is recorded, the shard is lost. For missing writes, see `restores`. |
 //! | is not this cluster's | Waits for a fence in vain. See `database_mark`. |
 //! | has another version of the row, or refuses a value | Fails. The rest of its batch is not affected. |
+//! | cannot write a user's table | Tries again while that is locked, and otherwise fails. See `tables`. |
 //! | has failed over to another server | Acquires the shard again, and checks that the new server has the commit's base. |
 //! | does not answer a write | Acquires a new generation, so that the write cannot land later. Then it looks the write up, and repeats it if need be. |
 
@@ -47,19 +48,21 @@ mod operations;
 mod outages;
 mod partitions;
 pub mod problems;
+mod refusals;
 mod request;
 mod restores;
 mod shard;
 mod slow;
 pub mod strikes;
 mod sweeps;
+pub mod tables;
 mod tasks;
 mod timetable;
 
 pub use backlog::Backlog;
 pub use breaker::Trial;
 pub use connect::{Database, Settings};
-pub use draft::{Draft, NewOutput, Outgoing, TaskId, random_id};
+pub use draft::{Draft, NewOutput, Outgoing, RowStep, TaskId, random_id};
 pub use due::Due;
 pub use error::Error;
 pub use inbox::Incoming;
@@ -68,6 +71,7 @@ pub use leasehold_persistence::objects::evidence::{ErrorReport, Evidence};
 pub use leasehold_persistence::objects::messages::Routine;
 pub use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Row, Stamp};
 pub use marks::{Ending, MessageMark, RETRIED};
+pub use refusals::Refusal;
 pub use timetable::Timetable;
 
 use alarms::Schedule;
@@ -84,6 +88,7 @@ use leasehold_persistence::objects::{Error as StoreError, Fence, ObjectStore, Re
 use leasehold_shards::{Lease, NotMine};
 use metrics::StorageMetrics;
 use partitions::Partition;
+use refusals::Refusals;
 use request::Request;
 use shard::Shard;
 use std::collections::{BTreeMap, HashSet};
@@ -110,10 +115,12 @@ pub struct Storage {
     shards: Mutex<BTreeMap<(u32, u64), Arc<Shard>>>,
     /// `None` in a testkit.
     mark_guard: Option<MarkGuard>,
+    refusals: Arc<Refusals>,
     acquisitions: Batches<Fence>,
     reads: Batches<Read>,
     pages: Batches<PageRead>,
     writes: Batches<Write>,
+    lanes: tables::Lanes,
     memos: Batches<MemoRead>,
     envelopes: Batches<EnvelopeRead>,
     /// The kinds whose objects are documents.
@@ -146,9 +153,12 @@ impl Storage {
         shards: &AnyShards,
     ) -> Arc<Self> {
         shards.declare_partitions(store.partitions().len());
-        let mark_guard = MarkGuard::start(&store, &namespace, shards).await;
+        let refusals = Refusals::new(shards);
+        let mark_guard = MarkGuard::start(&store, &namespace, shards, &refusals).await;
         let storage = Arc::new(Self {
             mark_guard,
+            refusals,
+            lanes: tables::Lanes::default(),
             acquisitions: Batches::start(&store, &namespace),
             reads: Batches::start(&store, &namespace),
             pages: Batches::start(&store, &namespace),
@@ -234,6 +244,12 @@ impl Storage {
     /// At the second call.
     pub fn observe(&self, observer: impl Fn(u32) + Send + Sync + 'static) {
         assert!(self.observer.set(Box::new(observer)).is_ok(), "a storage has one observer");
+    }
+
+    /// Makes this process take no shards until the result is dropped. Anybody may read `why` at the health path.
+    #[must_use]
+    pub fn refuse_shards(&self, why: &str) -> Refusal {
+        self.refusals.add(why)
     }
 
     /// The shards that this process holds.

@@ -21,6 +21,10 @@ pub const MAX_ENTRY_CHANGES: usize = 10_000;
 pub const MAX_SENDS: usize = 1000;
 /// The total size of one commit's entries, and of the arguments of its messages.
 pub const MAX_DRAFT_BYTES: usize = 4 << 20;
+/// The rows that one turn gives one table.
+pub const MAX_ROWS: usize = 1000;
+/// The tables of one kind.
+pub const MAX_TABLES: usize = 16;
 /// The logs of one object.
 pub const MAX_LOGS: usize = 100;
 /// The entries of a page.

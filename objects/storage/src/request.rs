@@ -7,6 +7,7 @@ use super::Storage;
 use super::shard::{self, Shard};
 use crate::entries::Span;
 use crate::limits::{MAX_BACKLOG, MAX_PAGE_BYTES, MAX_STATE_BYTES};
+use crate::tables::{RowError, Trouble};
 use crate::{Error, error, lock};
 use leasehold_model::backoff::jittered;
 use leasehold_persistence::objects::entries::{Page, PageRead};
@@ -114,6 +115,17 @@ impl<'a> Request<'a> {
 
     /// Stores `commit`. Returns the row's new stamp, if the commit has a base.
     pub async fn write(&mut self, commit: &Commit) -> Result<Option<Stamp>, Error> {
+        let written = self.keep_writing(commit).await;
+        // A commit that has waited for a user's table in vain is no sign of an outage.
+        if matches!(written, Err(Error::StoreUnavailable(_)))
+            && let Some(fault) = self.storage.fault_for(commit)
+        {
+            return Err(Error::TableUnavailable(self.about(fault)));
+        }
+        written
+    }
+
+    async fn keep_writing(&mut self, commit: &Commit) -> Result<Option<Stamp>, Error> {
         // The last generation under which the database is known to have had the commit's base.
         let mut checked = commit.base.map_or_else(|| self.shard.generation(), |base| base.generation);
         loop {
@@ -126,7 +138,7 @@ impl<'a> Request<'a> {
 
             let stamp = move || commit.base.map(|base| base.after(&commit.change, checked));
             let write = (fence.clone(), commit.clone());
-            let answer = self.storage.writes.call(fence.shard, write, Some(&self.shard.lease), self.deadline).await;
+            let answer = self.storage.send_write(write, &self.shard.lease, self.deadline).await;
             if matches!(answer, Ok((_, true))) {
                 self.shard.count_write(&fence);
             }
@@ -144,6 +156,7 @@ impl<'a> Request<'a> {
                     return Err(Error::StoreUnavailable(self.about(why)));
                 }
                 Ok(Written::Backlog(at)) => return Err(self.backlog_full(commit, at)),
+                Ok(Written::Rows(error)) => self.note_refused_rows(&error).await?,
                 Ok(Written::OtherFence) => self.acquire_again(&fence).await?,
                 Err(StoreError::Invalid(why)) => {
                     return Err(Error::InvalidState(self.about(format!("state: the database refuses it: {why}"))));
@@ -161,6 +174,18 @@ impl<'a> Request<'a> {
                     }
                 }
             }
+        }
+    }
+
+    /// Waits for the next attempt if a user's table is only locked, and otherwise fails.
+    async fn note_refused_rows(&mut self, error: &RowError) -> Result<(), Error> {
+        match error {
+            RowError::Violation(violation) => Err(Error::ConstraintViolated(violation.clone())),
+            RowError::Value(why) => Err(Error::InvalidState(self.about(why))),
+            RowError::Table(fault) if matches!(fault.trouble, Trouble::Locked | Trouble::RowLocked) => {
+                self.pause_commit(fault).await.map_err(|_| Error::TableUnavailable(self.about(fault)))
+            }
+            RowError::Table(fault) => Err(Error::TableUnavailable(self.about(fault))),
         }
     }
 

@@ -57,7 +57,7 @@ impl Checks {
 }
 
 /// An id for reads and writes that only concern the shard's record. No object has it, since a kind cannot be empty.
-fn no_object(shard: &Shard) -> ObjectId {
+pub(crate) fn no_object(shard: &Shard) -> ObjectId {
     ObjectId { kind: "".into(), key: shard.lease.shard().to_string().into() }
 }
 

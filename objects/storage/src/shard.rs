@@ -12,7 +12,7 @@ use leasehold_persistence::objects::{Acquired, Error, Fence};
 use leasehold_shards::Lease;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::sleep;
@@ -63,6 +63,8 @@ pub(super) struct Shard {
     /// The generation at which the last *fork* was noticed. A fork is an acquisition on a server that has never seen
     /// the previous generation, as can happen after a failover.
     forked_at: AtomicU64,
+    /// The epoch that the shard's record had before the first acquisition.
+    previous_epoch: OnceLock<u64>,
     /// The fence has generation 0 until the shard is first acquired.
     last: watch::Sender<Last>,
     /// Why the last attempt to acquire it failed.
@@ -90,6 +92,7 @@ impl Shard {
             since_ms,
             kinds_with_entries: Mutex::default(),
             forked_at: 0.into(),
+            previous_epoch: OnceLock::new(),
             last: watch::Sender::new(last),
             failure: Mutex::default(),
             meets_outage: false.into(),
@@ -128,6 +131,13 @@ impl Shard {
     /// seen. If not, it may still have lost commits, but it has gained none.
     pub fn has_forked_since(&self, generation: u64) -> bool {
         self.forked_at.load(Ordering::Acquire) > generation
+    }
+
+    /// The epoch of the last owner that may have written before this one. Ask only once there has been a fence.
+    ///
+    /// If the answer to the first acquisition was lost, this is the own epoch.
+    pub fn previous_epoch(&self) -> u64 {
+        *self.previous_epoch.get().expect("the first acquisition sets it")
     }
 
     pub fn has_counted_writes(&self) -> bool {
@@ -201,7 +211,10 @@ impl Shard {
             self.meets_outage.store(is_outage, Ordering::Release);
 
             let why = match answer {
-                Ok(Acquired::Yes { writes }) => return Ok(writes),
+                Ok(Acquired::Yes { writes, previous_epoch }) => {
+                    self.previous_epoch.get_or_init(|| previous_epoch);
+                    return Ok(writes);
+                }
                 Ok(Acquired::Fenced(recorded)) => return Err(recorded),
                 Ok(Acquired::Locked) => "an earlier transaction on this shard has not ended".to_owned(),
                 Err(error) => error.to_string(),

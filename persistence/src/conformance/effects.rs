@@ -181,7 +181,7 @@ pub async fn m6_entries_are_paged_both_ways_within_their_bounds(store: &dyn Obje
     effects.entries.push(EntryChanges { of: of(false), last: 0, changes });
     assert_eq!(
         write(store, [with("b", 0, save("1"), log(1, &[(1, Some("0"))])), with("a", 0, save("1"), effects)]).await,
-        [Applied; 2]
+        vec![Applied; 2]
     );
     let middle = Place::number(1).next()..Place::number(10);
     for (read, expected) in [
@@ -478,7 +478,7 @@ pub async fn j3_a_task_ends_once_and_only_a_cancel_stops_its_result(store: &dyn 
 }
 
 pub async fn j11_keys_are_listed_by_pages_in_byte_order(store: &dyn ObjectStore) {
-    assert_eq!(write(store, ["é", "b", "a", "Z"].map(|key| commit(key, 0, save("1")))).await, [Applied; 4]);
+    assert_eq!(write(store, ["é", "b", "a", "Z"].map(|key| commit(key, 0, save("1")))).await, vec![Applied; 4]);
     let own = id("a").kind;
     for (kind, after, expected) in [(&*own, "", "Zab"), (&own, "b", "é"), (&own, "é", ""), ("0", "", "")] {
         assert_eq!(store.keys(NAMESPACE, kind, after, 3).await.unwrap().concat(), expected);
@@ -540,7 +540,10 @@ pub async fn a4_a_memo_is_stored_with_its_commit_and_taken_once(store: &dyn Obje
     assert_eq!([values("", 9).await, values("", 1).await, values("z", 9).await], ["13", "1", "3"]);
     assert_eq!(memos(store, Sort::KeptArguments, "", 9).await, []);
 
-    assert_eq!(write(store, [change("a", 0, "x", Action::Take), change("c", 0, "z", put("4"))]).await, [Applied; 2]);
+    assert_eq!(
+        write(store, [change("a", 0, "x", Action::Take), change("c", 0, "z", put("4"))]).await,
+        vec![Applied; 2]
+    );
     let again = [change("a", 0, "x", Action::Take), change("b", 0, "y", Action::Remove)];
     assert_eq!(write(store, again).await, [Conflict, Applied]);
     assert_eq!(values("", 9).await, "4");

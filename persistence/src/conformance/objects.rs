@@ -107,12 +107,12 @@ pub async fn k1_rows_come_back_as_they_were_written_and_namespaces_are_apart(sto
 pub async fn k2_a_fence_gives_way_only_to_a_higher_epoch_or_its_own_writer(store: &dyn ObjectStore) {
     assert_eq!(read(store, ask("a")).await, Found::OtherFence);
     for (epoch, writer, generation, expected) in [
-        (5, "a", 2, Acquired::Yes { writes: 0 }),
-        (5, "a", 2, Acquired::Yes { writes: 0 }),
+        (5, "a", 2, Acquired::Yes { writes: 0, previous_epoch: 0 }),
+        (5, "a", 2, Acquired::Yes { writes: 0, previous_epoch: 5 }),
         (5, "a", 1, Acquired::Fenced(5)),
         (5, "b", 3, Acquired::Fenced(5)),
         (4, "a", 3, Acquired::Fenced(5)),
-        (i64::MAX.cast_unsigned(), "b", 1, Acquired::Yes { writes: 0 }),
+        (i64::MAX.cast_unsigned(), "b", 1, Acquired::Yes { writes: 0, previous_epoch: 5 }),
     ] {
         assert_eq!(
             acquire(store, Fence { shard: 0, epoch, writer: writer.into(), generation, writes: 0 }).await,
@@ -181,7 +181,7 @@ pub async fn k7_alarms_come_in_order_and_one_that_is_postponed_comes_later(store
     assert_eq!(first("room", 9).await, [""; 0]);
     write(store, ["b", "d", "e"].map(|key| commit(key, 0, Change::Postpone { until: 40, failures: 3, error: None })))
         .await;
-    assert_eq!(write(store, [commit("b", 1, save("2")), commit("c", 1, set(None))]).await, [Applied; 2]);
+    assert_eq!(write(store, [commit("b", 1, save("2")), commit("c", 1, set(None))]).await, vec![Applied; 2]);
     assert_eq!(first("cart", 9).await, ["a 30 30 0", "b 10 40 3"]);
     write(store, [commit("b", 2, set(Some(11))), commit("a", 1, Change::Delete)]).await;
     assert_eq!(first("cart", 9).await, ["b 11 11 0"]);
@@ -191,7 +191,7 @@ pub async fn k7_alarms_come_in_order_and_one_that_is_postponed_comes_later(store
 async fn set_alarms<const N: usize>(store: &dyn ObjectStore, alarms: [(&str, i64); N]) -> Scope {
     let set = |at| Change::Save { state: Some(Encoded::Json("1".into())), alarm: Some(Some(at)) };
     acquire(store, fence(0, 5)).await;
-    assert_eq!(write(store, alarms.map(|(key, at)| commit(key, 0, set(at)))).await, [Applied; N]);
+    assert_eq!(write(store, alarms.map(|(key, at)| commit(key, 0, set(at)))).await, vec![Applied; N]);
     Scope { fence: fence(0, 5), work: Work::Alarm, kind: "cart".into() }
 }
 
@@ -264,7 +264,10 @@ pub async fn k12_a_record_counts_batches_and_generations_and_refuses_an_owner_th
     assert_eq!(read(store, Read { fence: counted(0, 2), ..ask("b") }).await, found(1, "1"));
     assert_eq!(read(store, Read { fence: counted(0, 3), ..ask("b") }).await, Found::OtherFence);
     for (epoch, generation, writes) in [(5, 1, 2), (5, 2, 3), (5, 2, 3), (5, 4, 0), (5, 4, 0), (5, 5, 1), (6, 1, 0)] {
-        assert_eq!(acquire(store, Fence { epoch, generation, ..counted(0, 9) }).await, Acquired::Yes { writes });
+        assert_eq!(
+            acquire(store, Fence { epoch, generation, ..counted(0, 9) }).await,
+            Acquired::Yes { writes, previous_epoch: 5 }
+        );
     }
 }
 

@@ -8,6 +8,7 @@ mod memos;
 mod message_rows;
 mod messages;
 mod operations;
+mod tables;
 
 use super::evidence::Evidence;
 use super::inbox::InboxStore;
@@ -90,6 +91,7 @@ struct Namespace {
     marks: marks::Scopes,
     breakers: BTreeMap<super::messages::Routine, String>,
     effects: effects::Tables,
+    users_tables: tables::Scratch,
 }
 
 #[derive(Default)]
@@ -141,9 +143,13 @@ impl MemoryObjectStore {
     }
 
     /// Carries out the writes that were [delayed](Fault::Delayed).
+    ///
+    /// # Panics
+    /// If the database of the user's tables fails.
     pub fn deliver_late_writes(&self) -> Vec<Written> {
         let State { namespaces, late, .. } = &mut *self.state();
-        late.drain(..).map(|(namespace, write)| namespaces.entry(namespace).or_default().write(&write)).collect()
+        let deliver = |(namespace, write)| namespaces.entry(namespace).or_default().write_all(&[&write]);
+        late.drain(..).map(deliver).flat_map(|answers| answers.expect("it is in memory")).collect()
     }
 
     /// Makes all results and outcomes older, and removes those that expire. They do not age in any other way in this
@@ -180,8 +186,8 @@ impl Namespace {
         }
         let record = fence.replacing(self.fences.get(&fence.shard));
         let writes = record.writes;
-        self.fences.insert(fence.shard, record);
-        Acquired::Yes { writes }
+        let previous_epoch = self.fences.insert(fence.shard, record).map_or(0, |it| it.epoch);
+        Acquired::Yes { writes, previous_epoch }
     }
 
     fn read(&self, Read { fence, id, wanted, max_bytes }: &Read) -> Found {
@@ -202,32 +208,48 @@ impl Namespace {
         if size > *max_bytes { Found::Larger(size) } else { Found::Row(row) }
     }
 
-    fn write_batch(&mut self, writes: &[&Write]) -> Vec<Written> {
-        let answers = Vec::from_iter(writes.iter().map(|write| self.write(write)));
+    fn write_batch(&mut self, writes: &[&Write]) -> Result<Vec<Written>, Error> {
+        let answers = self.write_all(writes)?;
         if let Some(first) = Written::counted(&answers) {
             let (fence, _) = writes[first];
             self.fences.entry(fence.shard).and_modify(|record| record.writes += 1);
         }
-        answers
+        Ok(answers)
+    }
+
+    fn write_all(&mut self, writes: &[&Write]) -> Result<Vec<Written>, Error> {
+        if writes.iter().any(|(_, commit)| commit.tables.is_some()) {
+            return self.write_with_rows(writes);
+        }
+        Ok(writes.iter().map(|write| self.write(write)).collect())
     }
 
     fn write(&mut self, write: &Write) -> Written {
-        let (fence, commit) = write;
+        if let Some(refusal) = self.refusal(write) {
+            return refusal;
+        }
+        self.apply(write);
+        Written::Applied
+    }
+
+    fn refusal(&self, (fence, commit): &Write) -> Option<Written> {
+        if !fence.is_confirmed_by(self.fences.get(&fence.shard)) {
+            return Some(Written::OtherFence);
+        }
+
+        let version = self.objects.get(&commit.id).map_or(0, |it| it.row.version);
+        let has_result =
+            commit.result.as_ref().is_some_and(|(key, _)| self.results.contains_key(&(commit.id.clone(), key.clone())));
+        if !commit.follows(version) || has_result || self.effects.lacks_taken_memo(fence.shard, &commit.memos) {
+            return Some(Written::Conflict);
+        }
+        self.effects.refusal(fence.shard, commit)
+    }
+
+    fn apply(&mut self, (fence, commit): &Write) {
         let stored = self.objects.get(&commit.id);
         let row = stored.map(|it| it.row.clone()).unwrap_or_default();
         let old_retry = stored.map(|it| it.retry.clone()).unwrap_or_default();
-
-        if !fence.is_confirmed_by(self.fences.get(&fence.shard)) {
-            return Written::OtherFence;
-        }
-        let has_result =
-            commit.result.as_ref().is_some_and(|(key, _)| self.results.contains_key(&(commit.id.clone(), key.clone())));
-        if !commit.follows(row.version) || has_result || self.effects.lacks_taken_memo(fence.shard, &commit.memos) {
-            return Written::Conflict;
-        }
-        if let Some(refusal) = self.effects.refusal(fence.shard, commit) {
-            return refusal;
-        }
 
         self.effects.apply(fence.shard, commit);
         self.effects.change_memos(fence.shard, &commit.memos);
@@ -242,7 +264,6 @@ impl Namespace {
         if let Some((key, json)) = commit.result.clone() {
             self.results.insert((commit.id.clone(), key), (json, RESULTS_KEPT_MS));
         }
-        Written::Applied
     }
 
     /// Replaces an object, and keeps the index of alarms in step. A row of version 0 removes the object.
@@ -299,7 +320,7 @@ impl ObjectStore for MemoryObjectStore {
             return Err(Error::Unavailable("the test keeps the database away".to_owned()));
         }
 
-        let write = || self.within(namespace, |it| it.write_batch(writes));
+        let write = || self.within(namespace, |it| it.write_batch(writes))?;
         let Some((fault, hides_outcome)) = self.state().faults.pop_front() else { return write() };
 
         match fault {

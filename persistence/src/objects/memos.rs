@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use std::sync::Arc;
 
 /// The lifetime of a memo that stays until it is removed: a thousand years.
-const FOR_GOOD_MS: i64 = 1000 * 365 * 24 * 3600 * 1000;
+pub const FOR_GOOD_MS: i64 = 1000 * 365 * 24 * 3600 * 1000;
 
 /// What a memo is about. Each sort has its own ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub enum Sort {
     Deletion,
     /// A deletion that the clients of a document must not undo.
     DeletedDocument,
+    /// How far a user's table is filled for the shard.
+    Table,
 }
 
 impl Sort {
@@ -33,6 +35,7 @@ impl Sort {
             Self::KeptArguments => "#arguments",
             Self::Deletion => "#deletion",
             Self::DeletedDocument => "#document",
+            Self::Table => "#table",
         }
     }
 

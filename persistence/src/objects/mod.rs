@@ -26,6 +26,7 @@ mod postgres;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod stamp;
+pub mod tables;
 pub mod tasks;
 
 pub use memory::{Fault, Health, MemoryObjectStore};
@@ -40,6 +41,7 @@ use evidence::Evidence;
 use leasehold_model::timeline::Timeline;
 use std::sync::Arc;
 use std::time::Duration;
+use tables::{RowError, TableChanges};
 use tokio::sync::watch;
 
 /// How long the result of a turn is kept under its idempotency key.
@@ -112,6 +114,8 @@ pub enum Acquired {
         /// The record's count of writes. A new generation adds one. The count restarts at 0 in a new epoch, or if the
         /// record was more than one generation behind the fence.
         writes: u64,
+        /// The epoch that the record had before, or 0 if there was no record.
+        previous_epoch: u64,
     },
     /// Another owner is recorded, under this epoch.
     Fenced(u64),
@@ -270,23 +274,26 @@ pub struct Commit {
     pub effects: Option<Arc<Effects>>,
     /// The memos that it stores or removes.
     pub memos: Vec<memos::MemoChange>,
+    /// What it stores in the user's own tables.
+    pub tables: Option<Arc<TableChanges>>,
 }
 
 impl Commit {
     /// A commit that changes only the row.
     #[must_use]
     pub const fn new(id: ObjectId, version: u64, change: Change) -> Self {
-        Self { id, version, base: None, change, result: None, effects: None, memos: Vec::new() }
+        Self { id, version, base: None, change, result: None, effects: None, memos: Vec::new(), tables: None }
     }
 
-    /// The size of its state, result, effects and memos.
+    /// The size of its state, result, effects, memos and rows.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let state = self.change.state().map_or(0, |it| it.as_bytes().len());
         let result = self.result.as_ref().map_or(0, |(_, result)| result.len());
         let effects = self.effects.as_deref().map_or(0, Effects::bytes);
         let memos: usize = self.memos.iter().filter_map(|it| it.action.json()).map(str::len).sum();
-        state + result + effects + memos
+        let rows = self.tables.as_ref().map_or(0, |it| it.bytes);
+        state + result + effects + memos + rows
     }
 
     /// Whether this commit writes to the tables of [`effects`].
@@ -331,7 +338,7 @@ impl Commit {
 pub type Write = (Fence, Commit);
 
 /// The answer to a [`Write`]. Unless it is `Applied`, nothing of the commit was written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Written {
     /// The commit is durable.
     Applied,
@@ -353,9 +360,16 @@ pub enum Written {
     Expired,
     /// Too many messages already wait for the receiver of the send that has this index in [`Effects::sends`].
     Backlog(usize),
+    /// The user's tables or constraints refuse some write of the batch. The whole batch gets this answer.
+    Rows(Arc<RowError>),
 }
 
 impl Written {
+    /// The answers to a batch of `count` writes that `error` has refused.
+    fn all_refused(error: RowError, count: usize) -> Vec<Self> {
+        vec![Self::Rows(Arc::new(error)); count]
+    }
+
     /// The index of the first applied write. A batch raises the count of writes only once, in the record of that
     /// write's shard.
     #[must_use]
@@ -404,6 +418,7 @@ pub trait ObjectStore:
     + messages::MessageStore
     + operations::OperationStore
     + outputs::OutputStore
+    + tables::TableStore
     + tasks::TaskStore
     + Send
     + Sync

@@ -12,20 +12,24 @@ mod memos;
 mod messages;
 mod operations;
 mod outputs;
+pub(super) mod tables;
 mod tasks;
 
 use super::messages::StoreTime;
+use super::tables::RowError;
 use super::{
     Acquired, Alarm, Change, Commit, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, SecretChange, Write,
     Written, columns,
 };
 use async_trait::async_trait;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, query, query_as, query_scalar, raw_sql};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
+use tables::{RowWriter, Stop};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -54,11 +58,22 @@ struct Session {
 impl Session {
     /// Runs `work` in a transaction. Its future may borrow only from its two parameters, so whatever it needs to borrow
     /// from the caller is passed through `arguments`.
-    async fn transaction<A: Sync, T>(
+    async fn transaction<A: Sync, T: 'static>(
         &self,
         arguments: A,
         work: impl for<'c> FnOnce(&'c mut SqliteConnection, &'c A) -> Work<'c, T>,
     ) -> Result<T, Error> {
+        let done = self.with_rows(arguments, |db, arguments| work(db, arguments).map_err(Stop::Sql).boxed()).await?;
+        // The user's trigger on one of our tables may have violated a foreign key.
+        done.map_err(|refusal| Error::Invalid(refusal.to_string()))
+    }
+
+    /// Like [`Self::transaction`], for work that the user's tables may refuse. It is then rolled back.
+    async fn with_rows<A: Sync, T>(
+        &self,
+        arguments: A,
+        work: impl for<'c> FnOnce(&'c mut SqliteConnection, &'c A) -> BoxFuture<'c, Result<T, Stop>>,
+    ) -> Result<Result<T, RowError>, Error> {
         let mut kept = self.connection.lock().await;
         let unknown = |why: String| Error::Unknown(format!("{}: {why}", self.options.get_filename().display()));
 
@@ -68,8 +83,20 @@ impl Session {
                 None => self.options.connect().await.map_err(|error| self.unwritten(&error))?,
             };
             query(self.begin).execute(&mut connection).await.map_err(|error| self.unwritten(&error))?;
-            let answer = work(&mut connection, &arguments).await.map_err(|error| self.unwritten(&error))?;
-            query("COMMIT").execute(&mut connection).await.map_err(|error| unknown(error.to_string()))?;
+
+            let done = match work(&mut connection, &arguments).await {
+                Ok(answer) => tables::commit(&mut connection).await.map(|()| answer),
+                Err(stop) => Err(stop),
+            };
+            let answer = match done {
+                Ok(answer) => Ok(answer),
+                Err(Stop::Rows(refusal)) => {
+                    tables::roll_back(&mut connection).await.map_err(|error| self.unwritten(&error))?;
+                    Err(refusal)
+                }
+                Err(Stop::Sql(error)) => return Err(self.unwritten(&error)),
+                Err(Stop::AtCommit(error)) => return Err(unknown(error.to_string())),
+            };
             *kept = Some(connection);
             Ok(answer)
         };
@@ -112,6 +139,7 @@ pub(super) struct SqliteObjectStore {
     effects: LateTables,
     breakers: LateTables,
     database_marks: LateTables,
+    table_claims: LateTables,
     task_column: LateTables,
     stored_at_column: LateTables,
 }
@@ -133,7 +161,11 @@ impl SqliteObjectStore {
         match session(options.clone(), "BEGIN IMMEDIATE").transaction((), |db, ()| Box::pin(prepare(db))).await? {
             (APPLICATION_ID, FORMAT) => {}
             (APPLICATION_ID, newer) => return Err(invalid(&format!("it has format {newer}; use a newer build"))),
-            _ => return Err(invalid(&"it has other tables; give objects a file of their own")),
+            _ => {
+                return Err(invalid(
+                    &"it is another program's file, or has a table with one of our names; give objects a file of their own",
+                ));
+            }
         }
 
         let options = options.journal_mode(SqliteJournalMode::Wal);
@@ -144,15 +176,21 @@ impl SqliteObjectStore {
             effects: LateTables::default(),
             breakers: LateTables::default(),
             database_marks: LateTables::default(),
+            table_claims: LateTables::default(),
             task_column: LateTables::default(),
             stored_at_column: LateTables::default(),
         })
     }
 }
 
-/// Creates the tables in an empty file. Returns the file's application id and format.
+/// Creates the tables in a file that has none but the user's own. Returns the file's application id and format.
 async fn prepare(db: &mut SqliteConnection) -> sqlx::Result<(i64, i64)> {
-    if query_scalar::<_, i64>("SELECT count(*) FROM sqlite_schema").fetch_one(&mut *db).await? == 0 {
+    const IS_FREE: &str = "SELECT application_id = 0 AND user_version = 0 AND NOT EXISTS ( \
+             SELECT 1 FROM sqlite_schema WHERE lower(name) IN (SELECT value FROM json_each(?)) \
+         ) FROM pragma_application_id, pragma_user_version";
+
+    let our_names = serde_json::Value::from_iter(tables::OUR_TABLES).to_string();
+    if query_scalar::<_, bool>(IS_FREE).bind(our_names).fetch_one(&mut *db).await? {
         let tables = include_str!("../../migrations/objects/0001_objects.sql");
         let create = format!("{tables} PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {FORMAT}");
         raw_sql(AssertSqlSafe(create)).execute(&mut *db).await?;
@@ -261,7 +299,7 @@ async fn acquire(db: &mut SqliteConnection, namespace: &str, fences: &[&Fence]) 
         let replace = query("REPLACE INTO shards VALUES (?, ?, ?, ?, ?)").bind(namespace).bind(fence.shard);
         let replace = replace.bind(fence.epoch.cast_signed()).bind(&*fence.writer);
         replace.bind(columns::generation(&record)).execute(&mut *db).await?;
-        answers.push(Acquired::Yes { writes: record.writes });
+        answers.push(Acquired::Yes { writes: record.writes, previous_epoch: stored.map_or(0, |it| it.epoch) });
     }
     Ok(answers)
 }
@@ -303,12 +341,13 @@ async fn read(
     Ok(answers)
 }
 
-async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) -> sqlx::Result<Vec<Written>> {
+async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Stop> {
     // The version of the object ?1 to ?3, and whether it has a result under the idempotency key ?4.
     const STORED: &str = "SELECT coalesce((SELECT version FROM objects WHERE namespace = ?1 AND kind = ?2 AND key = ?3), 0), \
          EXISTS (SELECT 1 FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND idempotency_key = ?4)";
 
     let mut answers = Vec::new();
+    let mut rows = RowWriter::default();
     for (fence, commit @ Commit { id, result, .. }) in writes {
         let select = query_as(STORED).bind(namespace).bind(&*id.kind).bind(&*id.key);
         let (version, has_result) = select.bind(result.as_ref().map(|(key, _)| &**key)).fetch_one(&mut *db).await?;
@@ -321,8 +360,20 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) ->
             Written::Conflict
         } else if let Some(refusal) = effects::refusal(db, namespace, fence.shard, commit).await? {
             refusal
+        } else if let Some(changes) = &commit.tables
+            && !RowWriter::can_judge(db, changes).await?
+        {
+            Written::Conflict
         } else {
-            apply(db, namespace, fence.shard, commit).await?;
+            if let Some(changes) = &commit.tables {
+                rows.apply(db, &id.key, changes).await?;
+                for table in changes.tables() {
+                    tables::claim(db, namespace, &table.name).await?;
+                }
+            }
+            if let Err(error) = apply(db, namespace, fence.shard, commit).await {
+                return Err(Stop::of_our_statement(db, error).await);
+            }
             effects::apply(db, namespace, fence.shard, commit).await?;
             memos::apply(db, namespace, fence.shard, &commit.memos).await?;
             Written::Applied
@@ -464,9 +515,14 @@ impl ObjectStore for SqliteObjectStore {
         if writes.iter().any(|(_, commit)| commit.has_tasks()) {
             self.prepare_tasks().await?;
         }
-        self.writer
-            .transaction((namespace, writes), |db, (namespace, writes)| Box::pin(write(db, namespace, writes)))
-            .await
+        if writes.iter().any(|(_, commit)| commit.tables.is_some()) {
+            self.prepare_group(&self.table_claims, tables::CLAIMS).await?;
+        }
+
+        let written = self
+            .writer
+            .with_rows((namespace, writes), |db, (namespace, writes)| Box::pin(write(db, namespace, writes)));
+        Ok(written.await?.unwrap_or_else(|error| Written::all_refused(error, writes.len())))
     }
 
     async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {

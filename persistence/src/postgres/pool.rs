@@ -184,6 +184,11 @@ impl Pool {
         })
     }
 
+    /// A pool that shares the sessions of this elastic one, and lends up to `size` of them beside it.
+    pub fn with_own_limit(&self, size: usize) -> Self {
+        Self { permits: Arc::new(Semaphore::new(size)), ..self.clone() }
+    }
+
     async fn adopt(&self, first: Session) -> Result<(), Error> {
         let member = self.set_up(first, self.count()).await;
         self.put(member.map_err(|failed| self.server.unwritten(&self.server.place, &failed))?);

@@ -212,7 +212,7 @@ impl<'a> Attempts<'a> {
                 .ok_or_else(|| Outcome::Unknown("no answer came".to_owned()))??,
         };
 
-        Ok(with.map_err(|refusal| Error::from_code(&refusal.code, refusal.message)))
+        Ok(with.map_err(Error::from))
     }
 }
 
@@ -226,6 +226,7 @@ impl Call for Attempts<'_> {
         match self.request.wants {
             Wants::Call { .. }
             | Wants::WouldMigrate(_)
+            | Wants::Rows { .. }
             | Wants::Statistics
             | Wants::Ends
             | Wants::LastErrors(_)

@@ -69,6 +69,7 @@ impl Shared {
             | Wants::Delivery(_)
             | Wants::AttemptCall { .. }
             | Wants::Emit(_)
+            | Wants::Rows { .. }
             | Wants::AttemptEnd { .. } => true,
             Wants::Query(query) => !query.waits(),
             Wants::Collect(_)

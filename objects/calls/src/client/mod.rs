@@ -21,6 +21,7 @@ use crate::metrics::{
 };
 use crate::owner::Owner;
 use crate::secret::{Secret, SecretSource};
+use crate::tables::RowsVerdict;
 use crate::wire::{Answer, LONG_POLL, Operation, Query, Request, RunningTurn, Wants};
 use attempts::Attempts;
 use bundles::Bundles;
@@ -34,6 +35,7 @@ use leasehold_gateway::router::{RouterSettings, WITHIN_MOST};
 use leasehold_model::message::RoutingTable;
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ExecutorId, ShardCount};
+use leasehold_objects_storage::tables::TableName;
 use leasehold_objects_storage::{Error, ObjectId, Routine, limits};
 use leasehold_rpc::managers::Managers;
 use std::collections::{BTreeMap, BTreeSet};
@@ -240,6 +242,23 @@ impl Client {
         limits::check_keys(&object, None)?;
         let answer = self.send(&self.0.calls, object, Wants::Operation(operation), checked(timeout)?).await?;
         if let Answer::Operated(was_there) = answer { Ok(was_there) } else { Err(mixed_up()) }
+    }
+
+    /// Has the owner of `object` compare its rows in the derived `table` with its state. With `fills`, the owner also
+    /// corrects them. An object that is not stored has no rows.
+    ///
+    /// # Errors
+    /// [`Error::UnknownMethod`] if the owner's release lacks the table. The call may be repeated after any error.
+    pub async fn check_rows(
+        &self,
+        object: ObjectId,
+        table: TableName,
+        fills: bool,
+        timeout: Duration,
+    ) -> Result<RowsVerdict, Error> {
+        limits::check_keys(&object, None)?;
+        let answer = self.send(&self.0.calls, object, Wants::Rows { table, fills }, checked(timeout)?).await?;
+        if let Answer::Rows(verdict) = answer { Ok(verdict) } else { Err(mixed_up()) }
     }
 
     /// Asks each owner in `table` to retry the work of `routine` that is failing, or that the circuit breaker holds

@@ -111,6 +111,8 @@ impl MethodMetrics {
 
         let label = match ended {
             Ok(outcome) => label_of_outcome(outcome),
+            // A caller gets this as a rejection. A message fails, and is delivered again.
+            Err(Error::ConstraintViolated(_)) if !matches!(run.origin, Origin::Message) => "rejected",
             Err(error) => label_of_refusal(error, times),
         };
         series.runs(label).inc();

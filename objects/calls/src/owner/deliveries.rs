@@ -274,6 +274,9 @@ impl Owner {
             Err(InvalidState(why) | InvalidField(why) | InvalidArgument(why) | BacklogFull(why)) => {
                 ErrorReport::plain(&why)
             }
+            Err(error @ (Error::ConstraintViolated(_) | Error::TableUnavailable(_))) => {
+                ErrorReport::plain(&error.to_string())
+            }
             other => other?,
         };
         Ok(Answer::Failed(self.shards.name().to_owned(), Box::new(report)))

@@ -24,11 +24,13 @@ mod watches;
 pub(crate) use deliveries::{MAX_SUCCESSORS, arguments_of};
 pub use long_turns::{LONG_TURN, LongTurn, MAX_LONG_TURNS};
 pub use operations::{MIGRATE_METHOD, WOULD_MIGRATE_METHOD};
-pub use runs::{Run, Runner, Successor};
+pub use runs::{Derivation, Run, Runner, Successor};
 pub(crate) use watches::Watches;
 
 use crate::fingerprint::Fingerprint;
 use crate::metrics::{MethodRun, Metrics, Origin, RunTimes};
+use crate::outcome;
+use crate::tables::Tables;
 use crate::wire::{Answer, AttemptId, CLOCK_MARGIN, Remainder, Request, Wants};
 use bundles::Uncollected;
 use deliveries::Delivery;
@@ -37,9 +39,9 @@ use futures::future::BoxFuture;
 use leasehold_actors::stopwatch::Stopwatches;
 use leasehold_gateway::router::WITHIN_MOST;
 use leasehold_objects_storage::strikes::{KeyWork, Sort};
-use leasehold_objects_storage::{AnyShards, Commit, Draft, Error, ObjectId, Routine, Storage, limits};
+use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Error, ObjectId, Routine, Storage, limits};
 use leasehold_persistence::objects::RESULTS_KEPT_MS;
-use leasehold_persistence::objects::effects::{Effects, Expiry};
+use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_persistence::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, KEYED_PREFIX};
 use leasehold_shards::Lease;
 use long_turns::LongTurns;
@@ -70,7 +72,8 @@ pub(crate) struct Owner {
     pub stopwatches: Arc<Stopwatches>,
     pub metrics: Metrics,
     timings: Timings,
-    twins: Twins,
+    pub twins: Twins,
+    pub tables: Tables,
     waits: Waits,
     long_turns: LongTurns,
     /// One permit for each further call or message that may be open. See [`MAX_OPEN`].
@@ -109,6 +112,7 @@ impl Owner {
             metrics: metrics.clone(),
             timings: Timings::default(),
             twins: Twins::default(),
+            tables: Tables::default(),
             waits: Waits::new(metrics.long_polls.clone()),
             long_turns: LongTurns::default(),
             room: Arc::new(Semaphore::new(MAX_OPEN)),
@@ -246,6 +250,11 @@ impl Owner {
             Wants::Operation(operation) => {
                 self.detached(async move { owner.operate(lease, object, operation, deadline).await }.boxed()).await
             }
+            Wants::Rows { table, fills } => {
+                let check =
+                    async move { owner.check_rows(&lease, &object, &table, fills, deadline).await.map(Answer::Rows) };
+                self.detached(check.boxed()).await
+            }
             Wants::WouldMigrate(states) => self.would_migrate(lease, object, &states, deadline).boxed().await,
             Wants::Retry { method, messages } => {
                 self.retry(Routine { kind: object.kind.clone(), method }, messages, deadline).boxed().await
@@ -330,9 +339,30 @@ impl Owner {
 
         let origin = if attempt.is_some() { Origin::Task } else { Origin::Call };
         let arguments = fingerprint.map(|it| it.0);
+        let kept =
+            if run.keep { Some((run.lease.clone(), run.object.clone(), id.clone(), arguments.clone())) } else { None };
         let ticket = self.runs.open(&run.object, Completion::Call { arguments, id, expiry, attempt })?;
-        let (ended, _) = self.run_counted(ticket, run, origin, deadline).await?;
-        ended.map(|outcome| timings::answer(outcome, timing))
+
+        let outcome = match self.run_counted(ticket, run, origin, deadline).await? {
+            // A constraint's refusal is the method's own error, so later attempts must get the same answer (X3).
+            (Err(Error::ConstraintViolated(violation)), _) => {
+                let outcome = outcome::of_violation(&violation);
+                if let Some((lease, object, id, arguments)) = kept {
+                    let outcomes = arguments.into_iter().chain([CallOutcome { id, outcome: outcome.clone(), expiry }]);
+                    self.store_outcomes(&lease, object, outcomes.collect()).boxed().await?;
+                }
+                outcome
+            }
+            (ended, _) => ended?,
+        };
+        Ok(timings::answer(outcome, timing))
+    }
+
+    /// Stores the outcomes of a call whose turn has stored nothing. That needs no turn.
+    async fn store_outcomes(&self, lease: &Lease, object: ObjectId, outcomes: Vec<CallOutcome>) -> Result<(), Error> {
+        let effects = Effects { outcomes, ..self.effects_of(Draft::default())? };
+        let commit = Commit { effects: Some(Arc::new(effects)), ..Commit::new(object, 0, Change::Output) };
+        self.storage.commit(lease, &commit, self.storage.deadline()).await.map(drop)
     }
 
     /// Runs a method, and counts it in the metrics. Fails if the runner has gone before the run has ended.

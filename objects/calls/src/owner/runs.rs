@@ -9,6 +9,7 @@ use super::operations::Progress;
 use super::watches::Current;
 use crate::metrics::RunTimes;
 use crate::outcome;
+use crate::tables::Derived;
 use crate::tasks::{Attempt, StopReason};
 use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_storage::{Change, Commit, Encoded, Error, Incoming, KeptMessage, ObjectId, lock, unix_ms};
@@ -106,6 +107,20 @@ pub struct Successor {
     pub trace: Option<Arc<str>>,
 }
 
+/// A request for the rows that a table's function gives for stored states. It ends with
+/// [`Calls::derived`](crate::Calls::derived).
+#[derive(Debug, Clone)]
+pub struct Derivation {
+    /// Identifies this request in its answer.
+    pub number: u64,
+    /// The kind of the objects.
+    pub kind: Arc<str>,
+    /// The table, by its declared name.
+    pub table: Arc<str>,
+    /// The key and the state of each object.
+    pub states: Vec<(Arc<str>, Encoded)>,
+}
+
 /// The application's side: it runs methods and tasks, and waits for the turns of operations. Its functions must not
 /// block, and must not call back into this crate before they return.
 pub trait Runner: Send + Sync {
@@ -135,6 +150,12 @@ pub trait Runner: Send + Sync {
     /// # Errors
     /// Why it will not be answered.
     fn peek(&self, number: u64, lease: &Lease, object: &ObjectId) -> Result<(), Error>;
+
+    /// Queues a derivation as background work. It must not wait for any turn, since a commit may be waiting for it.
+    ///
+    /// # Errors
+    /// Why it will not be answered.
+    fn derive(&self, derivation: Derivation) -> Result<(), Error>;
 
     /// Takes a run out of its queue, and ends it with [`Error::Unreachable`]. A run that has begun goes on.
     fn withdraw(&self, number: u64);
@@ -168,6 +189,8 @@ pub(super) enum Completion {
     Migration,
     /// A read of the state in the application's memory. It has no commit.
     Peek(Arc<OnceLock<Option<Encoded>>>),
+    /// A request for derived rows. It has no commit.
+    Derivation(Arc<OnceLock<Vec<Derived>>>),
     /// An operator's operation. The owner commits it, and not the application.
     Operation(Arc<Progress>),
 }
@@ -283,7 +306,10 @@ impl Runs {
     /// Opens a run, and gives it a number. The run is passed to the runner only when the ticket is used.
     pub(super) fn open(&self, object: &ObjectId, completion: Completion) -> Result<Ticket<'_>, Error> {
         let mut state = lock(&self.0);
-        let is_built_in = matches!(completion, Completion::Operation(_) | Completion::Migration | Completion::Peek(_));
+        let is_built_in = matches!(
+            completion,
+            Completion::Operation(_) | Completion::Migration | Completion::Peek(_) | Completion::Derivation(_)
+        );
         let Some(runner) = state.runner.clone().filter(|runner| runner.takes_runs() || is_built_in) else {
             return Err(Error::Unreachable("the owner runs no methods yet".to_owned()));
         };
@@ -330,6 +356,36 @@ impl Runs {
     pub fn end_peek(&self, number: u64, found: Option<Encoded>) {
         if let Some(Open { completion: Completion::Peek(state), .. }) = &lock(&self.0).open.remove(&number) {
             state.get_or_init(|| found);
+        }
+    }
+
+    /// Asks the runner for the rows of `states`. It may give those of only the first few.
+    pub async fn derive(
+        &self,
+        kind: &Arc<str>,
+        table: &Arc<str>,
+        states: &[(Arc<str>, Encoded)],
+        deadline: Instant,
+    ) -> Result<Vec<Derived>, Error> {
+        let results = Arc::new(OnceLock::new());
+        let no_object = ObjectId { kind: kind.clone(), key: "".into() };
+        let mut ticket = self.open(&no_object, Completion::Derivation(Arc::clone(&results)))?;
+        let derivation =
+            Derivation { number: ticket.number, kind: kind.clone(), table: table.clone(), states: states.to_vec() };
+        ticket.runner.derive(derivation)?;
+        drop(timeout_at(deadline, &mut ticket.ended).await);
+
+        match results.get() {
+            Some(results) if (1..=states.len()).contains(&results.len()) => Ok(results.clone()),
+            Some(_) | None => {
+                Err(Error::Unreachable(format!("the owner's application has not given the rows of {table}")))
+            }
+        }
+    }
+
+    pub fn end_derivation(&self, number: u64, given: Vec<Derived>) {
+        if let Some(Open { completion: Completion::Derivation(results), .. }) = &lock(&self.0).open.remove(&number) {
+            results.get_or_init(|| given);
         }
     }
 
@@ -387,7 +443,7 @@ impl Runs {
                     }
                 }
                 Some(Completion::Migration) => {}
-                Some(Completion::Operation(_) | Completion::Peek(_)) | None => {
+                Some(Completion::Operation(_) | Completion::Peek(_) | Completion::Derivation(_)) | None => {
                     return Err(Error::TurnCancelled(format!("runs: {number} is not open, so nothing was stored")));
                 }
             }

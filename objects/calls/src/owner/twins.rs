@@ -16,10 +16,10 @@ type Name = (ObjectId, Arc<str>);
 
 /// The attempts that are under way. The value signals an attempt's end. It is created only when a twin begins to wait.
 #[derive(Default)]
-pub(super) struct Twins(Mutex<HashMap<Name, Option<Arc<SetOnce<()>>>>>);
+pub(crate) struct Twins(Mutex<HashMap<Name, Option<Arc<SetOnce<()>>>>>);
 
 /// One attempt that is under way. Its twins wait until this is dropped.
-pub(super) struct Twin<'a> {
+pub(crate) struct Twin<'a> {
     twins: &'a Twins,
     name: Name,
     /// Whether an earlier twin was under way, and so may have stored an outcome.

@@ -1,4 +1,5 @@
 //! Objects in PostgreSQL. Each call is one statement that commits by itself, so a frozen process keeps nothing locked.
+//! Only a commit with rows for the user's `tables` needs a transaction of several.
 //!
 //! A batch travels as arrays, one for each field, and `unnest` turns them back into rows. The statements call those
 //! rows `g` or `given`, and number them as `n` to answer in the same order. `write.rs` has the statement of a commit.
@@ -24,6 +25,7 @@ mod messages;
 mod operations;
 mod outputs;
 mod partitions;
+mod tables;
 mod tasks;
 mod template;
 mod write;
@@ -77,6 +79,8 @@ const TIMEOUTS: Timeouts = Timeouts {
 };
 const WRITERS: usize = 3;
 const READERS: usize = 2;
+/// The batches with rows have sessions of their own, so that a slow table leaves the others to everybody else.
+const TABLE_WRITERS: usize = 4;
 const WRITERS_OF_PARTITION: usize = 1;
 
 /// The statement of a read: at index 0 without the tables of effects, and at index 1 with them.
@@ -92,7 +96,7 @@ static READ: LazyLock<[String; 2]> = LazyLock::new(|| {
 /// The SQL by which an administrator adds the tables that are otherwise made at their first use. It may be run again.
 #[must_use]
 pub fn script() -> String {
-    let groups = [marks::TABLES, effects::TABLES, marks::BREAKERS, database_mark::TABLES];
+    let groups = [marks::TABLES, effects::TABLES, marks::BREAKERS, database_mark::TABLES, tables::CLAIMS];
     format!("{}\n\n{}", groups.map(|group| group.script()).join("\n\n"), effects::TABLES.add_columns.join("\n\n"))
 }
 
@@ -101,6 +105,9 @@ type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
 pub(super) struct PostgresObjectStore {
     writers: Pool,
     readers: Pool,
+    table_writers: Pool,
+    /// Held while a batch has shards' records locked. A second batch would skip them, and take that for another fence.
+    records: tokio::sync::Mutex<()>,
     /// The sessions that were lost during a statement. There is no need to track which objects they wrote: an owner
     /// fences its unanswered writes by acquiring the shard with a new generation.
     unsettled: Arc<Unsettled<()>>,
@@ -108,6 +115,10 @@ pub(super) struct PostgresObjectStore {
     effects: LateTables,
     breakers: LateTables,
     database_marks: LateTables,
+    table_claims: LateTables,
+    descriptions: tables::Descriptions,
+    table_lock_waits: LockWaits,
+    is_on_citus: bool,
     /// Whether the last statement on the records of tasks has worked.
     has_task_column: AtomicBool,
     /// For each shard, the server on which it was last acquired. A server is identified by its start time.
@@ -166,16 +177,22 @@ impl PostgresObjectStore {
                 let limits = Limits { reserve: count, ..limits };
                 Pool::elastic(&server, [WRITERS_OF_PARTITION, READERS], Purpose::Lookups, limits)
             };
-            Arc::new(Self { route: Some(Route::new(number, is_on_citus)), ..Self::new(pools, charset, true) })
+            Arc::new(Self {
+                route: Some(Route::new(number, is_on_citus)),
+                is_on_citus,
+                ..Self::new(pools, charset, true)
+            })
         };
         let workers = citus::Workers { coordinator: readers.clone(), partitions: (0..count).map(partition).collect() };
         let partitions = workers.partitions.iter().map(|it| Arc::clone(it) as _).collect();
         let _workers = if is_on_citus { Some(workers.start(url).await?) } else { None };
-        Ok(Self { partitions, _promotions, _workers, ..Self::new(pools, charset, count > 0) })
+        Ok(Self { partitions, is_on_citus, _promotions, _workers, ..Self::new(pools, charset, count > 0) })
     }
 
     fn new([writers, readers]: [Pool; 2], charset: Charset, has_all_tables: bool) -> Self {
         Self {
+            table_writers: writers.with_own_limit(TABLE_WRITERS),
+            records: tokio::sync::Mutex::default(),
             writers,
             readers,
             marks: LateTables::new(&marks::TABLES, has_all_tables),
@@ -183,6 +200,10 @@ impl PostgresObjectStore {
             breakers: LateTables::new(&marks::BREAKERS, has_all_tables),
             // A database that 0.1.7 has divided into partitions lacks this group.
             database_marks: LateTables::new(&database_mark::TABLES, false),
+            table_claims: LateTables::new(&tables::CLAIMS, false),
+            descriptions: tables::Descriptions::default(),
+            table_lock_waits: LockWaits::default(),
+            is_on_citus: false,
             has_task_column: false.into(),
             unsettled: Unsettled::new(),
             acquired_on: Mutex::default(),
@@ -273,13 +294,18 @@ impl PostgresObjectStore {
     ) -> Result<Result<Vec<T>, Failed>, Error> {
         let checked = self.check_coordinator(lent, sessions).await?;
         let mut lent = checked.ok_or_else(|| citus::other_coordinator(&sessions.server))?;
-        let statement = match &self.route {
-            Some(route) => route.wrap(statement)?,
-            None => statement,
-        };
+        let statement = self.routed(statement)?;
 
         let answer = sessions.await_answer(lent.backend(), bytes, statement.fetch_all(lent.connection())).await;
         Ok(self.give_back(lent, sessions, answer).await)
+    }
+
+    /// Makes `statement` run in this store's partition, if it is one.
+    fn routed<'a, T: Columns>(&self, statement: Statement<'a, T>) -> Result<Statement<'a, T>, Error> {
+        match &self.route {
+            Some(route) => route.wrap(statement),
+            None => Ok(statement),
+        }
     }
 
     /// Ends the use of a session, and passes its answer on.
@@ -435,7 +461,7 @@ impl ObjectStore for PostgresObjectStore {
             let answer = match writes {
                 Some(writes) => {
                     self.acquired_on().insert(fence.shard, server);
-                    Acquired::Yes { writes: writes.cast_unsigned() }
+                    Acquired::Yes { writes: writes.cast_unsigned(), previous_epoch: stored.epoch }
                 }
                 None if fence.may_replace(&stored) => Acquired::Locked,
                 None => Acquired::Fenced(stored.epoch),

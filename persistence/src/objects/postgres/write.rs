@@ -9,8 +9,9 @@
 //! Each step takes time at the server, even one that has no rows. So the statement is a [template](super::template),
 //! and each batch gets only the parts that it needs.
 
+use super::floors::BatchPairs;
 use super::template::Variant;
-use super::{PostgresObjectStore, TIMEOUTS, each, effects, memos};
+use super::{PostgresObjectStore, Statement, TIMEOUTS, each, effects, memos, tables};
 use crate::objects::effects::Effects;
 use crate::objects::{Change, Commit, Error, RESULTS_KEPT_MS, Write, Written, columns};
 use crate::postgres::Failed;
@@ -18,6 +19,7 @@ use crate::postgres::charset::Charset;
 use crate::postgres::error::{LOCK_NOT_AVAILABLE, UNIQUE_VIOLATION, code};
 use std::borrow::Cow;
 use std::sync::OnceLock;
+use std::time::Duration;
 use tokio::time::Instant;
 
 const TEMPLATE: &str =
@@ -102,35 +104,46 @@ fn written(outcome: &str) -> Written {
     }
 }
 
-impl PostgresObjectStore {
-    pub(super) async fn write_batch(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
-        let write = async {
-            let mut answer = self.send_batch(namespace, writes).await?;
-            if answer.as_ref().is_err_and(|failed| code(failed) == Some(UNIQUE_VIOLATION)) {
-                // Another transaction may have inserted a row since the statement began. A second statement sees that
-                // row, and reports a conflict for the one commit that it concerns.
-                answer = Box::pin(self.send_batch(namespace, writes)).await?;
-            }
-            answer.map_err(|failed| self.failure(&failed))
-        };
+/// A row of the statement's answer: a commit's outcome, and in the first row the floors of the pairs.
+type AnswerRow = (String, Option<Vec<i64>>);
 
-        let needs_tables = writes.iter().any(|(_, commit)| commit.needs_effect_tables());
-        if needs_tables { self.with_tables(&self.effects, write).await } else { write.await }
+/// The statement of one batch.
+pub(super) struct BatchStatement<'a> {
+    store: &'a PostgresObjectStore,
+    namespace: &'a str,
+    writes: &'a [&'a Write],
+    pairs: BatchPairs,
+    lock_wait: Duration,
+    lock_wait_ms: String,
+}
+
+/// What the statement has answered. It holds only once its transaction is committed.
+pub(super) struct BatchAnswer {
+    pub written: Vec<Written>,
+    oldest: Option<Vec<i64>>,
+}
+
+impl<'a> BatchStatement<'a> {
+    pub fn new(store: &'a PostgresObjectStore, namespace: &'a str, writes: &'a [&'a Write]) -> Self {
+        let pairs = store.floors.of_batch(namespace, writes);
+        let lock_wait = store.lock_waits.limit();
+        Self { store, namespace, writes, pairs, lock_wait, lock_wait_ms: lock_wait.as_millis().to_string() }
     }
 
-    /// Sends the statement once. An outer error means that it was not sent, and an inner one that it has failed.
-    async fn send_batch(&self, namespace: &str, writes: &[&Write]) -> Result<Result<Vec<Written>, Failed>, Error> {
-        let fences = each(writes, |(fence, _)| fence);
-        let commits = each(writes, |(_, commit)| commit);
-        let changes = each(writes, |(_, commit)| &commit.change);
-        let is_partition = self.route.is_some();
-        let lock_wait = self.lock_waits.limit();
-        let lock_wait_ms = lock_wait.as_millis().to_string();
-        let pairs = self.floors.of_batch(namespace, writes);
+    pub fn bytes(&self) -> usize {
+        self.writes.iter().map(|(_, commit)| commit.bytes()).sum()
+    }
+
+    pub fn statement(&self) -> Statement<'_, AnswerRow> {
+        let fences = each(self.writes, |(fence, _)| fence);
+        let commits = each(self.writes, |(_, commit)| commit);
+        let changes = each(self.writes, |(_, commit)| &commit.change);
+        let is_partition = self.store.route.is_some();
+        let charset = self.store.charset;
 
         let binder = variant(needs(&commits, is_partition))
-            .binder::<(String, Option<Vec<i64>>)>(is_partition)
-            .bind(namespace) // $1
+            .binder(is_partition)
+            .bind(self.namespace) // $1
             .bind(each(&fences, |it| it.shard.cast_signed())) // $2
             .bind(each(&fences, |it| it.epoch.cast_signed())) // $3
             .bind(each(&fences, |it| &*it.writer)) // $4
@@ -145,35 +158,77 @@ impl PostgresObjectStore {
             .bind(each(&changes, alarm_time)) // $13
             .bind(each(&changes, alarm_failures)) // $14
             .bind(each(&commits, |it| it.result.as_ref().map(|(key, _)| &**key))) // $15
-            .bind(each(&commits, |it| result(it, self.charset))) // $16
+            .bind(each(&commits, |it| result(it, charset))) // $16
             .bind(RESULTS_KEPT_MS); // $17
         let binder = effects::bind(binder, &commits); // $18 to $44
-        let binder = pairs.bind(binder); // $45 to $49
+        let binder = self.pairs.bind(binder); // $45 to $49
         let binder = effects::bind_tasks_and_inbox(binder, &commits); // $50 to $56
-        let binder = binder.bind(&*lock_wait_ms); // $57
-        let statement = memos::bind(binder, &commits, self.charset).statement; // $58 to $63
+        let binder = binder.bind(&*self.lock_wait_ms); // $57
+        memos::bind(binder, &commits, charset).statement // $58 to $63
+    }
 
-        let bytes = commits.iter().map(|it| it.bytes()).sum();
-        let Some(lent) = self.lend_fenced(&fences, &self.writers).await? else {
-            return Ok(Ok(vec![Written::OtherFence; writes.len()]));
-        };
-        let began = Instant::now();
-        let rows = match self.execute(lent, &self.writers, statement, bytes).await? {
-            Ok(rows) => rows,
+    /// Decodes the end of the statement, which `began` at that time.
+    pub fn answer(&self, rows: Result<Vec<AnswerRow>, Failed>, began: Instant) -> Result<BatchAnswer, Failed> {
+        match rows {
+            Ok(mut rows) => {
+                let oldest = rows.first_mut().and_then(|(_, oldest)| oldest.take());
+                Ok(BatchAnswer { written: rows.iter().map(|(outcome, _)| written(outcome)).collect(), oldest })
+            }
             // The statement's own short lock timeout has fired, so it was waiting for a row. A wait for a whole table
             // lasts until the session's longer timeout instead. That case is left to the next arm as an ordinary
             // failure, because a smaller batch would have to wait too.
             Err(failed) if code(&failed) == Some(LOCK_NOT_AVAILABLE) && began.elapsed() < TIMEOUTS.lock => {
-                self.lock_waits.note_timeout(lock_wait);
-                return Ok(Ok(vec![Written::BatchLocked; writes.len()]));
+                self.store.lock_waits.note_timeout(self.lock_wait);
+                Ok(BatchAnswer { written: vec![Written::BatchLocked; self.writes.len()], oldest: None })
             }
-            Err(failed) => return Ok(Err(failed)),
+            Err(failed) => Err(failed),
+        }
+    }
+
+    /// Notes that the transaction of `answer` is committed.
+    pub fn committed(self, BatchAnswer { written, oldest }: BatchAnswer) -> Vec<Written> {
+        if let Some(oldest) = oldest {
+            self.store.floors.raise(self.namespace, self.pairs, &oldest, &written);
+        }
+        written
+    }
+}
+
+impl PostgresObjectStore {
+    pub(super) async fn write_batch(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
+        let write = async {
+            let mut answer = self.send_batch(namespace, writes).await?;
+            if answer.as_ref().is_err_and(|failed| code(failed) == Some(UNIQUE_VIOLATION)) {
+                // Another transaction may have inserted a row since the statement began. A second statement sees that
+                // row, and reports a conflict for the one commit that it concerns.
+                answer = Box::pin(self.send_batch(namespace, writes)).await?;
+            }
+
+            answer.or_else(|failed| match tables::violation(&failed, "leasehold_objects.objects") {
+                Some(violation) => Ok(Written::all_refused(violation.into(), writes.len())),
+                None => Err(self.failure(&failed)),
+            })
         };
 
-        let answers = Vec::from_iter(rows.iter().map(|(outcome, _)| written(outcome)));
-        if let Some((_, Some(oldest))) = rows.first() {
-            self.floors.raise(namespace, pairs, oldest, &answers);
+        let needs_tables = writes.iter().any(|(_, commit)| commit.needs_effect_tables());
+        if needs_tables { self.with_tables(&self.effects, write).await } else { write.await }
+    }
+
+    /// Sends the batch once. An outer error means that nothing was stored, and an inner one that its statement has failed.
+    async fn send_batch(&self, namespace: &str, writes: &[&Write]) -> Result<Result<Vec<Written>, Failed>, Error> {
+        if writes.iter().any(|(_, commit)| commit.tables.is_some()) {
+            return Box::pin(self.send_with_rows(namespace, writes)).await;
         }
-        Ok(Ok(answers))
+
+        let batch = BatchStatement::new(self, namespace, writes);
+        // The session comes first. Whoever holds `records` then has one, and waits for nobody.
+        let Some(lent) = self.lend_fenced(&each(writes, |(fence, _)| fence), &self.writers).await? else {
+            return Ok(Ok(vec![Written::OtherFence; writes.len()]));
+        };
+        let _records = self.records.lock().await;
+
+        let began = Instant::now();
+        let rows = self.execute(lent, &self.writers, batch.statement(), batch.bytes()).await?;
+        Ok(batch.answer(rows, began).map(|answer| batch.committed(answer)))
     }
 }
