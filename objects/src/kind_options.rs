@@ -1,5 +1,7 @@
 //! What a service may set when it declares a kind.
 
+use crate::tables::Tables;
+use crate::{DerivedTable, Row, Table};
 use leasehold_objects_storage::entries::Collection;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -23,6 +25,7 @@ pub struct KindOptions {
     pub(crate) store_initial: bool,
     pub(crate) migrate: Migration,
     migrate_entries: BTreeMap<Collection, Migration>,
+    pub(crate) tables: Tables,
 }
 
 type Migrate = dyn Fn(&mut Value) + Send + Sync;
@@ -87,6 +90,18 @@ impl KindOptions {
     pub fn migrate_map(mut self, name: &str, migrate: impl Fn(&mut Value) + Send + Sync + 'static) -> Self {
         self.migrate_entries
             .insert(Collection { is_log: false, name: name.into() }, Migration(Some(Arc::new(migrate))));
+        self
+    }
+
+    /// Lets the kind's turns [insert](crate::Effects::insert) rows into `table`. Several kinds may list the same table.
+    pub fn inserts<R: Row>(mut self, table: Table<R>) -> Self {
+        self.tables.allow_inserts(table);
+        self
+    }
+
+    /// Adds a table whose rows follow the kind's states.
+    pub fn derives(mut self, table: DerivedTable) -> Self {
+        self.tables.derived.push(table);
         self
     }
 

@@ -47,6 +47,7 @@
 //! | run slow work that outlives a deployment | [`TaskDefinition`], [`Methods::task`], [`Turn::start`] |
 //! | stream what a task produces | [`Task::emit`], [`Remote::output_of`] |
 //! | keep a model in memory, with WebSockets | [`Live`], [`Client::live`], [`Effects::publish`] |
+//! | write rows of your own tables in the turn's commit | [`DerivedTable`], [`Table`], [`Violation`] |
 //! | pass or keep bytes | [`Bytes`] |
 //! | list the objects of a kind | [`Client::keys`] |
 //! | store a type without serde | [`State`] |
@@ -80,6 +81,7 @@ mod runs;
 mod service;
 mod state;
 mod store;
+mod tables;
 mod tasks;
 pub mod testkit;
 mod trace;
@@ -109,6 +111,8 @@ pub use kind_options::KindOptions;
 pub use layer::{CallLayer, CallService};
 pub use leasehold_objects_macros::{live, object};
 #[doc(inline)]
+pub use leasehold_objects_storage::tables::{ConstraintSort, Violation};
+#[doc(inline)]
 pub use leasehold_objects_storage::{Encoded, Error, error::CursorLoss};
 #[doc(hidden)]
 pub use live::DocumentFunctions;
@@ -125,6 +129,7 @@ pub use records::Outline;
 pub use service::{Running, Service, ServiceError};
 pub use state::{CodecError, State};
 pub use store::Store;
+pub use tables::{DerivedTable, Row, Rows, Table};
 pub use tasks::{Task, TaskDefinition, TaskFailure};
 pub use turn::{Effects, Log, Map, Timer, Turn};
 

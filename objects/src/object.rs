@@ -26,9 +26,9 @@ use tokio::time::Instant;
 pub(crate) const MAX_WAITING_TURNS: usize = 1024;
 /// A turn that has run this long is logged when another has to wait for it.
 pub(crate) const LONG_TURN: Duration = Duration::from_secs(10);
-/// When a load or a commit fails because the database is unavailable, a queued turn fails too if it has already waited
-/// for this fraction of `store_timeout`. The fraction is below 1, to include the turns that arrived just after the
-/// failed request began.
+/// When a load or a commit fails because the database or a table is unavailable, a queued turn fails too if it has
+/// already waited for this fraction of `store_timeout`. The fraction is below 1, to include the turns that arrived just
+/// after the failed request began.
 const WAITED_ENOUGH: f64 = 0.9;
 
 /// The turn that has an object.
@@ -36,6 +36,13 @@ struct Running {
     began: Instant,
     method: Option<Arc<str>>,
     is_logged: bool,
+}
+
+/// A request that has failed because the database or one of the user's tables was unavailable.
+struct Outage {
+    at: Instant,
+    /// The error's text, if a table was the cause.
+    of_table: Option<String>,
 }
 
 /// The right to change an object.
@@ -84,8 +91,8 @@ pub(crate) struct Object {
     /// Held during a load or a commit, so that a load's answer never replaces a later row.
     in_store: Mutex<()>,
     commit_flag: CommitFlag,
-    /// When its last request failed because the database was away. `None` if that request ended otherwise.
-    failed_at: std::sync::Mutex<Option<Instant>>,
+    /// `None` if its last request has ended otherwise.
+    outage: std::sync::Mutex<Option<Outage>>,
     /// The decoded state that its watchers share.
     shared: std::sync::Mutex<Weak<SharedState>>,
     /// Where its live instance is told of commits, if it has one.
@@ -122,7 +129,7 @@ impl Object {
             row: watch::Sender::new(None),
             in_store: Mutex::default(),
             commit_flag: CommitFlag::default(),
-            failed_at: std::sync::Mutex::default(),
+            outage: std::sync::Mutex::default(),
             shared: std::sync::Mutex::default(),
             instance: std::sync::Mutex::default(),
             turns: Arc::default(),
@@ -167,16 +174,25 @@ impl Object {
         }
         let arrived = Instant::now();
         let turn = Arc::clone(&self.turns).lock_owned().await;
-
-        let waited = lock(&self.failed_at).map_or(Duration::ZERO, |failed| failed.saturating_duration_since(arrived));
-        if waited >= self.storage.timeout().mul_f64(WAITED_ENOUGH) {
-            let why =
-                format!("the database is away, and the turn has waited for {waited:.1?}; it has not run, so try again");
-            return Err(Error::StoreUnavailable(self.about(why)));
-        }
+        self.check_wait(arrived)?;
 
         *lock(&self.running) = Some(Running { began: Instant::now(), method: None, is_logged: false });
         Ok(TurnGuard { running: Arc::clone(&self.running), _turn: turn })
+    }
+
+    /// Fails if a turn that arrived at that time has waited for long enough behind a request that found an outage.
+    pub fn check_wait(&self, arrived: Instant) -> Result<(), Error> {
+        let Some(Outage { at, of_table }) = &*lock(&self.outage) else { return Ok(()) };
+        let waited = at.saturating_duration_since(arrived);
+        if waited < self.storage.timeout().mul_f64(WAITED_ENOUGH) {
+            return Ok(());
+        }
+
+        let advice = format!("the turn has waited for {waited:.1?}; it has not run, so try again");
+        Err(match of_table {
+            Some(why) => Error::TableUnavailable(self.about(format!("{why}, and {advice}"))),
+            None => Error::StoreUnavailable(self.about(format!("the database is away, and {advice}"))),
+        })
     }
 
     /// Notes which method the present turn runs, for the report of long turns.
@@ -228,10 +244,14 @@ impl Object {
         tracing::warn!(kind, key, seconds, "a turn holds up others; give its waits a timeout");
     }
 
-    /// Passes on the outcome of a request, and notes whether the database is away.
+    /// Passes on the outcome of a request, and notes whether it has found an outage.
     fn noted<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
-        let is_away = matches!(outcome, Err(Error::StoreUnavailable(_) | Error::OutcomeUnknown(_)));
-        *lock(&self.failed_at) = is_away.then(Instant::now);
+        let outage = |of_table| Some(Outage { at: Instant::now(), of_table });
+        *lock(&self.outage) = match &outcome {
+            Err(Error::StoreUnavailable(_) | Error::OutcomeUnknown(_)) => outage(None),
+            Err(Error::TableUnavailable(why)) => outage(Some(why.clone())),
+            Ok(_) | Err(_) => None,
+        };
         outcome
     }
 
@@ -417,6 +437,10 @@ impl Object {
 
     pub fn invalid(&self, what: &str, why: impl Display) -> Error {
         Error::InvalidState(self.about(format!("{what}: {why}")))
+    }
+
+    pub fn invalid_rows(&self, table: &str, why: impl Display) -> Error {
+        self.invalid(&format!("table {table}"), why)
     }
 
     pub fn about(&self, what: impl Display) -> String {

@@ -105,8 +105,8 @@ impl Store {
     /// Other processes reach them through [`layer`](Self::layer).
     ///
     /// # Errors
-    /// A name or a task's option is invalid, a method or a task has two handlers, a kind has two types of state, or this is
-    /// the second call.
+    /// A name, a table or a task's option is invalid, a method or a task has two handlers, a kind has two types of
+    /// state, or this is the second call.
     pub fn serve(&self, methods: Methods) -> Result<(), Error> {
         let (table, attempts) = methods.into_served(self)?;
         if self.is_serving.swap(true, Ordering::Relaxed) {
@@ -128,8 +128,11 @@ impl Store {
         assert!(strict, "strict_idempotency(false) is not accepted; remove it, and give each request its own key");
     }
 
-    fn new_kind<T: State>(&self, name: &str, options: KindOptions) -> Arc<Declared> {
-        Arc::new(Declared::new::<T>(&self.cache, name, options))
+    fn new_kind<T: State>(&self, name: &str, options: KindOptions) -> Result<Arc<Declared>, Error> {
+        if !options.tables.is_empty() {
+            self.cache.calls.declare_tables(&name.into(), options.tables.declarations::<T>(name)?)?;
+        }
+        Ok(Arc::new(Declared::new::<T>(&self.cache, name, options)))
     }
 
     /// The middleware through which other processes, and `shard-manager objects`, reach the objects of this one.
@@ -147,7 +150,8 @@ impl Store {
     /// The objects of `kind` whose shards this process holds. The first use declares the kind, with its options.
     ///
     /// # Errors
-    /// Its name is invalid, or was declared with another type of state.
+    /// Its name or one of its tables is invalid. Or it was declared with another type of state, or without one of its
+    /// tables.
     pub fn kind<T: State>(&self, kind: Kind<T>) -> Result<Objects<T>, Error> {
         Ok(Objects::new(&self.shards, self.declared(kind)?))
     }
@@ -158,11 +162,17 @@ impl Store {
         limits::check_name("kind", name)?;
         self.shards.declare(name);
 
-        let new = || self.new_kind::<T>(name, options);
-        let declared = Arc::clone(lock(&self.kinds).entry(name.to_owned()).or_insert_with(new));
+        let mut kinds = lock(&self.kinds);
+        let Some(declared) = kinds.get(name).cloned() else {
+            let declared = self.new_kind::<T>(name, options)?;
+            kinds.insert(name.to_owned(), Arc::clone(&declared));
+            return Ok(declared);
+        };
+
         if declared.state != TypeId::of::<T>() {
             return Err(Error::InvalidField(format!("kind: {name} is declared already, with another type of state")));
         }
+        declared.codec.options.tables.check_covers(name, &options.tables)?;
         Ok(declared)
     }
 
@@ -177,7 +187,7 @@ impl Store {
     /// Like [`objects`](Self::objects), with options.
     ///
     /// # Errors
-    /// The name is invalid, or was declared already.
+    /// The name or a table is invalid, or the name was declared already.
     pub fn objects_with<T: State>(&self, kind: &str, options: KindOptions) -> Result<Objects<T>, Error> {
         limits::check_name("kind", kind)?;
         self.shards.declare(kind);
@@ -186,7 +196,7 @@ impl Store {
         if kinds.contains_key(kind) {
             return Err(Error::InvalidField(format!("kind: {kind} is declared already; clone its Objects")));
         }
-        let declared = self.new_kind::<T>(kind, options);
+        let declared = self.new_kind::<T>(kind, options)?;
         kinds.insert(kind.to_owned(), Arc::clone(&declared));
         Ok(Objects::new(&self.shards, declared))
     }

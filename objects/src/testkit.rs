@@ -28,13 +28,16 @@
 //! ```
 
 use crate::cache::Bounds;
+use crate::tables::row::cell_of;
 use crate::tasks::Attempts;
-use crate::{Client, Database, Error, Kind, Live, Methods, Object, Remote, Store, Subscription, lock};
+use crate::{Bytes, Client, Database, Error, Kind, Live, Methods, Object, Remote, Store, Subscription, lock};
 use leasehold_objects_calls::testkit::{Failures, TestDatabase};
 use leasehold_objects_storage::KeptMessage as StoredMessage;
+use leasehold_objects_storage::tables::Value as Cell;
 use leasehold_persistence::objects::MemoryObjectStore;
 use leasehold_shards::testkit::TestShards;
 use leasehold_shards::{Handler, Shards};
+use serde_json::{Value, json};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -92,6 +95,35 @@ impl TestStore {
         self.store.cache.storage.stop_clock();
         self.is_exact = true;
         self
+    }
+
+    /// Creates your own tables with the statements in `ddl`, in SQLite's dialect. Without them, a commit that needs a
+    /// table fails with [`Error::TableUnavailable`].
+    ///
+    /// # Errors
+    /// As [`sql`](Self::sql).
+    pub fn with_ddl(self, ddl: &str) -> Result<Self, Error> {
+        self.sql(ddl, &[])?;
+        Ok(self)
+    }
+
+    /// Runs SQL on your own tables, and returns each row as an object of its columns. `text` has a `?` for each of the
+    /// `parameters`. Without parameters it may have several statements.
+    ///
+    /// Booleans come back as 0 and 1, arrays and JSON as text, and bytes in the form of [`Bytes`].
+    ///
+    /// # Errors
+    /// [`Error::InvalidField`] with SQLite's message.
+    pub fn sql(&self, text: &str, parameters: &[Value]) -> Result<Vec<Value>, Error> {
+        let parameters: serde_json::Result<Vec<_>> = parameters.iter().map(|it| cell_of(&it.to_string())).collect();
+        let parameters = parameters.map_err(|why| Error::InvalidField(format!("parameters: {why}")))?;
+
+        let plain = |(column, cell)| {
+            let value = if let Cell::Bytes(bytes) = cell { json!(Bytes(bytes)) } else { json!(cell) };
+            (column, value)
+        };
+        let rows = self.database.sql(text, &parameters)?;
+        Ok(rows.into_iter().map(|row| Value::Object(row.into_iter().map(plain).collect())).collect())
     }
 
     /// What to give to the code under test.
@@ -230,6 +262,14 @@ impl TestService {
         let test = TestStore::start(&cluster.shards()).await.exact_time();
         test.store.serve(methods)?;
         Ok(Self { test, cluster })
+    }
+
+    /// See [`TestStore::with_ddl`].
+    ///
+    /// # Errors
+    /// As [`TestStore::sql`].
+    pub fn with_ddl(self, ddl: &str) -> Result<Self, Error> {
+        Ok(Self { test: self.test.with_ddl(ddl)?, cluster: self.cluster })
     }
 
     /// What to give to the routes under test.

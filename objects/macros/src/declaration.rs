@@ -2,14 +2,14 @@
 
 use crate::options::{Known, Options};
 use crate::signature::{self, Parameter, Returns};
-use crate::{conditions, deletion};
+use crate::{conditions, deletion, table};
 use heck::ToSnakeCase;
 use proc_macro2::{Group, TokenStream, TokenTree};
 use quote::ToTokens;
 use syn::ext::IdentExt;
 use syn::{Attribute, Error, Expr, Ident, ImplItem, ImplItemFn, ItemImpl, Meta, Result, Type, Visibility, parse_quote};
 
-const KIND_OPTIONS: Known = Known { with_value: &["name", "options", "live"], flags: &[] };
+const KIND_OPTIONS: Known = Known { with_value: &["name", "options", "live", "inserts"], flags: &[] };
 
 pub struct Kind {
     /// The type of the state.
@@ -20,6 +20,9 @@ pub struct Kind {
     pub name: String,
     pub options: Options,
     pub functions: Vec<Function>,
+    /// The tables into which its turns insert.
+    pub inserted: Vec<Expr>,
+    pub derived: Vec<table::Derived>,
 }
 
 /// As what a function is served.
@@ -84,8 +87,13 @@ impl Function {
 pub fn read(options: TokenStream, block: &mut ItemImpl, mistakes: &mut Vec<Error>) -> Option<Kind> {
     let state = (*block.self_ty).clone();
     let mut functions = Vec::new();
+    let mut derived = Vec::new();
     for item in &mut block.items {
         let ImplItem::Fn(function) = item else { continue };
+        match table::take_derived(function) {
+            Ok(table) => derived.extend(table),
+            Err(mistake) => mistakes.push(mistake),
+        }
         match read_function(function, &state) {
             Ok(served) => functions.extend(served),
             Err(mistake) => mistakes.push(mistake),
@@ -105,10 +113,15 @@ pub fn read(options: TokenStream, block: &mut ItemImpl, mistakes: &mut Vec<Error
         }
     }
 
-    read_kind(options, block, functions).map_err(|mistake| mistakes.push(mistake)).ok()
+    read_kind(options, block, functions, derived).map_err(|mistake| mistakes.push(mistake)).ok()
 }
 
-fn read_kind(options: TokenStream, block: &ItemImpl, functions: Vec<Function>) -> Result<Kind> {
+fn read_kind(
+    options: TokenStream,
+    block: &ItemImpl,
+    functions: Vec<Function>,
+    derived: Vec<table::Derived>,
+) -> Result<Kind> {
     let state = (*block.self_ty).clone();
     if let Some((_, path, _)) = &block.trait_ {
         return Err(Error::new_spanned(path, "put `#[object]` on a plain `impl TYPE`, and not on that of a trait"));
@@ -124,7 +137,8 @@ fn read_kind(options: TokenStream, block: &ItemImpl, functions: Vec<Function>) -
     let ident = segment.ident.unraw();
     let options = Options::read(options, &KIND_OPTIONS)?;
     let name = options.stored_name(&ident, ident.to_string().to_snake_case())?;
-    Ok(Kind { state, ident, name, options, functions })
+    let inserted = table::inserted(&options)?;
+    Ok(Kind { state, ident, name, options, functions, inserted, derived })
 }
 
 /// `None` for a helper, which has none of our attributes.

@@ -6,9 +6,9 @@
 //! have names that begin with `__`.
 
 use crate::declaration::{Function, Kind, Role};
-use crate::library;
 use crate::options::Given;
 use crate::signature::Parameter;
+use crate::{library, table};
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
 use syn::ext::IdentExt;
@@ -241,6 +241,8 @@ fn object(kind: &Kind) -> TokenStream {
     let handle = handle_name(kind);
     let library = library::path(at(state));
     let change = kind.options.value("options").map_or(quote!(|options| options), ToTokens::to_token_stream);
+    let options = quote_spanned!(at(state)=> #library::__generated::options(#change));
+    let options = table::added_to(&options, state, &kind.inserted, &kind.derived);
     let live = kind.options.value("live").map(|model| {
         let library = library::path(at(model));
         let serve = quote_spanned!(at(model)=> #library::__generated::serve_live::<Self, #model>);
@@ -249,8 +251,7 @@ fn object(kind: &Kind) -> TokenStream {
     let registrations = kind.functions.iter().map(|function| registration(kind, function));
     quote_spanned! {at(state)=>
         impl #library::Object for #state {
-            const KIND: #library::Kind<Self> =
-                #library::Kind::new(#name).options(|| #library::__generated::options(#change));
+            const KIND: #library::Kind<Self> = #library::Kind::new(#name).options(|| #options);
 
             type Handle<Way> = #handle<Way>;
 

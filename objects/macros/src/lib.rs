@@ -11,6 +11,7 @@ mod library;
 mod live;
 mod options;
 mod signature;
+mod table;
 
 use proc_macro::TokenStream;
 use quote::quote;
@@ -42,6 +43,7 @@ use syn::{Error, Item, ItemImpl};
 /// | `#[method]` | plain or `async`; takes `&mut self` or `&self`, and may take `&mut Effects<Self>` | `name`, `must_exist`, `creates` |
 /// | `#[task]` | `async`; takes no `self`, and may take `Task<Self>` | `name`, `tries`, `timeout`, `limit`, `then`, `on_failure`, `output`, `keep_output` |
 /// | `#[alarm]` | `async`; takes the key as a `String`, and may take `Objects<Self>` | `limit` |
+/// | `#[table]` | takes `&self`, and may take the key as a `&str`; returns an `Option` or a `Vec` of rows | `name`, `key`, `version` |
 ///
 /// A parameter `#[shared] name: &V` gets the value that was given to `Service::with`, or the `Client`. All other
 /// parameters are the caller's arguments. A method or a task returns a plain value, a `MethodResult<VALUE>`, or a
@@ -51,6 +53,9 @@ use syn::{Error, Item, ItemImpl};
 /// are stored, so keep the old one with `name = "…"` when you rename the type or a function.
 ///
 /// To set the kind's options, write `#[object(options = |options| options.store_initial(true))]`.
+///
+/// `#[table(name = "public.members", key = "person")]` declares a `DerivedTable`, whose column `person` holds the
+/// object's key. `#[object(inserts = [LEDGER])]` lists each `Table` into which the kind's turns insert.
 ///
 /// `#[object(live = MODEL)]` gives the kind a [`live`](macro@live) model.
 ///

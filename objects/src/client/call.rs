@@ -19,7 +19,7 @@ use tracing::Instrument;
 ///
 /// | It fails with | Then |
 /// | --- | --- |
-/// | [`Error::Rejected`], [`Error::MethodError`] | the method has run, and stored nothing |
+/// | [`Error::Rejected`], [`Error::MethodError`], [`Error::ConstraintViolated`] | the method has run, and stored nothing |
 /// | [`Error::OutcomeUnknown`] | it may have taken effect; call again under the same idempotency key |
 /// | [`Error::InvalidResult`] | it has taken effect, and its result does not fit `R` |
 /// | any other | it has not taken effect, and never will |
@@ -142,6 +142,10 @@ impl From<Error> for Unsuccessful {
 
 /// Decodes the `outcome` of the method `kind.name` into its result or its error.
 pub(crate) fn result_of<R: DeserializeOwned>(kind: &str, name: &str, outcome: Arc<str>) -> Result<R, Unsuccessful> {
+    if let Some(violation) = calls::violation_in(&outcome) {
+        return Err(Error::ConstraintViolated(violation).into());
+    }
+
     let unfit = |why| Error::InvalidResult(format!("{kind}.{name} has run, and its result cannot be decoded: {why}"));
     let outcome = serde_json::from_str::<Outcome<&RawValue>>(&outcome).map_err(unfit)?;
 

@@ -108,7 +108,7 @@ pub(super) enum Cause {
     Deleted,
     /// The client was turned away on purpose.
     Refused,
-    /// The database or another service is away or overloaded.
+    /// The database, a table or another service is away or overloaded.
     Unavailable,
     /// The user's code has failed.
     Failed,
@@ -173,14 +173,16 @@ impl End {
     /// The end after an error of Leasehold, or of the user's code.
     pub fn of(error: Error) -> Self {
         use Error::{BacklogFull, NotMine, OutcomeUnknown, Overloaded, StoreUnavailable};
-        use Error::{TurnCancelled, Unreachable, VersionConflict};
+        use Error::{TableUnavailable, TurnCancelled, Unreachable, VersionConflict};
         let (cause, close) = if let Error::Rejected { message, .. } = &error {
             (Cause::Refused, Close::new(4403, message))
         } else if let NotMine(_) | TurnCancelled(_) = error {
             (Cause::Moved, Close::moved())
         } else if let OutcomeUnknown(_) | VersionConflict(_) = error {
             (Cause::Unavailable, Close::stale())
-        } else if let StoreUnavailable(_) | Overloaded(_) | Unreachable(_) | BacklogFull(_) = error {
+        } else if let StoreUnavailable(_) | TableUnavailable(_) | Overloaded(_) | Unreachable(_) | BacklogFull(_) =
+            error
+        {
             (Cause::Unavailable, Close::unavailable())
         } else {
             (Cause::Failed, Close::failed())

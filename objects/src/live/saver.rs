@@ -401,7 +401,8 @@ where
     let began = Instant::now();
     loop {
         match attempt().await {
-            Err(Error::StoreUnavailable(_) | Error::Overloaded(_)) if began.elapsed() < patience => {}
+            Err(Error::StoreUnavailable(_) | Error::TableUnavailable(_) | Error::Overloaded(_))
+                if began.elapsed() < patience => {}
             ended => return ended,
         }
         sleep(RETRY_PAUSE).await;

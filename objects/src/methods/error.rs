@@ -95,6 +95,12 @@ impl MethodError {
         error
     }
 
+    /// The error in one line, for an operator.
+    pub(crate) fn summary(&self) -> String {
+        let error = self.to_error();
+        if let Error::MethodError { name, message } = error { format!("{name}: {message}") } else { error.to_string() }
+    }
+
     /// The error as the user's code has returned it, before it was adapted for a caller.
     pub(crate) fn original(&self) -> &Error {
         self.0.replaced.as_ref().unwrap_or(&self.0.error)
@@ -112,13 +118,13 @@ impl MethodError {
     /// outcome.
     fn of_library(error: &Error) -> Self {
         use Error::{BacklogFull, BadSecret, InvalidField, InvalidState, OutcomeUnknown, Overloaded};
-        use Error::{StoreUnavailable, TurnCancelled, UnknownMethod, Unreachable, VersionConflict};
+        use Error::{StoreUnavailable, TableUnavailable, TurnCancelled, UnknownMethod, Unreachable, VersionConflict};
         if let Error::Rejected { code, message } = error {
             Self::rejected(code, message)
         } else if let Error::MethodError { name, message } = error {
             Self::new(name, message)
         } else if let InvalidField(_) | InvalidState(_) | Overloaded(_) | StoreUnavailable(_) | TurnCancelled(_)
-        | BacklogFull(_) | VersionConflict(_) = error
+        | BacklogFull(_) | VersionConflict(_) | TableUnavailable(_) = error
         {
             Self::of(error.clone())
         } else if let Error::NotMine(_) | Unreachable(_) | UnknownMethod(_) | BadSecret(_) | OutcomeUnknown(_) = error {

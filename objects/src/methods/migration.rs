@@ -37,7 +37,7 @@ pub(crate) fn dry_run(kind: &Arc<Declared>) -> Arc<Served> {
 ///
 /// The migrated text is stored as it is, and only decoded as a check. So fields that `T` does not know stay.
 pub(crate) fn store<T: State>(base: Base) -> Returned {
-    let Base { object, kind, row, .. } = base;
+    let Base { object, kind, row, .. } = &base;
     let format = kind.codec.format::<T>();
     let unchanged = Ok(("false".into(), Changes::none()));
     let Some(stored) = &row.state else { return unchanged };
@@ -52,5 +52,6 @@ pub(crate) fn store<T: State>(base: Base) -> Returned {
         return unchanged;
     }
     let change = Change::Save { state: Some(migrated), alarm: None };
-    Ok(("true".into(), Changes { change, is_state_changed: true, ..Changes::none() }))
+    let changes = Changes { change, is_state_changed: true, ..Changes::none() };
+    Ok(("true".into(), changes.with_derived_rows(&base)?))
 }

@@ -120,6 +120,12 @@ impl<'a> Index<usize> for Tree<'a> {
     }
 }
 
+/// The keys and values of the record `text`, in their order. `None` if it is no record.
+pub(crate) fn fields_of(text: &str) -> Option<Vec<(String, &str)>> {
+    let (form, fields) = split(text)?;
+    if form == Form::Record { Some(fields) } else { None }
+}
+
 /// Splits a record, or a list that may contain records, into its keys and values. `None` for any other value.
 ///
 /// An object with a key that no `String` can hold also gives `None`. Only an unknown field can have one, and it stays

@@ -17,7 +17,7 @@ mod unknown;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use json::fingerprint;
+pub(crate) use json::{fields_of, fingerprint};
 pub use outline::Outline;
 
 use json::Tree;

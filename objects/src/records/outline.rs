@@ -29,6 +29,8 @@ pub struct Outline {
     family: Option<u64>,
     /// The containers in it, by their position in the JSON.
     parts: Vec<(usize, Self)>,
+    /// Whether it is NaN or an infinity, or a wrapper of one.
+    is_not_finite: bool,
 }
 
 impl Outline {
@@ -46,7 +48,20 @@ impl Outline {
     }
 
     fn empty(name: &'static str) -> Self {
-        Self { name, label: hash(name), family: None, parts: Vec::new() }
+        Self { name, label: hash(name), family: None, parts: Vec::new(), is_not_finite: false }
+    }
+
+    fn not_finite() -> Self {
+        Self { is_not_finite: true, ..Self::empty(NOT_FINITE) }
+    }
+
+    /// Whether the part at `position` has NaN or an infinity at any depth.
+    pub(crate) fn is_not_finite_at(&self, position: usize) -> bool {
+        self.part(position).is_some_and(Self::has_not_finite)
+    }
+
+    fn has_not_finite(&self) -> bool {
+        self.is_not_finite || self.parts.iter().any(|(_, part)| part.has_not_finite())
     }
 
     pub(super) const fn label(&self) -> u64 {
@@ -188,17 +203,18 @@ impl Serializer for Outliner {
 
     fn serialize_f64(self, value: f64) -> Outlined {
         // Only `serialize_some` gives this outline its name. Outside an `Option`, decoding refuses the null anyway.
-        Ok((!value.is_finite()).then(|| Outline { name: "", ..Outline::empty(NOT_FINITE) }))
+        Ok((!value.is_finite()).then(|| Outline { name: "", ..Outline::not_finite() }))
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Outlined {
-        let name = |inner: Outline| if inner.label == hash(NOT_FINITE) { Outline::empty(NOT_FINITE) } else { inner };
+        let name = |inner: Outline| if inner.label == hash(NOT_FINITE) { Outline::not_finite() } else { inner };
         Ok(value.serialize(self)?.map(name))
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> Outlined {
-        let Outline { label, family, parts, .. } = value.serialize(self)?.unwrap_or_else(|| Outline::empty(""));
-        Ok(Some(Outline { name, label: hash((name, label)), family: family.map(|it| hash((name, it))), parts }))
+        let inner = value.serialize(self)?.unwrap_or_else(|| Outline::empty(""));
+        let family = inner.family.map(|it| hash((name, it)));
+        Ok(Some(Outline { name, label: hash((name, inner.label)), family, ..inner }))
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(

@@ -180,6 +180,7 @@ impl Serving {
     async fn run_all(&self, queued: impl Future<Output = Result<TurnGuard, Error>>) -> Result<(), Error> {
         let turn = self.while_wanted(queued).await?;
         let lease = &self.object.lease;
+        let began = Instant::now();
 
         // How many of the next runs get a commit of their own, because their shared commit was refused.
         let mut alone = 0_usize;
@@ -191,6 +192,11 @@ impl Serving {
             let group = self.run_methods(&row, most).await;
             let to_repeat = self.commit(&turn, &row, group).await;
             alone = alone.saturating_sub(1) + to_repeat;
+
+            // If the remaining runs went on, each might wait for the same table again.
+            if let Err(error @ Error::TableUnavailable(_)) = self.object.check_wait(began) {
+                return Err(error);
+            }
             tokio::task::coop::consume_budget().await;
         }
         Ok(())

@@ -1,14 +1,16 @@
 //! The [`Runner`] of a Rust process: carries out the work that `leasehold-objects-calls` has received for its objects.
 //!
-//! Calls and messages go to [`Queues`], and attempts of tasks to [`Attempts`]. Reads and an operator's commands, called
-//! *operations*, are carried out here.
+//! Calls and messages go to [`Queues`], attempts of tasks to [`Attempts`], and requests for rows to [`derivations`].
+//! Reads and an operator's commands, called *operations*, are carried out here.
 
 use super::{Queues, not_here};
 use crate::cache::{Cache, InUse};
 use crate::methods::Table;
+use crate::store::Kinds;
+use crate::tables::derivations;
 use crate::tasks::Attempts;
 use crate::{Error, Store, lock};
-use leasehold_objects_calls::{Attempt, Run, Runner, StopReason};
+use leasehold_objects_calls::{Attempt, Derivation, Run, Runner, StopReason};
 use leasehold_objects_storage::{AnyShards, ObjectId};
 use leasehold_shards::Lease;
 use std::collections::HashMap;
@@ -21,6 +23,7 @@ type Withdrawals = Arc<Mutex<HashMap<u64, oneshot::Sender<()>>>>;
 pub(crate) struct Turns {
     shards: AnyShards,
     cache: Arc<Cache>,
+    kinds: Kinds,
     queues: Queues,
     /// `None` until the service serves its methods and tasks.
     attempts: Option<Arc<Attempts>>,
@@ -32,6 +35,7 @@ impl Turns {
         Self {
             shards: store.shards.clone(),
             cache: Arc::clone(&store.cache),
+            kinds: Arc::clone(&store.kinds),
             queues: Queues::new(store, methods),
             attempts,
             withdrawals: Arc::default(),
@@ -81,8 +85,9 @@ impl Runner for Turns {
         Ok(())
     }
 
-    fn derive(&self, derivation: leasehold_objects_calls::Derivation) -> Result<(), Error> {
-        Err(Error::UnknownMethod(format!("{} has no tables", derivation.kind)))
+    fn derive(&self, derivation: Derivation) -> Result<(), Error> {
+        let kind = lock(&self.kinds).get(&*derivation.kind).cloned();
+        derivations::begin(kind, derivation)
     }
 
     fn withdraw(&self, number: u64) {

@@ -1,6 +1,8 @@
 //! What one commit writes: the changes of one turn, or of several plain methods that share the commit.
 
+use super::Base;
 use super::draft::{Draft, TooMuch};
+use crate::Error;
 use crate::live::{Changed, News, Part};
 use leasehold_objects_storage::{Change, Row};
 use std::collections::BTreeSet;
@@ -32,6 +34,18 @@ impl Changes {
 
     pub fn is_empty(&self) -> bool {
         self.change == Change::Keep && self.draft.is_empty()
+    }
+
+    /// Adds the rows of each derived table, if these changes of one turn write the state.
+    pub fn with_derived_rows(mut self, base: &Base) -> Result<Self, Error> {
+        let Base { object, kind, .. } = base;
+        let Some(state) = self.change.state() else { return Ok(self) };
+
+        for table in &kind.codec.options.tables.derived {
+            let rows = table.rows(&kind.codec, &object.id.key, state).map_err(|failure| failure.to_error())?;
+            self.draft.set_derived(table.name(), rows).map_err(|why| object.invalid_rows(table.name(), why))?;
+        }
+        Ok(self)
     }
 
     /// Takes the events out, and says what the commit means for the object's live instance.

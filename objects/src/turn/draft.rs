@@ -1,10 +1,11 @@
-//! Collects the entries, messages, timers and tasks of turns until they are committed.
+//! Collects the entries, messages, timers, tasks and rows of turns until they are committed.
 //!
 //! Each addition is checked against the limits of one commit, so the call that exceeds a limit is the one that fails.
 
 use crate::error::too_large;
 use crate::limits::{MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS};
 use crate::live::Part;
+use crate::tables::row::RowsText;
 use leasehold_objects_storage::entries::{Collection, EntryChanges, Place};
 use leasehold_objects_storage::{self as storage, NewOutput, Outgoing};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ impl fmt::Display for TooMuch {
             Self::Changes => format!("a turn may put or delete {MAX_ENTRY_CHANGES} entries at most"),
             Self::Sends => format!("a turn may have {MAX_SENDS} sends and cancels at most"),
             Self::Bytes => {
-                format!("the entries and arguments of a turn may have {} MiB at most", MAX_DRAFT_BYTES >> 20)
+                format!("the entries, arguments and rows of a turn may have {} MiB at most", MAX_DRAFT_BYTES >> 20)
             }
         };
         f.write_str(&too_large(limit))
@@ -43,6 +44,8 @@ pub(crate) struct Draft {
     /// stops the `then` method of an earlier task with that name. Setting the name again does not.
     cancelled: BTreeSet<Arc<str>>,
     outputs: Vec<NewOutput>,
+    /// The rows for the user's tables, by the name of their table. Each turn that has any has its own step.
+    steps: Vec<BTreeMap<&'static str, RowsText>>,
     /// The events for the object's live instance. They are not stored.
     events: Vec<Arc<str>>,
     /// How many changes count towards [`MAX_ENTRY_CHANGES`].
@@ -53,7 +56,7 @@ pub(crate) struct Draft {
 
 impl Draft {
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.outputs.is_empty() && self.count_sends() == 0
+        self.entries.is_empty() && self.outputs.is_empty() && self.steps.is_empty() && self.count_sends() == 0
     }
 
     /// Whether it has entries, timers or tasks. Those can exist only while the object has a row.
@@ -98,6 +101,29 @@ impl Draft {
         self.make_room(0, 1, self.bytes + event.len())?;
         self.events.push(event);
         Ok(())
+    }
+
+    /// Adds an encoded row to those that this draft's one turn inserts into `table`.
+    pub fn insert(&mut self, table: &'static str, row: &str) -> Result<(), TooMuch> {
+        // The first row brings two brackets, and each further one a comma.
+        let is_first = self.steps.last().is_none_or(|step| !step.contains_key(table));
+        self.make_room(0, 0, self.bytes + row.len() + 1 + usize::from(is_first))?;
+        self.own_step().entry(table).or_default().push(row);
+        Ok(())
+    }
+
+    /// Sets the rows that this draft's one turn leaves in the derived `table`.
+    pub fn set_derived(&mut self, table: &'static str, rows: RowsText) -> Result<(), TooMuch> {
+        self.make_room(0, 0, self.bytes + rows.as_str().len())?;
+        self.own_step().insert(table, rows);
+        Ok(())
+    }
+
+    fn own_step(&mut self) -> &mut BTreeMap<&'static str, RowsText> {
+        if self.steps.is_empty() {
+            self.steps.push(BTreeMap::new());
+        }
+        &mut self.steps[0]
     }
 
     pub fn take_events(&mut self) -> Vec<Arc<str>> {
@@ -156,23 +182,32 @@ impl Draft {
         self.timers.extend(later.timers);
         self.cancelled.extend(later.cancelled);
         self.outputs.extend(later.outputs);
+        self.steps.extend(later.steps);
         self.events.extend(later.events);
         Ok(())
     }
 
-    /// Drops everything but the messages and the events, which alone outlive a deleted object.
+    /// Drops everything but the messages, the events and the rows, which alone outlive a deleted object.
     pub fn keep_messages(&mut self) {
         let sends = Vec::from_iter(self.sends.drain(..).filter(|it| it.at.is_none()));
         let events = self.take_events();
-        let texts = sends.iter().map(|it| &it.args).chain(&events);
-        *self = Self { bytes: texts.map(|it| it.len()).sum(), sends, events, ..Self::default() };
+        let steps = std::mem::take(&mut self.steps);
+
+        let rows = steps.iter().flat_map(BTreeMap::values).map(RowsText::as_str);
+        let texts = sends.iter().map(|it| &*it.args).chain(events.iter().map(|it| &**it)).chain(rows);
+        *self = Self { bytes: texts.map(str::len).sum(), sends, events, steps, ..Self::default() };
     }
 
     pub fn into_stored(self) -> storage::Draft {
         let cancels = self.cancelled.into_iter().collect();
         let mut sends = self.sends;
         sends.extend(self.timers.into_values().flatten());
-        storage::Draft { entries: self.entries.into_values().collect(), sends, cancels, outputs: self.outputs }
+
+        let stored = |step: BTreeMap<&str, RowsText>| {
+            step.into_iter().map(|(table, rows)| (table.into(), rows.as_str().into())).collect()
+        };
+        let rows = self.steps.into_iter().map(stored).collect();
+        storage::Draft { entries: self.entries.into_values().collect(), sends, cancels, outputs: self.outputs, rows }
     }
 
     /// How many additions count towards [`MAX_SENDS`].

@@ -3,7 +3,7 @@
 use super::draft::Draft;
 use super::origins::Origins;
 use super::{Base, DELETED, Log, Map, Timer};
-use crate::{Args, Encoded, Error, Method, State, TaskDefinition, format, limits, trace};
+use crate::{Args, Encoded, Error, Method, Row, State, Table, TaskDefinition, format, limits, tables, trace};
 use leasehold_objects_storage::entries::Collection;
 use leasehold_objects_storage::{NewOutput, Outgoing, TaskId, random_id, system_time, unix_ms};
 use serde::Serialize;
@@ -82,7 +82,8 @@ impl<T> Effects<T> {
     }
 
     /// Deletes the object with its alarm, entries, timers and tasks, whatever else the turn changes. The results that
-    /// are stored under idempotency keys stay, and the turn's messages are still sent.
+    /// are stored under idempotency keys stay, the turn's messages are still sent, and its rows
+    /// are still inserted. The object's derived rows are removed.
     ///
     /// The turn fails if it then sets an alarm or a timer, adds an entry or starts a task. So it does if it changes the
     /// state after [`Turn::delete`](crate::Turn::delete), or after this call in the `impl` of an
@@ -199,6 +200,21 @@ impl<T> Effects<T> {
     pub fn cancel(&mut self, name: &str) -> Result<(), Error> {
         limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES)?;
         self.draft.set_timer(name.into(), None).map_err(|why| self.base.object.invalid("cancel", why))
+    }
+
+    /// Inserts `row` into one of your own tables, if and only if this turn commits. That alone does not store a new
+    /// object. If a constraint refuses the row, the commit fails with [`Error::ConstraintViolated`].
+    ///
+    /// # Errors
+    /// The kind does not [list the table](crate::KindOptions::inserts), or the row cannot be encoded. Rows count towards
+    /// the 4 MiB of [`send`](Self::send). The commit fails if a value does not fit its column, or if the turn has given
+    /// one table over 1,000 rows.
+    pub fn insert<R: Row>(&mut self, table: Table<R>, row: &R) -> Result<(), Error> {
+        let Base { object, kind, .. } = &*self.base;
+        kind.codec.options.tables.check_insert(&object.id.kind, table)?;
+
+        let row = tables::row::encode(table.name(), row)?;
+        self.draft.insert(table.name(), &row).map_err(|why| object.invalid_rows(table.name(), why))
     }
 
     /// Passes `event` to the object's [live instance](crate::Live), if and only if this turn commits. By default, that

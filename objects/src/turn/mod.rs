@@ -21,7 +21,7 @@ pub use timer::Timer;
 use crate::format::Encoding;
 use crate::object::Object;
 use crate::objects::Declared;
-use crate::{Args, Error, Method, State, TaskDefinition};
+use crate::{Args, Error, Method, State, Table, TaskDefinition};
 use leasehold_objects_storage::entries::Collection;
 use leasehold_objects_storage::{Change, Row};
 use serde::Serialize;
@@ -174,6 +174,11 @@ impl<T> Turn<T> {
         self.effects.cancel(name)
     }
 
+    /// See [`Effects::insert`].
+    pub fn insert<R: crate::Row>(&mut self, table: Table<R>, row: &R) -> Result<(), Error> {
+        self.effects.insert(table, row)
+    }
+
     /// See [`Effects::publish`].
     pub fn publish<V: Serialize + DeserializeOwned>(&mut self, event: &V) -> Result<(), Error> {
         self.effects.publish(event)
@@ -234,8 +239,9 @@ impl<T: State> Turn<T> {
             self.effects.draft.keep_messages();
         }
 
-        let Effects { is_alarm_set, is_deleted, draft, .. } = self.effects;
-        Ok(Changes { change, is_alarm_set, is_state_changed, is_deleted, unpublished: draft.unpublished(), draft })
+        let Effects { is_alarm_set, is_deleted, draft, base, .. } = self.effects;
+        let unpublished = draft.unpublished();
+        Changes { change, is_alarm_set, is_state_changed, is_deleted, unpublished, draft }.with_derived_rows(&base)
     }
 
     /// Fails if the turn has changed the state or set an alarm after `delete`. Neither can be refused when it happens.

@@ -104,13 +104,17 @@ impl<'a> Current<'a> {
         self.entry = Some(self.shards.enter(self.object.lease.shard())?);
         // The turn counts as failed until `commit` has succeeded.
         self.outcome.0 = &self.kind.turns.failed;
+        let polls = &self.kind.cache.polls;
+        let code = Code::new(&self.object.id, BLOCK_STEP, role);
         let returned = {
             let block = pin!(IN_TURN.scope((), async { block(&mut turn).await }));
-            let block = self.kind.cache.polls.watch(Code::new(&self.object.id, BLOCK_STEP, role), block);
-            self.object.until_cancelled(block).await?
+            self.object.until_cancelled(polls.watch(Arc::clone(&code), block)).await?
         };
         if returned.is_ok() {
-            self.changes = turn.end(&before)?;
+            // The functions of derived tables are the user's code too, and may block their thread.
+            let runs_functions = !self.kind.codec.options.tables.derived.is_empty();
+            let end = || turn.end(&before);
+            self.changes = if runs_functions { polls.run(&code, end)? } else { end()? };
         }
         Ok(returned)
     }

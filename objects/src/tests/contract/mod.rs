@@ -8,6 +8,7 @@ mod live_steps;
 mod report;
 mod scripts;
 mod steps;
+mod tables;
 
 use super::cluster::paused_runtime;
 use crate::MethodError;
@@ -27,6 +28,7 @@ struct Scenario {
     times: Option<u32>,
     pace: Option<u64>,
     on_alarm: Option<Value>,
+    tables: Option<Vec<String>>,
     #[serde(default)]
     live: live_model::Options,
 }

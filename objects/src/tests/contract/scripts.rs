@@ -1,6 +1,7 @@
 //! Plays the actions of a script, in a turn or in an attempt.
 
 use super::kind::{BOXES, Notes, RUN, WITH_OUTPUT};
+use super::tables;
 use crate::{Client, Effects, Error, Objects, Page, Store, Task, Timer, Turn, lock};
 use leasehold_objects_storage::{system_time, unix_ms};
 use serde_json::{Value, json};
@@ -220,6 +221,7 @@ impl Scripts {
             ("put", ("map", map)) => turn.map(map).put(text(&second), &third)?,
             ("remove", ("log", log)) => turn.log::<Value>(log).delete(number(&second))?,
             ("remove", ("map", map)) => turn.map::<Value>(map).delete(text(&second))?,
+            ("insert", _) => tables::insert(turn, text(&action[1]), &action[2])?,
             ("repeat", _) => {
                 for action in numbered(&second, &first) {
                     self.act(state, turn, script, &action, given)?;

@@ -1,10 +1,10 @@
 //! Takes the steps of a scenario, and compares what each gives with what it expects.
 
-use super::Scenario;
-use super::kind::{self, BOXES, RUN, WITH_OUTPUT};
+use super::kind::{self, BOXES, Notes, RUN, WITH_OUTPUT};
 use super::live_model;
 use super::live_steps::{self, Rooms};
 use super::scripts::{Scripts, collection, limit, list, millis, name, number, page, text};
+use super::{Scenario, tables};
 use crate::testkit::TestStore;
 use crate::tests::{HOUR, start};
 use crate::{Bytes, Error, MethodError, OutputEvent, Page, Start, TaskRef, lock};
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The fields of a step beside the one that says what it does.
 const OPTIONS: &str = "method do idempotency_key timeout parts of range wait_for_tasks sorted task name started after resume \
-    take to pad reads times skip as gives count fails saying";
+    take to pad reads times skip as gives count fails saying with violates";
 
 /// How long a step of a scenario with a pace may wait.
 const LONGEST_PACED_STEP: Duration = Duration::from_secs(20);
@@ -49,7 +49,12 @@ pub struct Player {
 impl Player {
     pub async fn start(scenario: &Scenario) -> Rc<Self> {
         let (cluster, test, _) = start::<()>().await;
-        let test = test.exact_time();
+        let mut test = test.exact_time();
+        if let Some(names) = &scenario.tables {
+            test = test.with_ddl(tables::DDL).unwrap();
+            test.store().objects_with::<Notes>(BOXES.name(), tables::options(names)).unwrap();
+        }
+
         let scripts = Arc::new(Scripts::new(test.store()));
         live_model::OPTIONS.set(scenario.live.clone());
         test.store().serve(kind::methods(&scripts)).unwrap();
@@ -143,6 +148,7 @@ impl Player {
                 sleep(live_steps::MOMENT).await;
                 return Ok(json!(scripts.marks.borrow().iter().filter(|it| *it == value).count()));
             }
+            ("sql", Some(sql)) => return Ok(json!(test.sql(sql, step.get("with").map_or(&[], list))?)),
             ("clock", _) => return Ok(scripts.now()),
             ("marks", _) => return Ok(self.take_marks(number(value) as usize, step["sorted"] == true).await),
             ("advance", _) if step["wait_for_tasks"] == false => {
@@ -256,7 +262,7 @@ fn hex(bytes: &Bytes) -> String {
     Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
 }
 
-fn from_hex(hex: &Value) -> Bytes {
+pub fn from_hex(hex: &Value) -> Bytes {
     let hex = text(hex);
     Bytes((0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect())
 }
@@ -276,10 +282,16 @@ fn judge(step: &Value, ended: Ended) -> Result<(), String> {
         }
         Err(error) => {
             let code = code_of(&error);
-            let is_expected = step["fails"] == code && error.to_string().contains(step.get("saying").map_or("", text));
+            let is_expected = step["fails"] == code
+                && error.to_string().contains(step.get("saying").map_or("", text))
+                && step.get("violates").is_none_or(|expected| violates(&error, expected));
             is_expected.then_some(()).ok_or_else(|| format!("it fails with {code}: {error}"))
         }
     }
+}
+
+fn violates(error: &Error, expected: &Value) -> bool {
+    matches!(error, Error::ConstraintViolated(violation) if fits(&json!(violation), expected))
 }
 
 fn fits(given: &Value, expected: &Value) -> bool {
