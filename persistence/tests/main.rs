@@ -54,4 +54,6 @@ mod postgres_sessions;
 mod postgres_urls;
 #[cfg(all(feature = "etcd", feature = "postgres"))]
 mod postgres_vacuum;
+#[cfg(all(feature = "sqlite", feature = "postgres"))]
+mod tables;
 mod writes;

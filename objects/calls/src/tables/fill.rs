@@ -85,6 +85,26 @@ impl Shard {
     fn begin_pass(&mut self) {
         self.note = TableNote::new(&self.note.kind, &self.note.table, self.note.epoch);
         self.refused_again.clear();
+        self.paused_until = Instant::now();
+    }
+
+    /// Notes the visits of a page, which has `end` as its last key unless it is the last page.
+    fn note_page(&mut self, visits: Visits, end: Option<Arc<str>>) {
+        if let Some(error) = visits.failure {
+            tracing::debug!(shard = self.lease.shard(), %error, "a page of a fill is tried again");
+            self.paused_until = Instant::now() + PAUSE_AFTER_FAILURE;
+            return;
+        }
+
+        self.note.cursor = end;
+        self.note.visited += visits.count;
+        self.note.interruptions = 0;
+        for (id, why) in visits.refusals {
+            self.note_refusal(&id, &why);
+        }
+        if self.note.cursor.is_none() {
+            self.end_pass();
+        }
     }
 
     fn end_pass(&mut self) {
@@ -115,6 +135,8 @@ impl Shard {
 struct Visits {
     count: u64,
     refusals: Vec<(ObjectId, String)>,
+    /// Why an object could not be visited. The page must then be repeated for this shard.
+    failure: Option<Error>,
 }
 
 /// The fill of one table, for the shards of this process.
@@ -171,6 +193,7 @@ impl Fill {
         let cursor = cursor.filter(|_| !self.owner.is_unwritable(&self.table));
         if cursor.is_none() || self.noted_at.elapsed() >= NOTE_EVERY {
             self.store_notes(|_| true).await;
+            self.noted_at = Instant::now();
         }
 
         match cursor {
@@ -213,9 +236,7 @@ impl Fill {
         for shard in changed {
             stores.push(store(shard));
         }
-        if !join_all(stores).await.is_empty() {
-            self.noted_at = Instant::now();
-        }
+        join_all(stores).await;
     }
 
     async fn keys_after(&self, cursor: &str) -> Result<Vec<Arc<str>>, Error> {
@@ -266,19 +287,12 @@ impl Fill {
         }
 
         let mut visits = visit_objects(&self.owner, &self.table, objects).await?;
-        for number in numbers {
-            let Some(shard) = self.shards.get_mut(&number) else { continue };
-            let Visits { count, refusals } = visits.remove(&number).unwrap_or_default();
-            shard.note.cursor.clone_from(&end);
-            shard.note.visited += count;
-            shard.note.interruptions = 0;
-            for (id, why) in refusals {
-                shard.note_refusal(&id, &why);
-            }
-            if end.is_none() {
-                shard.end_pass();
-            }
+        for (number, shard) in self.shards.iter_mut().filter(|(number, _)| numbers.binary_search(number).is_ok()) {
+            shard.note_page(visits.remove(number).unwrap_or_default(), end.clone());
         }
+
+        // An owner's first progress is stored at once, so that an ordinary move does not count as an interruption.
+        self.store_notes(|shard| shard.stored.as_ref().is_some_and(|it| it.interruptions > 0)).await;
         Ok(())
     }
 
@@ -316,7 +330,9 @@ impl Fill {
         let unfinished = Vec::from_iter(self.shards.values().filter(|it| it.note.cursor.is_some()));
         let lease = &unfinished.first()?.lease;
 
-        if let Some(paused) = unfinished.iter().find(|it| it.due_cursor().is_none()) {
+        if let Some(paused) =
+            unfinished.iter().find(|it| it.began.is_none() && it.note.interruptions >= MAX_INTERRUPTIONS)
+        {
             let count = paused.note.interruptions;
             let advice = format!(
                 "{count} owners have ended while they filled {name}; look at its function. It is tried again later"
@@ -360,7 +376,7 @@ async fn visit_objects(
             // It was deleted meanwhile, together with its rows.
             Ok(None) => {}
             Err(Error::InvalidState(why)) => visits.entry(lease.shard()).or_default().refusals.push((id, why)),
-            Err(error) => return Err(error),
+            Err(error) => visits.entry(lease.shard()).or_default().failure = Some(error),
         }
 
         if chunk.len() >= CHUNK_OBJECTS || bytes >= CHUNK_BYTES {
@@ -379,8 +395,11 @@ async fn visit_chunk(
     visits: &mut HashMap<u32, Visits>,
 ) -> Result<(), Error> {
     for (object, refusal) in chunk.iter().zip(owner.fill_objects(table, chunk).await?) {
-        if let Some(why) = refusal? {
-            visits.entry(object.lease.shard()).or_default().refusals.push((object.id.clone(), why));
+        let of_shard = visits.entry(object.lease.shard()).or_default();
+        match refusal {
+            Ok(None) => {}
+            Ok(Some(why)) => of_shard.refusals.push((object.id.clone(), why)),
+            Err(error) => of_shard.failure = Some(error),
         }
     }
     Ok(())

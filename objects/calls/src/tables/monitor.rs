@@ -42,11 +42,16 @@ impl Monitor {
 
     /// It does not return.
     pub async fn run(mut self) {
+        let mut has_warned = false;
         loop {
             match self.must_wait().await {
                 Ok(false) => break,
                 Ok(true) => self.refusal = Some(self.owner.storage.refuse_shards(UNUSABLE)),
-                Err(error) => tracing::debug!(%error, "a table cannot be checked; trying again"),
+                Err(_) if has_warned => {}
+                Err(error) => {
+                    tracing::warn!(table = %self.table.table.name, %error, "a table cannot be checked; trying again");
+                    has_warned = true;
+                }
             }
             sleep(LOOK_EVERY).await;
         }

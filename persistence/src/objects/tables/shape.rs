@@ -6,6 +6,7 @@
 
 use super::column_type::{Cell, ColumnType, Dialect};
 use super::{ConstraintSort, RowError, Rows, Table, TableFault, Value, Violation};
+use serde::Deserialize;
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ pub struct Column {
 }
 
 /// An index over plain columns and all rows.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Deserialize)]
 pub struct Index {
     pub name: String,
     pub columns: Vec<String>,

@@ -6,7 +6,7 @@ use super::{Outcome, Stop};
 use crate::objects::Error;
 use crate::objects::tables::column_type::{ColumnType, Dialect};
 use crate::objects::tables::shape::{self, Column, Description, Index, Shape, quoted};
-use crate::objects::tables::{Table, TableFault, claims};
+use crate::objects::tables::{Table, TableFault, TableName, claims};
 use leasehold_model::poison::abort_or_recover;
 use serde::Deserialize;
 use sqlx::query_as;
@@ -23,6 +23,11 @@ pub(super) struct Described {
     pub shape: Shape,
     /// The statements that give this role all that it needs of the table.
     pub grants: String,
+    /// For each column of the shape, whether the database takes any value that has passed our own checks, except null.
+    pub are_free: Vec<bool>,
+    pub has_triggers: bool,
+    /// The targets of its foreign keys.
+    pub parents: Vec<TableName>,
     at: Instant,
 }
 
@@ -35,7 +40,9 @@ pub(in super::super) struct Descriptions(Mutex<HashMap<(String, Arc<Table>), Arc
 struct Catalog {
     role: String,
     columns: Vec<CatalogColumn>,
-    indexes: Vec<CatalogIndex>,
+    indexes: Vec<Index>,
+    has_triggers: bool,
+    parents: Vec<TableName>,
     may_use_schema: bool,
     denied_sequences: Vec<String>,
 }
@@ -45,14 +52,8 @@ struct CatalogColumn {
     name: String,
     type_name: String,
     base_type: String,
+    is_free: bool,
     labels: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct CatalogIndex {
-    name: String,
-    is_unique: bool,
-    columns: Vec<String>,
 }
 
 impl Catalog {
@@ -70,17 +71,19 @@ impl Catalog {
         grants.join("; ")
     }
 
-    fn into_description(self) -> Description {
-        let column = |CatalogColumn { name, type_name, base_type, labels }| Column {
-            name,
-            type_name,
-            base_type: ColumnType::of(&base_type, &labels, Dialect::Postgres),
+    fn description(&self) -> Description {
+        let column = |it: &CatalogColumn| Column {
+            name: it.name.clone(),
+            type_name: it.type_name.clone(),
+            base_type: ColumnType::of(&it.base_type, &it.labels, Dialect::Postgres),
         };
-        let index = |CatalogIndex { name, is_unique, columns }| Index { name, columns, is_unique };
-        Description {
-            columns: self.columns.into_iter().map(column).collect(),
-            indexes: self.indexes.into_iter().map(index).collect(),
-        }
+        Description { columns: self.columns.iter().map(column).collect(), indexes: self.indexes.clone() }
+    }
+
+    /// See [`Described::are_free`]. Only the server can check the values of some types.
+    fn is_free(&self, column: &Column) -> bool {
+        let is_checked_here = !matches!(column.base_type, ColumnType::Other | ColumnType::Array(_));
+        is_checked_here && self.columns.iter().any(|it| it.name == column.name && it.is_free)
     }
 }
 
@@ -123,8 +126,9 @@ impl PostgresObjectStore {
         if !catalog.may_use_schema || !catalog.denied_sequences.is_empty() {
             return Err(denied(table, &grants).into());
         }
-        let shape = Shape::new(table, &catalog.into_description(), Dialect::Postgres)?;
-        Ok(Described { shape, grants, at })
+        let shape = Shape::new(table, &catalog.description(), Dialect::Postgres)?;
+        let are_free = shape.columns.iter().map(|column| catalog.is_free(column)).collect();
+        Ok(Described { shape, grants, are_free, has_triggers: catalog.has_triggers, parents: catalog.parents, at })
     }
 
     async fn claim(&self, namespace: &str, table: &Table) -> Outcome<()> {

@@ -7,6 +7,13 @@ SELECT json_build_object(
             'name', attname,
             'type_name', format_type(atttypid, atttypmod),
             'base_type', format_type(base.oid, base.modifier),
+            -- Whether no constraint, index or generated column looks at its values, apart from NOT NULL.
+            'is_free', base.oid = atttypid AND NOT EXISTS (
+                SELECT FROM pg_depend d WHERE (refclassid, refobjid, refobjsubid) = ('pg_class'::regclass, c.oid, attnum)
+                    AND classid <> 'pg_rewrite'::regclass
+                    AND NOT (classid = 'pg_attrdef'::regclass AND (SELECT adnum FROM pg_attrdef WHERE oid = objid) = attnum)
+                    AND NOT (classid = 'pg_constraint'::regclass AND (SELECT contype FROM pg_constraint WHERE oid = objid) = 'n')
+            ),
             'labels', ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid IN (base.oid, base.typelem))
         )), '[]')
         FROM pg_attribute, LATERAL (
@@ -29,6 +36,12 @@ SELECT json_build_object(
             )
         ) ORDER BY indisprimary DESC, indexrelid), '[]')
         FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indpred IS NULL AND indexprs IS NULL
+    ),
+    -- The partitions of a table may have triggers of their own.
+    'has_triggers', relkind = 'p' OR relhasrules OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal),
+    'parents', ARRAY(
+        SELECT (SELECT nspname FROM pg_namespace WHERE oid = p.relnamespace) || '.' || p.relname
+        FROM pg_constraint k JOIN pg_class p ON p.oid = k.confrelid WHERE k.conrelid = c.oid
     ),
     'may_use_schema', has_schema_privilege(relnamespace, 'USAGE'),
     -- The sequences of its defaults that this role may not use. Only a row that is inserted would show that.

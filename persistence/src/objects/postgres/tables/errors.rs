@@ -62,13 +62,13 @@ pub(super) fn row_error(failed: &Failed, table: &Described) -> Option<RowError> 
     match (code, cause_of(failed)) {
         (LOCK_NOT_AVAILABLE | DEADLOCK, _) => fault(Trouble::RowLocked, "another transaction has locked a row"),
         (TIMED_OUT, _) => Some(TableFault::slow(name).into()),
+        // Only an error within a function has a context. It may have any code, as when the trigger calls another server.
+        _ if said.r#where().is_some() => fault(Trouble::Trigger, &format!("a trigger has failed: {failed}")),
         (_, Some(Cause::RowSecurity)) => {
             fault(Trouble::Unusable, &format!("{failed}; let the role own the table, or give it BYPASSRLS"))
         }
         (_, Some(_)) => None,
         _ if ["08", "53", "57", "58"].iter().any(|class| code.starts_with(class)) => None,
-        // Only an error within a function has a context.
-        _ if said.r#where().is_some() => fault(Trouble::Trigger, &format!("a trigger has failed: {failed}")),
         (DENIED, _) => Some(denied(&table.shape.table, &table.grants).into()),
         _ if code.starts_with("22") || code.starts_with("54") => {
             Some(RowError::Value(format!("table {name}: {failed}")))

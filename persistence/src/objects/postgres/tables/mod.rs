@@ -2,6 +2,7 @@
 
 mod describe;
 mod errors;
+mod rounds;
 mod statement;
 mod transaction;
 mod write;
@@ -19,12 +20,12 @@ use crate::objects::tables::{
 use crate::postgres::TableGroup;
 use async_trait::async_trait;
 use describe::Described;
+use rounds::Tables;
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, FromRow, query_as};
 use statement::Parameters;
 use std::sync::Arc;
 use transaction::Transaction;
-use write::Tables;
 
 pub(super) const CLAIMS: LateGroup = LateGroup {
     group: TableGroup::new(

@@ -7,24 +7,18 @@
 
 use super::super::write::BatchStatement;
 use super::super::{PostgresObjectStore, TIMEOUTS, each};
-use super::describe::Described;
 use super::errors::row_error;
-use super::statement::{self, Parameters};
+use super::rounds::{Round, Tables, steps};
+use super::statement;
 use super::transaction::Transaction;
 use super::{Outcome, Stop};
-use crate::objects::tables::{RowError, Rows, Table, TableFault, Trouble};
-use crate::objects::{Commit, Error, Write, Written};
+use crate::objects::tables::{RowError, Table, TableFault, Trouble};
+use crate::objects::{Error, Write, Written};
 use crate::postgres::Failed;
 use crate::postgres::error::is_rolled_back;
 use sqlx::{AssertSqlSafe, query_as};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout};
-
-/// The tables of one batch.
-pub(super) struct Tables(pub Vec<Arc<Described>>);
-
-/// The parameters of one statement: those of each of [`Tables`].
-type Round = Vec<Parameters>;
 
 /// What becomes of a transaction whose commits are all applied.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,34 +33,6 @@ enum Attempt {
     /// Not every commit can be applied, so none was.
     Mixed(Vec<Written>),
     Refused(RowError),
-}
-
-fn steps(commit: &Commit) -> &[Vec<Rows>] {
-    commit.tables.as_ref().map_or(&[], |changes| &changes.steps)
-}
-
-impl Tables {
-    fn no_rows(&self) -> Round {
-        self.0.iter().map(|table| Parameters::new(&table.shape)).collect()
-    }
-
-    /// The first round has the first step of each commit, the second round the second, and so on.
-    fn rounds(&self, writes: &[&Write]) -> Result<Vec<Round>, RowError> {
-        let mut rounds = Vec::new();
-        for (_, commit) in writes {
-            for (number, step) in steps(commit).iter().enumerate() {
-                if number == rounds.len() {
-                    rounds.push(self.no_rows());
-                }
-                for rows in step {
-                    let at =
-                        self.0.iter().position(|it| it.shape.table == rows.table).expect("each table is described");
-                    rounds[number][at].add(&self.0[at].shape.convert(&commit.id.key, rows)?);
-                }
-            }
-        }
-        Ok(rounds)
-    }
 }
 
 impl Transaction<'_> {
