@@ -16,16 +16,18 @@ function assertRefused(declare: () => unknown, message: RegExp): void {
 }
 
 test("a table's name has at most a schema before it", () => {
-  for (const name of ["", "a.", ".a", "a.b.c", "a\0", "\ud800", undefined]) {
+  for (const name of ["", "a.", ".a", "a.b.c", "é".repeat(32), "a\0", "\ud800", undefined]) {
     assertRefused(() => new Table(name as string, { columns }), /^table: /);
   }
-  assert.equal(new Table(`my schema.it's "odd"`, { columns }).name, `my schema.it's "odd"`);
+  for (const name of [`my schema.it's "odd"`, `${"s".repeat(63)}.${"t".repeat(63)}`]) {
+    assert.equal(new Table(name, { columns }).name, name);
+  }
 });
 
 test("a wrong column is refused by its field", () => {
   const declare = (given: unknown) => () => new Table("members", { columns: given as never });
-  for (const given of [undefined, ["email"], new Map()]) assertRefused(declare(given), /^columns: /);
-  for (const email of ["", "a\0", false, null, {}, { name: "e" }, { optional: true, nmae: "e" }]) {
+  for (const given of [undefined, ["email"], new Map(), {}]) assertRefused(declare(given), /^columns: /);
+  for (const email of ["", "a\0", "x".repeat(64), false, null, {}, { name: "e" }, { optional: true, nmae: "e" }]) {
     assertRefused(declare({ email }), /^columns\.email: /);
   }
   assertRefused(declare({ email: true, mail: "email" }), /^columns\.mail: .*no other field/);

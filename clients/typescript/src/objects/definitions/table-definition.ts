@@ -15,7 +15,9 @@ import type { TableDeclaration, TablesLine } from "../wire.js";
 import type { DerivedTableOptions, OptionalColumn } from "./table.js";
 
 const MAX_VERSION = 2 ** 31 - 1;
-const A_COLUMN = "the name of a column";
+/** PostgreSQL cuts a longer name. */
+const MAX_NAME_BYTES = 63;
+const A_COLUMN = `the name of a column (1 to ${MAX_NAME_BYTES} bytes)`;
 
 interface Column {
   readonly name: string;
@@ -30,7 +32,7 @@ export class TableDefinition {
   constructor(name: string, columns: unknown) {
     const parts = typeof name === "string" ? name.split(".") : [];
     if (parts.length < 1 || parts.length > 2 || !parts.every(isSqlName)) {
-      refuse("table", name, '"table" or "schema.table"');
+      refuse("table", name, `"table" or "schema.table", with 1 to ${MAX_NAME_BYTES} bytes in each part`);
     }
 
     this.name = name;
@@ -160,7 +162,8 @@ export class KindTables {
 }
 
 function isSqlName(name: unknown): name is string {
-  return typeof name === "string" && name !== "" && !name.includes("\0") && name.isWellFormed();
+  if (typeof name !== "string" || name.includes("\0") || !name.isWellFormed()) return false;
+  return name !== "" && Buffer.byteLength(name) <= MAX_NAME_BYTES;
 }
 
 /** Checks the option `columns`. */

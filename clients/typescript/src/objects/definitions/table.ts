@@ -1,6 +1,6 @@
 /** The service's own tables, as it declares them. docs/build/tables.md is the manual. */
 
-import { checkOptionNames } from "../checks.js";
+import { checkOptionNames, refuse } from "../checks.js";
 import { TableDefinition } from "./table-definition.js";
 
 /**
@@ -57,6 +57,7 @@ export class Table<Row = any> {
   constructor(name: string, options: TableOptions<Row>) {
     checkOptionNames(options, ["columns"]);
     this.#definition = new TableDefinition(name, options.columns);
+    if (Object.keys(options.columns).length === 0) refuse("columns", options.columns, "one column at least");
   }
 
   /** The table's name, as it was given. */
