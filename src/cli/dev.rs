@@ -6,7 +6,7 @@ use super::config::ConfigOptions;
 use super::dev_tls::Transport;
 use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, key_source, number, say, show};
 use crate::agents::QuotaUse;
-use crate::dev::{Cluster, Control, Killed, Plan, Program, Reply, Request, Setup, ask, worker_options};
+use crate::dev::{Cluster, Control, Killed, Plan, Program, Reply, Request, Setup, ask, ddl, worker_options};
 use crate::page::local::LocalPage;
 use crate::unit::{Inherited, find_program, worker_variables};
 use crate::up::database_url;
@@ -41,6 +41,9 @@ pub struct DevOptions {
     /// The database of the application's objects [default: SQLite in the data folder]
     #[arg(long, value_name = "URL", requires = "command")]
     store: Option<String>,
+    /// Run this SQL on that database at every start, to make your own tables. Write CREATE TABLE IF NOT EXISTS
+    #[arg(long, value_name = "FILE", requires = "command")]
+    ddl: Option<PathBuf>,
     /// Without an application: how many agent executors
     #[arg(long, default_value_t = 3, value_parser = number::<u8>(1, 16), conflicts_with = "service")]
     executors: u8,
@@ -231,14 +234,21 @@ async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Fail
     let transport = if options.tls { Transport::mutual_tls(&plan.folder)? } else { Transport::plain() };
 
     let interrupted = |signal| Failure::new(Exit::Failed, format!("{signal} while starting"));
+    let ddl_file = options.ddl.clone();
     let setup = options.setup(config, &whole_path, &transport)?;
     let store = setup.program.as_ref().map(|program| program.store.clone());
+    let launch = async {
+        if let (Some(file), Some(store)) = (&ddl_file, &store) {
+            ddl::run(file, store).await?;
+        }
+        Cluster::launch(&plan, setup).await
+    };
     let cluster = tokio::select! {
-        cluster = Cluster::launch(&plan, setup) => cluster?,
+        cluster = launch => cluster?,
         signal = signals.recv() => return Err(interrupted(signal)),
     };
     let started = tokio::select! {
-        started = finish_start(&cluster, quotas, store) => started,
+        started = finish_start(&cluster, quotas, store.clone()) => started,
         signal = signals.recv() => Err(interrupted(signal)),
     };
     let page = match started {
@@ -248,7 +258,7 @@ async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Fail
 
     let mut links = format!("Open {}://{}/ to watch the cluster.\n", transport.scheme, cluster.manager.http);
     links.extend(page.iter().map(|page| format!("See its objects at {}\n", page.link)));
-    let banner = links + &banner(&plan, copies, &cluster, &transport, began);
+    let banner = links + &banner(&plan, copies, store.as_deref(), &cluster, &transport, began);
 
     let manager = cluster.manager.grpc;
     let cluster = Arc::new(Mutex::new(Some(cluster)));
@@ -271,7 +281,14 @@ async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Fail
     served.map(|_| Exit::Fine)
 }
 
-fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, began: Instant) -> String {
+fn banner(
+    plan: &Plan,
+    copies: usize,
+    store: Option<&str>,
+    cluster: &Cluster,
+    transport: &Transport,
+    began: Instant,
+) -> String {
     let Transport { scheme, curl, config, .. } = transport;
     let manager = &cluster.manager;
     let gateway = &cluster.gateway;
@@ -283,6 +300,9 @@ fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, 
     let url = format!("{scheme}://{}", gateway.http);
     let api =
         if gateway.api == gateway.http { String::new() } else { format!(", own routes {scheme}://{}", gateway.api) };
+    // A URL of PostgreSQL may have a password, and the user knows it anyway.
+    let database = store.filter(|url| url.starts_with("sqlite:")).map(|url| format!("  database {url}\n"));
+    let database = database.unwrap_or_default();
 
     let (running, to_try) = if copies > 0 {
         let kill = if copies > 1 { format!("\n  {me} dev kill executor-1 {at}") } else { String::new() };
@@ -313,7 +333,7 @@ fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, 
 
     format!(
         "\n{running} (ready in {:.1} s)\n\
-         \n  manager  gRPC {}, HTTP {scheme}://{}\n  gateway  gRPC {}, HTTP {scheme}://{}{api}\n  data     {}\n\
+         \n  manager  gRPC {}, HTTP {scheme}://{}\n  gateway  gRPC {}, HTTP {scheme}://{}{api}\n  data     {}\n{database}\
          \nTry, in another terminal:\n\
          \n  {to_try}\n  {me} status {at}{config}\n\
          \nCtrl-C ends everything.",

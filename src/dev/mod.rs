@@ -6,6 +6,7 @@
 
 mod control;
 mod copies;
+pub(crate) mod ddl;
 mod executor;
 mod running;
 mod setup;

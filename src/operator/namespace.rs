@@ -142,9 +142,14 @@ impl Namespace {
 
     /// A client for read-only requests to all owners, and the table that lists them.
     pub async fn ask_all_owners(&self, https: HttpsArgs) -> Result<(Client, Arc<RoutingTable>), Failure> {
-        let (ask, status) = self.cluster().await?;
-        let table = ask.answer(ask.manager().routing()).await?.table;
+        let (_, status) = self.cluster().await?;
+        let table = self.routing_table().await?;
         Ok((self.ask_owners(&status, https).await?, table))
+    }
+
+    /// The present owner of each shard.
+    pub async fn routing_table(&self) -> Result<Arc<RoutingTable>, Failure> {
+        Ok(self.ask.answer(self.ask.manager().routing()).await?.table)
     }
 }
 

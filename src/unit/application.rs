@@ -34,6 +34,8 @@ use tempfile::TempDir;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+/// Tells the application the database of its objects, in which it finds its own tables.
+const STORE_VARIABLE: &str = "LEASEHOLD_STORE";
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// Once an application has run this long, its earlier failures no longer lengthen the pause before a restart.
@@ -261,9 +263,9 @@ impl Variables {
 
 /// The variables of any process that reaches the cluster with `options`.
 pub(crate) fn worker_variables(options: &JoinOptions) -> Result<Vec<(&'static str, OsString)>, Failure> {
-    let options = serde_json::to_string(options)
+    let join = serde_json::to_string(options)
         .map_err(|error| Failure::new(Exit::BadConfiguration, format!("{}: {error}", unit::VARIABLE)))?;
-    let mut variables = vec![(unit::VARIABLE, OsString::from(options))];
+    let mut variables = vec![(unit::VARIABLE, OsString::from(join)), (STORE_VARIABLE, OsString::from(&options.store))];
 
     // Unless the user has chosen a holder, the packages use the one beside this program, which is of the same release.
     if let Ok(own_program) = std::env::current_exe() {

@@ -10,6 +10,7 @@
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 mod columns;
 pub mod database_mark;
+mod ddl;
 pub mod effects;
 pub mod entries;
 pub mod evidence;
@@ -29,6 +30,7 @@ mod stamp;
 pub mod tables;
 pub mod tasks;
 
+pub use ddl::run_ddl;
 pub use memory::{Fault, Health, MemoryObjectStore};
 #[cfg(feature = "postgres")]
 pub use postgres::{distribute, script as postgres_script};

@@ -4,6 +4,7 @@
 //! statement by statement. A process has one connection for writes and one for reads.
 
 mod database_mark;
+pub(super) mod ddl;
 mod effects;
 mod entries;
 pub(super) mod inspect;

@@ -10,6 +10,7 @@
 
 mod citus;
 mod database_mark;
+pub(super) mod ddl;
 pub mod distribute;
 mod effects;
 mod entries;

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use leasehold_model::StoreMark;
 use sqlx::{query, query_scalar};
 
-const TABLES: Group = Group {
+pub(super) const TABLES: Group = Group {
     versions: "database_marks_versions",
     tables: include_str!("../../../migrations/objects/database_marks_0001.sql"),
 };

@@ -101,7 +101,12 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&MarkWrite]
 }
 
 impl SqliteObjectStore {
-    async fn prepare_marks(&self) -> Result<(), Error> {
+    pub(super) async fn prepare_breakers(&self) -> Result<(), Error> {
+        let tables = include_str!("../../../migrations/objects/breakers_0001.sql");
+        self.prepare_group(&self.breakers, Group { versions: "breakers_versions", tables }).await
+    }
+
+    pub(super) async fn prepare_marks(&self) -> Result<(), Error> {
         let tables = include_str!("../../../migrations/objects/marks_0001.sql");
         self.prepare_group(&self.marks, Group { versions: "crash_marks_versions", tables }).await
     }
@@ -162,8 +167,7 @@ impl MarkStore for SqliteObjectStore {
         old: Option<&str>,
         new: &str,
     ) -> Result<bool, Error> {
-        let tables = include_str!("../../../migrations/objects/breakers_0001.sql");
-        self.prepare_group(&self.breakers, Group { versions: "breakers_versions", tables }).await?;
+        self.prepare_breakers().await?;
 
         let swap = query(columns::SWAP_BREAKER).bind(namespace).bind(&*routine.kind);
         let swap = swap.bind(routine.method.as_deref()).bind(new).bind(old);

@@ -10,6 +10,8 @@ mod retry;
 mod rollout;
 mod secret;
 mod show;
+mod table;
+mod walk;
 
 use super::Ask;
 use crate::cli::config::ConfigOptions;
@@ -89,6 +91,8 @@ pub(super) enum ObjectsCommand {
     Retry(retry::RetryArgs),
     /// Store what the kind's `migrate` makes of each object's state; exit code 1 if that fails for any
     Migrate(migrate::MigrateArgs),
+    /// Check one of your own tables against its objects, correct it, or wait until it is filled; exit code 1 if it differs
+    Table(table::TableArgs),
     /// Let the cluster serve from a database that is empty, or has another cluster's objects. It copies no data
     AcceptDatabase(accept::AcceptArgs),
     /// Divide all objects of a database into partitions on Citus, while the service is stopped. It can be resumed, but not undone
@@ -109,6 +113,7 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
         }
         ObjectsCommand::Drop(args) => return drop::run(args, options).await,
         ObjectsCommand::Migrate(args) => return migrate::run(args, options).await,
+        ObjectsCommand::Table(args) => return table::run(args, options).await,
         ObjectsCommand::Retry(retry) => return retry::run(retry, options).await,
         ObjectsCommand::AcceptDatabase(args) => accept::run(args, options).await?,
         ObjectsCommand::Distribute(args) => distribute::run(args).await?,

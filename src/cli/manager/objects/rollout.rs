@@ -12,9 +12,7 @@ use leasehold_model::message::RoutingTable;
 use leasehold_model::{ExecutorId, ShardId};
 use leasehold_objects_calls::Client;
 use leasehold_persistence::objects::inspect::Selection;
-use leasehold_rpc::manager::Manager;
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// How many states are read at a time.
 const PAGE: u32 = 32;
@@ -30,17 +28,13 @@ pub(super) struct RolloutCheck<'a> {
     first_owners: BTreeSet<ExecutorId>,
 }
 
-async fn routing_table(Namespace { ask, .. }: &Namespace) -> Result<Arc<RoutingTable>, Failure> {
-    Ok(ask.answer(ask.manager().routing()).await?.table)
-}
-
 fn owners(table: &RoutingTable) -> BTreeSet<ExecutorId> {
     (0..).take(table.routes.len()).filter_map(|shard| Some(table.owner(ShardId(shard))?.0.executor)).collect()
 }
 
 impl<'a> RolloutCheck<'a> {
     pub async fn begin(namespace: &'a Namespace, client: &'a Client, kind: &'a str) -> Result<Self, Failure> {
-        let table = routing_table(namespace).await?;
+        let table = namespace.routing_table().await?;
         Ok(Self { namespace, client, kind, first_owners: owners(&table) })
     }
 
@@ -48,7 +42,7 @@ impl<'a> RolloutCheck<'a> {
     /// `after`.
     pub async fn finds_other_code(&self, mut after: String, keys: &BTreeSet<String>) -> Result<bool, Failure> {
         let Namespace { name, inspector, .. } = self.namespace;
-        let table = routing_table(self.namespace).await?;
+        let table = self.namespace.routing_table().await?;
         if self.first_owners.union(&owners(&table)).count() < 2 {
             return Ok(false);
         }

@@ -3,6 +3,8 @@
 use super::super::{TABLES, effects, marks, partitions};
 use super::Conversion;
 use crate::objects::Error;
+use crate::objects::tables::claims;
+use crate::postgres::schema::has_table;
 use sqlx::{Row, query, raw_sql};
 
 /// Conditions in SQL, each with the reason for refusing the conversion if it is false.
@@ -103,6 +105,9 @@ impl Conversion<'_> {
         {
             return Err(refusal("the schema leasehold_partitions has objects already; drop or rename it"));
         }
+        if !without_citus {
+            self.check_no_tables().await?;
+        }
         self.check_stopped().await?;
 
         let additions =
@@ -118,6 +123,20 @@ impl Conversion<'_> {
             self.check_namespaces(count).await
         } else {
             Ok(())
+        }
+    }
+
+    /// Fails while commits may write the user's own tables, which they cannot do on Citus.
+    async fn check_no_tables(&mut self) -> Result<(), Error> {
+        if !self.holds(&has_table("table_claims")).await? {
+            return Ok(());
+        }
+        match &*self.texts(claims::LIST).await?.join(", ") {
+            "" => Ok(()),
+            tables => Err(refusal(&format!(
+                "objects on Citus cannot write your own tables, and these are in use: {tables}; deploy a release \
+                 without them, and then run `shard-manager objects table NAME --release` for each"
+            ))),
         }
     }
 
