@@ -52,6 +52,13 @@ trial-read-order() { ## no read lacks a commit that was seen, with ten seeds; RE
   READ_SEEDS=${READ_SEEDS:-0 1 2 3 4 5 6 7 8 9} $PYTEST tests/system/objects/test_read_order.py
 }
 
+trial-tables() { ## rows commit with their turns through many faults, with five seeds; TABLE_SEEDS="6 7" for others
+  python_and_node
+  scripts/install.sh $POSTGRES
+  build --example objects-app
+  TABLE_SEEDS=${TABLE_SEEDS:-1 2 3 4 5} $PYTEST tests/system/objects/test_tables_property.py
+}
+
 trial-up() { ## `up` and `dev` with real applications (root); SHORT=1 needs no root
   python_and_node
   scripts/install.sh $POSTGRES $PGBOUNCER iproute2:ip

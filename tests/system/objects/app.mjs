@@ -6,6 +6,7 @@ import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { connect, join, ObjectError, ShardMiddleware } from "../../../clients/typescript/dist/index.js";
 import { log, PlannedFailure, released } from "./events.mjs";
+import { definePeople } from "./people.mjs";
 import { profileRoute } from "./profiles.mjs";
 import { roomRoutes, roomsOfRelease } from "./rooms.mjs";
 import { defineTasks } from "./tasks.mjs";
@@ -100,9 +101,14 @@ const server = createServer(respond);
 await once(server.listen(0, "127.0.0.1"), "listening");
 const address = `127.0.0.1:${server.address().port}`;
 const given = Object.fromEntries(Object.entries(JSON.parse(process.argv[2])).map(translate));
-const { managers, maxAlarms, release = 1, worker, advertise = address, ...rest } = given;
+const { managers, maxAlarms, release = 1, tables, worker, advertise = address, ...rest } = given;
 defineTasks();
 const options = { kinds: [roomsOfRelease(release)], ...rest };
+if (tables) {
+  const people = definePeople(tables);
+  options.kinds.push(people.kind);
+  routes.person = people.route;
+}
 let shards, counters, blobs;
 if (worker) {
   await connect(managers, options);

@@ -3,7 +3,8 @@
 Its one argument is JSON. Times are seconds, perhaps with a fraction.
   always    managers, name, store, grace
   optional  namespace, store_timeout, cache_objects, cache_bytes, cache_idle, max_alarms, stall_timeout (not in Rust),
-            stop_drain, via (as in `join`), advertise (the address that it gives as its own)
+            stop_drain, via (as in `join`), advertise (the address that it gives as its own), tables (see people.py),
+            own_transaction (only in Python: a database's URL, for own_transaction.py)
   a worker  managers, `worker: true`, and store or secret_file; optional: namespace, via. It uses `connect` instead of
             `join`, and serves only /call, /ask, /bytes, /keys and /follow.
 
@@ -42,6 +43,7 @@ Each POST has a JSON body with `key`. `NotMine` and the errors of objects get th
                  exists. The stream ends when the watch does.
   POST /blob     Appends `bytes`, a list of numbers, to a blob in a turn. It answers the whole blob as such a list.
   POST /profile  See profiles.py. The option `release` chooses one of its releases, by default 1.
+  POST /person   See people.py.
   GET /held      `[[SHARD, EPOCH], …]`, from `shards.held()`
   GET /metrics   `shards.metrics()`
 
@@ -117,6 +119,7 @@ import tasks
 import uvicorn
 from events import PlannedFailure, log, released
 from leasehold.asgi import ShardMiddleware
+from people import People
 from profiles import profile_endpoint
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -230,6 +233,15 @@ listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
 address = f"127.0.0.1:{listener.getsockname()[1]}"
 tasks.define()
 kinds = [rooms.of_release(release)]
+people = People(options.pop("tables")) if "tables" in options else None
+if "own_transaction" in options:
+    # Importing asyncpg would delay the start of every other process.
+    from own_transaction import PeopleWithOwnTransaction
+
+    people = PeopleWithOwnTransaction(options.pop("own_transaction"))
+if people:
+    kinds.append(people.kind)
+    rooms.ROUTES.append(people.route())
 if options.pop("worker", False):
     app = Starlette(routes=rooms.ROUTES, exception_handlers={leasehold.ObjectError: pass_on})
     sys.exit(asyncio.run(serve(app, leasehold.connect(managers, kinds=kinds, **options))))

@@ -52,7 +52,7 @@ function timeOf(room, { at, after }) {
   return room.due ? { at: new Date(room.due.getTime() + after) } : { afterMs: after };
 }
 
-async function hold(tag) {
+export async function hold(tag) {
   log("begun", tag);
   await released(tag);
 }
@@ -130,7 +130,7 @@ async function follow({ key, log: name, output, after, last, tag, fail_on_stop: 
   }
 }
 
-const route = (handler) => async (body) => {
+export const route = (handler) => async (body) => {
   try {
     return JSON.stringify((await handler(body)) ?? null);
   } catch (error) {

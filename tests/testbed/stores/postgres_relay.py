@@ -13,7 +13,9 @@ from testbed.waiting import PATIENCE, wait_for
 POLL = 0.05
 QUERY, PARSE, BIND, SYNC, READY, ERROR = b"Q", b"P", b"B", b"S", b"Z", b"E"
 
-Mode = Literal["delay", "withhold", "delay answer", "lose answer", "ignore"]
+Mode = Literal["delay", "withhold", "delay answer", "lose answer", "ignore", "withhold query", "lose query's answer"]
+# These modes look for their marker in a query without parameters, such as COMMIT.
+QUERY_MODES = ("withhold query", "lose query's answer")
 
 
 def receive(source: socket.socket, count: int) -> bytes:
@@ -55,6 +57,8 @@ class Fault:
     recording: tuple[bytes, ...] = ()
 
     def hits(self, message: bytes) -> bool:
+        if self.mode in QUERY_MODES:
+            return message.startswith(QUERY) and self.marker.encode() in message
         return message.startswith((QUERY, PARSE) if self.mode == "ignore" else BIND) and self.marker.encode() in message
 
     def wait(self) -> None:
@@ -98,8 +102,17 @@ class Session(socketserver.BaseRequestHandler):
         elif fault.mode == "ignore":
             fault.hit.set()
             wait_for("the relay to close", lambda: self.server.away)
+        elif fault.mode in QUERY_MODES:
+            self.cut_query(fault, message)
         else:
             self.disturb(fault, message + b"".join(read_through(self.request, SYNC)))
+
+    def cut_query(self, fault: Fault, query: bytes) -> None:
+        if fault.mode == "lose query's answer":
+            self.database.sendall(query)
+            read_through(self.database, READY)
+        fault.hit.set()
+        raise ConnectionAbortedError
 
     def disturb(self, fault: Fault, statement: bytes) -> None:
         fault.recording = (*self.startup, self.prepared[statement[5:].split(b"\0", 2)[1]] + statement)
