@@ -124,6 +124,14 @@ demo-tasks() { ## answers stream while units are replaced, killed and frozen (ro
   exec $PYTHON tests/chaos/tasks/demo.py --bin "$BINARIES" ${JOBS:+--jobs $JOBS} $(rows)
 }
 
+demo-tables() { ## a table is added to OBJECTS (100000) objects, or fails for FAULT_S (60) seconds; takes ROWS
+  scripts/python-env.sh
+  scripts/install.sh $POSTGRES
+  build
+  exec $PYTHON tests/chaos/tables/demo.py --bin "$BINARIES" ${OBJECTS:+--objects $OBJECTS} \
+    ${FAULT_S:+--fault-seconds $FAULT_S} $ROWS
+}
+
 demo-live() { ## Yjs clients lose no edit in a rollout or a kill, also in Chromium (root); takes ROWS, SHORT, JOBS
   python_and_node
   scripts/install.sh $UNIT_TOOLS
