@@ -102,6 +102,8 @@ pub const FIGURES: &[Figure] = &[
     of_objects!("deployed_write_vs_transaction", "requests/s", Bound::RatioAtLeast(0.72)).aiming_at(1.1),
     of_objects!("deployed_unkeyed_write_vs_transaction", "requests/s", Bound::None),
     of_objects!("deployed_hot_key_vs_transaction", "requests/s", Bound::None),
+    of_objects!("table_write_vs_transaction", "requests/s", Bound::RatioAtLeast(1.2)),
+    of_objects!("table_hot_key_vs_transaction", "requests/s", Bound::RatioAtLeast(3.0)),
     of_objects!("deployed_latency_vs_sql", "ms", Bound::RatioAtMost(3.0)).aiming_at(2.5),
     of_objects!("deployed_read_vs_sql", "requests/s", Bound::RatioAtLeast(0.37)).aiming_at(0.75),
     of_objects!("deployed_keyed_read_vs_sql", "requests/s", Bound::RatioAtLeast(0.95)).aiming_at(1.2),

@@ -55,12 +55,18 @@ def start_units(
     venv: Path | None = None,
     programs: Path = PROGRAMS,
     python: Path = PYTHON,
+    tables: str = "",
 ) -> Iterator[Bench]:
-    """They run one of `programs`. `venv` has a Python package and binaries to use instead of the checkout's."""
+    """They run one of `programs`. `venv` has a Python package and binaries to use instead of the checkout's.
+
+    `tables` is SQL that runs before they start.
+    """
     python, binaries = (venv / "bin/python", venv / "bin") if venv else (python, BIN)
     with tempfile.TemporaryDirectory(prefix="leasehold-") as folder, LocalUnits(folder, "", shards=SHARDS) as world:
         (server := PostgresServer(world, *settings)).start()
         world.store, world.bin = server.url, binaries
+        if tables:
+            server.sql(tables)
         os.sync()  # Or the first commits would wait for the files of initdb.
         words = ("--key", "path:/keyed/{key}", "--", *command(language, program, python, programs))
         world.await_start(*[world.up(f"unit-{number}", *words) for number in range(units)])
@@ -82,9 +88,9 @@ def fill(address: str) -> None:
         assert all(call(connection, f"POST /any/k{key}/add").value == 1 for key in range(KEYS))
 
 
-def start_stateless(bench: Bench) -> list[str]:
+def start_stateless(bench: Bench, name: str = "stateless") -> list[str]:
     bench.database.sql("CREATE TABLE public.plain (key text PRIMARY KEY, n int)")
-    program, ports = command(bench.language, "stateless"), [free_port() for _ in range(UNITS)]
+    program, ports = command(bench.language, name), [free_port() for _ in range(UNITS)]
     copies = [Server(bench.world, f"sql-{port}", [*program, port, bench.store], port).address for port in ports]
     fill(copies[0])
     return copies

@@ -24,6 +24,7 @@ import live
 import load
 import page_views
 import remote_calls
+import tables
 import tasks
 import turns
 from bench import LANGUAGES, Bench, Figure, ratio, set_up
@@ -48,6 +49,7 @@ def as_deployed(measure: Measure, worse: Callable[[list[Figure]], Figure] = LOWE
     return Plan(measure, worse, (*LANGUAGES, "rust"), set_up=deployed.set_up)
 
 
+OF_TABLES = Plan(tables.writes, LOWEST_RATIO, set_up=tables.set_up)
 OF_UPDATES = Plan(documents.growth, HIGHEST_RATIO, set_up=documents.set_up)
 OF_OPENING = Plan(documents.against_hocuspocus, HIGHEST_RATIO, languages=("node",), set_up=documents.set_up)
 
@@ -57,6 +59,8 @@ FIGURES = {
     "deployed_write_vs_transaction": as_deployed(deployed.writes),
     "deployed_unkeyed_write_vs_transaction": as_deployed(deployed.writes),
     "deployed_hot_key_vs_transaction": as_deployed(deployed.writes),
+    "table_write_vs_transaction": OF_TABLES,
+    "table_hot_key_vs_transaction": OF_TABLES,
     "deployed_latency_vs_sql": as_deployed(deployed.writes, HIGHEST_RATIO),
     "database_cpu_vs_upsert": as_deployed(deployed.writes, HIGHEST_RATIO),
     "deployed_read_vs_sql": as_deployed(partial(deployed.reads, way="any")),
