@@ -1,5 +1,6 @@
 """Under `shard-manager up`, the middleware serves only requests with a gateway's proof."""
 
+import hmac
 import json
 from pathlib import Path
 
@@ -36,6 +37,13 @@ async def proofs_are_judged_as_in_the_vectors_and_hidden_also_from_nested_middle
                 answer = await client.request(case["method"], case["target"], headers=headers)
                 assert answer.status_code == (200 if case["is_admitted"] else 421), case["name"]
                 assert PROOF not in answer.text
+
+
+@pytest.mark.parametrize("key_bytes", [0, 1, 63, 64, 65, 200])
+def a_mac_is_that_of_the_standard_library_for_keys_and_messages_of_any_length(key_bytes):
+    key = bytes(range(key_bytes))
+    for message in (b"", b"a", bytes(range(256))):
+        assert proof._signer(key).sign(message) == hmac.digest(key, message, "sha256").hex().encode()
 
 
 async def under_up_only_open_paths_are_served_before_the_holder_has_sent_keys(monkeypatch):

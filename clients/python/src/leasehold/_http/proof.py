@@ -6,6 +6,7 @@ changed nor sent again. docs/reference/holder.md defines it, and `tests/proof-ve
 """
 
 import functools
+import hashlib
 import hmac
 import logging
 from array import array
@@ -24,10 +25,38 @@ PROOF_HEADER = b"leasehold-gateway-proof"
 WINDOW = 16_384
 # The most gateway processes whose nonces are remembered. The one that was seen first is forgotten first.
 MAX_SENDERS = 1024
+# The keys change only when the cluster's tokens are replaced.
+MAX_KEYS = 8
+SHA256_BLOCK_BYTES = 64
 
 # By sender: for each remainder of a number by WINDOW, the least quotient that is still unused. All middleware of the
 # process shares this.
 _laps: dict[bytes, "array[int]"] = {}
+
+
+class _Signer:
+    """Computes an HMAC-SHA256 (RFC 2104) from two hashes that have read the padded key already.
+
+    `hmac.digest` sets up OpenSSL for each message, which costs a busy server far more than the hashing.
+    """
+
+    def __init__(self, key: bytes) -> None:
+        if len(key) > SHA256_BLOCK_BYTES:
+            key = hashlib.sha256(key).digest()
+        padded = key.ljust(SHA256_BLOCK_BYTES, b"\0")
+        self._inner = hashlib.sha256(bytes(byte ^ 0x36 for byte in padded))
+        self._outer = hashlib.sha256(bytes(byte ^ 0x5C for byte in padded))
+
+    def sign(self, message: bytes) -> bytes:
+        """The MAC in hexadecimal."""
+        inner = self._inner.copy()
+        inner.update(message)
+        outer = self._outer.copy()
+        outer.update(inner.digest())
+        return outer.hexdigest().encode()
+
+
+_signer = functools.lru_cache(MAX_KEYS)(_Signer)
 
 
 def checked_paths(paths: Iterable[str]) -> frozenset[str]:
@@ -55,7 +84,7 @@ def is_proven(scope: Scope, keys: Sequence[bytes]) -> bool:
     for path in _paths_as_sent(scope):
         lines = b"\n".join((nonce, member, method, path, scope.get("query_string", b"")))
         for key in keys:
-            if hmac.compare_digest(hmac.digest(key, lines, "sha256").hex().encode(), shown):
+            if hmac.compare_digest(_signer(key).sign(lines), shown):
                 return _take(nonce)
     return False
 
