@@ -98,9 +98,18 @@ async def b4_a_call_is_not_begun_after_its_deadline_though_no_withdrawal_has_com
         await answer(second, "load", 1, type="object", version=1, json="[]")
         await answer(second, "commit", 1, type="committed", version=2)
         second.send(RUN | {"run": 3, "method": "do_async", "args": "[0]", "begin_by": 1})
-        await second.request("ran", 3)
+        await second.request("ran", 2)
         codes = {line["run"]: line.get("code") for line in second.sent("ran")}
-        assert (begun, codes) == (["in time"], {1: "WITHDRAWN", 2: None, 3: "WITHDRAWN"})
+        assert (begun, codes) == (["in time"], {1: "WITHDRAWN", 3: "WITHDRAWN"})
+
+
+async def a_run_whose_outcome_is_in_a_commit_gets_no_ran_line_but_one_that_only_shares_its_turn_does():
+    async with connected() as (second, _):
+        second.send(RUN | {"run": 1, "args": '["good"]'})
+        second.send(RUN | {"run": 2, "args": '["no"]'})
+        await answer(second, "load", 1, type="object", version=1, json="[]")
+        await answer(second, "commit", 1, type="committed", version=2)
+        assert (await second.request("ran"))["run"] == 2
 
 
 async def b4_the_time_that_a_call_has_waited_for_a_connection_counts_towards_its_timeout():

@@ -292,7 +292,7 @@ async def m5_an_unknown_commit_is_unknown_for_all_that_built_on_it():
         shop.test.fail_next_commit(stored=False)
         # The two calls are repeated in any order.
         assert await all_of(note.call("a", "x"), run(lambda room: room.state)) in ([1, ["x"]], [1, []])
-        assert [line.get("code") for line in shop.sent("ran")] == ["OUTCOME_UNKNOWN"] * 2 + [None] * 2
+        assert [line.get("code") for line in shop.sent("ran")] == ["OUTCOME_UNKNOWN"] * 2
 
 
 async def m5_a_state_that_cannot_be_stored_fails_only_its_own_call():

@@ -40,7 +40,8 @@ async def j11_what_migrate_makes_is_committed_with_its_unknown_fields(row, migra
         [commit] = second.sent("commit")
         [run] = commit["runs"]
         assert (commit["json"], run["run"], run["outcome"]) == (stored, 1, '{"result":true}')
-        assert (await second.request("ran"))["outcome"] == '{"result":true}'
+        second.send(RUN | {"run": 2, "epoch": 5})
+        assert (await second.request("ran"))["run"] == 2
 
 
 @pytest.mark.parametrize(("row", "migrate"), [(None, renamed), ('{"name": "a", "age": 1}', renamed), ("{}", None)])

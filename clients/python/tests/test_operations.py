@@ -89,7 +89,8 @@ async def u9_an_operation_parts_the_runs_that_would_share_a_commit():
         await answer(second, "commit", type="committed", version=4)
         await answer(second, "operate", type="object", version=0)
         await answer(second, "commit", 2, type="committed", version=1)
-        assert [await ran(second, number) for number in (2, 3)] == ['{"result":6}', '{"result":1}']
+        commits = [[(it["run"], it["outcome"]) for it in commit["runs"]] for commit in second.sent("commit")]
+        assert commits == [[(2, '{"result":6}')], [(3, '{"result":1}')]]
 
 
 @pytest.mark.parametrize("kind", ["counter", "not-declared"])

@@ -8,7 +8,7 @@ import importlib
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
 from .._core.channel import Message
@@ -45,12 +45,13 @@ def current_trace() -> str | None:
     return carrier.get("traceparent")
 
 
-@contextmanager
-def call_span(line: Message) -> Iterator[None]:
+def call_span(line: Message) -> AbstractContextManager[None]:
     """A span around a call. Its context is added to the call's `line`."""
-    if (api := _api()) is None:
-        yield
-        return
+    return nullcontext() if (api := _api()) is None else _call_span(api, line)
+
+
+@contextmanager
+def _call_span(api: Any, line: Message) -> Iterator[None]:
     name = f"call {line['kind']}.{line['method']}"
     tracer = api.get_tracer("leasehold")
     with tracer.start_as_current_span(name, kind=api.SpanKind.CLIENT, attributes=_attributes(line)):

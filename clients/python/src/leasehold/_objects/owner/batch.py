@@ -160,7 +160,7 @@ class Batch(TurnAccess):
 
     async def serve(self) -> None:
         """Runs and answers all runs of the batch, which must have joined the queue."""
-        failure = not_here()
+        failure: ObjectError | None = None
         try:
             while self._waiting:
                 await self.take_turn_to_run()
@@ -176,7 +176,7 @@ class Batch(TurnAccess):
             failure = error
         finally:
             for number in list(self._waiting):
-                self.refuse(number, failure)
+                self.refuse(number, failure or not_here())
             self._takes_more = False
             self.close()
 
@@ -222,6 +222,10 @@ class Batch(TurnAccess):
             for run in begun:
                 if run.trace is not None:
                     run.trace.step("commit", began)
+
+        stored = {it["run"] for it in change.runs or ()}
+        for run in begun:
+            run.is_committed = run.line["run"] in stored
 
     async def _run_methods(self, begun: list[Run]) -> Change:
         """Runs the methods of one commit, adds their runs to `begun`, and returns what they have changed."""

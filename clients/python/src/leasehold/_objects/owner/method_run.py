@@ -55,6 +55,7 @@ class Run:
         "began",
         "change",
         "failure",
+        "is_committed",
         "is_error",
         "line",
         "method",
@@ -75,6 +76,8 @@ class Run:
         self.is_error = False
         self.change: Change | None = None
         self.began: float | None = None
+        # Whether a durable commit has stored the outcome.
+        self.is_committed = False
 
     @property
     def has_failed(self) -> bool:

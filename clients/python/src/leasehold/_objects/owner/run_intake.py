@@ -141,6 +141,10 @@ class RunIntake:
             return
 
         del self._open[number]
+        # The holder has taken the outcome from the commit, and expects no `ran` line.
+        if isinstance(run, Run) and run.is_committed:
+            return
+
         end: Message = {"outcome": outcome} if failure is None else refusal_fields(failure)
         if isinstance(run, Run):
             end["elapsed_us"] = run.elapsed_us()
