@@ -22,6 +22,7 @@ STATS_PORT = 8404
 # Units work in the folder of the examples, as they would in their image.
 IN_EXAMPLES = ["env", "-C", str(ROOT / "clients/python/examples")]
 SHOP = (PYTHON, "-m", "shop.server")
+SHOP_TABLES = ROOT / "clients/python/examples/shop/tables.sql"
 
 # It repeats nothing, and says where a request went. A 503 of its own means that no unit got the request.
 HAPROXY = """
@@ -107,6 +108,7 @@ class Shop(Site):
 
     def start_database_and_balancer(self) -> None:
         self.database.start()
+        self.database.sql(SHOP_TABLES.read_text())
         self.start_balancer()
 
     def start(self, machine: str, application: tuple[object, ...] = SHOP, *flags: str, name: str = "shop") -> Unit:

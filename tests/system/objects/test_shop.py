@@ -21,6 +21,7 @@ STOCK, USERS, TAKES = 1000, ("ann", "bob", "cy", "dee"), 25
 # The seconds of silence after which the package replaces a holder.
 FROZEN_AFTER = 5
 IN_EXAMPLES = ["env", "-C", ROOT / "clients/python/examples", PYTHON, "-B"]
+DDL = (ROOT / "clients/python/examples/shop/tables.sql").read_text()
 # As a task queue works: it connects, forks, and calls from threads.
 BLOCKING_WORKER = """
 import multiprocessing, sys, leasehold
@@ -69,6 +70,7 @@ def test_m8_a_crash_between_take_and_add_leaks_nothing_in_the_shop(fresh: Cluste
     def states(kind: str) -> dict[str, object]:
         return {key: json.loads(it) for key, it in fresh.sql("SELECT key, state FROM objects WHERE kind = $1", kind)}
 
+    fresh.database.script(DDL)
     fresh.cluster(SHARDS, lease=T)
     addresses = [free_address(), free_address()]
     servers, worker = [start(fresh, "server", it) for it in addresses], start(fresh, "worker")
@@ -89,6 +91,8 @@ def test_m8_a_crash_between_take_and_add_leaks_nothing_in_the_shop(fresh: Cluste
     wait_for("every add", lambda: fresh.sql("SELECT count(*) FROM messages WHERE method = 'add'") == [(0,)])
     assert states("stock") == {"tea": STOCK - len(USERS) * TAKES}
     assert states("cart") == {user: {"tea": TAKES} for user in USERS}
+    booked = fresh.sql("SELECT count(*), sum(change) FROM stock_ledger")
+    assert booked == [(1 + len(USERS) * TAKES, STOCK - len(USERS) * TAKES)]
 
     # The worker has followed its log through all that.
     ids = {post(f"/carts/{user}/checkout", None, "once"): user for user in USERS}
@@ -96,12 +100,15 @@ def test_m8_a_crash_between_take_and_add_leaks_nothing_in_the_shop(fresh: Cluste
     wait_for("the orders to be shipped", lambda: worker.must_run() or states("order") == shipped)
     assert sorted(re.findall(r"shipping (\w+)", worker.log.read_text())) == sorted(ids)
     assert states("cart") == {}
+    listed = call(addresses[0], "GET /orders").value
+    assert [(it["customer"], it["pieces"], it["shipped"]) for it in listed] == [(it, TAKES, True) for it in USERS]
 
 
 @pytest.mark.slow
 @pytest.mark.only("python", "sqlite")
 @pytest.mark.parametrize("fault", ["kill", "freeze"])
 def test_m1_a_blocking_worker_survives_a_fork_and_the_loss_of_its_holder(fresh: Cluster, fault: str) -> None:
+    fresh.database.script(DDL)
     fresh.cluster(SHARDS)
     address = free_address()
     start(fresh, "server", address)

@@ -8,6 +8,7 @@ import pytest
 from system.up.test_dev import Dev
 from testbed.calls import call, send
 from testbed.paths import PYTHON, ROOT
+from testbed.stores.sql import Postgres
 from testbed.waiting import wait_for
 
 
@@ -19,6 +20,15 @@ def use_bank(address):
 def use_shop(address):
     assert call(address, "POST /stock/tea", {"count": 3}).status == 200
     assert call(address, "GET /stock/tea").value == 3
+    assert [it["change"] for it in call(address, "GET /ledger").value] == [3]
+
+    email = {"email": "ann@example.org"}
+    assert [call(address, f"PUT /customers/{it}", email).status for it in ("ann", "bob")] == [200, 409]
+    assert call(address, "POST /carts/ann/items", {"item": "tea", "count": 2}).status == 202
+    wait_for("the cart", lambda: call(address, "GET /carts/ann").value)
+    assert call(address, "POST /carts/ann/checkout").status == 202
+    [order] = wait_for("the order", lambda: call(address, "GET /orders").value)
+    assert order.items() >= {"customer": "ann", "pieces": 2, "shipped": False, **email}.items()
 
 
 def use_conversation(address):
@@ -32,6 +42,7 @@ def use_conversation(address):
 
 
 EXAMPLES = {"bank": use_bank, "shop.server": use_shop, "conversation.server": use_conversation}
+DDL = {"shop.server": ROOT / "clients/python/examples/shop/tables.sql"}
 RUN = ("--", "env", "-C", ROOT / "clients/python/examples", PYTHON, "-m")
 
 
@@ -39,11 +50,15 @@ RUN = ("--", "env", "-C", ROOT / "clients/python/examples", PYTHON, "-m")
 @pytest.mark.parametrize("module", EXAMPLES)
 def test_an_example_runs_under_dev_without_arguments(folder, module):
     with Dev(folder) as dev:
-        dev.start(*RUN, module)
+        flags = ("--ddl", DDL[module]) if module in DDL else ()
+        dev.start(*flags, *RUN, module)
         EXAMPLES[module](dev.address)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("module", EXAMPLES)
 def test_an_example_runs_under_up_without_arguments(units, module):
+    if module in DDL:
+        with contextlib.closing(Postgres(units.store)) as database:
+            database.script(DDL[module].read_text())
     EXAMPLES[module](units.up("a", *RUN, module).await_ready().public)

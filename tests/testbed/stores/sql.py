@@ -24,6 +24,9 @@ class Postgres:
     def sql(self, statement: str, *values: object) -> list[tuple[Any, ...]]:
         return [tuple(row) for row in self.run(self.connection.fetch(statement, *values))]
 
+    def script(self, statements: str) -> None:
+        self.run(self.connection.execute(statements))
+
     def as_ms(self, column: str) -> str:
         return f"(extract(epoch FROM {column}) * 1000)::bigint"
 
@@ -45,6 +48,9 @@ class Sqlite:
 
     def sql(self, statement: str, *values: object) -> list[tuple[Any, ...]]:
         return self.connection.execute(statement, {str(at): it for at, it in enumerate(values, 1)}).fetchall()
+
+    def script(self, statements: str) -> None:
+        self.connection.executescript(statements)
 
     def as_ms(self, column: str) -> str:
         return column

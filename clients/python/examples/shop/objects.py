@@ -1,11 +1,14 @@
-"""The shop's objects. Goods move between them by messages, so no crash loses or doubles any."""
+"""The shop's objects. Goods move between them by messages, so no crash loses or doubles any.
+
+The rows of the tables in tables.sql are written in the same commits as the objects, so they always agree.
+"""
 
 import uuid
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
-from leasehold import Kind, Rejected, Turn
+from leasehold import Kind, Rejected, Table, Turn
 
 CART_LIFE = timedelta(minutes=30)
 WAREHOUSE = "main"
@@ -21,17 +24,62 @@ class Order:
     shipped: bool = False
 
 
-stock = Kind("stock", initial=int)  # by item
+@dataclass
+class Customer:
+    email: str | None = None
+
+
+@dataclass
+class CustomerRow:
+    email: str
+
+
+@dataclass
+class OrderRow:
+    customer: str
+    pieces: int
+    shipped: bool
+
+
+@dataclass
+class Booking:
+    item: str
+    change: int
+    customer: str | None
+    booked_at: datetime
+
+
+ledger = Table("stock_ledger", Booking)
+
+customers = Kind("customer", initial=Customer)  # by user
+stock = Kind("stock", initial=int, inserts=[ledger])  # by item
 carts = Kind("cart", initial=Items)  # by user
 orders = Kind("order", initial=Order)  # by id
 # A warehouse's log has the ids of the orders to ship.
 warehouses = Kind("warehouse", initial=lambda: None)
-KINDS: list[Kind[Any]] = [stock, carts, orders, warehouses]
+KINDS: list[Kind[Any]] = [customers, stock, carts, orders, warehouses]
+
+
+@customers.table("customers", key="id")
+def customer_row(user: str, customer: Customer) -> CustomerRow | None:
+    return None if customer.email is None else CustomerRow(customer.email.lower())
+
+
+@orders.table("orders", key="id")
+def order_row(order_id: str, order: Order) -> OrderRow:
+    return OrderRow(order.user, sum(order.items.values()), order.shipped)
+
+
+@customers.method
+def set_email(customer: Turn[Customer], email: str) -> None:
+    """If another customer has that address, the table's unique index refuses the turn with `ConstraintViolated`."""
+    customer.state.email = email
 
 
 @stock.method
 def restock(item: Turn[int], count: int) -> None:
     item.state += count
+    item.insert(ledger, Booking(item.key, count, None, item.now()))
 
 
 @stock.method
@@ -39,6 +87,7 @@ def take(item: Turn[int], user: str, count: int) -> None:
     if count > item.state:
         raise Rejected(f"only {item.state} left", code="OUT_OF_STOCK")
     item.state -= count
+    item.insert(ledger, Booking(item.key, -count, user, item.now()))
     item.send(add, user, item.key, count)
 
 

@@ -1,7 +1,10 @@
 """The shop's routes. Methods trust their callers, so a real shop checks the user here."""
 
+import json
 import os
 import sys
+from dataclasses import dataclass
+from functools import partial
 from typing import Annotated
 
 import leasehold
@@ -9,12 +12,43 @@ import uvicorn
 from fastapi import Body, FastAPI, Header, HTTPException
 from leasehold.asgi import ShardMiddleware
 
-from .objects import KINDS, Items, Order, carts, check_out, orders, restock, stock, take
+from .database import Rows, query
+from .objects import KINDS, Booking, Items, Order, carts, check_out, orders, restock, set_email, stock, take
 
 Count = Annotated[int, Body(embed=True, gt=0)]
 IdempotencyKey = Annotated[str | None, Header()]
+Email = Annotated[str, Body(embed=True, max_length=254, pattern=r"^[^@\x00]+@[^@\x00]+$")]
+
+# Orders that are not shipped yet come first. A guest has no row in `customers`.
+ORDERS = """
+    SELECT orders.id, orders.customer, customers.email, orders.pieces, orders.shipped
+    FROM orders LEFT JOIN customers ON customers.id = orders.customer
+    ORDER BY orders.shipped, orders.customer, orders.id LIMIT 100
+"""
+LEDGER = "SELECT item, change, customer, booked_at FROM stock_ledger ORDER BY booked_at DESC LIMIT 100"
+
+
+@dataclass
+class ListedOrder:
+    id: str
+    customer: str
+    email: str | None
+    pieces: int
+    shipped: bool
+
 
 app = FastAPI()
+
+
+async def select(text: str) -> Rows:
+    """`main` sets `app.state.query`, and a test sets its own."""
+    rows: Rows = await app.state.query(text)
+    return rows
+
+
+@app.put("/customers/{user}")
+async def register(user: str, email: Email) -> None:
+    await set_email.call(user, email)
 
 
 @app.post("/stock/{item}")
@@ -51,9 +85,20 @@ async def show_order(order_id: str) -> Order:
     return order
 
 
+@app.get("/orders", response_model=list[ListedOrder])
+async def list_orders() -> Rows:
+    return await select(ORDERS)
+
+
+@app.get("/ledger", response_model=list[Booking])
+async def show_ledger() -> Rows:
+    return await select(LEDGER)
+
+
 def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
     """Without arguments, `shard-manager up` or `dev` says where to join and to listen."""
     shards = leasehold.join(managers, address=address, store=store, kinds=KINDS, service="shop")
+    app.state.query = partial(query, store or json.loads(os.environ["LEASEHOLD_JOIN"])["store"])
 
     if address:
         host, port = address.rsplit(":", 1)
