@@ -24,6 +24,7 @@ class Feature(Enum):
     UNKNOWN_COMMITS = auto()
     OUTAGES = auto()
     WAITS = auto()
+    TABLES = auto()
     LIVE = auto()
     DOCUMENT = auto()
 

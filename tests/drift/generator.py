@@ -11,6 +11,7 @@ from typing import Any
 from drift.dice import Dice, Feature, Option
 from drift.handlers import CLIENTS, LOADED, Handlers
 from drift.language import Scenario, Script, Step
+from drift.rows import QUERIES, TABLES
 from drift.turns import MAX_DEPTH, MENDED, NAMES, SECOND_MS, SPARE_KEY, UPDATES, Place, Turns
 
 # No pause or time limit of live objects ends near a multiple of this, so none races with a step.
@@ -55,6 +56,8 @@ class Generator:
     def scenario(self) -> Scenario:
         dice = self._dice
         scenario: Scenario = {"pace": PACE_MS}
+        if dice.has(Feature.TABLES):
+            scenario["tables"] = TABLES
         if dice.has(Feature.ALARMS):
             scenario["on_alarm"] = self._turns.alarm_script()
         if dice.has(Feature.LIVE):
@@ -112,6 +115,7 @@ class Generator:
         return [
             Option(3 * has_times, lambda: self._add(advance=dice.one_of(1, 1, 2, 3, 12) * SECOND_MS)),
             Option(2 * keeps_items, lambda: self._read_output(self._key(), dice.choice(NAMES)), [Feature.OUTPUTS]),
+            Option(1, lambda: self._add(sql=dice.choice(QUERIES)), [Feature.TABLES]),
             Option(1, self._follow, [Feature.FOLLOWERS]),
             Option(1.5, self._move, [Feature.MOVES]),
             Option(1.5, self._move_during_work, [Feature.MOVES]),
@@ -407,6 +411,8 @@ class Generator:
             self._add(marks=0, sorted=True)
         self._add(keys={})
         self._add(kept=None)
+        if dice.has(Feature.TABLES):
+            self._steps += [{"sql": it} for it in QUERIES]
         for key in self._keys:
             self._add(read=key)
             self._steps += [{"page": key, "of": of} for of in self._turns.collections]

@@ -4,6 +4,7 @@ from typing import Any
 
 from drift.dice import Dice, Feature, Option
 from drift.language import Action, Script
+from drift.rows import Rows
 
 # The flag for which a `load` may wait.
 LOADED = "loaded"
@@ -126,6 +127,10 @@ class Handlers:
             save.append(["if_saving", SPECIAL, ["publish", [["broadcast", "saved"]]]])
         if dice.chance(0.3, Feature.MESSAGES):
             save.append(["each", ["send", "z", [["note", "saved"]]]])
+        if dice.chance(0.5, Feature.TABLES):
+            save.append(["each", Rows(dice).booking()])
+        if dice.chance(0.3, Feature.TABLES, Feature.ERRORS):
+            save.append(["if_saving", SPECIAL, Rows(dice).booking(amount=0)])
         if dice.chance(0.3, Feature.DELETIONS):
             save.append(["if_saving", SPECIAL, ["delete"]])
         if dice.chance(0.5, Feature.ERRORS):

@@ -11,6 +11,7 @@ from typing import Any
 
 from drift.dice import Dice, Feature, Option
 from drift.language import Action, Script
+from drift.rows import Rows
 
 SECOND_MS = 1000
 MAX_DEPTH = 2
@@ -47,6 +48,7 @@ class Turns:
         self._dice = dice
         self._keys = keys
         self._live = live
+        self._rows = Rows(dice)
         self._timed_keys: set[str] = set()
         self._phases = dice.sample(range(1, SECOND_MS), 300)
         self.collections = ["log:l", "map:m"] if dice.has(Feature.ENTRIES) or dice.has(Feature.FOLLOWERS) else []
@@ -77,6 +79,8 @@ class Turns:
         """It runs for any key and in any phase, so it causes no further work."""
         dice = self._dice
         script: Script = [["note", dice.one_of("$now", "$alarm", "$due")]]
+        if dice.chance(0.5, Feature.TABLES):
+            script.append(self._rows.booking())
         if dice.chance(0.3, Feature.ERRORS):
             script.append(["fail", MENDED])
         if dice.chance(0.3):
@@ -130,11 +134,15 @@ class Turns:
                 Option(0.7, lambda: add(["cancel", dice.choice(NAMES)]), [Feature.TASKS]),
                 Option(1.5, lambda: add(self._alarm(place)), [Feature.ALARMS]),
                 Option(0.5, lambda: add(["alarm", None]), [Feature.ALARMS]),
+                Option(7, lambda: add(self._row_action(place)), [Feature.TABLES]),
                 Option(2, lambda: add(self.event()), [Feature.LIVE]),
                 Option(1, lambda: add(["append", UPDATES, self._document_entry()]), [Feature.DOCUMENT]),
                 Option(0.3, lambda: add(["remove", UPDATES, dice.randint(1, 3)]), [Feature.DOCUMENT]),
             ]
         )
+
+    def _row_action(self, place: Place) -> Action:
+        return self._rows.action(place.key, may_fail=place.has_caller, may_compete=place.may_chain)
 
     def _entry_action(self, place: Place) -> Action:
         dice = self._dice
