@@ -197,6 +197,7 @@ async def slow(key: str, state: int) -> Cell: ...
         (lambda _: Table("t", Twice), "two fields have the column a"),
         (lambda _: Table("t", make_dataclass("Long", ["x" * 64])), "a column's name"),
         (lambda _: Kind("k", initial=int, inserts=Table("t", Cell)), "inserts must be a list"),
+        (lambda _: Kind("k", initial=int, inserts=[Table("t", make_dataclass("Empty", []))]), "at least one field"),
         (lambda _: Kind("k", initial=int, inserts=["t"]), "inserts must be a list"),
         (lambda kind: kind.table("public.listed", key="id")(annotated(Cell)), "has the table public.listed already"),
         (lambda kind: kind.table("t", key="")(annotated(Cell)), "table t: key"),

@@ -84,6 +84,8 @@ class Tables:
             raise InvalidOption("inserts must be a list of leasehold.Table")
         for table in listed:
             self._check_new(table.name)
+            if not table._rows.columns:
+                raise InvalidOption(f"table {table.name}: a row that is inserted needs at least one field")
             self.inserted[table.name] = table
 
     def __bool__(self) -> bool:
