@@ -322,6 +322,18 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'leasehold_problems{job="leasehold-good",sort="table failing"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="table failing"}', values: _x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdTableFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'leasehold_problems{job="leasehold-good",sort="task waiting",kind="chat"}', values: _x80 1 stale}
       - {series: 'leasehold_problems{job="leasehold-good",sort="another"}', values: 1x90}
       - {series: 'leasehold_problems{job="leasehold-bad",sort="task waiting",kind="chat"}', values: _x70 1x19}

@@ -101,6 +101,16 @@ groups:
           summary: An object's message, timer or task keeps failing, or its backlog is full.
           runbook: Run shard-manager status for the key, and shard-manager objects show KIND KEY for the error. Fix the cause, or drop the message.
 
+      - alert: LeaseholdTableFailing
+        expr: >-
+          max by (job, sort) (leasehold_problems{sort=~"table failing|table fill paused|row refused"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: One of your own tables cannot be written, or lacks rows.
+          runbook: Run shard-manager status for the table and the cause.
+
       - alert: LeaseholdPasswordRefused
         expr: >-
           max by (job, sort) (leasehold_problems{sort="password refused"}

@@ -131,6 +131,14 @@ trial-frameworks() { ## live objects in Express, Hono, Next.js, Django and other
   suite $PYTEST tests/system/frameworks
 }
 
+trial-orms() { ## SQLAlchemy with Alembic, and Drizzle, make and query the manual's tables
+  python_and_node
+  scripts/install.sh $POSTGRES
+  tests/system/orms/prepare.sh
+  build
+  $PYTEST tests/system/orms
+}
+
 trial-compat() { ## open the stored data of every release
   step-tools
   python_and_node

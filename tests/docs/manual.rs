@@ -63,6 +63,12 @@ fn the_rust_samples_of_documents_are_compiled() {
     assert_compiled(&read("docs/build/documents.md"), "tests/system/objects/manual_documents.rs");
 }
 
+/// `tests/system/objects/test_manual_tables.py` runs the samples in the other languages.
+#[test]
+fn the_rust_samples_of_tables_are_compiled() {
+    assert_compiled(&read("docs/build/tables.md"), "tests/system/objects/manual_tables.rs");
+}
+
 #[test]
 fn every_example_of_our_style_is_in_the_code() {
     let bare = |code: &str| code.split_whitespace().collect::<String>();

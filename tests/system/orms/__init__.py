@@ -1,0 +1,1 @@
+"""The ORMs that the manual shows with tables."""
