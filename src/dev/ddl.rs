@@ -13,21 +13,23 @@ const RUN_WITHIN: Duration = Duration::from_secs(60);
 
 /// Runs the SQL in `file` on the database at `store`.
 pub(crate) async fn run(file: &Path, store: &str) -> Result<(), Failure> {
-    let failure = |exit, why: String| Failure::new(exit, format!("--ddl {}: {why}", file.display()));
-    let script = read(file).map_err(|why| failure(Exit::Usage, why))?;
+    let flag = format!("--ddl {}", file.display());
+    let script = read(file).map_err(|failure| failure.about(&flag))?;
 
     run_ddl(store, &script, RUN_WITHIN).await.map_err(|error| match error {
-        Error::Invalid(why) => failure(Exit::BadConfiguration, why),
-        Error::Unavailable(why) | Error::Unknown(why) => failure(Exit::NobodyAnswers, why),
+        Error::Invalid(why) => Failure::new(Exit::BadConfiguration, why).about(&flag),
+        Error::Unavailable(why) | Error::Unknown(why) => Failure::new(Exit::NobodyAnswers, why).about(&flag),
     })
 }
 
-fn read(file: &Path) -> Result<String, String> {
+fn read(file: &Path) -> Result<String, Failure> {
+    let refusal = |why: String| Failure::new(Exit::Usage, why);
+
     let mut bytes = Vec::new();
     let reading = File::open(file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
-    reading.map_err(|error| format!("cannot be read: {error}"))?;
+    reading.map_err(|error| refusal(format!("cannot be read: {error}")))?;
     if bytes.len() as u64 > MAX_BYTES {
-        return Err(format!("is larger than {MAX_BYTES} bytes"));
+        return Err(refusal(format!("is larger than {MAX_BYTES} bytes")));
     }
-    decode(&bytes).map_err(|error| format!("line {} {error}", error.line))
+    decode(&bytes).map_err(|error| refusal(format!("line {} {error}", error.line)))
 }

@@ -1,6 +1,5 @@
 """The shop's routes. Methods trust their callers, so a real shop checks the user here."""
 
-import json
 import os
 import sys
 from dataclasses import dataclass
@@ -98,7 +97,7 @@ async def show_ledger() -> Rows:
 def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
     """Without arguments, `shard-manager up` or `dev` says where to join and to listen."""
     shards = leasehold.join(managers, address=address, store=store, kinds=KINDS, service="shop")
-    app.state.query = partial(query, store or json.loads(os.environ["LEASEHOLD_JOIN"])["store"])
+    app.state.query = partial(query, store or os.environ["LEASEHOLD_STORE"])
 
     if address:
         host, port = address.rsplit(":", 1)
