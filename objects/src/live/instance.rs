@@ -129,7 +129,8 @@ impl<L: Live> Instance<L> {
     /// The open connections, the oldest first.
     #[must_use]
     pub fn connections(&self) -> Vec<Connection<L::Peer>> {
-        lock(&self.connections).values().filter(|it| !it.outbox().is_stopped()).cloned().collect()
+        // A client that has left stays in the map until its last messages are handled.
+        lock(&self.connections).values().filter(|it| !it.outbox().is_closed()).cloned().collect()
     }
 
     /// [Sends](Connection::send) to all open connections.
