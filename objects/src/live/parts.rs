@@ -57,6 +57,8 @@ pub(super) struct Parts {
     /// Whether the model has an `event` handler, which can keep it current.
     has_event: bool,
     has_stopped_probing: bool,
+    /// Why the model is obsolete, if it is.
+    conflict: Option<Conflict>,
 }
 
 impl Parts {
@@ -68,22 +70,30 @@ impl Parts {
         self.foreign.extend(changed.parts.iter().cloned());
         let unheard = if self.has_event { &changed.unpublished } else { &changed.parts };
 
-        if let Some(part) = changed.parts.intersection(&self.written).next() {
-            Verdict::Obsolete(Conflict::Written(part.clone()))
+        let conflict = if let Some(part) = changed.parts.intersection(&self.written).next() {
+            Conflict::Written(part.clone())
         } else if let Some(part) = unheard.intersection(&self.loaded).next() {
-            Verdict::Obsolete(Conflict::Loaded(part.clone()))
+            Conflict::Loaded(part.clone())
         } else if self.foreign.len() > MAX_PARTS {
-            Verdict::Obsolete(Conflict::TooManyParts)
+            Conflict::TooManyParts
         } else if changed.parts.contains(&Part::State) && !self.has_stopped_probing {
-            Verdict::Probe
+            return Verdict::Probe;
         } else {
-            Verdict::GoOn
-        }
+            return Verdict::GoOn;
+        };
+
+        self.conflict = Some(conflict.clone());
+        Verdict::Obsolete(conflict)
     }
 
     /// A probe has written something. Such a save might cause itself, as through a task whose end changes the state.
     pub const fn stop_probing(&mut self) {
         self.has_stopped_probing = true;
+    }
+
+    /// Fails if a save must not delete the object. An obsolete model would erase a change that it has not seen.
+    pub fn check_delete(&self) -> Result<(), Conflict> {
+        self.conflict.clone().map_or(Ok(()), Err)
     }
 
     /// Fails if the save must not be committed.

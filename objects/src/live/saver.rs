@@ -317,7 +317,11 @@ impl Saver {
         let mut prepared = self.object.prepare(&row, changes, Answers::default()).map_err(End::of_save)?;
         let mut news = std::mem::take(&mut prepared.news);
         let written = std::mem::take(&mut news.changed).parts;
-        lock(&self.parts).written_by_save(written).map_err(End::obsolete)?;
+        if news.is_deleted {
+            lock(&self.parts).check_delete().map_err(End::obsolete)?;
+        } else {
+            lock(&self.parts).written_by_save(written).map_err(End::obsolete)?;
+        }
 
         // A commit must not be cancelled. So it has a task of its own, which keeps the turn even if the instance ends.
         let (answer, answered) = oneshot::channel();

@@ -15,6 +15,8 @@ export class Parts {
   readonly #opened = new Set<string>();
   readonly #written = new Set<string>();
   readonly #foreign = new Set<string>();
+  /** Why the model is obsolete, if it is. */
+  #conflict: string | undefined;
 
   noteLoad(opened: Iterable<string>): void {
     for (const part of opened) this.#opened.add(part);
@@ -22,6 +24,9 @@ export class Parts {
 
   /** Returns why the save must not be committed, if that is so. */
   noteSave(save: Committed): string | undefined {
+    // The delete of an obsolete model would erase a change that it has not seen.
+    if (save.deletes) return this.#conflict;
+
     const parts = partsOf(save);
     const foreign = parts.find((part) => this.#foreign.has(part));
     if (foreign) return `another turn has changed the ${foreign}, which save writes`;
@@ -39,10 +44,17 @@ export class Parts {
     const parts = partsOf(commit);
     for (const part of parts) this.#foreign.add(part);
 
+    const unheard = handlesEvents ? [...(commit.writes?.unannouncedParts ?? [])] : parts;
+    const conflict = this.#findConflict(parts, unheard);
+    if (conflict) this.#conflict = conflict;
+    return conflict;
+  }
+
+  /** @param unheard Those of `parts` whose change no event has told the model. */
+  #findConflict(parts: string[], unheard: string[]): string | undefined {
     const written = parts.find((part) => this.#written.has(part));
     if (written) return `another turn has changed the ${written}, which save writes`;
 
-    const unheard = handlesEvents ? [...(commit.writes?.unannouncedParts ?? [])] : parts;
     const opened = unheard.find((part) => this.#opened.has(part));
     if (opened) return `another turn has changed the ${opened}, which load has read`;
 

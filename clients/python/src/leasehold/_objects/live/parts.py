@@ -15,6 +15,8 @@ class Parts:
         self._written: set[Part] = set()
         # The parts that other turns have changed.
         self._foreign: set[Part] = set()
+        # Why the model is obsolete, if it is.
+        self.conflict: str | None = None
 
     def note_foreign(self, parts: set[Part], untold: set[Part]) -> str | None:
         """Notes the commit of other turns. Returns why the instance is obsolete, if it is.
@@ -25,7 +27,12 @@ class Parts:
                 model current.
         """
         self._foreign |= parts
+        conflict = self._find_conflict(parts, untold)
+        if conflict:
+            self.conflict = conflict
+        return conflict
 
+    def _find_conflict(self, parts: set[Part], untold: set[Part]) -> str | None:
         if written := parts & self._written:
             return _changed(written, "save writes")
         if opened := untold & self.opened:

@@ -305,7 +305,8 @@ class Saver:
 
     def _may_commit(self, change: Change) -> bool:
         """Ends the instance if `change` would overwrite another turn's."""
-        cause = self._parts.note_save(change.parts())
+        # The delete of an obsolete model would erase a change that it has not seen.
+        cause = self._parts.conflict if change.calls_delete else self._parts.note_save(change.parts())
         if cause:
             self._end_after_conflict(cause)
         return not cause
