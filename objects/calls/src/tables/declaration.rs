@@ -50,7 +50,7 @@ pub(super) fn parse_rows(table: &Table, text: &str) -> Result<Vec<Vec<Value>>, E
     let about = |why: String| Error::InvalidState(format!("table {}: {why}", table.name));
     limits::check_size("rows", text.len(), MAX_DRAFT_BYTES).map_err(about)?;
 
-    let rows = read_rows(text, table.columns.len()).map_err(about)?;
+    let rows = read_rows(text, table.columns.len()).map_err(|why| about(why.to_string()))?;
     if rows.len() > MAX_ROWS {
         return Err(about(error::too_large(format!("a turn gives it {} rows; the limit is {MAX_ROWS}", rows.len()))));
     }

@@ -52,15 +52,17 @@ pub(super) struct Stored {
 }
 
 /// An object's rows with the size of their text, or why it has none.
-type Computed = Result<(Rows, usize), String>;
+type Computed = Result<(Rows, usize), Error>;
 
 impl KindTable {
     fn computed(&self, derived: Derived) -> Computed {
         let text = match derived {
             Derived::Rows(text) => text,
-            Derived::Error(why) => return Err(format!("table {}: its function fails: {why}", self.table.name)),
+            Derived::Error(why) => {
+                return Err(Error::InvalidState(format!("table {}: its function fails: {why}", self.table.name)));
+            }
         };
-        let rows = parse_rows(&self.table, &text).map_err(|error| error.to_string())?;
+        let rows = parse_rows(&self.table, &text)?;
         Ok((Rows::new(Arc::clone(&self.table), rows), text.len()))
     }
 
@@ -140,7 +142,7 @@ impl Owner {
     ) -> Result<Option<String>, Error> {
         let (rows, bytes) = match rows {
             Ok(rows) => rows,
-            Err(why) => return Ok(Some(why)),
+            Err(why) => return Ok(Some(why.to_string())),
         };
         let changes = TableChanges { steps: vec![vec![rows]], bytes, is_shared: false };
 
@@ -173,7 +175,7 @@ impl Owner {
         let row = self.storage.load(lease, id, deadline).await?;
         let (rows, bytes) = match self.derive_one(&table, id, row.state, deadline).await? {
             Ok(rows) => rows,
-            Err(why) => return Ok(RowsVerdict::Refused(why)),
+            Err(why) => return Ok(RowsVerdict::Refused(why.to_string())),
         };
 
         match self.storage.has_rows(&id.key, &rows).await? {

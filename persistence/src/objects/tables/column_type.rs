@@ -30,6 +30,25 @@ pub enum Cell {
     Array(Vec<Cell>),
 }
 
+/// Why a column cannot take a value. It does not quote the value, which may be private.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+pub enum Misfit {
+    #[error("it cannot hold {0}")]
+    OtherType(&'static str),
+    #[error("expected {0}")]
+    Expected(&'static str),
+    #[error("it cannot hold a NUL character")]
+    Nul,
+    #[error("the text has {0} characters")]
+    Length(i64),
+    #[error("the number is out of its range, or would be rounded")]
+    Rounded,
+    #[error("it keeps {0} digits of a second; round the time first")]
+    Fraction(i64),
+    #[error("the lists in an array must be equally long, and not empty")]
+    Ragged,
+}
+
 /// Whether a column's timestamps have an offset from UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Zone {
@@ -117,18 +136,18 @@ impl ColumnType {
     /// Converts `value` for a column of this type.
     ///
     /// # Errors
-    /// Why the value would not arrive as it is. The text does not quote it.
-    pub fn convert(&self, value: &Value, dialect: Dialect) -> Result<Cell, String> {
+    /// The value would not arrive as it is.
+    pub fn convert(&self, value: &Value, dialect: Dialect) -> Result<Cell, Misfit> {
         if matches!(value, Value::Text(text) if text.contains('\0')) {
-            return Err("it cannot hold a NUL character".to_owned());
+            return Err(Misfit::Nul);
         }
 
-        let refusal = || format!("it cannot hold {}", value.description());
+        let refusal = Misfit::OtherType(value.description());
         match (self, value) {
             (_, Value::Null) => Ok(Cell::Null),
             (Self::Bool | Self::Any, Value::Bool(value)) => Ok(Cell::Integer((*value).into())),
             (Self::Bytes | Self::Any, Value::Bytes(bytes)) => Ok(Cell::Bytes(bytes.clone())),
-            (Self::Json, _) => json(value.json().ok_or("it cannot hold bytes")?),
+            (Self::Json, _) => json(value.json().ok_or(Misfit::OtherType("bytes"))?),
             (Self::Array(element), Value::List(items)) => {
                 let array = element.convert_array(items, dialect)?;
                 // SQLite has no arrays.
@@ -139,13 +158,13 @@ impl ColumnType {
                 Value::Number(text) | Value::Text(text),
             )
             | (Self::Any, Value::Number(text)) => self.convert_number(text, dialect),
-            (_, Value::Text(text)) => self.convert_text(text).unwrap_or_else(|| Err(refusal())),
-            _ => Err(refusal()),
+            (_, Value::Text(text)) => self.convert_text(text).unwrap_or(Err(refusal)),
+            _ => Err(refusal),
         }
     }
 
     /// Converts the items of an array of this type. Lists among them are further dimensions.
-    fn convert_array(&self, items: &[Value], dialect: Dialect) -> Result<Cell, String> {
+    fn convert_array(&self, items: &[Value], dialect: Dialect) -> Result<Cell, Misfit> {
         let mut cells = Vec::with_capacity(items.len());
         for item in items {
             cells.push(match item {
@@ -156,13 +175,13 @@ impl ColumnType {
 
         let first = cells.first().map(dimensions).unwrap_or_default();
         if first.contains(&0) || cells.iter().any(|cell| dimensions(cell) != first) {
-            return Err("the lists in an array must be equally long, and not empty".to_owned());
+            return Err(Misfit::Ragged);
         }
         Ok(Cell::Array(cells))
     }
 
-    fn convert_number(&self, text: &str, dialect: Dialect) -> Result<Cell, String> {
-        let number = Decimal::parse(text).ok_or("the text is not a finite number")?;
+    fn convert_number(&self, text: &str, dialect: Dialect) -> Result<Cell, Misfit> {
+        let number = Decimal::parse(text).ok_or(Misfit::Expected("a finite number"))?;
         let integer = number.as_integer();
         let double = || number.as_float().map(Cell::Real);
 
@@ -175,11 +194,11 @@ impl ColumnType {
             // SQLite has only integers and doubles.
             _ => integer.map(Cell::Integer).or_else(double),
         };
-        cell.ok_or_else(|| "the number is out of its range, or would be rounded".to_owned())
+        cell.ok_or(Misfit::Rounded)
     }
 
     /// `None` if this type takes no text.
-    fn convert_text(&self, text: &str) -> Option<Result<Cell, String>> {
+    fn convert_text(&self, text: &str) -> Option<Result<Cell, Misfit>> {
         let checked = match self {
             Self::Text(lengths) => check_length(text, lengths),
             Self::Uuid => return Some(uuid(text)),
@@ -208,29 +227,29 @@ fn dimensions(mut cell: &Cell) -> Vec<usize> {
     lengths
 }
 
-fn expect(is_so: bool, what: &str) -> Result<(), String> {
-    if is_so { Ok(()) } else { Err(format!("expected {what}")) }
+fn expect(is_so: bool, what: &'static str) -> Result<(), Misfit> {
+    if is_so { Ok(()) } else { Err(Misfit::Expected(what)) }
 }
 
-fn json(text: String) -> Result<Cell, String> {
+fn json(text: String) -> Result<Cell, Misfit> {
     // `jsonb` refuses this escape, and the operators of `json` fail on it.
     if text.contains(r"\u0000") && text.replace(r"\\", "").contains(r"\u0000") {
-        return Err("it cannot hold a NUL character".to_owned());
+        return Err(Misfit::Nul);
     }
     Ok(Cell::Text(text))
 }
 
-fn uuid(text: &str) -> Result<Cell, String> {
-    let id = uuid::Uuid::try_parse(text).map_err(|_| "expected a UUID")?;
+fn uuid(text: &str) -> Result<Cell, Misfit> {
+    let id = uuid::Uuid::try_parse(text).map_err(|_| Misfit::Expected("a UUID"))?;
     Ok(Cell::Text(id.to_string()))
 }
 
-fn check_length(text: &str, lengths: &RangeInclusive<i64>) -> Result<(), String> {
+fn check_length(text: &str, lengths: &RangeInclusive<i64>) -> Result<(), Misfit> {
     let length = i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
-    if lengths.contains(&length) { Ok(()) } else { Err(format!("the text has {length} characters")) }
+    if lengths.contains(&length) { Ok(()) } else { Err(Misfit::Length(length)) }
 }
 
-fn check_zone(text: &str, zone: Zone) -> Result<(), String> {
+fn check_zone(text: &str, zone: Zone) -> Result<(), Misfit> {
     let offset = DateTime::parse_from_rfc3339(text).ok().map(|time| time.offset().local_minus_utc());
     let is_local = text.parse::<NaiveDateTime>().is_ok();
     match zone {
@@ -241,20 +260,20 @@ fn check_zone(text: &str, zone: Zone) -> Result<(), String> {
 }
 
 /// Checks that the seconds of a time have at most so many `digits` after the point.
-fn check_fraction(text: &str, digits: i64) -> Result<(), String> {
+fn check_fraction(text: &str, digits: i64) -> Result<(), Misfit> {
     let after_point = text.split_once('.').map_or("", |(_, rest)| rest);
     let fraction = after_point.split(|it: char| !it.is_ascii_digit()).next().unwrap_or_default();
     if i64::try_from(fraction.trim_end_matches('0').len()).is_ok_and(|found| found <= digits) {
         return Ok(());
     }
-    Err(format!("it keeps {digits} digits of a second; round the time first"))
+    Err(Misfit::Fraction(digits))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn convert(type_name: &str, value: &str, dialect: Dialect) -> Result<Cell, String> {
+    fn convert(type_name: &str, value: &str, dialect: Dialect) -> Result<Cell, Misfit> {
         ColumnType::of(type_name, &[], dialect).convert(&serde_json::from_str(value).unwrap(), dialect)
     }
 

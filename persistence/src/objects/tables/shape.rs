@@ -8,6 +8,7 @@ use super::column_type::{Cell, ColumnType, Dialect};
 use super::{ConstraintSort, RowError, Rows, Table, TableFault, Value, Violation};
 use serde::Deserialize;
 use std::collections::HashSet;
+use std::fmt::Display;
 use std::sync::Arc;
 
 /// A column, as the database describes it.
@@ -147,7 +148,7 @@ impl Shape {
     }
 
     fn cell(&self, position: usize, value: &Value) -> Result<Cell, RowError> {
-        self.columns[position].base_type.convert(value, self.dialect).map_err(|why| self.refusal(position, &why))
+        self.columns[position].base_type.convert(value, self.dialect).map_err(|why| self.refusal(position, why))
     }
 
     /// Converts an object's key. It must read back as the same text, or two objects could share their rows.
@@ -190,7 +191,7 @@ impl Shape {
         Violation { table: self.table.name.to_string(), constraint: constraint.to_owned(), sort }.into()
     }
 
-    fn refusal(&self, position: usize, why: &str) -> RowError {
+    fn refusal(&self, position: usize, why: impl Display) -> RowError {
         let Column { name, type_name, .. } = &self.columns[position];
         RowError::Value(format!("table {}, column {name:?} ({type_name}): {why}", self.table.name))
     }

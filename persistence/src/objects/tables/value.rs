@@ -114,10 +114,10 @@ impl Serialize for Value {
 ///
 /// # Errors
 /// What is wrong with the text.
-pub fn read_rows(text: &str, width: usize) -> Result<Vec<Vec<Value>>, String> {
-    let rows: Vec<Vec<Value>> = serde_json::from_str(text).map_err(|why| why.to_string())?;
+pub fn read_rows(text: &str, width: usize) -> serde_json::Result<Vec<Vec<Value>>> {
+    let rows: Vec<Vec<Value>> = serde_json::from_str(text)?;
     match rows.iter().find(|row| row.len() != width) {
-        Some(row) => Err(format!("a row has {} values for {width} columns", row.len())),
+        Some(row) => Err(serde_json::Error::custom(format!("a row has {} values for {width} columns", row.len()))),
         None => Ok(rows),
     }
 }

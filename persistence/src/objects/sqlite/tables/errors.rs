@@ -35,6 +35,7 @@ pub(super) async fn row_error(
 ) -> sqlx::Result<Option<RowError>> {
     let (Some(code), Some(said)) = (code(error), error.as_database_error()) else { return Ok(None) };
     let message = said.message();
+    // Not our text.
     let subject = message.split_once(": ").map_or("", |(_, subject)| subject);
 
     let mut found = match code {
@@ -62,6 +63,7 @@ pub(super) async fn row_error(
 
 /// The user's unique index on our table of objects, if a statement of ours has violated one.
 pub(super) async fn users_index(db: &mut SqliteConnection, error: &sqlx::Error) -> sqlx::Result<Option<Violation>> {
+    // Not our text.
     let subject = error.as_database_error().and_then(|said| said.message().split_once(": "));
     let (Some(UNIQUE), Some((_, subject))) = (code(error), subject) else { return Ok(None) };
 
