@@ -1,5 +1,6 @@
 //! The Rust twin of app.py, which describes the interface.
 
+mod people;
 mod profiles;
 mod rooms;
 mod tasks;
@@ -9,7 +10,7 @@ use axum::routing::{get, post};
 use axum::serve::ListenerExt;
 use axum::{Json, Router, body::Body, http::StatusCode, response::Result};
 use futures::StreamExt;
-use leasehold_objects::{Client, CodecError, Encoded, Error, Objects, Options, Secret, Turn};
+use leasehold_objects::{Client, CodecError, Encoded, Error, Methods, Objects, Options, Secret, Turn};
 use leasehold_shards::{Builder, Shards};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -32,6 +33,7 @@ struct Given {
     cache_idle: Option<f64>,
     max_alarms: Option<u32>,
     release: Option<u8>,
+    tables: Option<Vec<String>>,
     via: Option<String>,
     advertise: Option<String>,
     worker: bool,
@@ -186,6 +188,14 @@ async fn executor(given: Given, member: Builder, address: String) -> Result<(Sha
     let store = database.start(&shards).await?;
     let counters: Counters = store.objects("counter")?;
     counters.on_alarm(given.max_alarms.unwrap_or(256), on_alarm)?;
+
+    let (people, methods) = match given.tables {
+        Some(tables) => {
+            let (route, methods) = people::define(&store, tables)?;
+            (Router::new().route("/person", route), methods)
+        }
+        None => (Router::new(), Methods::new()),
+    };
     let routes = Router::new()
         .route("/turn", post(turn))
         .route("/same_turn", post(turn))
@@ -196,7 +206,8 @@ async fn executor(given: Given, member: Builder, address: String) -> Result<(Sha
         .route("/held", get(held).with_state(shards.clone()))
         .route("/metrics", get(metrics).with_state(shards.clone()))
         .with_state(counters)
-        .merge(rooms::serve(&store, &shards, release)?)
+        .merge(rooms::serve(&store, &shards, release, methods)?)
+        .merge(people)
         .layer(store.layer())
         .layer(shards.layer());
     Ok((shards, routes))

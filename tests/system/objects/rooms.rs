@@ -144,7 +144,7 @@ async fn take_all(room: &mut Turn<Room>, client: &Client, steps: &[Step]) -> Res
     Ok(values)
 }
 
-async fn hold(tag: &str) {
+pub async fn hold(tag: &str) {
     println!("event begun {tag}");
     released(tag).await;
 }
@@ -190,7 +190,7 @@ struct Asked {
 /// A worker has no shards.
 type Process = State<(Client, Option<Shards<()>>)>;
 
-fn noted<T>(answer: Result<T, Error>) -> Result<Json<T>, Error> {
+pub fn noted<T>(answer: Result<T, Error>) -> Result<Json<T>, Error> {
     answer.map(Json).inspect_err(|error| println!("event error {error}"))
 }
 
@@ -289,10 +289,10 @@ pub fn routes(client: Client, shards: Option<Shards<()>>) -> Router {
         .with_state((client, shards))
 }
 
-/// Serves the methods of `release`, and returns an executor's routes.
-pub fn serve(store: &Store, shards: &Shards<()>, release: u8) -> Result<Router, Error> {
+/// Serves the methods of `release` and the `others`, and returns an executor's routes.
+pub fn serve(store: &Store, shards: &Shards<()>, release: u8, others: Methods) -> Result<Router, Error> {
     let (client, rooms) = (store.client(), store.kind(ROOMS)?);
-    let methods = Methods::new().method(ADD, |room: &mut Turn<Room>, by| Ok(add(room, by))).method(RUN, run);
+    let methods = others.method(ADD, |room: &mut Turn<Room>, by| Ok(add(room, by))).method(RUN, run);
     let methods = methods.async_method_with(RUN_ASYNC, client.clone(), run_async);
     let methods = tasks::define(methods.method(EXISTING, run).method(REVERSE, reverse));
     store.serve(if release >= 2 { methods.method(NEWER, run) } else { methods })?;

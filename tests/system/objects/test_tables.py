@@ -99,7 +99,7 @@ def test_x3_of_keys_that_want_one_value_exactly_one_wins_and_no_other_key_fails(
     assert (len(emails(fresh)), receipts(fresh)) == (10, list("01234567"))
 
 
-@pytest.mark.only("python", "node", "postgres")
+@pytest.mark.only("postgres")
 def test_x3_methods_that_share_a_commit_each_get_the_verdict_that_they_would_have_got_alone(fresh: Cluster) -> None:
     app = boot_with_tables(fresh)
     assign(app, "ann", email="taken")

@@ -86,7 +86,7 @@ def test_x4_the_only_release_starts_without_a_table_or_column_says_so_and_heals(
     assert (assign(app, "ann", email="ann"), emails(fresh)) == (1, {"ann": "ann"})
 
 
-@pytest.mark.only("node")
+@pytest.mark.only("node", "rust")
 def test_x4_a_release_without_its_grants_takes_no_shard_until_the_grants_that_it_names_have_run(fresh: Cluster) -> None:
     assign(boot_with_tables(fresh, []), "ann", email="ann")
     fresh.sql("ALTER TABLE ledger ADD COLUMN id serial")

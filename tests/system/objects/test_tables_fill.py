@@ -128,7 +128,7 @@ def test_x5_status_shows_the_progress_of_a_fill_which_resumes_after_a_kill(fresh
     wait_for("status to show no fill", lambda: not progress(), STATUS_POLL_S)
 
 
-@pytest.mark.only("python")
+@pytest.mark.only("python", "rust")
 def test_x5_an_object_whose_row_is_refused_is_named_and_its_other_turns_commit(fresh: Cluster) -> None:
     addresses = boot_with_people(fresh, [])
     assign(fresh.owner, "child", email="child", age=10)

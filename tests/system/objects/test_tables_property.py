@@ -138,7 +138,7 @@ def test_x1_rows_commit_with_their_turns_through_lost_answers_a_kill_and_a_move(
 
 
 @pytest.mark.slow
-@pytest.mark.only("python", "node", "postgres")
+@pytest.mark.only("postgres")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_x1_rows_commit_with_their_turns_through_many_faults(fresh: Cluster, seed: int) -> None:
     play(fresh, seed, LONG_ROUNDS * ALL_FAULTS, T)

@@ -67,7 +67,7 @@ REFUSED = [
     ("doc", {"a": "\0"}),
 ]
 
-pytestmark = pytest.mark.only("python", "node", "postgres")
+pytestmark = pytest.mark.only("postgres")
 
 
 def column_of(field: str) -> str:
