@@ -44,13 +44,23 @@ fn refusal(why: &str) -> Error {
 
 impl Conversion<'_> {
     pub(super) async fn check_needs(&mut self, without_citus: bool) -> Result<(), Error> {
-        let citus_needs: &[(&str, &str)] = if without_citus { &[] } else { &CITUS_NEEDS };
-        for (condition, why) in NEEDS.iter().chain(citus_needs) {
+        self.check_conditions(&NEEDS).await?;
+        if without_citus {
+            return Ok(());
+        }
+
+        self.check_no_tables().await?;
+        self.check_conditions(&CITUS_NEEDS).await?;
+        self.check_workers().await
+    }
+
+    async fn check_conditions(&mut self, needs: &[(&str, &str)]) -> Result<(), Error> {
+        for (condition, why) in needs {
             if !self.holds(condition).await? {
                 return Err(refusal(why));
             }
         }
-        if without_citus { Ok(()) } else { self.check_workers().await }
+        Ok(())
     }
 
     /// Fails unless this login can create schemas on every worker. The error names each worker on which it cannot.
@@ -104,9 +114,6 @@ impl Conversion<'_> {
             && self.holds("EXISTS (SELECT 1 FROM leasehold_partitions.objects LIMIT 1)").await?
         {
             return Err(refusal("the schema leasehold_partitions has objects already; drop or rename it"));
-        }
-        if !without_citus {
-            self.check_no_tables().await?;
         }
         self.check_stopped().await?;
 
