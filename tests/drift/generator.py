@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from drift.dice import Dice, Feature, Option
-from drift.handlers import CLIENTS, LOADED, Handlers
+from drift.handlers import CLIENTS, LOADED, SHORT_SAVE_DELAY_MS, Handlers
 from drift.language import Scenario, Script, Step
 from drift.rows import QUERIES, TABLES
 from drift.turns import MAX_DEPTH, MENDED, NAMES, SECOND_MS, SPARE_KEY, UPDATES, Place, Turns
@@ -314,16 +314,24 @@ class Generator:
             self._add(database="well")
 
     def _absent_database(self) -> None:
-        self._add(database="away")
         if self._present and self._dice.chance(0.6):
+            self._add(database="away")
             self._say()
             # Refused commits are repeated after random pauses, so the outage must not end near the limit of `retry`.
             outage_ms = self._dice.one_of(0, 3) * PACE_MS
             self._steps.append({"pass": LONG_OUTAGE_MS if "retry" in self._handlers.options else outage_ms})
         else:
+            self._outlast_save_delay()
+            self._add(database="away")
             key = self._key()
             self._add(open=key, do=self._turns.script(Place(key, may_wait=True, has_caller=True)))
         self._add(database="well")
+
+    def _outlast_save_delay(self) -> None:
+        """A save that begins in an outage keeps its turn for all of `retry`. No step may wait as long as the default."""
+        options = self._handlers.options
+        if options.get("save_delay") == SHORT_SAVE_DELAY_MS and "retry" not in options:
+            self._steps.append({"pass": (SHORT_SAVE_DELAY_MS // PACE_MS + 1) * PACE_MS})
 
     def _held_turn(self) -> None:
         dice = self._dice

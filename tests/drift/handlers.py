@@ -11,6 +11,7 @@ LOADED = "loaded"
 # The note that a `save` may treat in a way of its own.
 SPECIAL = "special"
 CLIENTS = ("ann", "bob", "cat", "dan", "eve", "fay")
+SHORT_SAVE_DELAY_MS = 1000
 ENTRY_CHANGES = ("append", "put", "remove", "trim")
 STATE_CHANGES = ("note", "clear")
 LIBRARY_ERRORS = (
@@ -141,5 +142,5 @@ class Handlers:
         if not save and not dice.has(Feature.DOCUMENT) and dice.chance(0.6):
             options["disconnect"] = [["edit", "left"], ["broadcast", "left"]]
         if dice.chance(0.15):
-            options["save_delay"] = dice.one_of(1000, 600_000)
+            options["save_delay"] = dice.one_of(SHORT_SAVE_DELAY_MS, 600_000)
         return options
