@@ -20,6 +20,10 @@ mod manual_documents;
 #[cfg(feature = "websocket")]
 #[path = "../../tests/system/objects/manual_live.rs"]
 mod manual_live;
+#[path = "../../tests/system/objects/manual_tables.rs"]
+mod manual_tables;
+#[cfg(feature = "sqlite")]
+mod tables;
 mod tasks;
 mod values;
 

@@ -100,17 +100,15 @@ fn with<const N: usize>(key: &str, version: u64, step: [Rows; N]) -> Write {
 }
 
 async fn refusal(store: &dyn ObjectStore, one: Write) -> RowError {
-    match write(store, [one]).await.remove(0) {
-        Written::Rows(error) => (*error).clone(),
-        other => panic!("{other:?}"),
-    }
+    let answer = write(store, [one]).await.remove(0);
+    let Written::Rows(error) = answer else { panic!("{answer:?}") };
+    (*error).clone()
 }
 
 async fn fault(store: &dyn ObjectStore, one: Write) -> TableFault {
-    match refusal(store, one).await {
-        RowError::Table(fault) => fault,
-        other => panic!("{other:?}"),
-    }
+    let error = refusal(store, one).await;
+    let RowError::Table(fault) = error else { panic!("{error:?}") };
+    fault
 }
 
 fn violation(table: &str, constraint: &str, sort: ConstraintSort) -> RowError {

@@ -3,7 +3,7 @@
 #![allow(clippy::missing_errors_doc, clippy::unused_async, reason = "these concern the functions below")]
 
 use leasehold_objects::{
-    Client, Effects, Error, Failure, Live, MethodResult, Objects, Task, TaskFailure, live, object,
+    Client, Effects, Error, Failure, Live, MethodResult, Objects, Table, Task, TaskFailure, live, object,
 };
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -17,7 +17,14 @@ pub struct Account(u64);
 #[error("it is closed")]
 pub struct Closed;
 
-#[object(name = "bank.account", options = |options| options.store_initial(true))]
+#[derive(Serialize, Deserialize)]
+struct Balance {
+    cents: u64,
+}
+
+const HISTORY: Table<Balance> = Table::new("history");
+
+#[object(name = "bank.account", inserts = [HISTORY], options = |options| options.store_initial(true))]
 impl Account {
     /// Its arguments have the names of the generated code's variables.
     #[method]
@@ -53,6 +60,11 @@ impl Account {
     #[alarm]
     async fn wake(objects: Objects<Self>, key: String) -> Result<(), Error> {
         objects.read(&key).await.map(drop)
+    }
+
+    #[table(name = "balances", key = "account", version = 2)]
+    fn balance(&self, key: &str) -> Option<Balance> {
+        key.starts_with("shop").then_some(Balance { cents: self.0 })
     }
 }
 

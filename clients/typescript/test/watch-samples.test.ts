@@ -26,7 +26,7 @@ const SAMPLES = [
   ["afterAwait", "alarm", "spin", "room a onAlarm"],
   ["afterAwait", "task", "spin", "room a render"],
   ["open", "task", "spin", "room a open"],
-  ["loop", "derive", "spin", "room a seats"],
+  ["loop", "derive", "spin", "room a seats method"],
   ["loop", "block's rows", "spin", "room a open open"],
   ["loop", "save's rows", "spin", "room a save live"],
   ["loop", "top", "spin", undefined],

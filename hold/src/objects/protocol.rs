@@ -121,7 +121,7 @@ pub(crate) enum Call {
     /// A commit, with its entries and messages, and the runs that it completes.
     Commit {
         commit: Commit,
-        draft: Draft,
+        draft: Box<Draft>,
         runs: Vec<Completed>,
         request_line: Option<String>,
     },
@@ -370,7 +370,7 @@ impl Fields {
                 request_line: self.request_line,
             },
             Type::Commit => {
-                let draft = self.draft().map_err(|why| why.to_string())?;
+                let draft = Box::new(self.draft().map_err(|why| why.to_string())?);
                 let runs = self.runs.take().unwrap_or_default();
                 let request_line = self.request_line.take();
                 Call::Commit { commit: self.commit(id.clone()?)?, draft, runs, request_line }

@@ -437,7 +437,7 @@ impl Server {
             }
             Call::Commit { commit, draft, runs, request_line } => {
                 let runs = runs.into_iter().map(|it| (it.run, it.outcome)).collect();
-                let commit = self.calls.prepare(commit, draft, runs, request_line.as_deref())?;
+                let commit = self.calls.prepare(commit, *draft, runs, request_line.as_deref())?;
                 let calls = Arc::clone(&self.calls);
                 async move {
                     let stamp = calls.commit(&lease, &commit, deadline).await?.map(|it| it.to_string());

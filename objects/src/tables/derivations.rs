@@ -8,6 +8,7 @@ use crate::hangs::{Code, Role};
 use crate::objects::Declared;
 use crate::{Encoded, Error, MethodError, rest};
 use leasehold_objects_calls::{Derivation, Derived};
+use leasehold_objects_storage::strikes::Sort;
 use leasehold_objects_storage::{ObjectId, Routine};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -82,7 +83,7 @@ impl Work {
 
     fn derive(&self, key: &Arc<str>, state: &Encoded) -> Derived {
         let object = ObjectId { kind: self.request.kind.clone(), key: key.clone() };
-        let code = Code::new(&object, self.table.name(), Role::Background);
+        let code = Code::new(&object, self.table.name(), Role::Work(Sort::Method));
         let function = AssertUnwindSafe(|| self.table.rows(&self.kind.codec, key, state));
 
         let caught = self.kind.cache.polls.run(&code, || catch_unwind(function));

@@ -500,6 +500,11 @@ pub trait ObjectStore:
     /// that no shard which it has acquired has entries, messages or outcomes.
     fn has_effects(&self) -> bool;
 
+    /// Looks for those tables now. A store reads no memos until it has seen them.
+    async fn find_effects(&self) -> Result<bool, Error> {
+        Ok(self.has_effects())
+    }
+
     /// Makes the store follow the PostgreSQL timeline that the grants of leases require. From now on it refuses a
     /// server on an earlier timeline, because a failover has replaced that server. Only PostgreSQL has timelines.
     fn follow(&self, _grants: watch::Receiver<Option<Timeline>>) {}

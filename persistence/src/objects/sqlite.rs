@@ -565,6 +565,10 @@ impl ObjectStore for SqliteObjectStore {
         self.remove_outcomes(limit).await
     }
 
+    async fn find_effects(&self) -> Result<bool, Error> {
+        self.look_for_effects().await
+    }
+
     fn has_effects(&self) -> bool {
         self.effects.was_seen.load(Ordering::Acquire)
     }

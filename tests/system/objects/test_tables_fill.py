@@ -147,3 +147,23 @@ def test_x5_an_object_whose_row_is_refused_is_named_and_its_other_turns_commit(f
     fresh.sql("INSERT INTO teams VALUES ('late')")
     fresh.shows()
     assert emails(fresh) == addresses | {"child": "child", "early": "early"}
+
+
+@pytest.mark.slow
+@pytest.mark.only("python", "node")
+def test_x5_a_key_whose_function_has_hung_two_owners_is_named_and_stops_no_other(fresh: Cluster) -> None:
+    addresses = boot_with_people(fresh, [])
+    assign(fresh.owner, "bad", email="bad@example.org")
+
+    with fresh.holding("rows-bad"):
+        for _ in range(2):
+            hung = fresh.add_spare(tables=["members"], stall_timeout=4)
+            fresh.begin_move()
+            hung.logs("deriving", "bad")
+            wait_for("the holder to give up", lambda hung=hung: "the application is silent" in hung.log.read_text())
+            fresh.owner = hung
+
+        survivor = roll_out(fresh, ["members"])
+        await_emails(fresh, addresses)
+        wait_for("status to name the key", lambda: ("row refused", "bad") in fresh.problems(), STATUS_POLL_S)
+        assert "bad" not in survivor.events("deriving")

@@ -283,7 +283,12 @@ impl Fill {
             }
         }
         if !objects.is_empty() {
+            // The holds of a new shard decide whose rows may be derived.
+            for number in &numbers {
+                self.owner.storage.await_holds(&self.shards[number].lease).await;
+            }
             self.note_beginning(&numbers).await;
+            self.publish();
         }
 
         let mut visits = visit_objects(&self.owner, &self.table, objects).await?;

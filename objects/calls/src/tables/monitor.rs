@@ -60,7 +60,7 @@ impl Monitor {
         loop {
             sleep(LOOK_EVERY).await;
             // The regular checks of the shards report an outage.
-            if self.owner.is_unwritable(&self.table)
+            if (self.missing_index.is_some() || self.owner.is_unwritable(&self.table))
                 && let Err(error) = self.check().await
             {
                 tracing::debug!(%error, "a table cannot be checked; trying again");
@@ -83,8 +83,9 @@ impl Monitor {
             Err(fault) => return Ok(Some(fault)),
         };
 
-        self.missing_index = None;
-        if lacks_key_index {
+        if !lacks_key_index {
+            self.missing_index = None;
+        } else if self.missing_index.is_none() {
             let name = &self.table.table.name;
             let advice = format!("each commit reads all of {name}; create an index that begins with its key column");
             tracing::warn!("{advice}");

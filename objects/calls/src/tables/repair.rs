@@ -8,6 +8,7 @@ use super::KindTable;
 use super::declaration::{KindTables, parse_rows};
 use crate::owner::Owner;
 use futures::future::join_all;
+use leasehold_objects_storage::strikes::{KeyWork, Sort};
 use leasehold_objects_storage::tables::{RowError, Rows, TableChanges, TableName, Trouble};
 use leasehold_objects_storage::{Change, Commit, Encoded, Error, ObjectId, lock};
 use leasehold_shards::Lease;
@@ -83,10 +84,25 @@ impl Owner {
         let name = self.tables.of(&table.kind)?.and_then(|tables| tables.declared_name(&table.table).cloned());
         let name = name.ok_or_else(|| Error::Unreachable("the application has changed".to_owned()))?;
 
+        // A function that has stopped processes for a key is held like a method of that key, under the table's name.
+        let held = self.storage.held_work().borrow().clone();
+        let is_held = |key: &Arc<str>| {
+            let method = Some(name.clone());
+            held.contains(&KeyWork { kind: table.kind.clone(), key: key.clone(), work: Sort::Method, method })
+        };
+        let wanted = Vec::from_iter(states.iter().filter(|(key, _)| !is_held(key)).cloned());
+
+        let mut given = Vec::with_capacity(wanted.len());
+        while given.len() < wanted.len() {
+            given.extend(self.runs.derive(&table.kind, &name, &wanted[given.len()..], deadline).await?);
+        }
+
+        let mut given = given.into_iter();
         let mut all = Vec::with_capacity(states.len());
-        while all.len() < states.len() {
-            let part = self.runs.derive(&table.kind, &name, &states[all.len()..], deadline).await?;
-            all.extend(part.into_iter().map(|derived| table.computed(derived)));
+        for (key, _) in states {
+            let derived = if is_held(key) { None } else { given.next() };
+            let why_held = || Derived::Error("it has stopped processes for this key, and is held".to_owned());
+            all.push(table.computed(derived.unwrap_or_else(why_held)));
         }
         Ok(all)
     }

@@ -10,8 +10,8 @@ use crate::request::Request;
 use crate::restores::no_object;
 use crate::{Change, Commit, Error, Storage, StoreError, lock, partitions};
 use futures::future::try_join_all;
+use leasehold_persistence::objects::ObjectStore;
 use leasehold_persistence::objects::memos::{Action, FOR_GOOD_MS, MemoChange, MemoRead, Sort};
-use leasehold_persistence::objects::{ObjectStore, SecretChange};
 use leasehold_shards::Lease;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -69,9 +69,8 @@ pub async fn read_notes(
     table: &TableName,
     shards: &[u32],
 ) -> Result<Vec<(u32, TableNote)>, StoreError> {
-    // A store reads no memos until it has seen their table. One that has acquired no shard looks for it only here.
-    if !store.has_effects() {
-        store.secret(namespace, SecretChange::None).await?;
+    if !store.find_effects().await? {
+        return Ok(Vec::new());
     }
 
     let stores = partitions::stores(store);

@@ -540,6 +540,10 @@ impl ObjectStore for PostgresObjectStore {
         self.writers.server.history.follow(grants);
     }
 
+    async fn find_effects(&self) -> Result<bool, Error> {
+        self.look_for(&self.effects).await
+    }
+
     fn has_effects(&self) -> bool {
         self.effects.was_seen()
     }

@@ -167,10 +167,13 @@ impl ColumnType {
     fn convert_array(&self, items: &[Value], dialect: Dialect) -> Result<Cell, Misfit> {
         let mut cells = Vec::with_capacity(items.len());
         for item in items {
-            cells.push(match item {
-                Value::List(inner) if *self != Self::Json => self.convert_array(inner, dialect)?,
-                _ => self.convert(item, dialect)?,
-            });
+            if let Value::List(inner) = item
+                && *self != Self::Json
+            {
+                cells.push(self.convert_array(inner, dialect)?);
+            } else {
+                cells.push(self.convert(item, dialect)?);
+            }
         }
 
         let first = cells.first().map(dimensions).unwrap_or_default();
@@ -185,12 +188,12 @@ impl ColumnType {
         let integer = number.as_integer();
         let double = || number.as_float().map(Cell::Real);
 
-        let cell = match self {
-            Self::Integer(range) => integer.filter(|it| range.contains(it)).map(Cell::Integer),
-            Self::Numeric(Some((precision, scale))) if !number.fits(*precision, *scale) => None,
-            Self::Numeric(_) if dialect == Dialect::Postgres => Some(Cell::Text(text.to_owned())),
-            Self::Real => number.as_float::<f32>().and_then(|_| double()),
-            Self::Double => double(),
+        let cell = match (self, dialect) {
+            (Self::Integer(range), _) => integer.filter(|it| range.contains(it)).map(Cell::Integer),
+            (Self::Numeric(Some((precision, scale))), _) if !number.fits(*precision, *scale) => None,
+            (Self::Numeric(_), Dialect::Postgres) => Some(Cell::Text(text.to_owned())),
+            (Self::Real, _) => number.as_float::<f32>().and_then(|_| double()),
+            (Self::Double, _) => double(),
             // SQLite has only integers and doubles.
             _ => integer.map(Cell::Integer).or_else(double),
         };
@@ -210,7 +213,14 @@ impl ColumnType {
             Self::Timestamp { digits, zone } => check_zone(text, *zone).and_then(|()| check_fraction(text, *digits)),
             Self::Enum(labels) => expect(labels.iter().any(|label| label == text), "one of the enum's labels"),
             Self::Other | Self::Any => Ok(()),
-            _ => return None,
+            Self::Bool
+            | Self::Integer(_)
+            | Self::Numeric(_)
+            | Self::Real
+            | Self::Double
+            | Self::Bytes
+            | Self::Json
+            | Self::Array(_) => return None,
         };
         Some(checked.map(|()| Cell::Text(text.to_owned())))
     }

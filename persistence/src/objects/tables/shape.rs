@@ -157,7 +157,9 @@ impl Shape {
         match &cell {
             Cell::Text(text) if text == key => Ok(cell),
             Cell::Integer(number) if number.to_string() == key => Ok(cell),
-            _ => Err(self.refusal(position, "it would change the object's key")),
+            Cell::Null | Cell::Integer(_) | Cell::Real(_) | Cell::Text(_) | Cell::Bytes(_) | Cell::Array(_) => {
+                Err(self.refusal(position, "it would change the object's key"))
+            }
         }
     }
 

@@ -121,7 +121,8 @@ class Derivation {
   #resultFor(object: DeriveLine["objects"][number]): DerivedResult {
     const { context, encoding } = this.#kind;
     const { key } = object;
-    const code: Code = { kind: this.#line.kind, key, name: this.#table.name, role: "background" };
+    // A function that stops the process is struck and held like a method. The fill then skips that key.
+    const code: Code = { kind: this.#line.kind, key, name: this.#table.name, role: "method" };
     try {
       const rows = context.watch.run(code, () => this.#table.rowsText(key, encoding.decode(stateIn(object))));
       this.#bytes += Buffer.byteLength(rows);

@@ -31,9 +31,11 @@ pub(super) struct Described {
     at: Instant,
 }
 
-/// The descriptions, by namespace and declaration.
+/// A namespace, and a table as that declares it.
+type Declared = (String, Arc<Table>);
+
 #[derive(Default)]
-pub(in super::super) struct Descriptions(Mutex<HashMap<(String, Arc<Table>), Arc<Described>>>);
+pub(in super::super) struct Descriptions(Mutex<HashMap<Declared, Arc<Described>>>);
 
 /// The answer of describe.sql.
 #[derive(Deserialize)]

@@ -264,9 +264,10 @@ impl PostgresObjectStore {
         }
 
         transaction.begin(TIMEOUTS.lock).await?;
-        match self.write_objects(transaction, namespace, writes, Ending::RollBack).await? {
-            Attempt::Mixed(answers) if answers == [Written::Applied] => Ok(Attempt::Refused(error)),
-            other => Ok(other),
+        let attempt = self.write_objects(transaction, namespace, writes, Ending::RollBack).await?;
+        if matches!(&attempt, Attempt::Mixed(answers) if *answers == [Written::Applied]) {
+            return Ok(Attempt::Refused(error));
         }
+        Ok(attempt)
     }
 }

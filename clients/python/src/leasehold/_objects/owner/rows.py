@@ -12,6 +12,7 @@ from ..._core.caller import without_caller
 from ..._core.channel import Message
 from ..._core.clock import now
 from ..._core.tasks import start_task
+from ..._core.watch.work import Sort
 from ..definitions.definition import Definition, Encoded
 from ..definitions.table import DerivedTable, Table
 from ..scheduler import SLICE_S, Job
@@ -34,13 +35,15 @@ def encode_row(kind: Definition, key: str, table: Table[Any], row: object) -> st
         raise kind.invalid(key, "row", f" of {table.name}{error.path} cannot be encoded: {error}") from error
 
 
-def derive_rows(store: Store, kind: Definition, key: str, data: Encoded, derived: DerivedTable) -> list[str]:
+def derive_rows(
+    store: Store, kind: Definition, key: str, data: Encoded, derived: DerivedTable, sort: Sort | None = None
+) -> list[str]:
     """The encoded rows of the state in `data`. It raises what the table's function raises.
 
     The function gets a copy of its own, which is decoded as after a load. So it cannot change the state, and a turn gives
     it the same value as a fill does.
     """
-    with store.work(kind.name, key, derived.table.name):
+    with store.work(kind.name, key, derived.table.name, sort):
         result = derived.function(key, kind.decode(key, data))
     if result is None:
         return []
@@ -91,7 +94,8 @@ class Derivations:
     def _result(self, kind: Definition, derived: DerivedTable, stored: Message) -> Message:
         data = b64decode(stored["bytes"]) if "bytes" in stored else stored["json"]
         try:
-            rows = derive_rows(self._store, kind, stored["key"], data, derived)
+            # A function that stops the process is struck and held like a method. The fill then skips that key.
+            rows = derive_rows(self._store, kind, stored["key"], data, derived, "method")
             return {"rows": bounded(rows_text(rows), MAX_BYTES)}
         except BaseException as error:
             if not is_failure(error):
