@@ -43,7 +43,7 @@ def derive_rows(
     The function gets a copy of its own, which is decoded as after a load. So it cannot change the state, and a turn gives
     it the same value as a fill does.
     """
-    with store.work(kind.name, key, derived.table.name, sort):
+    with store.work(kind.name, key, derived.table.name, sort).marked():
         result = derived.function(key, kind.decode(key, data))
     if result is None:
         return []
