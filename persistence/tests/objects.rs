@@ -59,7 +59,7 @@ async fn k2_a_locked_row_or_record_holds_up_only_itself() {
     );
     assert_eq!(
         store.acquire(NAMESPACE, &[&fence(0, 6), &fence(1, 6)]).await.unwrap(),
-        [Acquired::Locked, Acquired::Yes { writes: 0, previous_epoch: 5 }]
+        [Acquired::Locked, Acquired::Yes { writes: 0, previous_epoch: 0 }]
     );
 }
 

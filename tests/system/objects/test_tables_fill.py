@@ -154,16 +154,15 @@ def test_x5_an_object_whose_row_is_refused_is_named_and_its_other_turns_commit(f
 def test_x5_a_key_whose_function_has_hung_two_owners_is_named_and_stops_no_other(fresh: Cluster) -> None:
     addresses = boot_with_people(fresh, [])
     assign(fresh.owner, "bad", email="bad@example.org")
+    fresh.admin("drain", fresh.owner.name)
 
     with fresh.holding("rows-bad"):
         for _ in range(2):
-            hung = fresh.add_spare(tables=["members"], stall_timeout=4)
-            fresh.begin_move()
-            hung.logs("deriving", "bad")
-            wait_for("the holder to give up", lambda hung=hung: "the application is silent" in hung.log.read_text())
-            fresh.owner = hung
+            hung = fresh.app(tables=["members"], stall_timeout=4)
+            wait_for("a strike", lambda hung=hung: "has stopped this process" in hung.log.read_text())
+        wait_for("the hold to be stored", lambda: fresh.sql("SELECT 1 FROM breakers b WHERE b::text LIKE '%until%'"))
 
-        survivor = roll_out(fresh, ["members"])
+        survivor = fresh.app(tables=["members"])
         await_emails(fresh, addresses)
         wait_for("status to name the key", lambda: ("row refused", "bad") in fresh.problems(), STATUS_POLL_S)
         assert "bad" not in survivor.events("deriving")
