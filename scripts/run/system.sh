@@ -134,9 +134,9 @@ trial-frameworks() { ## live objects in Express, Hono, Next.js, Django and other
 trial-orms() { ## SQLAlchemy with Alembic, and Drizzle, make and query the manual's tables
   python_and_node
   scripts/install.sh $POSTGRES
-  tests/system/orms/prepare.sh
+  tests/system/objects/orms/prepare.sh
   build
-  $PYTEST tests/system/orms
+  $PYTEST tests/system/objects/orms
 }
 
 trial-compat() { ## open the stored data of every release

@@ -28,7 +28,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalCluster]:
 
 
 @pytest.fixture
-def store() -> Iterator[str]:
+def database_url() -> Iterator[str]:
     with postgres_server("fsync=off") as server:
         yield postgres_url(server.port, server.create_database())
 
@@ -38,17 +38,19 @@ def shell(project: Path, script: str) -> str:
 
 
 def test_alembic_makes_the_tables_and_sqlalchemy_joins_their_rows(
-    cluster: LocalCluster, store: str, tmp_path: Path
+    cluster: LocalCluster, database_url: str, tmp_path: Path
 ) -> None:
-    url = "postgresql+psycopg://" + store.partition("://")[2]
+    url = "postgresql+psycopg://" + database_url.partition("://")[2]
     (tmp_path / "models.py").write_text(block(PAGE, "DeclarativeBase"))
     shell(tmp_path, "alembic init migrations")
     env = tmp_path / "migrations/env.py"
-    settings = f"config.set_main_option('sqlalchemy.url', {url!r})\nfrom models import Base\ntarget_metadata = Base.metadata"
+    settings = (
+        f"config.set_main_option('sqlalchemy.url', {url!r})\nfrom models import Base\ntarget_metadata = Base.metadata"
+    )
     env.write_text(env.read_text().replace("target_metadata = None", settings))
     shell(tmp_path, block(PAGE, "alembic revision"))
 
-    run_service(cluster, "python", store)
+    run_service(cluster, "python", database_url)
 
     (tmp_path / "query.py").write_text(
         "from models import MINUTES\nfrom sqlalchemy import create_engine\nfrom sqlalchemy.orm import Session\n"
@@ -59,18 +61,20 @@ def test_alembic_makes_the_tables_and_sqlalchemy_joins_their_rows(
     shell(tmp_path, "alembic check")
 
 
-def test_drizzle_makes_the_tables_and_joins_their_rows(cluster: LocalCluster, store: str, tmp_path: Path) -> None:
-    config = {"dialect": "postgresql", "schema": "schema.ts", "dbCredentials": {"url": store}}
+def test_drizzle_makes_the_tables_and_joins_their_rows(
+    cluster: LocalCluster, database_url: str, tmp_path: Path
+) -> None:
+    config = {"dialect": "postgresql", "schema": "schema.ts", "dbCredentials": {"url": database_url}}
     (tmp_path / "schema.ts").write_text(block(PAGE, "pgTable"))
     (tmp_path / "drizzle.config.ts").write_text(f"export default {json.dumps(config)};")
     (tmp_path / "package.json").write_text('{"type": "module"}')
     (tmp_path / "node_modules").symlink_to(PACKAGES / "node/node_modules")
     shell(tmp_path, block(PAGE, "drizzle-kit generate"))
 
-    run_service(cluster, "node", store)
+    run_service(cluster, "node", database_url)
 
     (tmp_path / "query.ts").write_text(
         'import { drizzle } from "drizzle-orm/node-postgres";\nimport { minutes } from "./schema.ts";\n'
-        f"console.log(JSON.stringify(await minutes(drizzle({json.dumps(store)}))));\nprocess.exit(0);"
+        f"console.log(JSON.stringify(await minutes(drizzle({json.dumps(database_url)}))));\nprocess.exit(0);"
     )
     assert json.loads(shell(tmp_path, "npx tsx query.ts")) == [{"email": "ann@example.org", "minutes": 45}]
