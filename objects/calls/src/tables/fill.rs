@@ -79,7 +79,10 @@ impl Shard {
 
     /// The key after which its pass goes on, if one is due.
     fn due_cursor(&self) -> Option<&Arc<str>> {
-        self.note.cursor.as_ref().filter(|_| Instant::now() >= self.paused_until)
+        if Instant::now() < self.paused_until {
+            return None;
+        }
+        self.note.cursor.as_ref()
     }
 
     fn begin_pass(&mut self) {
@@ -189,8 +192,11 @@ impl Fill {
             }
         }
 
-        let cursor = self.shards.values().filter_map(Shard::due_cursor).min().cloned();
-        let cursor = cursor.filter(|_| !self.owner.is_unwritable(&self.table));
+        let cursor = if self.owner.is_unwritable(&self.table) {
+            None
+        } else {
+            self.shards.values().filter_map(Shard::due_cursor).min().cloned()
+        };
         if cursor.is_none() || self.noted_at.elapsed() >= NOTE_EVERY {
             self.store_notes(|_| true).await;
             self.noted_at = Instant::now();
