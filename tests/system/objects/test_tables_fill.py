@@ -1,7 +1,6 @@
 """Owners find out that a derived table is stale, and fill it by themselves (X5)."""
 
 import re
-import time
 
 import pytest
 
@@ -24,8 +23,8 @@ from system.objects.tables import (
 )
 from testbed.waiting import wait_for
 
-# A fill visits so many keys at a time, and notes its progress at most once in so many seconds.
-PAGE, NOTE_EVERY_S = 1000, 2
+# A fill visits so many keys at a time.
+PAGE = 1000
 
 pytestmark = pytest.mark.only("postgres")
 
@@ -109,12 +108,9 @@ def test_x5_status_shows_the_progress_of_a_fill_which_resumes_after_a_kill(fresh
     def progress() -> list[str]:
         return re.findall(r"public\.members: (\d+ of \d+) objects", fresh.run("status").stdout)
 
-    # The first page lasts long enough to be noted, and the second one does not end.
+    # An owner notes its first page at once. The second one does not end.
     with fresh.holding(f"rows-{last}"):
-        with fresh.holding(f"rows-{first}"):
-            create_tables(fresh)
-            filler.logs("deriving", first)
-            time.sleep(NOTE_EVERY_S)
+        create_tables(fresh)
         filler.logs("deriving", last)
         wait_for("status to show the progress", lambda: progress() == [f"{PAGE} of {len(addresses)}"], STATUS_POLL_S)
 
