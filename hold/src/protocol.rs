@@ -278,6 +278,9 @@ pub(crate) enum Reply {
         /// Whether it is a document that was deleted. Only a `load` with `document` is told.
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         deleted: bool,
+        /// Whether an import has replaced the object. Only an `operate` is told.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        replaced: bool,
     },
     Result {
         to: u64,

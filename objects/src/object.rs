@@ -11,7 +11,7 @@ use crate::turn::Changes;
 use crate::watch::SharedState;
 use crate::{Error, State, error, lock};
 use leasehold_actors::extension::LeaseExt;
-use leasehold_objects_calls::{Calls, LongTurn, RunningTurn};
+use leasehold_objects_calls::{Calls, LongTurn, Operated, RunningTurn};
 use leasehold_objects_storage::entries::{self, Listing, Range};
 use leasehold_objects_storage::{Change, Commit, ObjectId, Row, Storage};
 use leasehold_shards::Lease;
@@ -406,8 +406,15 @@ impl Object {
         let deadline = self.storage.deadline();
         let _in_store = self.in_store.lock().await;
         let _committing = self.commit_flag.raise();
-        let row = self.noted(self.calls.operate(number, &self.lease, &self.id, deadline).await);
-        let row = row.inspect_err(|_| self.unload(turn))?;
+        let operated = self.noted(self.calls.operate(number, &self.lease, &self.id, deadline).await);
+        let Operated { row, is_replaced } = operated.inspect_err(|_| self.unload(turn))?;
+
+        // The clients of a replaced room connect again. Those of a document must not, because they would bring their
+        // copies back.
+        if is_replaced && !self.storage.is_document(&self.id.kind) {
+            self.unload(turn);
+            return Ok(());
+        }
 
         self.row.send_if_modified(|known| {
             let has_changed = known.as_ref() != Some(&row);
@@ -416,7 +423,7 @@ impl Object {
         });
 
         if let Some(instance) = self.instance() {
-            instance.committed(&News { is_deleted: deletes, ..News::default() });
+            instance.committed(&News { is_deleted: deletes || is_replaced, ..News::default() });
         }
         Ok(())
     }

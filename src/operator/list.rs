@@ -26,8 +26,8 @@ pub async fn kinds(namespace: &Namespace, selection: Selection<'_>) -> Result<Li
 pub async fn keys(namespace: &Namespace, kind: &str, selection: Selection<'_>) -> Result<Listing<Summary>, Failure> {
     let mut rows = namespace.inspector.keys(&namespace.name, kind, one_more(selection)).await.map_err(unread)?;
     let next = cut(&mut rows, selection.limit, |it| it.key.to_string());
-    let listed = Vec::from_iter(rows.iter().map(|Summary { key, shard, version, bytes, alarm }| {
-        json!({ "key": key, "shard": shard, "version": version, "bytes": bytes, "alarm_ms": alarm })
+    let listed = Vec::from_iter(rows.iter().map(|Summary { key, shard, version, bytes, alarm, changed }| {
+        json!({ "key": key, "shard": shard, "version": version, "bytes": bytes, "alarm_ms": alarm, "changed_ms": changed })
     }));
     let report = json!({ "namespace": namespace.name, "kind": kind, "objects": listed, "next": next });
     Ok(Listing { rows, has_more: next.is_some(), report })
@@ -41,7 +41,7 @@ pub async fn rooms(
     kind: &str,
     selection: Selection<'_>,
 ) -> Result<(Listing<Room>, Vec<String>), Failure> {
-    let Selection { prefix, after, limit } = one_more(selection);
+    let Selection { prefix, after, limit, .. } = one_more(selection);
     let wanted = RoomSelection { kind: kind.into(), prefix: prefix.into(), after: after.into(), limit };
     let (owners, table) = namespace.ask_all_owners(https).await?;
 

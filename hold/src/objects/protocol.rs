@@ -3,8 +3,8 @@
 use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_objects_calls::{
-    Call as MethodCall, Declaration, Derived, Figures, Follow, InstanceChange, LongTurn, OutputRead, Query, StepEnds,
-    TaskDefinition, WhichTask,
+    Call as MethodCall, Declaration, Derived, Figures, Follow, InstanceChange, LongTurn, Operated, OutputRead, Query,
+    StepEnds, TaskDefinition, WhichTask,
 };
 use leasehold_objects_storage::entries::{self, Changes, Collection, EntryChanges, Position, Range};
 use leasehold_objects_storage::tables::Violation;
@@ -519,8 +519,27 @@ pub(super) fn state_fields(state: Option<Encoded>) -> (Option<Arc<str>>, Option<
 }
 
 /// The answer to a `load`.
-pub(super) fn object(to: u64, row: Row, deleted: bool) -> Reply {
+pub(super) fn loaded(to: u64, row: Row, deleted: bool) -> Reply {
+    object(to, Operated { row, is_replaced: false }, deleted)
+}
+
+/// The answer to an `operate`.
+pub(super) fn operated(to: u64, operated: Operated) -> Reply {
+    object(to, operated, false)
+}
+
+fn object(to: u64, Operated { row, is_replaced }: Operated, deleted: bool) -> Reply {
     let Row { version, state, alarm, logs, stamp } = row;
     let (json, bytes) = state_fields(state);
-    Reply::Object { to, version, stamp: stamp.map(|it| it.to_string()), json, bytes, alarm, logs, deleted }
+    Reply::Object {
+        to,
+        version,
+        stamp: stamp.map(|it| it.to_string()),
+        json,
+        bytes,
+        alarm,
+        logs,
+        deleted,
+        replaced: is_replaced,
+    }
 }

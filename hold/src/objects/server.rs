@@ -416,7 +416,7 @@ impl Server {
                 storage.await_holds(&lease).await;
                 let row = storage.load(&lease, &id, deadline).await?;
                 let is_deleted = of_document && row.version == 0 && storage.is_deleted_document(&lease, &id).await?;
-                Ok(protocol::object(to, row, is_deleted))
+                Ok(protocol::loaded(to, row, is_deleted))
             }
             .boxed(),
             Call::Result { key, request_line } => {
@@ -433,7 +433,7 @@ impl Server {
             .boxed(),
             Call::Operate(run) => {
                 let calls = Arc::clone(&self.calls);
-                async move { Ok(protocol::object(to, calls.operate(run, &lease, &id, deadline).await?, false)) }.boxed()
+                async move { Ok(protocol::operated(to, calls.operate(run, &lease, &id, deadline).await?)) }.boxed()
             }
             Call::Commit { commit, draft, runs, request_line } => {
                 let runs = runs.into_iter().map(|it| (it.run, it.outcome)).collect();

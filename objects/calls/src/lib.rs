@@ -24,6 +24,7 @@
 
 mod client;
 mod fingerprint;
+mod import;
 mod metrics;
 mod outbox;
 mod outcome;
@@ -36,13 +37,15 @@ pub mod testkit;
 mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};
+pub use import::{Expected, Upload};
 pub use metrics::{
     BLOCK_STEP, EndCounts, Figures, InstanceChange, InstanceEnd, LastError, LiveCounts, LiveStatus, LiveSummary,
     MethodStatistics, Room, RoomSelection, Sort, StepEnds, StepError, Subject,
 };
 pub use outcome::{CONSTRAINT_CODE, DELETED_CODE, NOT_FOUND_CODE, Outcome, is_too_large_outcome, violation_in};
 pub use owner::{
-    Derivation, LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD,
+    Derivation, LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Operated, Run, Runner, Successor,
+    WOULD_MIGRATE_METHOD,
 };
 pub use plain_text::plain_text_check;
 pub use secret::{SecretSource, stored_secret};
@@ -57,9 +60,7 @@ use fingerprint::Fingerprint;
 use futures::FutureExt;
 use http::StatusCode;
 use leasehold_actors::stopwatch::Stopwatch;
-use leasehold_objects_storage::{
-    AnyShards, Change, Commit, Draft, Encoded, Error, ObjectId, Row, Stamp, Storage, unix_ms,
-};
+use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Encoded, Error, ObjectId, Stamp, Storage, unix_ms};
 use leasehold_persistence::objects::effects::Expiry;
 use leasehold_shards::Lease;
 use metrics::Metrics;
@@ -251,12 +252,18 @@ impl Calls {
         committed
     }
 
-    /// Carries out the operation that a [`Runner`] was given as `number`, and returns the row after it. Call this in
-    /// the object's turn, and do not drop the future before it ends.
+    /// Carries out the operation that a [`Runner`] was given as `number`. Call this in the object's turn, and
+    /// do not drop the future before it ends.
     ///
     /// # Errors
     /// The row may have changed despite an error, so it must be loaded again.
-    pub async fn operate(&self, number: u64, lease: &Lease, id: &ObjectId, deadline: Instant) -> Result<Row, Error> {
+    pub async fn operate(
+        &self,
+        number: u64,
+        lease: &Lease,
+        id: &ObjectId,
+        deadline: Instant,
+    ) -> Result<Operated, Error> {
         self.owner.carry_out(self, number, lease, id, deadline).await
     }
 

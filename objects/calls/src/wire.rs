@@ -5,6 +5,7 @@
 //! is a request to run a stored message. Its *successors* are the next messages from the same sender to the same
 //! receiver.
 
+use crate::import::{Import, Part};
 use crate::{
     EndCounts, LastError, LiveStatus, LiveSummary, MethodStatistics, Room, RoomSelection, RowsVerdict, Sort, Subject,
 };
@@ -104,6 +105,10 @@ pub(crate) enum Wants {
     Collect(u64),
     Query(Query),
     Operation(Operation),
+    /// Stores a part of a large object, where nobody sees it yet.
+    Stage(Part),
+    /// Stores an object in the place of the present one.
+    Import(Import),
     /// Asks which of these states the kind's `migrate` would change. The request's key only selects an executor.
     WouldMigrate(Arc<[String]>),
     /// Compares the object's rows in a derived table with its state. With `fills`, the owner also corrects them.
@@ -323,9 +328,9 @@ pub enum Answer {
     Appended(Appended),
     /// Answers [`Query::Keys`].
     Keys(Vec<Arc<str>>),
-    /// Confirms the heartbeat, the items or the end of an attempt.
+    /// Confirms the heartbeat, the items or the end of an attempt, or a staged part.
     Heard,
-    /// Answers an [`Operation`]: whether the row, the alarm or the message existed.
+    /// Answers an [`Operation`]: whether the row, the alarm or the message existed. For an import: whether it is stored.
     Operated(bool),
     /// How the object's rows compare with its state.
     Rows(RowsVerdict),

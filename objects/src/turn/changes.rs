@@ -82,7 +82,7 @@ impl Changes {
                 self.draft.keep_messages();
                 self.change = if committed.version == 0 { Change::Keep } else { Change::Delete };
             }
-            Change::Keep | Change::Output | Change::Postpone { .. } => {}
+            Change::Keep | Change::Replace { .. } | Change::Output | Change::Postpone { .. } => {}
         }
         Ok(())
     }

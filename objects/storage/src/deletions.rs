@@ -65,10 +65,15 @@ impl Storage {
         lock(&self.document_kinds).insert(Arc::clone(kind));
     }
 
+    /// Whether the objects of `kind` were declared to be documents.
+    pub fn is_document(&self, kind: &str) -> bool {
+        lock(&self.document_kinds).contains(kind)
+    }
+
     /// The changes of memos that `commit` needs because it deletes or creates its object.
     pub(crate) fn deletion_memos(&self, commit: &Commit) -> Vec<MemoChange> {
         let change = |sort, action| MemoChange { sort, id: fingerprint(&commit.id).into(), action };
-        let is_document = || lock(&self.document_kinds).contains(&commit.id.kind);
+        let is_document = || self.is_document(&commit.id.kind);
 
         let mut changes = Vec::new();
         match commit.change {
@@ -78,10 +83,15 @@ impl Storage {
             }
             // A database without the tables of effects has no messages, and must not get those tables for a deletion.
             Change::Delete if self.store.has_effects() => changes.push(change(Sort::Deletion, Action::PutTime)),
-            Change::Save { .. } if commit.version == 0 && is_document() => {
+            Change::Save { .. } | Change::Replace { .. } if commit.version == 0 && is_document() => {
                 changes.push(change(Sort::DeletedDocument, Action::Remove));
             }
-            Change::Delete | Change::Save { .. } | Change::Keep | Change::Output | Change::Postpone { .. } => {}
+            Change::Delete
+            | Change::Save { .. }
+            | Change::Replace { .. }
+            | Change::Keep
+            | Change::Output
+            | Change::Postpone { .. } => {}
         }
         changes
     }

@@ -47,7 +47,7 @@ pub struct NewOutput {
 
 impl NewOutput {
     /// Adds the writes that create the output: its status, and its first entry.
-    fn add_to(&self, effects: &mut Effects) -> Result<(), Error> {
+    pub(crate) fn add_to(&self, effects: &mut Effects) -> Result<(), Error> {
         limits::check_keep_output(self.keep_ms)?;
         if let Some(task) = &self.task {
             limits::check_name("task", task)?;
@@ -109,7 +109,7 @@ impl Outgoing {
         ObjectId { kind: self.kind.clone(), key: self.key.clone() }
     }
 
-    fn stored(self, now_ms: i64) -> NewMessage {
+    pub(crate) fn stored(self, now_ms: i64) -> NewMessage {
         let to = self.receiver();
         let Self { method, args, at, name, trace, spare, task, id, .. } = self;
         let method = if task { format!("{METHOD_PREFIX}{method}").into() } else { method };

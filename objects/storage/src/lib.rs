@@ -58,6 +58,7 @@ mod sweeps;
 pub mod tables;
 mod tasks;
 mod timetable;
+pub mod whole;
 
 pub use backlog::Backlog;
 pub use breaker::Trial;
@@ -153,6 +154,7 @@ impl Storage {
         shards: &AnyShards,
     ) -> Arc<Self> {
         shards.declare_partitions(store.partitions().len());
+        sweeps::record_change_times(&*store).await;
         let refusals = Refusals::new(shards);
         let mark_guard = MarkGuard::start(&store, &namespace, shards, &refusals).await;
         let storage = Arc::new(Self {

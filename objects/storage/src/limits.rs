@@ -118,8 +118,8 @@ pub(crate) fn check_values(commit: &Commit) -> Result<(), String> {
     if commit.version == 0 && matches!(commit.change, Change::Save { state: None, .. }) {
         return Err("state: a new object needs one".to_owned());
     }
-    if commit.change.alarm().flatten().is_some_and(|at| !(0..=LATEST_MS).contains(&at)) {
-        return Err("alarm: expected a time in the years 1970 to 9999".to_owned());
+    if let Some(Some(at)) = commit.change.alarm() {
+        check_time("alarm", at)?;
     }
 
     if let Some((_, result)) = &commit.result {
@@ -144,13 +144,19 @@ fn check_effects(commit: &Commit, effects: &Effects) -> Result<(), String> {
     if effects.sends.iter().any(|send| task_of(&send.method).is_some() && send.to != commit.id) {
         return Err("task: a turn can start one only on its own object".to_owned());
     }
-    if effects.sends.iter().any(|send| !(0..=LATEST_MS).contains(&send.due)) {
-        return Err("at: expected a time in the years 1970 to 9999".to_owned());
-    }
+    effects.sends.iter().try_for_each(|send| check_time("at", send.due))?;
 
     let mut values = effects.entries.iter().flat_map(|it| it.changes.values().flatten());
     values.try_for_each(|value| check_json("entry", value, MAX_VALUE_BYTES))?;
     effects.outcomes.iter().try_for_each(|it| check_json("outcome", &it.outcome, MAX_OUTCOME_BYTES))
+}
+
+/// Checks the time of an alarm or a timer.
+pub(crate) fn check_time(field: &str, unix_ms: i64) -> Result<(), String> {
+    if !(0..=LATEST_MS).contains(&unix_ms) {
+        return Err(format!("{field}: expected a time in the years 1970 to 9999"));
+    }
+    Ok(())
 }
 
 /// Checks the size and the syntax of a value.

@@ -198,6 +198,8 @@ impl<'a> Request<'a> {
             _ if matches!(commit.change, Change::Postpone { .. }) => true,
             // After a failover to a server with other commits, an equal row may still have different entries.
             (_, true) if has_entries && commit.version > 0 => false,
+            // That server may also lack the parts that an import has staged.
+            (_, true) if matches!(commit.change, Change::Replace { .. }) => false,
             (Some(base), _) => base.fits(&self.read(Wanted::Row).await?),
             (None, has_forked) => !has_forked || commit.version == 0,
         };

@@ -4,10 +4,11 @@ use crate::partitions::Partition;
 use crate::{Storage, StoreError};
 use futures::TryFutureExt;
 use futures::future::{OptionFuture, join_all};
-use std::sync::Arc;
+use leasehold_persistence::objects::ObjectStore;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_secs(60);
 pub(crate) const SWEPT_AT_ONCE: u32 = 1000;
@@ -16,7 +17,13 @@ impl Storage {
     /// Keeps sweeping every partition. It does not return.
     pub(super) async fn sweep(self: &Arc<Self>) {
         let partitions = join_all(self.partitions.iter().map(|it| self.sweep_partition(it)));
-        tokio::join!(partitions, self.sweep_deletions());
+        let change_times = async {
+            loop {
+                sleep(SWEEP_EVERY).await;
+                record_change_times(&*self.store).await;
+            }
+        };
+        tokio::join!(partitions, self.sweep_deletions(), change_times);
     }
 
     async fn sweep_partition(self: &Arc<Self>, partition: &Partition) {
@@ -35,6 +42,18 @@ impl Storage {
             sweep("entries of deleted objects", &partition.erased, || store.remove_ended_lives(SWEPT_AT_ONCE)),
             OptionFuture::from(self.has_partitions().then(|| self.sweep_inbox(partition))),
         );
+    }
+}
+
+/// Makes commits store their time (X7). If that fails, they go on without it.
+pub(crate) async fn record_change_times(store: &dyn ObjectStore) {
+    static WARNING: Once = Once::new();
+    match store.record_change_times().await {
+        Ok(()) => {}
+        Err(StoreError::Invalid(why)) => {
+            WARNING.call_once(|| tracing::warn!(why, "objects do not record when they change"))
+        }
+        Err(error) => tracing::debug!(%error, "the columns of objects cannot be checked; trying again"),
     }
 }
 

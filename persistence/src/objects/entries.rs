@@ -7,6 +7,7 @@
 use super::effects::Receipt;
 use super::{Error, Fence, ObjectId};
 use async_trait::async_trait;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ pub struct Collection {
 }
 
 /// Where an entry is in its log or map. Places sort as numbers do in a log, and by their bytes in a map.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Place(pub(super) String);
 
 impl Place {
@@ -140,6 +141,7 @@ pub trait EntryStore {
     /// one.
     async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error>;
 
-    /// Removes up to `limit` entries, and as many timers, of lives that have ended. Returns whether more may be left.
+    /// Removes up to `limit` entries, and as many timers, of lives that have ended. Returns whether more may be left. It
+    /// also ends the lives of abandoned [stages](super::whole).
     async fn remove_ended_lives(&self, limit: u32) -> Result<bool, Error>;
 }

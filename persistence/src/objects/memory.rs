@@ -8,6 +8,7 @@ mod memos;
 mod message_rows;
 mod messages;
 mod operations;
+mod stages;
 mod tables;
 
 use super::evidence::Evidence;
@@ -257,7 +258,7 @@ impl Namespace {
             Change::Postpone { until, failures, ref error } => {
                 AlarmRetry { until, failures, evidence: error.clone().or(old_retry.evidence) }
             }
-            Change::Save { alarm: Some(_), .. } => AlarmRetry::default(),
+            Change::Save { alarm: Some(_), .. } | Change::Replace { .. } => AlarmRetry::default(),
             Change::Save { alarm: None, .. } | Change::Keep | Change::Output | Change::Delete => old_retry,
         };
         self.put(&commit.id, Stored { shard: fence.shard, row: commit.applied_to(&row), retry });

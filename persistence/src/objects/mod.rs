@@ -29,6 +29,7 @@ mod sqlite;
 mod stamp;
 pub mod tables;
 pub mod tasks;
+pub mod whole;
 
 pub use ddl::run_ddl;
 pub use memory::{Fault, Health, MemoryObjectStore};
@@ -209,6 +210,16 @@ pub enum Change {
     },
     /// Removes the row.
     Delete,
+    /// Stores another object under the key. The old one's life ends, with its entries and timers. The commit must have
+    /// effects, whose receipt names the new life.
+    Replace {
+        /// The new state.
+        state: Encoded,
+        /// The new alarm.
+        alarm: Option<i64>,
+        /// The new version, which must be higher than the row's.
+        version: u64,
+    },
     /// Leaves the row as it is, whatever its version. The commit only adds to a task's output, and so needs no turn.
     Output,
     /// Pauses the object's alarm, if it has one. The version is neither checked nor raised.
@@ -229,6 +240,9 @@ impl Change {
         match self {
             Self::Keep | Self::Output | Self::Postpone { .. } => row.clone(),
             Self::Delete => Row::default(),
+            Self::Replace { state, alarm, version } => {
+                Row { version: *version, state: Some(state.clone()), alarm: *alarm, ..Row::default() }
+            }
             Self::Save { state, alarm } => Row {
                 version: row.version + 1,
                 state: state.clone().or_else(|| row.state.clone()),
@@ -242,7 +256,17 @@ impl Change {
     /// The state that it stores.
     #[must_use]
     pub const fn state(&self) -> Option<&Encoded> {
-        if let Self::Save { state, .. } = self { state.as_ref() } else { None }
+        match self {
+            Self::Save { state, .. } => state.as_ref(),
+            Self::Replace { state, .. } => Some(state),
+            Self::Keep | Self::Delete | Self::Output | Self::Postpone { .. } => None,
+        }
+    }
+
+    /// Whether it ends the object's [life](entries), and with that its entries, timers and tasks.
+    #[must_use]
+    pub const fn ends_life(&self) -> bool {
+        matches!(self, Self::Delete | Self::Replace { .. })
     }
 
     /// The evidence that it stores of a failed alarm.
@@ -254,7 +278,11 @@ impl Change {
     /// The alarm that it sets or clears.
     #[must_use]
     pub const fn alarm(&self) -> Option<Option<i64>> {
-        if let Self::Save { alarm, .. } = self { *alarm } else { None }
+        match self {
+            Self::Save { alarm, .. } => *alarm,
+            Self::Replace { alarm, .. } => Some(*alarm),
+            Self::Keep | Self::Delete | Self::Output | Self::Postpone { .. } => None,
+        }
     }
 }
 
@@ -318,6 +346,7 @@ impl Commit {
         match self.change {
             Change::Keep | Change::Output | Change::Postpone { .. } => self.version,
             Change::Save { .. } => self.version + 1,
+            Change::Replace { version, .. } => version,
             Change::Delete => 0,
         }
     }
@@ -422,6 +451,7 @@ pub trait ObjectStore:
     + outputs::OutputStore
     + tables::TableStore
     + tasks::TaskStore
+    + whole::StageStore
     + Send
     + Sync
     + 'static
@@ -460,6 +490,15 @@ pub trait ObjectStore:
 
     /// Connects, unless it is connected. It writes nothing.
     async fn reach(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Adds the column for the time of an object's last change, if an older build has made the table. It does nothing
+    /// while a long transaction uses the table, so call it again from time to time. Call it on the whole store.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the column is missing, and this login may not add it. Commits then store no time.
+    async fn record_change_times(&self) -> Result<(), Error> {
         Ok(())
     }
 

@@ -13,6 +13,7 @@ mod memos;
 mod messages;
 mod operations;
 mod outputs;
+mod stages;
 pub(super) mod tables;
 mod tasks;
 
@@ -143,6 +144,7 @@ pub(super) struct SqliteObjectStore {
     table_claims: LateTables,
     task_column: LateTables,
     stored_at_column: LateTables,
+    changed_at_column: LateTables,
 }
 
 impl SqliteObjectStore {
@@ -180,6 +182,7 @@ impl SqliteObjectStore {
             table_claims: LateTables::default(),
             task_column: LateTables::default(),
             stored_at_column: LateTables::default(),
+            changed_at_column: LateTables::default(),
         })
     }
 }
@@ -254,23 +257,30 @@ impl SqliteObjectStore {
         Ok(())
     }
 
-    /// Adds a column to the table `messages`, at its first use and after each failure. No schema version covers such a
+    /// Adds a column to a table, at its first use and after each failure. No schema version covers such a
     /// column, because older builds would refuse a newer version.
-    async fn prepare_column(&self, late: &LateTables, name: &'static str, sql_type: &'static str) -> Result<(), Error> {
+    async fn prepare_column(&self, late: &LateTables, column: Column) -> Result<(), Error> {
         if !self.is_checked(late) {
             let stage = self.failure_stage();
-            self.prepare_effects().await?;
-            self.writer.transaction((), |db, ()| Box::pin(add_column(db, name, sql_type))).await?;
+            self.writer.transaction((), |db, ()| Box::pin(add_column(db, column))).await?;
             late.checked_at.store(stage, Ordering::Release);
         }
         Ok(())
     }
 }
 
-async fn add_column(db: &mut SqliteConnection, name: &str, sql_type: &str) -> sqlx::Result<()> {
-    const IS_THERE: &str = "SELECT EXISTS (SELECT 1 FROM pragma_table_info('messages') WHERE name = ?)";
-    if !query_scalar::<_, bool>(IS_THERE).bind(name).fetch_one(&mut *db).await? {
-        query(AssertSqlSafe(format!("ALTER TABLE messages ADD COLUMN {name} {sql_type}"))).execute(db).await?;
+/// A column that is added to an existing table.
+#[derive(Clone, Copy)]
+struct Column {
+    table: &'static str,
+    name: &'static str,
+    sql_type: &'static str,
+}
+
+async fn add_column(db: &mut SqliteConnection, Column { table, name, sql_type }: Column) -> sqlx::Result<()> {
+    const IS_THERE: &str = "SELECT EXISTS (SELECT 1 FROM pragma_table_info(?) WHERE name = ?)";
+    if !query_scalar::<_, bool>(IS_THERE).bind(table).bind(name).fetch_one(&mut *db).await? {
+        query(AssertSqlSafe(format!("ALTER TABLE {table} ADD COLUMN {name} {sql_type}"))).execute(db).await?;
     }
     Ok(())
 }
@@ -394,10 +404,11 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) ->
 /// Stores a commit's change of the row, and its result. In each statement, ?1 to ?3 are the namespace, kind and key.
 async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &Commit) -> sqlx::Result<()> {
     // CREATE and SAVE take the shard (?4), the state as JSON (?5) or as bytes (?6), whether the commit sets or clears
-    // the alarm (?7), and the alarm's time (?8). Without a new state, SAVE keeps the old one.
-    const CREATE: &str = "INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at) \
-         VALUES (?1, ?2, ?3, ?4, 1, ?5, ?6, iif(?7, ?8, NULL))";
-    const SAVE: &str = "UPDATE objects SET version = version + 1, shard = ?4, \
+    // the alarm (?7), the alarm's time (?8), the new version (?9) and the present time (?10). Without a new state, SAVE
+    // keeps the old one.
+    const CREATE: &str = "INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at, changed_at) \
+         VALUES (?1, ?2, ?3, ?4, ?9, ?5, ?6, iif(?7, ?8, NULL), ?10)";
+    const SAVE: &str = "UPDATE objects SET version = ?9, changed_at = ?10, shard = ?4, \
              state = iif(?6 IS NULL, coalesce(?5, state), NULL), bytes = iif(?5 IS NULL, coalesce(?6, bytes), NULL), \
              alarm_at = iif(?7, ?8, alarm_at), alarm_failures = iif(?7, 0, alarm_failures), \
              alarm_retry_at = iif(?7, NULL, alarm_retry_at) \
@@ -422,13 +433,15 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
     let about = |sql: &'static str| query(sql).bind(namespace).bind(&*id.kind).bind(&*id.key);
     match *change {
         Change::Keep | Change::Output => {}
-        Change::Save { alarm, .. } => {
+        Change::Save { .. } | Change::Replace { .. } => {
             let save = about(if *version == 0 { CREATE } else { SAVE })
                 .bind(shard)
                 .bind(columns::json(change))
                 .bind(columns::bytes(change))
-                .bind(alarm.is_some())
-                .bind(alarm.flatten());
+                .bind(change.alarm().is_some())
+                .bind(change.alarm().flatten())
+                .bind(commit.version_after().cast_signed())
+                .bind(store_time() / 1000);
             save.execute(&mut *db).await?;
         }
         Change::Delete => {
@@ -487,6 +500,11 @@ impl ObjectStore for SqliteObjectStore {
         self.writer.transaction((), |db, ()| Box::pin(statement.fetch_one(db))).await
     }
 
+    async fn record_change_times(&self) -> Result<(), Error> {
+        let column = Column { table: "objects", name: "changed_at", sql_type: "INTEGER" };
+        self.prepare_column(&self.changed_at_column, column).await
+    }
+
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
         let acquired = self
             .writer
@@ -507,6 +525,7 @@ impl ObjectStore for SqliteObjectStore {
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
+        self.record_change_times().await?;
         if writes.iter().any(|(_, commit)| commit.needs_effect_tables()) {
             self.prepare_effects().await?;
         }

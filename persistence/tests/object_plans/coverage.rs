@@ -21,7 +21,7 @@ const LARGE_TABLES: [&str; 10] = [
     "inbox",
 ];
 /// The async functions of the stores and of the inspector that read no table.
-const WITHOUT_STATEMENT: [&str; 4] = ["open", "open_with_timeout", "refuses_password", "find_effects"];
+const WITHOUT_STATEMENT: [&str; 5] = ["open", "open_copy", "open_with_timeout", "refuses_password", "find_effects"];
 
 /// The files that are directly in `folder`, which is below the source of objects.
 fn files(folder: &str) -> Vec<PathBuf> {

@@ -81,6 +81,7 @@ impl Database {
         };
 
         let whole = open_with_timeout(&url, PATIENCE).await.unwrap();
+        whole.record_change_times().await.unwrap();
         let store = whole.partitions().get(1).map_or_else(|| Arc::clone(&whole), Arc::clone);
         let mut inspector = Inspector::open(&url, PATIENCE).await.unwrap();
         inspector.count_up_to(MAX_COUNTED);

@@ -1,9 +1,9 @@
 //! Every call that an operator's commands and page make.
 
 use super::database::{Backend, Database};
-use super::owner::{LIMIT, PAUSED, THINKER, cart};
+use super::owner::{LARGE, LIMIT, PAUSED, THINKER, cart};
 use super::reads::Allowance;
-use super::rows::{BUSY_KEY, BUSY_QUEUE, FAILING, NOW};
+use super::rows::{BUSY_KEY, BUSY_LOG, BUSY_QUEUE, FAILING, NOW};
 use leasehold_persistence::conformance::objects::NAMESPACE;
 use leasehold_persistence::objects::inspect::{Extent, Selection, TaskCursor, TaskSelection, WorkSelection, WorkState};
 
@@ -13,6 +13,18 @@ pub async fn make_calls(database: &Database) {
     kept(database).await;
     work(database).await;
     task_searches(database).await;
+    whole_objects(database).await;
+}
+
+async fn whole_objects(database: &Database) {
+    let inspector = &database.inspector;
+    let read = async |keys: &[&str]| inspector.read_whole(NAMESPACE, "cart", keys, |_| Ok::<_, ()>(())).await;
+    database.measure("small whole objects", read(&["k40", "k41", THINKER, "missing"])).await.unwrap();
+    database.measure("waiting_messages", inspector.waiting_messages(NAMESPACE)).await;
+
+    // An export reads all entries of its object, and no others.
+    let own = Allowance { table: "stored_entries", rows: BUSY_LOG + 1 };
+    database.measure_with("a large whole object", own, read(&[BUSY_KEY, LARGE])).await.unwrap();
 }
 
 async fn lists(database: &Database) {
@@ -23,7 +35,7 @@ async fn lists(database: &Database) {
     database.measure("count_keys", inspector.count_keys(NAMESPACE, "cart", "k5")).await;
 
     for (prefix, after) in [("", ""), ("", "k5"), ("k7", ""), ("none", "")] {
-        let selection = Selection { prefix, after, limit: LIMIT };
+        let selection = Selection { prefix, after, limit: LIMIT, ..Selection::default() };
         database.measure("kinds", inspector.kinds(NAMESPACE, selection)).await;
         database.measure("listed keys", inspector.keys(NAMESPACE, "cart", selection)).await;
         database.measure("bare_keys", inspector.bare_keys(NAMESPACE, "cart", selection)).await;

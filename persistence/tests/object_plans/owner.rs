@@ -8,7 +8,7 @@ use leasehold_persistence::conformance::effects::{log, message, sends, timer, wh
 use leasehold_persistence::conformance::objects::{NAMESPACE, commit, fence, save};
 use leasehold_persistence::objects::database_mark::IfMarked;
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
-use leasehold_persistence::objects::entries::{Collection, PageRead};
+use leasehold_persistence::objects::entries::{Collection, PageRead, Place};
 use leasehold_persistence::objects::inbox::Received;
 use leasehold_persistence::objects::marks::{Entry, Scope, Work};
 use leasehold_persistence::objects::memos::{Action, MemoRead, Sort};
@@ -18,7 +18,8 @@ use leasehold_persistence::objects::messages::{
 use leasehold_persistence::objects::operations::Erasure;
 use leasehold_persistence::objects::outputs::{Offset, OutputStatus};
 use leasehold_persistence::objects::tasks::{NEVER, Swapped, TaskChange, TaskRead, TaskSwap};
-use leasehold_persistence::objects::{Change, Commit, ObjectId, Read, SecretChange, Wanted, Write, Written};
+use leasehold_persistence::objects::whole::{self, Stage};
+use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Read, SecretChange, Wanted, Write, Written};
 use std::sync::Arc;
 
 /// How many rows a call asks for.
@@ -27,6 +28,8 @@ pub const LIMIT: u32 = 10;
 pub const THINKER: &str = "thinker0";
 /// The object whose alarm is paused.
 pub const PAUSED: &str = "paused0";
+/// An imported object with more entries than an export reads at a time, and with large values.
+pub const LARGE: &str = "large0";
 
 pub fn cart(key: &str) -> ObjectId {
     ObjectId { kind: "cart".into(), key: key.into() }
@@ -45,6 +48,7 @@ pub async fn make_calls(database: &Database, round: i64) {
     erasure(database, &format!("erased{round}")).await;
     effects(database, &format!("sender{round}"), last_id).await;
     tasks(database, &format!("thinker{round}"), last_id + 10).await;
+    imports(database, &format!("large{round}"), last_id + 40).await;
     memos(database).await;
     reads(database).await;
     pairs(database, last_id + 20).await;
@@ -71,6 +75,7 @@ async fn shards(database: &Database) {
     database.measure("store_database_mark", mark).await;
     database.measure("database_mark", store.database_mark(NAMESPACE)).await;
     database.measure("has_objects", store.has_objects(NAMESPACE)).await;
+    database.measure("record_change_times", store.record_change_times()).await;
     database.measure("now_ms", store.now_ms()).await;
     database.measure("reach", store.reach()).await;
 }
@@ -139,6 +144,25 @@ async fn tasks(database: &Database, key: &str, task: MessageId) {
     let finish = TaskChange::Finish { id: task + 2, method: "add".into(), args: "[]".into(), time: NOW };
     swap("finish a task", TaskSwap::new(task, Some(record), finish)).await;
     swap("remove a task", TaskSwap::new(task + 1, None, TaskChange::Remove)).await;
+}
+
+async fn imports(database: &Database, key: &str, timer_id: MessageId) {
+    let store = &database.store;
+    let large = Arc::<str>::from(format!("[{:20000}]", 1));
+    let entry = |number| whole::Entry { name: "log".into(), place: Place::number(number), value: "1".into() };
+    let mut entries = Vec::from_iter((1..=600).map(entry));
+    entries[0].value = Arc::clone(&large);
+
+    let stage = Stage { life: 3_000_000 + timer_id, expires: NEVER };
+    database.measure("stage", store.stage(NAMESPACE, stage, 1, &entries)).await;
+    assert_eq!(database.measure("staged", store.staged(NAMESPACE, stage)).await.parts, 1);
+
+    apply(database, "create", with(key, 0, save("1"), log(1, &[(1, Some("1"))]))).await;
+    let sends = vec![NewMessage { args: Arc::clone(&large), ..timer(timer_id, NEVER, None) }];
+    let effects = Effects { receipt: stage.life, receipt_kept_ms: 60_000, sends, ..Effects::default() };
+    let change = Change::Replace { state: Encoded::Json(large), alarm: None, version: 5 };
+    let replace = Commit { effects: Some(Arc::new(effects)), ..Commit::new(cart(key), 1, change) };
+    apply(database, "replace", (fence(0, 5), replace)).await;
 }
 
 async fn memos(database: &Database) {

@@ -36,7 +36,7 @@ impl ListQuery {
                 limits::check_text(field, text, MAX_KEY_BYTES).map_err(usage)?;
             }
         }
-        Ok(Selection { prefix: &self.prefix, after: &self.after, limit: ROWS })
+        Ok(Selection { prefix: &self.prefix, after: &self.after, limit: ROWS, ..Selection::default() })
     }
 }
 

@@ -59,6 +59,26 @@ def test_a5_a_deleted_document_refuses_connections_until_it_is_written_again(uni
     assert [close_code(), int(units.sql(count_records))] == [None, 0]
 
 
+def test_x8_the_clients_of_a_replaced_document_are_told_not_to_bring_their_copies_back(units):
+    address = units.units["a"].public
+    file = units.folder / "kept.jsonl"
+    assert call(address, "POST /notes/kept/append", "good").status == 200
+    units.admin("objects", "export", file, "--kind", "note", "--key", "kept")
+    good = call(address, "GET /notes/kept/saved").value
+    assert call(address, "POST /notes/kept/append", "bad").status == 200
+
+    with connect(f"ws://{address}/notes/kept?user=ann", proxy=None) as socket:
+        socket.recv(PATIENCE)
+        units.admin("objects", "import", file, "--replace", "--yes")
+        with pytest.raises(ConnectionClosed):
+            while True:
+                socket.recv(PATIENCE)
+        assert socket.close_code == 4410
+
+    assert call(address, "POST /notes/kept/append", "good").status == 200
+    assert call(address, "GET /notes/kept/saved").value == 2 * good
+
+
 @pytest.mark.parametrize(("seed", "kills"), [(0, 0), *(slow(seed, 2) for seed in SEEDS)])
 def test_a_newcomer_gets_all_that_was_heard_or_imported_and_all_end_equal(units, seed, kills):
     unit = units.units["a"]

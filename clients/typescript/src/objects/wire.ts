@@ -265,7 +265,10 @@ export interface Answers {
     /** Whether the object is a document that was deleted. Only a `load` with `document` is told. */
     deleted?: boolean;
   } & WireState;
-  operate: Answers["load"];
+  operate: Answers["load"] & {
+    /** Whether an import has replaced the object. */
+    replaced?: boolean;
+  };
   result: { type: "result"; to: number; result?: string };
   commit: { type: "committed"; to: number; version: WireInteger; stamp?: string };
   entries: { type: "entries"; to: number; entries: EntryChange[] };

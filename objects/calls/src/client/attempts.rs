@@ -99,7 +99,7 @@ impl<'a> Attempts<'a> {
                 | Wants::LiveStatus
         );
         if self.may_have_run && !only_reads {
-            if matches!(wants, Wants::Operation(_) | Wants::Retry { .. }) {
+            if matches!(wants, Wants::Operation(_) | Wants::Stage(_) | Wants::Import(_) | Wants::Retry { .. }) {
                 return Error::OutcomeUnknown(cause);
             }
             return Error::OutcomeUnknown(format!("{kind} {key:?}: the method may have run: {cause}"));
@@ -227,6 +227,7 @@ impl Call for Attempts<'_> {
             Wants::Call { .. }
             | Wants::WouldMigrate(_)
             | Wants::Rows { .. }
+            | Wants::Stage(_)
             | Wants::Statistics
             | Wants::Ends
             | Wants::LastErrors(_)
@@ -234,7 +235,7 @@ impl Call for Attempts<'_> {
             | Wants::LiveSummary => 1,
             // These are never repeated. A second deletion, for example, could remove what a turn has stored after the
             // first.
-            Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
+            Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Import(_) | Wants::Retry { .. } => 0,
             Wants::Query(_)
             | Wants::Turn
             | Wants::LiveStatus

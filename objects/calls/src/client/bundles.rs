@@ -70,10 +70,12 @@ impl Shared {
             | Wants::AttemptCall { .. }
             | Wants::Emit(_)
             | Wants::Rows { .. }
+            | Wants::Import(_)
             | Wants::AttemptEnd { .. } => true,
             Wants::Query(query) => !query.waits(),
             Wants::Collect(_)
             | Wants::Operation(_)
+            | Wants::Stage(_)
             | Wants::WouldMigrate(_)
             | Wants::Turn
             | Wants::Statistics

@@ -8,6 +8,7 @@ mod attempts;
 mod bundles;
 mod deliveries;
 mod early;
+mod imports;
 mod network;
 mod post;
 mod tasks;

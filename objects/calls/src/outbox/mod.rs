@@ -37,7 +37,7 @@ use crate::wire::Remainder;
 use futures::FutureExt;
 use hashlink::LinkedHashSet;
 use late::Late;
-use leasehold_objects_storage::{Change, Commit, ObjectId, Storage, Timetable, lock};
+use leasehold_objects_storage::{Commit, ObjectId, Storage, Timetable, lock};
 use leasehold_persistence::objects::memos::Sort;
 use leasehold_persistence::objects::messages::{MessageId, Pair};
 use offers::Offers;
@@ -201,7 +201,7 @@ impl Outbox {
 
     /// Schedules what a commit has sent. The commit is stored, or may be.
     pub fn note_commit(&self, shard: u32, Commit { id: from, change, effects, memos, .. }: &Commit) {
-        let ends_timers = *change == Change::Delete || effects.iter().any(|it| it.ended_timers().next().is_some());
+        let ends_timers = change.ends_life() || effects.iter().any(|it| it.ended_timers().next().is_some());
         self.problems.may_have_changed_if(ends_timers && self.metrics.messages_failing.get() > 0);
         if memos.iter().any(|it| it.sort == Sort::KeptMessage) {
             self.kept_changed.notify_one();

@@ -51,7 +51,7 @@ impl Cursor {
         let first = page.entries.first().map(|entry| Self::at(page, entry));
         let own = first.filter(|it| it.number == self.number);
         if self.life != 0 && self.life != page.life {
-            Some((CursorLoss::ObjectDeleted, "the object was deleted"))
+            Some((CursorLoss::ObjectDeleted, "the object was deleted, or replaced by an import"))
         } else if self.number > page.last || own.is_some_and(|it| self.receipt != 0 && it.receipt != self.receipt) {
             Some((CursorLoss::LogRewound, "the database has gone back, and lost the cursor's entry"))
         } else if self.number < page.last && first.is_none_or(|it| it.number > self.number + 1) {

@@ -9,6 +9,7 @@
 mod bundles;
 mod deliveries;
 mod follow;
+mod imports;
 mod kept;
 mod listening;
 mod long_turns;
@@ -23,7 +24,7 @@ mod watches;
 
 pub(crate) use deliveries::{MAX_SUCCESSORS, arguments_of};
 pub use long_turns::{LONG_TURN, LongTurn, MAX_LONG_TURNS};
-pub use operations::{MIGRATE_METHOD, WOULD_MIGRATE_METHOD};
+pub use operations::{MIGRATE_METHOD, Operated, WOULD_MIGRATE_METHOD};
 pub use runs::{Derivation, Run, Runner, Successor};
 pub(crate) use watches::Watches;
 
@@ -165,7 +166,11 @@ impl Owner {
         let is_leaving = tokio::task::unconstrained(lease.ending()).now_or_never().is_some();
         let is_for_next_owner = matches!(
             wants,
-            Wants::Call { holds: false, .. } | Wants::AttemptCall { .. } | Wants::Delivery(_) | Wants::Operation(_)
+            Wants::Call { holds: false, .. }
+                | Wants::AttemptCall { .. }
+                | Wants::Delivery(_)
+                | Wants::Operation(_)
+                | Wants::Import(_)
         );
         if is_leaving && is_for_next_owner {
             return Err(not_here());
@@ -249,6 +254,10 @@ impl Owner {
             }
             Wants::Operation(operation) => {
                 self.detached(async move { owner.operate(lease, object, operation, deadline).await }.boxed()).await
+            }
+            Wants::Stage(part) => self.stage(&lease, part).boxed().await.map(|()| Answer::Heard),
+            Wants::Import(import) => {
+                self.detached(async move { owner.import(lease, object, import, deadline).await }.boxed()).await
             }
             Wants::Rows { table, fills } => {
                 let check =

@@ -6,6 +6,7 @@
 
 use super::runs::Completion;
 use super::{Owner, Run};
+use crate::import::Import;
 use crate::wire::{Answer, Operation};
 use crate::{Calls, outcome};
 use leasehold_objects_storage::{Change, Commit, Error, ObjectId, Routine, Row, error};
@@ -21,12 +22,26 @@ pub const MIGRATE_METHOD: &str = "#migrate";
 /// it.
 pub const WOULD_MIGRATE_METHOD: &str = "#would_migrate";
 
+/// What an operation does to a row, in the object's turn.
+enum Action {
+    Delete,
+    DropAlarm,
+    Import(Import),
+}
+
+/// What an operation leaves to the application.
+pub struct Operated {
+    /// The object's row.
+    pub row: Row,
+    /// Whether an import has replaced the object. Its live instance must then end without saving.
+    pub is_replaced: bool,
+}
+
 /// How far an operation that changes a row has come.
 pub(super) struct Progress {
-    /// Whether it deletes the object. Otherwise it clears the alarm.
-    deletes: bool,
+    action: Action,
     is_begun: AtomicBool,
-    /// Its result: whether the row or the alarm existed.
+    /// Its result: whether the row or the alarm existed, or whether the import is stored.
     ended: OnceLock<Result<bool, Error>>,
 }
 
@@ -47,8 +62,8 @@ impl Owner {
     ) -> Result<Answer, Error> {
         let done = match operation {
             Operation::Migrate => return self.migrate(lease, object, deadline).await.map(Answer::Operated),
-            Operation::Delete => self.in_turn(&lease, &object, true, deadline).await,
-            Operation::DropAlarm => self.in_turn(&lease, &object, false, deadline).await,
+            Operation::Delete => self.in_turn(&lease, &object, Action::Delete, deadline).await,
+            Operation::DropAlarm => self.in_turn(&lease, &object, Action::DropAlarm, deadline).await,
             Operation::RestartTasks => self.watches.restart(&lease, &object, deadline).await,
             Operation::DropMessage(id) => match self.drop_message(&lease, &object, id).await {
                 Ok(false) => self.drop_kept(&lease, &object, id, deadline).await,
@@ -72,6 +87,16 @@ impl Owner {
             Err(error) => tracing::debug!(kind, key, ?operation, %error, "an operator's command is refused"),
         }
         done.map(Answer::Operated)
+    }
+
+    pub(super) async fn import(
+        &self,
+        lease: Lease,
+        object: ObjectId,
+        import: Import,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        self.in_turn(&lease, &object, Action::Import(import), deadline).await.map(Answer::Operated)
     }
 
     /// If `messages` is set, ends the pauses of the failing messages of `routine`. Otherwise it ends the pause of the
@@ -111,10 +136,16 @@ impl Owner {
         ended.ok_or_else(super::crashed)?
     }
 
-    /// Waits for the object's turn. Then it deletes the object if `deletes` is set, and otherwise clears its alarm.
-    /// Returns whether the row or the alarm existed.
-    async fn in_turn(&self, lease: &Lease, object: &ObjectId, deletes: bool, deadline: Instant) -> Result<bool, Error> {
-        let progress = Arc::new(Progress { deletes, is_begun: false.into(), ended: OnceLock::new() });
+    /// Waits for the object's turn, in which `action` is carried out. Returns the action's result.
+    async fn in_turn(
+        &self,
+        lease: &Lease,
+        object: &ObjectId,
+        action: Action,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let deletes = matches!(action, Action::Delete);
+        let progress = Arc::new(Progress { action, is_begun: false.into(), ended: OnceLock::new() });
         let ticket = self.runs.open(object, Completion::Operation(Arc::clone(&progress)))?;
         let reported = ticket.operate(lease, object, deletes, deadline).await;
 
@@ -141,11 +172,25 @@ impl Owner {
         lease: &Lease,
         id: &ObjectId,
         deadline: Instant,
-    ) -> Result<Row, Error> {
+    ) -> Result<Operated, Error> {
         let progress = self.runs.begin_operation(id, number)?;
-        let changed = self.change_row(calls, progress.deletes, lease, id, deadline).await;
-        progress.ended.get_or_init(|| changed.clone().map(|(was_there, _)| was_there));
-        changed.map(|(_, row)| row)
+        let Action::Import(import) = &progress.action else {
+            let changed = self.change_row(calls, matches!(progress.action, Action::Delete), lease, id, deadline).await;
+            progress.ended.get_or_init(|| changed.clone().map(|(was_there, _)| was_there));
+            return changed.map(|(_, row)| Operated { row, is_replaced: false });
+        };
+
+        let row = self.storage.load(lease, id, deadline).await;
+        let row = row.inspect_err(|error| drop(progress.ended.set(Err(error.clone()))))?;
+        let replaced = self.replace(calls, lease, (id, &row), import, deadline).await;
+        progress.ended.get_or_init(|| replaced.clone().map(|new| new.is_some()));
+
+        match replaced {
+            Ok(Some(row)) => Ok(Operated { row, is_replaced: true }),
+            Err(error @ (Error::OutcomeUnknown(_) | Error::VersionConflict(_))) => Err(error),
+            // Only the operator hears of a refusal. An error would end the live instance, with its unsaved changes.
+            Ok(None) | Err(_) => Ok(Operated { row, is_replaced: false }),
+        }
     }
 
     /// Deletes the object if `deletes` is set, and otherwise clears its alarm. Returns whether the row or the alarm

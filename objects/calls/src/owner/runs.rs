@@ -461,10 +461,10 @@ impl Runs {
     }
 
     /// Keeps a timer of an object to itself from beginning once `commit` has cancelled or replaced it, or has deleted
-    /// the object (M10). After a deletion, it does the same for the messages that would create the object again.
+    /// or replaced the object (M10). After that, it does the same for the messages that would create the object again.
     pub fn withdraw_outdated(&self, commit: &Commit) {
         let State { runner, open, deliveries, .. } = &mut *lock(&self.0);
-        let deletes = commit.change == Change::Delete;
+        let deletes = commit.change.ends_life();
         let ended = || commit.effects.iter().flat_map(|it| it.ended_timers());
 
         for (number, delivery) in deliveries.get_mut(&commit.id).into_iter().flatten() {

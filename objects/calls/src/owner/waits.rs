@@ -3,7 +3,7 @@
 //! Every commit of an object passes through its owner. So a long poll is listed here under its object, and reads the
 //! database again only after a commit that may concern it.
 
-use leasehold_objects_storage::{Change, Commit, Error, ObjectId, lock};
+use leasehold_objects_storage::{Commit, Error, ObjectId, lock};
 use leasehold_persistence::objects::messages::MessageId;
 use leasehold_persistence::objects::outputs;
 use leasehold_shards::Lease;
@@ -59,7 +59,7 @@ impl Waits {
         let changed = || effects.iter().flat_map(|it| &it.entries).map(|it| &it.of);
         let may_cancel = || effects.iter().any(|it| it.ended_timers().next().is_some());
         self.wake_if(id, |subject| match subject {
-            _ if *change == Change::Delete => true,
+            _ if change.ends_life() => true,
             Subject::State => change.state().is_some(),
             Subject::Log(log) => changed().any(|it| it.is_log && it.name == *log),
             Subject::Output(task) => may_cancel() || changed().any(|it| *it == outputs::items(*task)),

@@ -11,7 +11,7 @@ use crate::tasks::{crashed, given_back};
 use crate::wire::{AttemptId, Remainder};
 use futures::FutureExt;
 use futures::future::try_join_all;
-use leasehold_objects_storage::{AnyShards, Change, Commit, Error, ObjectId, Storage, lock};
+use leasehold_objects_storage::{AnyShards, Commit, Error, ObjectId, Storage, lock};
 use leasehold_persistence::objects::messages::{Message, MessageId};
 use leasehold_persistence::objects::outputs::Offset;
 use leasehold_persistence::objects::tasks::{TaskRecord, TaskSwap};
@@ -267,7 +267,7 @@ impl Watches {
     /// its outcome is unknown.
     pub(super) fn note_commit(&self, Commit { id, change, effects, .. }: &Commit) {
         let names = || effects.iter().flat_map(|it| it.ended_timers());
-        if *change == Change::Delete {
+        if change.ends_life() {
             self.reread(id, |_| true);
         } else if names().next().is_some() {
             self.reread(id, |current| names().any(|name| Some(name) == current.name.as_ref()));

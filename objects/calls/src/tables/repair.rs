@@ -119,6 +119,28 @@ impl Owner {
         Ok(self.derive(table, &[(id.key.clone(), state)], deadline).await?.remove(0))
     }
 
+    /// The changes that give each derived table of the object `id` the rows of `state`. `None` if it has no such table.
+    pub(crate) async fn derived_rows(
+        &self,
+        id: &ObjectId,
+        state: &Encoded,
+        deadline: Instant,
+    ) -> Result<Option<TableChanges>, Error> {
+        let Some(tables) = self.tables.of(&id.kind)? else { return Ok(None) };
+        let mut step = Vec::new();
+        let mut total_bytes = 0;
+        for table in tables.derived() {
+            let (rows, bytes) = self.derive_one(table, id, Some(state.clone()), deadline).await??;
+            step.push(rows);
+            total_bytes += bytes;
+        }
+
+        if step.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(TableChanges { steps: vec![step], bytes: total_bytes, is_shared: false }))
+    }
+
     /// Stores the rows of `objects`. The result of each says why its rows are refused, if they are.
     pub(super) async fn fill_objects(
         &self,

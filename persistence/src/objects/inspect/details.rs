@@ -233,7 +233,7 @@ impl Inspector {
     async fn row(&self, object: &[&str], chars: u32) -> Result<Option<StoredRow>, Error> {
         let fields = format!(
             "{}, 'json', {}, 'hex', {}, 'alarm_failures', alarm_failures, 'alarm_retry_at', {}",
-            self.summary_fields(),
+            self.summary_fields().await?,
             (self.dialect.start)("state", chars),
             (self.dialect.hex)(&format!("substr(bytes, 1, {chars})")),
             (self.dialect.millis)("alarm_retry_at")

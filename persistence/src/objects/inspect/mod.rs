@@ -7,6 +7,7 @@ mod details;
 mod kept;
 mod outputs;
 mod tasks;
+mod whole;
 mod work;
 
 pub use details::{Collection, Details, EntryStart, Extent, MAX_COLLECTIONS, MAX_STATE_CHARS, Sent, Size, StoredRow};
@@ -63,15 +64,51 @@ pub(super) trait Source: Send + Sync {
 
     /// The rows of a statement with one column of text.
     async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error>;
+
+    /// A source whose statements all see the database at one moment, until it is [ended](Self::end) or dropped.
+    async fn snapshot(&self) -> Result<Box<dyn Source>, Error> {
+        Err(Error::Invalid("it is a snapshot already".to_owned()))
+    }
+
+    /// Ends a snapshot, so that its session can be used again.
+    async fn end(&self) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// A span of time, in Unix milliseconds. The default is open at both ends.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Period {
+    /// Its start, which it includes.
+    pub since: Option<i64>,
+    /// Its end, which it excludes.
+    pub before: Option<i64>,
+}
+
+impl Period {
+    /// Whether it has no bound.
+    #[must_use]
+    pub const fn is_open(self) -> bool {
+        self.since.is_none() && self.before.is_none()
+    }
+
+    /// Whether it contains `time`. Only a period without a bound contains an unknown time.
+    #[must_use]
+    pub fn contains(self, time: Option<i64>) -> bool {
+        let Some(time) = time else { return self.is_open() };
+        self.since.is_none_or(|since| since <= time) && self.before.is_none_or(|before| time < before)
+    }
 }
 
 /// Which kinds or keys to list. They are ordered by their bytes.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Selection<'a> {
     /// What they begin with.
     pub prefix: &'a str,
     /// The last one of the page before. Empty at first.
     pub after: &'a str,
+    /// When the objects last changed. It does not apply to kinds.
+    pub changed: Period,
     /// The most that are listed.
     pub limit: u32,
 }
@@ -98,6 +135,8 @@ pub struct Summary {
     pub bytes: u64,
     /// When its alarm is due.
     pub alarm: Option<i64>,
+    /// When its version last rose. `None` if 0.1 has written it.
+    pub changed: Option<i64>,
 }
 
 /// An object with its state.
@@ -128,8 +167,12 @@ impl Inspector {
     /// # Errors
     /// In all methods, [`Error::Invalid`] says that waiting does not help. No error quotes a password.
     pub async fn open(url: &str, timeout: Duration) -> Result<Self, Error> {
-        let source = Self::connect(url, timeout).await?;
-        Ok(Self { dialect: source.dialect(), source: source.into(), max_counted: MAX_COUNTED })
+        Self::connect(url, timeout, false).await
+    }
+
+    /// As [`Self::open`], for a copy of a database, which may be read-only.
+    pub async fn open_copy(url: &str, timeout: Duration) -> Result<Self, Error> {
+        Self::connect(url, timeout, true).await
     }
 
     /// Makes each count stop at `max` instead of [`MAX_COUNTED`].
@@ -137,15 +180,20 @@ impl Inspector {
         self.max_counted = max;
     }
 
-    async fn connect(url: &str, timeout: Duration) -> Result<Box<dyn Source>, Error> {
-        // Only PostgreSQL uses the timeout, and a build may lack that backend.
-        let _ = timeout;
+    async fn connect(url: &str, timeout: Duration, is_copy: bool) -> Result<Self, Error> {
+        // Only PostgreSQL uses these, and a build may lack that backend.
+        let _ = (timeout, is_copy);
         match Location::of(url)? {
             #[cfg(feature = "postgres")]
-            Location::Postgres => Ok(Box::new(super::postgres::inspect::Reader::open(url, timeout).await?)),
+            Location::Postgres => super::postgres::inspect::Reader::open(url, timeout, is_copy).await.map(Self::new),
             #[cfg(feature = "sqlite")]
-            Location::Sqlite(path) => Ok(Box::new(super::sqlite::inspect::Reader::open(&path).await?)),
+            Location::Sqlite(path) => super::sqlite::inspect::Reader::open(&path).await.map(Self::new),
         }
+    }
+
+    #[cfg(any(feature = "sqlite", feature = "postgres"))]
+    fn new(source: impl Source + 'static) -> Self {
+        Self { dialect: source.dialect(), source: Arc::new(source), max_counted: MAX_COUNTED }
     }
 
     /// The first namespaces, in order.
@@ -192,7 +240,7 @@ impl Inspector {
 
     /// The objects of `kind`.
     pub async fn keys(&self, namespace: &str, kind: &str, selection: Selection<'_>) -> Result<Vec<Summary>, Error> {
-        self.objects(&self.summary_fields(), namespace, kind, selection).await
+        self.objects(&self.summary_fields().await?, namespace, kind, selection).await
     }
 
     /// The keys of the objects of `kind`. Unlike [`Self::keys`], this reads no state.
@@ -227,16 +275,36 @@ impl Inspector {
     ) -> Result<Vec<T>, Error> {
         let (range, bounds) = selection.sql("key", 3);
         let parameters = Vec::from_iter([namespace, kind].into_iter().chain(bounds.iter().map(String::as_str)));
-        let from = format!("FROM objects WHERE namespace = $1 AND kind = $2 AND {range}");
+        let changed = self.changed_in(selection.changed).await?;
+        let from = format!("FROM objects WHERE namespace = $1 AND kind = $2 {changed} AND {range}");
         self.rows(fields, &from, &parameters).await
     }
 
-    fn summary_fields(&self) -> String {
-        format!(
+    /// The conditions for the objects that last changed in `period`, each after an `AND`. No index serves them, because
+    /// every commit would pay for it.
+    async fn changed_in(&self, period: Period) -> Result<String, Error> {
+        let mut conditions = String::new();
+        for (comparison, bound) in [(">=", period.since), ("<", period.before)] {
+            if let Some(bound) = bound {
+                conditions += &format!(" AND {} {comparison} {bound}", self.change_time().await?);
+            }
+        }
+        Ok(conditions)
+    }
+
+    /// The expression for the time of an object's last change, in Unix milliseconds. A table of 0.1 has no such column.
+    async fn change_time(&self) -> Result<String, Error> {
+        let is_there = self.holds(self.dialect.has_column, &["objects", "changed_at"]).await?;
+        Ok(if is_there { (self.dialect.millis)("changed_at") } else { "CAST(NULL AS BIGINT)".to_owned() })
+    }
+
+    async fn summary_fields(&self) -> Result<String, Error> {
+        Ok(format!(
             "'key', key, 'shard', shard, 'version', version, \
-             'bytes', coalesce(octet_length(CAST(state AS TEXT)), octet_length(bytes)), 'alarm', {}",
-            (self.dialect.millis)("alarm_at")
-        )
+             'bytes', coalesce(octet_length(CAST(state AS TEXT)), octet_length(bytes)), 'alarm', {}, 'changed', {}",
+            (self.dialect.millis)("alarm_at"),
+            self.change_time().await?
+        ))
     }
 
     async fn has_table(&self, name: &str) -> Result<bool, Error> {

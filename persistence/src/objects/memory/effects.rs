@@ -8,7 +8,7 @@ use crate::objects::inbox::Received;
 use crate::objects::messages::MessageRead;
 use crate::objects::outputs::{self, OutputStatus, OutputStore};
 use crate::objects::tasks::{Swapped, TaskRead, TaskSwap};
-use crate::objects::{Change, Commit, Error, ObjectId, Written};
+use crate::objects::{Commit, Error, ObjectId, Written};
 use async_trait::async_trait;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl Tables {
     }
 
     pub fn apply(&mut self, shard: u32, Commit { id, change, effects, .. }: &Commit) {
-        if *change == Change::Delete {
+        if change.ends_life() {
             self.lives.remove(id);
             self.messages.cancel_timers(id);
         }

@@ -3,20 +3,25 @@
 use super::{Layout, SCHEMA, TIMEOUTS};
 use crate::objects::Error;
 use crate::objects::inspect::{Dialect, MAX_SESSIONS, Source};
+use crate::postgres::pool::Lent;
 use crate::postgres::{Pool, Purpose, Server, Setup, Timeouts};
 use async_trait::async_trait;
-use sqlx::{AssertSqlSafe, Row, query};
+use sqlx::postgres::{PgArguments, PgRow};
+use sqlx::query::Query;
+use sqlx::{AssertSqlSafe, Postgres, Row, query, raw_sql};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 
+#[derive(Clone)]
 pub(in crate::objects) struct Reader {
     sessions: Pool,
     partitions: u32,
 }
 
 impl Reader {
-    /// Connects to `url`. Each statement may take up to `timeout`.
-    pub async fn open(url: &str, timeout: Duration) -> Result<Self, Error> {
+    /// Connects to `url`. Each statement may take up to `timeout`. Only a copy may be read-only.
+    pub async fn open(url: &str, timeout: Duration, is_copy: bool) -> Result<Self, Error> {
         let timeouts = Timeouts { statement: timeout, silence: timeout.max(TIMEOUTS.silence), ..TIMEOUTS };
         let setup =
             Setup { application: "leasehold-operator".into(), schema: &SCHEMA, timeouts, always_replicate: false };
@@ -25,7 +30,11 @@ impl Reader {
 
         // With partitions, each statement is planned with its values. Citus needs them to plan across nodes.
         let partitions = Layout::usable(&server, &mut first.connection).await?.partitions;
-        let purpose = if partitions > 0 { Purpose::Reads } else { Purpose::Lookups };
+        let purpose = match (is_copy, partitions) {
+            (true, _) => Purpose::Inspection,
+            (false, 0) => Purpose::Lookups,
+            (false, _) => Purpose::Reads,
+        };
         let sessions = Pool::open(&server, MAX_SESSIONS, purpose, first).await?;
         Ok(Self { sessions, partitions })
     }
@@ -63,8 +72,60 @@ impl Source for Reader {
     }
 
     async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error> {
-        let statement = parameters.iter().fold(query(AssertSqlSafe(sql)), |statement, it| statement.bind(*it));
-        let rows = self.sessions.read(statement).await?;
-        rows.iter().map(|row| row.try_get(0).map_err(|error| Error::Invalid(error.to_string()))).collect()
+        texts(&self.sessions.read(bound(sql, parameters)).await?)
+    }
+
+    async fn snapshot(&self) -> Result<Box<dyn Source>, Error> {
+        // The reader of an export may be slow. Citus has a snapshot for each of its connections to a node, so it must use
+        // only one.
+        const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; \
+            SET LOCAL idle_in_transaction_session_timeout = '10min'; SET LOCAL citus.max_adaptive_executor_pool_size = 1";
+
+        let mut lent = self.sessions.lend().await?;
+        let server = &self.sessions.server;
+        let begun = server.bounded(raw_sql(BEGIN).execute(lent.connection())).await;
+        begun.map_err(|failed| server.unwritten(&server.place, &failed))?;
+        Ok(Box::new(Snapshot { reader: self.clone(), lent: Some(lent).into() }))
+    }
+}
+
+fn bound<'a>(sql: String, parameters: &[&'a str]) -> Query<'a, Postgres, PgArguments> {
+    parameters.iter().fold(query(AssertSqlSafe(sql)), |statement, it| statement.bind(*it))
+}
+
+fn texts(rows: &[PgRow]) -> Result<Vec<String>, Error> {
+    rows.iter().map(|row| row.try_get(0).map_err(|error| Error::Invalid(error.to_string()))).collect()
+}
+
+/// A session with an open transaction. Unless that is ended, the session is closed.
+struct Snapshot {
+    reader: Reader,
+    lent: Mutex<Option<Lent>>,
+}
+
+#[async_trait]
+impl Source for Snapshot {
+    fn dialect(&self) -> Dialect {
+        self.reader.dialect()
+    }
+
+    fn partitions(&self) -> u32 {
+        self.reader.partitions
+    }
+
+    async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error> {
+        let server = &self.reader.sessions.server;
+        let mut lent = self.lent.lock().await;
+        let lent = lent.as_mut().ok_or_else(|| Error::Invalid("the snapshot has ended".to_owned()))?;
+        let rows = server.bounded(bound(sql, parameters).fetch_all(lent.connection())).await;
+        texts(&rows.map_err(|failed| server.unwritten(&server.place, &failed))?)
+    }
+
+    async fn end(&self) -> Result<(), Error> {
+        self.select("ROLLBACK".to_owned(), &[]).await?;
+        if let Some(lent) = self.lent.lock().await.take() {
+            self.reader.sessions.put_back(lent);
+        }
+        Ok(())
     }
 }

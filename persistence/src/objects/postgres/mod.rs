@@ -8,6 +8,7 @@
 //! and the count of writes in the low 40 bits. A statement confirms a fence by comparing the epoch, the writer and the
 //! generation, and by checking that the record has counted at least as many writes.
 
+mod change_times;
 mod citus;
 mod database_mark;
 pub(super) mod ddl;
@@ -26,6 +27,7 @@ mod messages;
 mod operations;
 mod outputs;
 mod partitions;
+mod stages;
 mod tables;
 mod tasks;
 mod template;
@@ -98,7 +100,8 @@ static READ: LazyLock<[String; 2]> = LazyLock::new(|| {
 #[must_use]
 pub fn script() -> String {
     let groups = [marks::TABLES, effects::TABLES, marks::BREAKERS, database_mark::TABLES, tables::CLAIMS];
-    format!("{}\n\n{}", groups.map(|group| group.script()).join("\n\n"), effects::TABLES.add_columns.join("\n\n"))
+    let columns = [effects::TABLES.add_columns, &[change_times::ADD_COLUMN]].concat();
+    format!("{}\n\n{}", groups.map(|group| group.script()).join("\n\n"), columns.join("\n\n"))
 }
 
 type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
@@ -122,6 +125,8 @@ pub(super) struct PostgresObjectStore {
     is_on_citus: bool,
     /// Whether the last statement on the records of tasks has worked.
     has_task_column: AtomicBool,
+    /// Whether commits set the column `changed_at`. The stores of the partitions share this.
+    has_change_times: Arc<AtomicBool>,
     /// For each shard, the server on which it was last acquired. A server is identified by its start time.
     acquired_on: Mutex<HashMap<u32, i64>>,
     charset: Charset,
@@ -171,6 +176,7 @@ impl PostgresObjectStore {
             None
         };
 
+        let has_change_times = Arc::<AtomicBool>::default();
         let partition = |number| {
             let pools = if shares_pools {
                 pools.clone()
@@ -181,13 +187,21 @@ impl PostgresObjectStore {
             Arc::new(Self {
                 route: Some(Route::new(number, is_on_citus)),
                 is_on_citus,
+                has_change_times: Arc::clone(&has_change_times),
                 ..Self::new(pools, charset, true)
             })
         };
         let workers = citus::Workers { coordinator: readers.clone(), partitions: (0..count).map(partition).collect() };
         let partitions = workers.partitions.iter().map(|it| Arc::clone(it) as _).collect();
         let _workers = if is_on_citus { Some(workers.start(url).await?) } else { None };
-        Ok(Self { partitions, is_on_citus, _promotions, _workers, ..Self::new(pools, charset, count > 0) })
+        Ok(Self {
+            partitions,
+            is_on_citus,
+            has_change_times,
+            _promotions,
+            _workers,
+            ..Self::new(pools, charset, count > 0)
+        })
     }
 
     fn new([writers, readers]: [Pool; 2], charset: Charset, has_all_tables: bool) -> Self {
@@ -206,6 +220,7 @@ impl PostgresObjectStore {
             table_lock_waits: LockWaits::default(),
             is_on_citus: false,
             has_task_column: false.into(),
+            has_change_times: Arc::default(),
             unsettled: Unsettled::new(),
             acquired_on: Mutex::default(),
             charset,
@@ -426,6 +441,10 @@ impl ObjectStore for PostgresObjectStore {
         let lent = self.readers.lend().await?;
         self.readers.put_back(lent);
         Ok(())
+    }
+
+    async fn record_change_times(&self) -> Result<(), Error> {
+        self.add_change_times().await
     }
 
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error> {

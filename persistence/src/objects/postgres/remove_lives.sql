@@ -16,5 +16,15 @@ WITH chosen AS MATERIALIZED (
         SELECT life FROM chosen c WHERE (SELECT true FROM stored_entries WHERE life = c.life LIMIT 1) IS NULL
             AND (SELECT true FROM messages WHERE life = c.life ORDER BY name LIMIT 1) IS NULL
     )) RETURNING 1
+), unmarked AS (
+    -- The markers of staged imports that have expired (see whole.rs).
+    DELETE FROM stored_entries WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM stored_entries WHERE life = 0 AND name = ''
+            AND place < lpad((extract(epoch FROM now()) * 1000)::bigint::text, 15, '0')
+        ORDER BY place LIMIT $1 FOR UPDATE SKIP LOCKED
+    )) RETURNING receipt
+), abandoned AS (
+    INSERT INTO ended_lives (life) SELECT receipt FROM unmarked u
+    WHERE (SELECT true FROM lives WHERE life = u.receipt) IS NULL ON CONFLICT DO NOTHING
 )
-SELECT EXISTS (TABLE entries) OR EXISTS (TABLE timers) OR EXISTS (TABLE forgotten)
+SELECT EXISTS (TABLE unmarked) OR EXISTS (TABLE entries) OR EXISTS (TABLE timers) OR EXISTS (TABLE forgotten)

@@ -19,33 +19,51 @@ use crate::postgres::charset::Charset;
 use crate::postgres::error::{LOCK_NOT_AVAILABLE, UNIQUE_VIOLATION, code};
 use std::borrow::Cow;
 use std::sync::OnceLock;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
+
+const UNDEFINED_COLUMN: &str = "42703";
 
 const TEMPLATE: &str =
     concat!(include_str!("write_checks.sql"), include_str!("write_effects.sql"), include_str!("write_rows.sql"));
 /// The names of the template's optional parts, as they appear after `-- #if`. Keep them few, because each session keeps
 /// a plan for each combination.
-const PARTS: [&str; 10] =
-    ["creates", "uncommon", "effects", "lives", "sends", "removals", "tasks", "inbox", "memos", "partition"];
+const PARTS: [&str; 12] = [
+    "creates",
+    "uncommon",
+    "effects",
+    "lives",
+    "sends",
+    "removals",
+    "tasks",
+    "inbox",
+    "memos",
+    "replaces",
+    "partition",
+    "times",
+];
 
 /// For each of [`PARTS`], whether a batch needs it.
-fn needs(commits: &[&Commit], is_partition: bool) -> [bool; PARTS.len()] {
+fn needs(commits: &[&Commit], store: &PostgresObjectStore) -> [bool; PARTS.len()] {
     let any = |is: fn(&Commit) -> bool| commits.iter().copied().any(is);
     let any_effects = |has: fn(&Effects) -> bool| commits.iter().filter_map(|it| it.effects.as_deref()).any(has);
     let deletes = any(|it| it.change == Change::Delete);
+    let replaces = any(|it| new_version(&it.change).is_some());
     let ends_timers = any_effects(|it| it.ended_timers().next().is_some());
 
     let creates = any(|it| it.version == 0 && it.change != Change::Output);
     let uncommon = deletes || any(|it| it.result.is_some() || matches!(it.change, Change::Postpone { .. }));
     let effects = any(|it| it.effects.is_some());
-    let lives = deletes || ends_timers || any_effects(Effects::needs_life);
+    let lives = deletes || replaces || ends_timers || any_effects(Effects::needs_life);
     let sends = any_effects(|it| !it.sends.is_empty());
     let removals = ends_timers || any_effects(|it| !it.consumes.is_empty());
     let tasks = any(Commit::has_tasks);
     let inbox = any_effects(|it| !it.receives.is_empty());
     let memos = any(|it| !it.memos.is_empty());
-    [creates, uncommon, effects, lives, sends, removals, tasks, inbox, memos, is_partition]
+    let partition = store.route.is_some();
+    let times = store.has_change_times.load(Ordering::Acquire);
+    [creates, uncommon, effects, lives, sends, removals, tasks, inbox, memos, replaces, partition, times]
 }
 
 /// The statement with the parts that a batch needs. Each combination is built once.
@@ -61,16 +79,22 @@ const fn action(change: &Change) -> &'static str {
     match change {
         Change::Keep => "keep",
         Change::Output => "output",
-        Change::Save { .. } => "save",
+        Change::Save { .. } | Change::Replace { .. } => "save",
         Change::Delete => "delete",
         Change::Postpone { .. } => "postpone",
     }
+}
+
+/// The version that `change` gives the row, if it replaces the object.
+const fn new_version(change: &Change) -> Option<i64> {
+    if let Change::Replace { version, .. } = *change { Some(version.cast_signed()) } else { None }
 }
 
 /// The time to which `change` sets the alarm, or until which it postpones the alarm.
 const fn alarm_time(change: &Change) -> Option<i64> {
     match *change {
         Change::Save { alarm, .. } => alarm.flatten(),
+        Change::Replace { alarm, .. } => alarm,
         Change::Postpone { until, .. } => Some(until),
         Change::Keep | Change::Output | Change::Delete => None,
     }
@@ -141,7 +165,7 @@ impl<'a> BatchStatement<'a> {
         let is_partition = self.store.route.is_some();
         let charset = self.store.charset;
 
-        let binder = variant(needs(&commits, is_partition))
+        let binder = variant(needs(&commits, self.store))
             .binder(is_partition)
             .bind(self.namespace) // $1
             .bind(each(&fences, |it| it.shard.cast_signed())) // $2
@@ -164,7 +188,8 @@ impl<'a> BatchStatement<'a> {
         let binder = self.pairs.bind(binder); // $45 to $49
         let binder = effects::bind_tasks_and_inbox(binder, &commits); // $50 to $56
         let binder = binder.bind(&*self.lock_wait_ms); // $57
-        memos::bind(binder, &commits, charset).statement // $58 to $63
+        let binder = memos::bind(binder, &commits, charset); // $58 to $63
+        binder.bind(each(&changes, new_version)).statement // $64
     }
 
     /// Decodes the end of the statement, which `began` at that time.
@@ -181,7 +206,13 @@ impl<'a> BatchStatement<'a> {
                 self.store.lock_waits.note_timeout(self.lock_wait);
                 Ok(BatchAnswer { written: vec![Written::BatchLocked; self.writes.len()], oldest: None })
             }
-            Err(failed) => Err(failed),
+            Err(failed) => {
+                // The restore of an old dump may have removed the column `changed_at`.
+                if code(&failed) == Some(UNDEFINED_COLUMN) {
+                    self.store.has_change_times.store(false, Ordering::Release);
+                }
+                Err(failed)
+            }
         }
     }
 

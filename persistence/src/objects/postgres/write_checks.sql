@@ -29,6 +29,7 @@
 -- $58 to $63 are arrays with one element for each changed memo:
 --   $58 the number of its commit; $59 its sort; $60 its id; $61 whether it must exist;
 --   $62 its value, or NULL for the present time; $63 how long it is kept in ms, or NULL to remove it
+-- $64 has one element for each commit: the row's new version if its 'save' replaces the object, and otherwise NULL.
 --
 -- `given` has one row for each commit. `n` is the commit's number in the batch, from 1.
 WITH given AS (

@@ -38,7 +38,14 @@
 -- #if lives
 ), living AS MATERIALIZED (
     -- The life of each commit's object. Without one, `place` is NULL, and the commit's receipt names the life to begin.
-    SELECT c.n, l.place, coalesce(l.life, c.receipt) AS life
+    -- It also names the new life of an object that is replaced, whose old life is `ending`.
+    SELECT c.n, l.place,
+-- #if replaces
+        CASE WHEN ($64::bigint[])[c.n] IS NULL THEN coalesce(l.life, c.receipt) ELSE c.receipt END AS life,
+        CASE WHEN ($64::bigint[])[c.n] IS NOT NULL THEN l.life END AS ending
+-- #else
+        coalesce(l.life, c.receipt) AS life, NULL::bigint AS ending
+-- #end
     FROM unnest($6::text[], $7::text[], $18::bigint[]) WITH ORDINALITY AS c (kind, key, receipt, n) LEFT JOIN LATERAL (
         SELECT ctid AS place, life FROM lives
         WHERE (c.receipt <> 0 OR ($9::text[])[c.n] = 'delete') AND namespace = $1 AND kind = c.kind AND key = c.key LIMIT 1
@@ -128,8 +135,8 @@
     UNION ALL SELECT n, why FROM removals WHERE why IS NOT NULL
 -- #end
 -- #if lives
-    -- Deleting an object needs the lock on its life. If the trigger waited for that, two batches could deadlock.
-    UNION ALL SELECT n, 'locked' FROM living l WHERE ($9::text[])[n] = 'delete'
+    -- Ending a life needs its lock. If the trigger waited for that, two batches could deadlock.
+    UNION ALL SELECT n, 'locked' FROM living l WHERE (($9::text[])[n] = 'delete' OR ending IS NOT NULL)
         AND l.place IS DISTINCT FROM (SELECT ctid FROM lives WHERE ctid = l.place FOR UPDATE SKIP LOCKED)
 -- #end
 -- #if sends
@@ -154,7 +161,15 @@
 ), numbered AS (
     -- Updates the last numbers of the logs in lives that exist already.
     UPDATE lives o SET logs = o.logs || ($20::text[])[n]::jsonb FROM outcome_of, living l
-    WHERE applied[n] AND ($20::text[])[n] IS NOT NULL AND o.ctid = l.place
+    WHERE applied[n] AND ($20::text[])[n] IS NOT NULL AND ending IS NULL AND o.ctid = l.place
+-- #if replaces
+), renewed AS (
+    -- Gives each replaced object its new life, and lists the old one, so that its entries and timers are removed later.
+    UPDATE lives o SET life = l.life, logs = coalesce(($20::text[])[n], '{}')::jsonb FROM outcome_of, living l
+    WHERE applied[n] AND ending IS NOT NULL AND o.ctid = l.place RETURNING ending
+), replaced AS (
+    INSERT INTO ended_lives (life) SELECT ending FROM renewed
+-- #end
 ), changes AS MATERIALIZED (
     -- The changed entries. Here `place` is an entry's number or key, and not a ctid.
     SELECT lives[n] AS life, ($18::bigint[])[n] AS receipt, name, place, value

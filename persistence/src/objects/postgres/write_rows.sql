@@ -8,15 +8,34 @@
 -- #if creates
 ), created AS (
     -- Inserts the rows of new objects.
-    INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at)
-    SELECT $1, kind, key, shard, 1, state::json, bytes, at FROM judged
-    WHERE outcome = 'applied' AND action = 'save' AND place IS NULL
+    INSERT INTO objects (namespace, kind, key, shard, state, bytes, alarm_at,
+-- #if times
+        changed_at,
+-- #end
+        version)
+    SELECT $1, kind, key, shard, state::json, bytes, at,
+-- #if times
+        now(),
+-- #end
+-- #if replaces
+        coalesce(($64::bigint[])[n], 1)
+-- #else
+        1
+-- #end
+    FROM judged WHERE outcome = 'applied' AND action = 'save' AND place IS NULL
 -- #end
 ), saved AS (
     -- Updates the rows of existing objects. Without a new state, the old one stays. Setting or clearing the alarm
     -- forgets its failures and its pause.
     UPDATE objects o SET
+-- #if replaces
+        version = coalesce(($64::bigint[])[j.n], o.version + 1),
+-- #else
         version = o.version + 1,
+-- #end
+-- #if times
+        changed_at = now(),
+-- #end
         shard = j.shard,
         state = CASE WHEN j.bytes IS NULL THEN coalesce(j.state::json, o.state) END,
         bytes = CASE WHEN j.state IS NULL THEN coalesce(j.bytes, o.bytes) END,

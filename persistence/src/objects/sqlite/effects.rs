@@ -3,7 +3,7 @@
 use super::{Group, SqliteObjectStore};
 use super::{entries, messages, tasks};
 use crate::objects::effects::EXPIRY_MARGIN_MS;
-use crate::objects::{Commit, Error, ObjectStore, SecretChange, Written, columns};
+use crate::objects::{Change, Commit, Error, ObjectStore, SecretChange, Written, columns};
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{query, query_as, query_scalar};
 use std::sync::atomic::Ordering;
@@ -50,12 +50,15 @@ pub(super) async fn apply(
     db: &mut SqliteConnection,
     namespace: &str,
     shard: u32,
-    Commit { id, effects, .. }: &Commit,
+    Commit { id, change, effects, .. }: &Commit,
 ) -> sqlx::Result<()> {
     // Takes the object, the outcome's id and text, and then its expiry as a time or as milliseconds from now.
     const OUTCOME: &str = "INSERT INTO outcomes VALUES (?, ?, ?, ?, ?, coalesce(?, unixepoch() * 1000 + ?))";
     let Some(effects) = effects else { return Ok(()) };
 
+    if matches!(change, Change::Replace { .. }) {
+        entries::end_life(db, namespace, id).await?;
+    }
     let life = entries::apply(db, namespace, id, effects).await?;
     messages::apply(db, namespace, shard, id, life, effects).await?;
     for outcome in effects.stored_outcomes() {

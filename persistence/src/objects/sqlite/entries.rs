@@ -1,6 +1,6 @@
 //! Entries in SQLite.
 
-use super::{SqliteObjectStore, recorded};
+use super::{SqliteObjectStore, recorded, stages};
 use crate::objects::effects::{Effects, Receipt};
 use crate::objects::entries::{Entry, EntryStore, Page, PageRead, Place};
 use crate::objects::{Error, ObjectId, columns};
@@ -16,6 +16,18 @@ pub(super) async fn life(
 ) -> sqlx::Result<Option<(Receipt, String)>> {
     let select = query_as("SELECT life, logs FROM lives WHERE (namespace, kind, key) = (?, ?, ?)");
     select.bind(namespace).bind(&*id.kind).bind(&*id.key).fetch_optional(db).await
+}
+
+/// Ends the life of an object that keeps its row. For one that loses it, a trigger does this.
+pub(super) async fn end_life(db: &mut SqliteConnection, namespace: &str, id: &ObjectId) -> sqlx::Result<()> {
+    const STEPS: [&str; 2] = [
+        "INSERT INTO ended_lives SELECT life FROM lives WHERE (namespace, kind, key) = (?, ?, ?)",
+        "DELETE FROM lives WHERE (namespace, kind, key) = (?, ?, ?)",
+    ];
+    for step in STEPS {
+        query(step).bind(namespace).bind(&*id.kind).bind(&*id.key).execute(&mut *db).await?;
+    }
+    Ok(())
 }
 
 /// Stores the entries of a commit. Returns the object's life, if it has one.
@@ -133,6 +145,7 @@ async fn remove_ended(db: &mut SqliteConnection, limit: u32) -> sqlx::Result<boo
          AND NOT EXISTS (SELECT 1 FROM stored_entries WHERE life = l.life) AND NOT EXISTS (SELECT 1 FROM messages WHERE life = l.life)",
     ];
 
+    stages::end_expired(db).await?;
     let mut removed = 0;
     for step in STEPS {
         removed += query(step).bind(limit).execute(&mut *db).await?.rows_affected();

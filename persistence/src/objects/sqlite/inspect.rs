@@ -4,8 +4,9 @@ use super::{APPLICATION_ID, BUSY_TIMEOUT, FORMAT, Session};
 use crate::objects::Error;
 use crate::objects::inspect::{Dialect, MAX_SESSIONS, Source};
 use async_trait::async_trait;
-use sqlx::sqlite::SqliteConnectOptions;
-use sqlx::{AssertSqlSafe, ConnectOptions, query_as, query_scalar};
+use sqlx::query::QueryScalar;
+use sqlx::sqlite::{SqliteArguments, SqliteConnectOptions, SqliteConnection};
+use sqlx::{AssertSqlSafe, ConnectOptions, Sqlite, query, query_as, query_scalar};
 use tokio::sync::Mutex;
 
 pub(in crate::objects) struct Reader([Session; MAX_SESSIONS]);
@@ -49,9 +50,40 @@ impl Source for Reader {
     }
 
     async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error> {
-        let statement = query_scalar(AssertSqlSafe(sql));
-        let statement = parameters.iter().fold(statement, |statement, it| statement.bind((*it).to_owned()));
+        let statement = bound(sql, parameters);
         let free = self.0.iter().find(|it| it.connection.try_lock().is_ok());
         free.unwrap_or(&self.0[0]).transaction((), |db, ()| Box::pin(statement.fetch_all(db))).await
+    }
+
+    async fn snapshot(&self) -> Result<Box<dyn Source>, Error> {
+        let mut connection = self.0[0].options.connect().await.map_err(unread)?;
+        query("BEGIN").execute(&mut connection).await.map_err(unread)?;
+        Ok(Box::new(Snapshot { dialect: self.dialect(), connection: connection.into() }))
+    }
+}
+
+fn bound(sql: String, parameters: &[&str]) -> QueryScalar<'static, Sqlite, String, SqliteArguments> {
+    let statement = query_scalar(AssertSqlSafe(sql));
+    parameters.iter().fold(statement, |statement, it| statement.bind((*it).to_owned()))
+}
+
+fn unread(error: sqlx::Error) -> Error {
+    Error::Unavailable(error.to_string())
+}
+
+/// A connection of its own, whose transaction ends when it is closed.
+struct Snapshot {
+    dialect: Dialect,
+    connection: Mutex<SqliteConnection>,
+}
+
+#[async_trait]
+impl Source for Snapshot {
+    fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
+    async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error> {
+        bound(sql, parameters).fetch_all(&mut *self.connection.lock().await).await.map_err(unread)
     }
 }

@@ -3,7 +3,7 @@
 //! Both are rows of the table `messages`. A message has a `number`, which orders it within its pair. A timer has its
 //! sender's `life` instead.
 
-use super::{SqliteObjectStore, store_time};
+use super::{Column, SqliteObjectStore, store_time};
 use crate::objects::effects::{Effects, Receipt};
 use crate::objects::evidence::Evidence;
 use crate::objects::messages::{
@@ -236,7 +236,12 @@ async fn envelopes(db: &mut SqliteConnection, reads: &[&EnvelopeRead]) -> sqlx::
 
 impl SqliteObjectStore {
     pub(super) async fn prepare_stored_at(&self) -> Result<(), Error> {
-        self.prepare_column(&self.stored_at_column, "stored_at", "INTEGER").await
+        self.prepare_effects().await?;
+        self.prepare_column(
+            &self.stored_at_column,
+            Column { table: "messages", name: "stored_at", sql_type: "INTEGER" },
+        )
+        .await
     }
 
     /// The rows of all `statements`, from one transaction.

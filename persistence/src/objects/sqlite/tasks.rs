@@ -1,7 +1,7 @@
 //! Tasks in SQLite. A task is a timer in the table `messages`, with its record in the column `task`.
 
-use super::SqliteObjectStore;
 use super::messages::{by_id, select_by_id};
+use super::{Column, SqliteObjectStore};
 use crate::objects::evidence::Evidence;
 use crate::objects::messages::MessageId;
 use crate::objects::tasks::{Swapped, Task, TaskChange, TaskRead, TaskStore, TaskSwap};
@@ -56,7 +56,8 @@ async fn swap(db: &mut SqliteConnection, namespace: &str, swaps: &[&TaskSwap]) -
 
 impl SqliteObjectStore {
     pub(super) async fn prepare_tasks(&self) -> Result<(), Error> {
-        self.prepare_column(&self.task_column, "task", "TEXT").await
+        self.prepare_effects().await?;
+        self.prepare_column(&self.task_column, Column { table: "messages", name: "task", sql_type: "TEXT" }).await
     }
 }
 

@@ -8,8 +8,10 @@ use crate::operator::list::{self, Listing};
 use crate::operator::namespace::{HttpsArgs, Namespace};
 use crate::operator::text::{count, line, quoted};
 use crate::operator::{kept, usage};
+use chrono::{DateTime, Local, NaiveDateTime};
+use leasehold_config::typed;
 use leasehold_objects_storage::{KeptMessage, limits, problems};
-use leasehold_persistence::objects::inspect::{Selection, Summary};
+use leasehold_persistence::objects::inspect::{Period, Selection, Summary};
 use serde_json::json;
 use std::collections::BTreeSet;
 
@@ -35,6 +37,8 @@ pub(in crate::cli::manager) struct ListArgs {
     /// Go on after this key, or kind
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
     after: Option<String>,
+    #[command(flatten)]
+    changed: PeriodArgs,
     /// The most that are listed
     #[arg(long, default_value = "100", value_parser = number(1_u32, 10_000))]
     limit: u32,
@@ -44,8 +48,47 @@ pub(in crate::cli::manager) struct ListArgs {
     namespace: NamespaceArgs,
 }
 
+/// Selects objects by the time of their last change.
+#[derive(Debug, clap::Args)]
+pub(super) struct PeriodArgs {
+    /// Only objects that last changed at this time or later, as in 2027-01-31T09:00:00Z. Without a zone it is local time
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    changed_since: Option<i64>,
+    /// Only objects that last changed before this time
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    changed_before: Option<i64>,
+}
+
+impl PeriodArgs {
+    pub fn check(self) -> Result<Period, Failure> {
+        if self.changed_since.zip(self.changed_before).is_some_and(|(since, before)| since >= before) {
+            return Err(Failure::new(Exit::Usage, "--changed-before: it must be later than --changed-since"));
+        }
+        Ok(Period { since: self.changed_since, before: self.changed_before })
+    }
+}
+
+/// Parses a time as RFC 3339 has it, or as `psql` or this command prints it. Returns Unix milliseconds.
+fn time(text: &str) -> Result<i64, String> {
+    let text = typed::trimmed(text).replacen('T', " ", 1);
+    if let Ok(time) = DateTime::parse_from_str(&text, "%F %T%.f%#z") {
+        return Ok(time.timestamp_millis());
+    }
+
+    let local = NaiveDateTime::parse_from_str(&text, "%F %T%.f");
+    let local =
+        local.map_err(|_| "expected a time such as 2027-01-31T09:00:00Z, or \"2027-01-31 10:00:00\" in local time")?;
+    let time = local.and_local_timezone(Local).single().ok_or("the clocks changed at this time; add its zone")?;
+    Ok(time.timestamp_millis())
+}
+
 pub(super) async fn run(args: ListArgs, options: &ConfigOptions) -> Result<(), Failure> {
-    let ListArgs { kind, live, kept, prefix, after, limit, https, namespace } = args;
+    let ListArgs { kind, live, kept, prefix, after, changed, limit, https, namespace } = args;
+    let changed = changed.check()?;
+    if !changed.is_open() && (kind.is_none() || live || kept) {
+        let why = "--changed-since and --changed-before select among the stored objects of one kind";
+        return Err(Failure::new(Exit::Usage, why));
+    }
     if let Some(kind) = &kind {
         limits::check_name("kind", kind).map_err(usage)?;
     }
@@ -53,7 +96,7 @@ pub(super) async fn run(args: ListArgs, options: &ConfigOptions) -> Result<(), F
     let namespace = namespace.open(options).await?;
     let prefix = prefix.unwrap_or_default();
     let after = after.unwrap_or_default();
-    let selection = Selection { prefix: &prefix, after: &after, limit };
+    let selection = Selection { prefix: &prefix, after: &after, changed, limit };
     let json = namespace.ask.json;
 
     if kept {
@@ -64,8 +107,9 @@ pub(super) async fn run(args: ListArgs, options: &ConfigOptions) -> Result<(), F
             return rooms(&namespace, https, &kind, selection).await;
         }
         let Listing { rows, has_more, report } = list::keys(&namespace, &kind, selection).await?;
-        let heads = ["key", "shard", "version", "bytes", "alarm"];
-        show(&report, json, || page(heads, rows.iter().map(cells), has_more, NONE_STORED))
+        let heads = ["key", "shard", "version", "bytes", "alarm", "changed"];
+        let if_empty = if changed.is_open() { NONE_STORED } else { "no object has last changed in that time" };
+        show(&report, json, || page(heads, rows.iter().map(cells), has_more, if_empty))
     } else {
         let Listing { rows, has_more, report } = list::kinds(&namespace, selection).await?;
         let rows = rows.iter().map(|it| [quoted(&it.kind), count(it.objects)]);
@@ -143,6 +187,7 @@ fn page<const N: usize>(
     shown.to_string() + if has_more { "\nthere are more; give the last of these to --after" } else { "" }
 }
 
-fn cells(Summary { key, shard, version, bytes, alarm }: &Summary) -> [String; 5] {
-    [quoted(key), shard.to_string(), version.to_string(), bytes.to_string(), alarm.map_or_else(|| "-".to_owned(), when)]
+fn cells(Summary { key, shard, version, bytes, alarm, changed }: &Summary) -> [String; 6] {
+    let time = |at: &Option<i64>| at.map_or_else(|| "-".to_owned(), when);
+    [quoted(key), shard.to_string(), version.to_string(), bytes.to_string(), time(alarm), time(changed)]
 }

@@ -11,6 +11,7 @@ mod rollout;
 mod secret;
 mod show;
 mod table;
+mod transfer;
 mod walk;
 
 use super::Ask;
@@ -91,6 +92,12 @@ pub(super) enum ObjectsCommand {
     Retry(retry::RetryArgs),
     /// Store what the kind's `migrate` makes of each object's state; exit code 1 if that fails for any
     Migrate(migrate::MigrateArgs),
+    /// Write whole objects as JSON lines, each as it was at one moment
+    Export(transfer::export::ExportArgs),
+    /// Store the objects in a file of JSON lines, through their owners; exit code 1 if any is skipped or refused
+    Import(transfer::import::ImportArgs),
+    /// Take objects back to what they are in a copy of the database. It first shows what would change, and asks
+    Restore(transfer::restore::RestoreArgs),
     /// Check one of your own tables against its objects, correct it, or wait until it is filled; exit code 1 if it differs
     Table(table::TableArgs),
     /// Let the cluster serve from a database that is empty, or has another cluster's objects. It copies no data
@@ -113,6 +120,9 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
         }
         ObjectsCommand::Drop(args) => return drop::run(args, options).await,
         ObjectsCommand::Migrate(args) => return migrate::run(args, options).await,
+        ObjectsCommand::Export(args) => return transfer::export::run(args, options).await,
+        ObjectsCommand::Import(args) => return transfer::import::run(args, options).await,
+        ObjectsCommand::Restore(args) => return transfer::restore::run(args, options).await,
         ObjectsCommand::Table(args) => return table::run(args, options).await,
         ObjectsCommand::Retry(retry) => return retry::run(retry, options).await,
         ObjectsCommand::AcceptDatabase(args) => accept::run(args, options).await?,

@@ -49,7 +49,7 @@ impl<'a> RolloutCheck<'a> {
 
         let mut batch = Vec::new();
         while keys.last().is_some_and(|last| after < *last) {
-            let selection = Selection { prefix: "", after: &after, limit: PAGE };
+            let selection = Selection { after: &after, limit: PAGE, ..Selection::default() };
             let page = inspector.states(name, self.kind, selection, MAX_BYTES).await.map_err(unread)?;
             let Some(last) = page.last() else { break };
             after.clone_from(&last.key);

@@ -20,10 +20,10 @@ pub(super) const PAGE: u32 = 256;
 /// The most objects in one list of a report. Standard error has them all.
 pub(super) const MAX_LISTED: usize = 1000;
 /// The pauses before a busy or absent owner is asked again.
-const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
+pub(super) const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
 /// After this many objects in a row without an answer, the command assumes that the cluster is down, and stops.
-const MAX_UNANSWERED: u32 = 16;
-const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+pub(super) const MAX_UNANSWERED: u32 = 16;
+pub(super) const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct WalkArgs {
@@ -117,7 +117,7 @@ pub(super) async fn page(
     kind: &str,
     after: &str,
 ) -> Result<(Vec<String>, Option<String>), Failure> {
-    let selection = Selection { prefix: "", after, limit: PAGE };
+    let selection = Selection { after, limit: PAGE, ..Selection::default() };
     let keys = namespace.inspector.bare_keys(&namespace.name, kind, selection).await.map_err(unread)?;
     let next = keys.get(PAGE as usize - 1).cloned();
     Ok((keys, next))

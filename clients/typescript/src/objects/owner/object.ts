@@ -227,10 +227,12 @@ export class CachedObject {
     this.#isCommitting = true;
     try {
       const answer = await this.#ask({ type: "operate", run, ...this.address, document: this.#document });
-      if (drops === cache.drops) this.#adopt(answer);
+      // The clients of a replaced room connect again. Those of a document would bring their copies back, so they must not.
+      const mustReconnect = answer.replaced && !this.#document;
+      if (drops === cache.drops && !mustReconnect) this.#adopt(answer);
       else this.#set(undefined);
 
-      if (deletes) this.observer?.onCommit({ writes: undefined, changesState: false, deletes: true });
+      if (deletes || (answer.replaced && this.#document)) this.observer?.onCommit({ writes: undefined, changesState: false, deletes: true });
     } catch (error) {
       this.#set(undefined);
       throw error;

@@ -305,11 +305,13 @@ class Access:
         `deletes` is whether the holder has said that the command is a delete.
         """
         self._note_outage(answer)
-        if answer["type"] == "error":
+        is_replaced = answer.get("replaced", False)
+        # The clients of a replaced room connect again. Those of a document would bring their copies back, so they must not.
+        if answer["type"] == "error" or (is_replaced and not self.cached.kind.is_document):
             self.cached.drop_row()
         else:
             self._take_row(answer)
-            if deletes:
+            if deletes or is_replaced:
                 self.announce(Change(calls_delete=True))
         for listener in self.cached.listeners:
             listener.wake()
