@@ -47,6 +47,13 @@ bench-sockets() { ## what SOCKETS (18000) WebSockets cost three units: memory, a
   BIN=$OPTIMISED $PYTHON tests/bench/sockets/run.py "${SOCKETS:-18000}"
 }
 
+bench-imports() { ## time and memory of importing and exporting OBJECTS (100000) objects, and ten times as many; ONLY=node
+  bench-tools
+  scripts/install.sh time:/usr/bin/time
+  build_optimised
+  BIN=$OPTIMISED $PYTHON tests/bench/objects/imports.py "${ONLY:-python}" "${OBJECTS:-100000}"
+}
+
 bench-builds() { ## time a first run, an install and a second `make test` (3 hours); ONLY="example install test" for some
   # The bounds are shares of the times of 0.1.3.
   local baseline=23515d3

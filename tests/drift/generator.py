@@ -277,7 +277,9 @@ class Generator:
             if self._present and dice.chance(0.7):
                 script = self._handlers.script(has_connection=True)
                 if dice.chance(0.5):
-                    script.insert(dice.randint(0, len(script)), ["wait", flag])
+                    # Rust may drop a handler whose instance has ended, so a call must not come after the wait.
+                    after_calls = sum(action[0] in ("call", "call_existing") for action in script)
+                    script.insert(dice.randint(after_calls, len(script)), ["wait", flag])
                 else:
                     self._add(database="slow")
                     release = {"database": "well"}

@@ -64,7 +64,8 @@ def test_x8_an_import_elsewhere_gives_equal_objects_and_a_kill_leaves_each_whole
         target.cluster(OTHER_SHARDS, lease=3)
         app = target.app()
         app.holds(OTHER_SHARDS)
-        app.run("first", note("a"), ["delete"])
+        # Its outcome makes the tables of entries.
+        app.run("nobody", ["last", "log"], once="a")
 
         def stored() -> int:
             return target.sql("SELECT (SELECT count(*) FROM objects) * 100 + (SELECT count(*) FROM stored_entries)")[0][0]

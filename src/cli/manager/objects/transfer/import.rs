@@ -12,6 +12,7 @@ use crate::cli::{Exit, Failure, number, show};
 use crate::operator::namespace::{HttpsArgs, Namespace};
 use leasehold_objects_storage::unix_ms;
 use leasehold_objects_storage::whole::Content;
+use leasehold_persistence::objects::inspect::Period;
 use std::cell::RefCell;
 use std::fs::File;
 use std::io::{self, Read};
@@ -61,6 +62,8 @@ pub(super) struct ApplyArgs {
 /// What an import may do.
 pub(super) struct Rules {
     pub replaces: bool,
+    /// When a stored object must have last changed, to be replaced.
+    pub changed: Period,
     pub checks_states: bool,
     /// If it is set, tasks are left out, and so are the timers that are due by this time.
     due_by: Option<i64>,
@@ -82,6 +85,8 @@ pub(super) struct Job {
     pub namespace: Namespace,
     pub input: Input,
     pub replaces: bool,
+    /// See [`Rules::changed`].
+    pub changed: Period,
     pub takes_due_work: bool,
     pub args: ApplyArgs,
     /// What has happened before the import.
@@ -112,6 +117,7 @@ pub(in crate::cli::manager) async fn run(args: ImportArgs, options: &ConfigOptio
         namespace,
         input,
         replaces: replace,
+        changed: Period::default(),
         takes_due_work: !without_due_work,
         args: apply,
         report: Report::default(),
@@ -123,11 +129,12 @@ pub(in crate::cli::manager) async fn run(args: ImportArgs, options: &ConfigOptio
 impl Job {
     /// Imports lines that have been checked.
     pub async fn run(self) -> Result<Exit, Failure> {
-        let Self { namespace, input, replaces, takes_due_work, args, mut report } = self;
+        let Self { namespace, input, replaces, changed, takes_due_work, args, mut report } = self;
         let json = namespace.ask.json;
         let owners = namespace.reach_owners(args.https).await?;
         let rules = Rules {
             replaces,
+            changed,
             checks_states: !args.unchecked,
             due_by: if takes_due_work { None } else { Some(unix_ms(SystemTime::now())) },
             concurrency: args.concurrency,

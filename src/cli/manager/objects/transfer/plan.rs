@@ -169,6 +169,10 @@ impl Planner<'_> {
                 self.report.unchanged += 1;
                 return false;
             }
+            _ if !self.rules.changed.contains(seen.and_then(|it| it.changed)) => {
+                self.report.skip(id, "it has changed since it was selected");
+                return false;
+            }
             Some(_) if !self.rules.replaces => {
                 self.report.skip(id, "it exists, and differs; give --replace to replace it");
                 return false;

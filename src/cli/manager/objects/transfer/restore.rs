@@ -66,5 +66,15 @@ pub(in crate::cli::manager) async fn run(args: RestoreArgs, options: &ConfigOpti
     let file = lines.into_inner().map_err(|error| temporary_failed(error.into_error()))?;
     let input = Input { file, name: None, selected: Selected::default() };
     check::run(&input)?;
-    Job { namespace, input, replaces: true, takes_due_work: with_due_work, args: apply, report }.run().await
+    Job {
+        namespace,
+        input,
+        replaces: true,
+        changed: selected.changed,
+        takes_due_work: with_due_work,
+        args: apply,
+        report,
+    }
+    .run()
+    .await
 }
