@@ -1,9 +1,9 @@
 //! Every call that an operator's commands and page make.
 
 use super::database::{Backend, Database};
-use super::owner::{LARGE, LIMIT, PAUSED, THINKER, cart};
+use super::owner::{LARGE, LARGE_LOG, LIMIT, PAUSED, THINKER, cart};
 use super::reads::Allowance;
-use super::rows::{BUSY_KEY, BUSY_LOG, BUSY_QUEUE, FAILING, NOW};
+use super::rows::{BUSY_KEY, BUSY_QUEUE, FAILING, NOW};
 use leasehold_persistence::conformance::objects::NAMESPACE;
 use leasehold_persistence::objects::inspect::{Extent, Selection, TaskCursor, TaskSelection, WorkSelection, WorkState};
 
@@ -23,8 +23,8 @@ async fn whole_objects(database: &Database) {
     database.measure("waiting_messages", inspector.waiting_messages(NAMESPACE)).await;
 
     // An export reads all entries of its object, and no others.
-    let own = Allowance { table: "stored_entries", rows: BUSY_LOG + 1 };
-    database.measure_with("a large whole object", own, read(&[BUSY_KEY, LARGE])).await.unwrap();
+    let own = Allowance { table: "stored_entries", rows: LARGE_LOG };
+    database.measure_with("a large whole object", own, read(&[LARGE])).await.unwrap();
 }
 
 async fn lists(database: &Database) {

@@ -30,6 +30,7 @@ pub const THINKER: &str = "thinker0";
 pub const PAUSED: &str = "paused0";
 /// An imported object with more entries than an export reads at a time, and with large values.
 pub const LARGE: &str = "large0";
+pub const LARGE_LOG: u64 = 600;
 
 pub fn cart(key: &str) -> ObjectId {
     ObjectId { kind: "cart".into(), key: key.into() }
@@ -150,7 +151,7 @@ async fn imports(database: &Database, key: &str, timer_id: MessageId) {
     let store = &database.store;
     let large = Arc::<str>::from(format!("[{:20000}]", 1));
     let entry = |number| whole::Entry { name: "log".into(), place: Place::number(number), value: "1".into() };
-    let mut entries = Vec::from_iter((1..=600).map(entry));
+    let mut entries = Vec::from_iter((1..=LARGE_LOG).map(entry));
     entries[0].value = Arc::clone(&large);
 
     let stage = Stage { life: 3_000_000 + timer_id, expires: NEVER };

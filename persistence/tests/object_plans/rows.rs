@@ -9,7 +9,6 @@ pub const SHARDS: u32 = 4;
 pub const NOW: i64 = 1_700_000_000_000;
 /// An object with a long log, and with a long queue of messages for `k8`.
 pub const BUSY_KEY: &str = "k4";
-pub const BUSY_LOG: u64 = 20_000;
 pub const BUSY_QUEUE: u64 = 5000;
 
 const OBJECTS: u64 = 40_000;
@@ -55,7 +54,7 @@ pub fn statements(time: fn(&str) -> String) -> Vec<String> {
         insert("lives (namespace, kind, key, life)", OBJECTS, &format!("{object}, 1000000 + i")),
         insert("ended_lives (life)", OBJECTS, "2000000 + i"),
         insert(entries, OBJECTS, "1000000 + i, 1, 1, 'map', 'mkey', '1'"),
-        insert(entries, BUSY_LOG, "1000004, 1, 1, 'log', 'l' || (1000000000000000000 + i), '1'"),
+        insert(entries, OBJECTS / 2, "1000004, 1, 1, 'log', 'l' || (1000000000000000000 + i), '1'"),
         insert(entries, OBJECTS / 4, "2000001, 1, 1, 'map', 'm' || i, '1'"),
         insert("begun_work (namespace, work, kind, shard)", OBJECTS / 4, "'shop', 'alarm', 'kind' || i, i % 4"),
         insert(

@@ -50,6 +50,15 @@ pub(super) struct Dialect {
     pub hex: fn(&str) -> String,
     /// The start of an expression's text, with at most so many characters.
     pub start: fn(&str, u32) -> String,
+    /// The `FROM` and `WHERE` for a table's rows, as `o`, that have the namespace `$1`, the kind `$2`, and one of the keys
+    /// in the given parameters.
+    pub by_keys: fn(&str, &[String]) -> String,
+}
+
+/// A [`Dialect::by_keys`] that leaves the lookups to the planner.
+#[cfg(any(feature = "sqlite", feature = "postgres"))]
+pub(super) fn key_in(table: &str, keys: &[String]) -> String {
+    format!("FROM {table} o WHERE namespace = $1 AND kind = $2 AND key IN ({})", keys.join(", "))
 }
 
 /// A connection that only reads.

@@ -5,14 +5,14 @@
 
 use super::details::OF_OBJECT;
 use super::{Inspector, list};
-use crate::objects::entries::{Logs, Place};
+use crate::objects::entries::Place;
 use crate::objects::messages::MessageId;
 use crate::objects::outputs::{OutputStatus, STATUS_PREFIX};
 use crate::objects::tasks::task_of;
 use crate::objects::whole::{Content, Entry, Head, Piece, Timer};
 use crate::objects::{Encoded, Error, ObjectId};
 use serde::Deserialize;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The most entries or timers in one answer.
@@ -30,7 +30,15 @@ struct HeadRow {
     alarm: Option<i64>,
     #[serde(flatten)]
     state: StateColumns,
-    life: Option<i64>,
+    #[serde(skip)]
+    life: LifeRow,
+}
+
+/// The default stands for an object without a life.
+#[derive(Default, Deserialize)]
+struct LifeRow {
+    key: Arc<str>,
+    id: i64,
     logs: Option<String>,
     /// How many entries and timers it has. Each count stops above [`PAGE`].
     entries: u64,
@@ -83,7 +91,7 @@ fn by_life<T>(rows: Vec<T>, life: impl Fn(&T) -> i64) -> HashMap<i64, Vec<T>> {
 fn group_size(heads: &[HeadRow]) -> usize {
     let mut rows = 0;
     let fitting = heads.iter().take_while(|head| {
-        rows += head.entries + head.timers;
+        rows += head.life.entries + head.life.timers;
         rows <= PAGE
     });
     fitting.count().max(1)
@@ -167,7 +175,7 @@ impl<E, V: FnMut(Piece) -> Result<(), E>> Reading<'_, V> {
             let mut entries = by_life(self.first_entries(&group).await?, |it| it.life);
 
             for head in group {
-                let life = head.life.unwrap_or_default();
+                let life = head.life.id;
                 let first_entries = entries.remove(&life).unwrap_or_default();
                 self.object(head, timers.remove(&life).unwrap_or_default(), first_entries).await?;
             }
@@ -198,45 +206,42 @@ impl<E, V: FnMut(Piece) -> Result<(), E>> Reading<'_, V> {
 
     async fn heads(&self, keys: &[impl AsRef<str>]) -> Result<Vec<HeadRow>, Error> {
         let Inspector { dialect, .. } = self.snapshot;
-        let (effects, lives) = if self.snapshot.has_table("lives").await? {
-            let count = |rows: &str| format!("(SELECT count(*) FROM (SELECT 1 {rows} LIMIT {PAGE} + 1) counted)");
-            let effects = format!(
-                "'life', l.life, 'logs', CAST(l.logs AS TEXT), 'entries', {}, 'timers', {}",
-                count(&format!(
-                    "FROM stored_entries e WHERE e.life = l.life AND {OF_USERS} {} ORDER BY name",
-                    self.beside("e")
-                )),
-                count(&format!("FROM messages m WHERE m.life = l.life {} ORDER BY name", self.beside("m"))),
-            );
-            let same_object = "l.namespace = o.namespace AND l.kind = o.kind AND l.key = o.key";
-            (effects, format!("LEFT JOIN lives l ON {same_object} {}", self.beside("l")))
-        } else {
-            ("'entries', 0, 'timers', 0".to_owned(), String::new())
-        };
+        let places = Vec::from_iter((3..).take(keys.len()).map(|number| format!("${number}")));
+        let parameters = Vec::from_iter([self.namespace, &self.kind].into_iter().chain(keys.iter().map(AsRef::as_ref)));
 
         let fields = format!(
-            "'key', o.key, 'version', version, 'changed', {}, 'alarm', {}, 'json', {}, 'hex', {}, {effects}",
+            "'key', key, 'version', version, 'changed', {}, 'alarm', {}, 'json', {}, 'hex', {}",
             self.snapshot.change_time().await?,
             (dialect.millis)("alarm_at"),
             if_small("state"),
-            (dialect.hex)(&format!("CASE WHEN octet_length(o.bytes) <= {SMALL_BYTES} THEN o.bytes END")),
+            (dialect.hex)(&format!("CASE WHEN octet_length(bytes) <= {SMALL_BYTES} THEN bytes END")),
         );
-        let places = list(0..keys.len(), |at| format!("${}", at + 3));
-        let from = format!("FROM objects o {lives} WHERE o.namespace = $1 AND o.kind = $2 AND o.key IN ({places})");
-        let parameters = Vec::from_iter([self.namespace, &self.kind].into_iter().chain(keys.iter().map(AsRef::as_ref)));
-
+        let from = (dialect.by_keys)("objects", &places);
         let mut heads: Vec<HeadRow> = self.snapshot.rows(&fields, &from, &parameters).await?;
         heads.sort_by(|one, other| one.key.cmp(&other.key));
+        if heads.is_empty() || !self.snapshot.has_table("lives").await? {
+            return Ok(heads);
+        }
+
+        let own = format!("life = o.life {}", self.in_partition_of("o"));
+        let count = |rows| format!("(SELECT count(*) FROM (SELECT 1 {rows} ORDER BY name LIMIT {PAGE} + 1) counted)");
+        let fields = format!(
+            "'key', key, 'id', life, 'logs', CAST(logs AS TEXT), 'entries', {}, 'timers', {}",
+            count(format!("FROM stored_entries WHERE {own} AND {OF_USERS}")),
+            count(format!("FROM messages WHERE {own}")),
+        );
+        let from = (dialect.by_keys)("lives", &places);
+        for life in self.snapshot.rows::<LifeRow>(&fields, &from, &parameters).await? {
+            if let Ok(at) = heads.binary_search_by(|head| head.key.cmp(&life.key)) {
+                heads[at].life = life;
+            }
+        }
         Ok(heads)
     }
 
-    /// With partitions, the condition that the row `alias` is in that of the object `o`. Citus needs it for each join.
-    fn beside(&self, alias: &str) -> String {
-        if self.snapshot.source.partitions() > 0 {
-            format!("AND {alias}.partition = o.partition")
-        } else {
-            String::new()
-        }
+    /// With partitions, the condition that a row is in the partition of the row `alias`. Citus needs it for each join.
+    fn in_partition_of(&self, alias: &str) -> String {
+        if self.snapshot.source.partitions() > 0 { format!("AND partition = {alias}.partition") } else { String::new() }
     }
 
     async fn head(&self, row: HeadRow) -> Result<Head, Error> {
@@ -254,35 +259,32 @@ impl<E, V: FnMut(Piece) -> Result<(), E>> Reading<'_, V> {
             ),
         };
 
-        let mut entries = row.entries;
-        if let Some(life) = row.life
-            && entries > PAGE
-        {
+        let LifeRow { id: life, logs, mut entries, .. } = row.life;
+        if entries > PAGE {
             let from = format!("FROM stored_entries WHERE life = {life} AND {OF_USERS}");
             entries = self.snapshot.values("count(*)", &from, &[]).await?.pop().ok_or_else(vanished)?;
         }
 
-        let logs: BTreeMap<String, u64> =
-            serde_json::from_str(row.logs.as_deref().unwrap_or("{}")).map_err(|why| unreadable("logs", why))?;
+        let logs = serde_json::from_str(logs.as_deref().unwrap_or("{}")).map_err(|why| unreadable("logs", why))?;
         Ok(Head {
             id: ObjectId { kind: Arc::clone(&self.kind), key: row.key },
             version: row.version,
             changed: row.changed,
             state,
             alarm: row.alarm,
-            logs: Logs::from_iter(logs.into_iter().map(|(name, last)| (name.into(), last))),
+            logs,
             entries: Some(entries),
         })
     }
 
     /// All timers and tasks of `group`, in the order of their times.
     async fn timers(&self, group: &[HeadRow]) -> Result<Vec<TimerRow>, Error> {
-        let lives = list(group.iter().filter(|it| it.timers > 0).filter_map(|it| it.life), |it| it.to_string());
+        let lives = list(group.iter().filter(|it| it.life.timers > 0), |it| it.life.id.to_string());
         if lives.is_empty() {
             return Ok(Vec::new());
         }
 
-        let in_partition = if self.snapshot.source.partitions() > 0 { "AND partition = m.partition" } else { "" };
+        let in_partition = self.in_partition_of("m");
         let fields = format!(
             "'life', life, 'id', id, 'to_kind', to_kind, 'to_key', to_key, 'method', method, 'args', {}, 'at', {}, \
              'name', name, 'output', (SELECT CAST(outcome AS TEXT) FROM outcomes WHERE namespace = m.namespace \
@@ -317,7 +319,7 @@ impl<E, V: FnMut(Piece) -> Result<(), E>> Reading<'_, V> {
 
     /// All entries of `group`, or the first page if it is one large object.
     async fn first_entries(&self, group: &[HeadRow]) -> Result<Vec<EntryRow>, Error> {
-        let lives = list(group.iter().filter(|it| it.entries > 0).filter_map(|it| it.life), |it| it.to_string());
+        let lives = list(group.iter().filter(|it| it.life.entries > 0), |it| it.life.id.to_string());
         if lives.is_empty() {
             return Ok(Vec::new());
         }

@@ -2,7 +2,7 @@
 
 use super::{Layout, SCHEMA, TIMEOUTS};
 use crate::objects::Error;
-use crate::objects::inspect::{Dialect, MAX_SESSIONS, Source};
+use crate::objects::inspect::{Dialect, MAX_SESSIONS, Source, key_in};
 use crate::postgres::pool::Lent;
 use crate::postgres::{Pool, Purpose, Server, Setup, Timeouts};
 use async_trait::async_trait;
@@ -51,6 +51,15 @@ fn start_of_text(value: &str, chars: u32) -> String {
     )
 }
 
+/// With `IN`, a plan that was made for a small table would read all rows of the kind.
+fn key_by_key(table: &str, keys: &[String]) -> String {
+    format!(
+        "FROM unnest(ARRAY[{}]) wanted, \
+         LATERAL (SELECT * FROM {table} WHERE namespace = $1 AND kind = $2 AND key = wanted LIMIT 1) o",
+        keys.join(", ")
+    )
+}
+
 #[async_trait]
 impl Source for Reader {
     fn dialect(&self) -> Dialect {
@@ -64,6 +73,8 @@ impl Source for Reader {
             time: |millis| format!("to_timestamp({millis} / 1000.0)"),
             hex: |bytes| format!("encode({bytes}, 'hex')"),
             start: start_of_text,
+            // Citus cannot plan a lookup for each row of a list.
+            by_keys: if self.partitions > 0 { key_in } else { key_by_key },
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::{APPLICATION_ID, BUSY_TIMEOUT, FORMAT, Session};
 use crate::objects::Error;
-use crate::objects::inspect::{Dialect, MAX_SESSIONS, Source};
+use crate::objects::inspect::{Dialect, MAX_SESSIONS, Source, key_in};
 use async_trait::async_trait;
 use sqlx::query::QueryScalar;
 use sqlx::sqlite::{SqliteArguments, SqliteConnectOptions, SqliteConnection};
@@ -46,6 +46,7 @@ impl Source for Reader {
             time: str::to_owned,
             hex: |bytes| format!("iif({bytes} IS NULL, NULL, lower(hex({bytes})))"),
             start: |value, chars| format!("substr(CAST({value} AS TEXT), 1, {chars})"),
+            by_keys: key_in,
         }
     }
 
