@@ -47,8 +47,8 @@ impl Tally {
 
     /// Counts an error with which Leasehold has refused a block, or has not stored it. A move is no end.
     pub fn count_error(&self, key: &str, error: &Error) {
-        if let Error::InvalidField(_) | Error::ConstraintViolated(_) = error {
-            // The key or the refused value usually comes from a client, which gets the status 400 or 409.
+        if let Error::InvalidField(_) | Error::ConstraintViolated(_) | Error::ResultErased(_) = error {
+            // The key, the refused value or the repeat usually comes from a client, which gets a status from 400 to 410.
             self.reject();
         } else if !matches!(error, Error::NotMine(_) | Error::TurnCancelled(_)) {
             self.fail(key, || evidence_of(&MethodError::of(error.clone())));

@@ -354,7 +354,8 @@ impl Object {
             return Ok(Prepared { commit: None, is_alarm_set, news });
         }
 
-        let commit = Commit { result, base: row.stamp, ..Commit::new(self.id.clone(), row.version, changes.change) };
+        let commit = Commit::new(self.id.clone(), row.version, changes.change);
+        let commit = Commit { result, base: row.stamp, erases: changes.is_erased, ..commit };
         let commit = self.calls.prepare(commit, changes.draft.into_stored(), runs, request_line.as_deref())?;
         Ok(Prepared { commit: Some(commit), is_alarm_set, news })
     }

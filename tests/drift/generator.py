@@ -10,7 +10,7 @@ from typing import Any
 
 from drift.dice import Dice, Feature, Option
 from drift.handlers import CLIENTS, LOADED, SHORT_SAVE_DELAY_MS, Handlers
-from drift.language import Scenario, Script, Step
+from drift.language import DELETIONS, Scenario, Script, Step
 from drift.rows import QUERIES, TABLES
 from drift.turns import MAX_DEPTH, MENDED, NAMES, SECOND_MS, SPARE_KEY, UPDATES, Place, Turns
 
@@ -136,11 +136,9 @@ class Generator:
         method = dice.one_of("block", "block", "run", "run", "run", "run_async", "run_existing", "run_creating")
         place = Place(key, may_wait=method in ("block", "run_async"), may_chain=may_chain, has_caller=True)
         script = self._turns.script(place)
-        if method == "block":
-            return {"open": key, "do": script}
 
-        step: Step = {"call": key, "do": script}
-        if method != "run":
+        step: Step = {"open" if method == "block" else "call": key, "do": script}
+        if method not in ("block", "run"):
             step["method"] = method
         if dice.chance(0.5, Feature.IDEMPOTENCY):
             step["idempotency_key"] = dice.one_of("i", "j")
@@ -377,7 +375,7 @@ class Generator:
         task = "stream" if dice.has(Feature.OUTPUTS) else dice.one_of("work", "once")
         script: Script = [["emit", "$attempt"]] if task == "stream" else []
         # A deletion right after the task's end would race with its reader.
-        then = [it for it in self._turns.script(Place(key, depth=MAX_DEPTH)) if it != ["delete"]]
+        then = [it for it in self._turns.script(Place(key, depth=MAX_DEPTH)) if it not in DELETIONS]
         script += [["wait", flag], ["return", then]]
 
         # No other script has this name, so no other task takes the place of this one.

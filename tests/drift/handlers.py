@@ -3,7 +3,7 @@
 from typing import Any
 
 from drift.dice import Dice, Feature, Option
-from drift.language import Action, Script
+from drift.language import DELETIONS, Action, Script
 from drift.rows import Rows
 
 # The flag for which a `load` may wait.
@@ -133,7 +133,7 @@ class Handlers:
         if dice.chance(0.3, Feature.TABLES, Feature.ERRORS):
             save.append(["if_saving", SPECIAL, Rows(dice).booking(amount=0)])
         if dice.chance(0.3, Feature.DELETIONS):
-            save.append(["if_saving", SPECIAL, ["delete"]])
+            save.append(["if_saving", SPECIAL, dice.choice(DELETIONS)])
         if dice.chance(0.5, Feature.ERRORS):
             save.append(["if_saving", SPECIAL, self._failure()])
 

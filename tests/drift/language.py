@@ -8,3 +8,5 @@ Step = dict[str, Any]
 Scenario = dict[str, Any]
 # One of `gives`, `fails`, `hangs` and `breaks`, with its value.
 Outcome = dict[str, Any]
+
+DELETIONS: list[Action] = [["delete"], ["erase"]]

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from drift.dice import Dice, Feature, Option
-from drift.language import Action, Script
+from drift.language import DELETIONS, Action, Script
 from drift.rows import Rows
 
 SECOND_MS = 1000
@@ -68,7 +68,7 @@ class Turns:
         # A change after a deletion is an error. For an alarm, Rust raises that only at the end of the turn.
         if dice.chance(0.2, Feature.DELETIONS):
             may_go_on = place.has_caller and not any(action[0] == "alarm" for action in script)
-            script.insert(dice.randint(0, len(script)) if may_go_on else len(script), ["delete"])
+            script.insert(dice.randint(0, len(script)) if may_go_on else len(script), dice.choice(DELETIONS))
         elif place.has_caller and dice.chance(0.15, Feature.BAD_INPUT):
             script.insert(dice.randint(0, len(script)), self._bad_action())
         if dice.chance(0.15, Feature.ERRORS):
@@ -86,7 +86,7 @@ class Turns:
         if dice.chance(0.3):
             script.append(["alarm", None])
         if dice.chance(0.3, Feature.DELETIONS):
-            script.append(["delete"])
+            script.append(dice.choice(DELETIONS))
         return script
 
     def value(self) -> Any:

@@ -89,6 +89,12 @@ class Boxes:
         async with self.kind.open(key) as box:
             return await self.run_async(box, script)
 
+    async def open_once(self, key, idempotency_key, script):
+        async with self.kind.open(key, idempotency_key=idempotency_key) as box:
+            if not box.repeated:
+                box.result = await self.run_async(box, script)
+        return box.result
+
     def number_of(self, task_id):
         return self.ids.setdefault(task_id, len(self.ids) + 1)
 
@@ -144,6 +150,8 @@ class Boxes:
                 return [self.value(actor, value)]
             case ["delete"]:
                 actor.delete()
+            case ["erase"]:
+                actor.erase()
             case ["publish", value]:
                 actor.publish(self.value(actor, value))
             case ["cancel", name]:

@@ -60,6 +60,8 @@ async def perform(test, boxes, rooms, step):
         case {"call": key, "do": script}:
             options = {"idempotency_key": step.get("idempotency_key"), "timeout": step.get("timeout", 30_000) / 1000}
             return await kind.at(key).call(step.get("method", "run"), script, **options)
+        case {"open": key, "do": script, "idempotency_key": idempotency_key}:
+            return await boxes.open_once(key, idempotency_key, script)
         case {"open": key, "do": script}:
             return await boxes.open(key, script)
         case {"late_call": number, "do": script}:

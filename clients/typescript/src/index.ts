@@ -80,6 +80,7 @@ export {
   type ObjectErrorCode,
   OutcomeUnknown,
   Rejected,
+  ResultErased,
   TableUnavailable,
 } from "./objects/errors.js";
 export type {

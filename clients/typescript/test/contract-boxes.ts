@@ -115,8 +115,8 @@ export class Boxes {
     };
   }
 
-  open(key: string, script: Script): Promise<unknown[]> {
-    return this.kind.open(key, (box) => play(this.inTurn(box, script), script));
+  open(key: string, script: Script, idempotencyKey?: string): Promise<unknown[]> {
+    return this.kind.open(key, (box) => play(this.inTurn(box, script), script), { idempotencyKey });
   }
 
   set(flag: string): void {
@@ -191,6 +191,7 @@ export class Boxes {
       clear: () => void box.state.splice(0),
       give: (value) => this.value(box, value),
       delete: () => box.delete(),
+      erase: () => box.erase(),
       publish: (value) => box.publish(this.value(box, value)),
       insert: (table, row) => this.#tables.insert(box, table, row),
       cancel: (name) => box.cancel(name),

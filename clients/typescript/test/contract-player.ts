@@ -40,7 +40,7 @@ function stepsOf(cluster: TestShards, boxes: Boxes, step: Json): Actions {
   return {
     call: (key) =>
       methods[method]?.with({ idempotencyKey, timeoutMs }).call(key, step.do) ?? kind.at(key).call(method, step.do),
-    open: (key) => boxes.open(key, step.do),
+    open: (key) => boxes.open(key, step.do, idempotencyKey),
     late_call: (number) => (attempts[number - 1] ?? assert.fail("no such attempt")).call(methods[method], step.do),
     late_emit: (number) => (attempts[number - 1] as OutputTask).emit(0),
     output: () => readOutput(boxes, step),

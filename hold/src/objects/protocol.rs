@@ -198,6 +198,8 @@ struct Fields {
     #[serde(default)]
     delete: bool,
     #[serde(default)]
+    erase: bool,
+    #[serde(default)]
     document: bool,
     idempotency_key: Option<Arc<str>>,
     request_line: Option<String>,
@@ -501,7 +503,7 @@ impl Fields {
         if version >= i64::MAX.cast_unsigned() {
             return Err(format!("version: {version} is too large"));
         }
-        Ok(Commit { base, result, ..Commit::new(id, version, change) })
+        Ok(Commit { base, result, erases: self.erase, ..Commit::new(id, version, change) })
     }
 }
 

@@ -209,10 +209,10 @@ impl Calls {
         commit.tables =
             self.owner.tables.changes(&commit, std::mem::take(&mut draft.rows), runs.len() > 1)?.map(Arc::new);
 
-        // Inserted rows need a receipt, since the object's row does not show whether they were stored.
+        // Inserted rows and erasures need a receipt, since the object's row does not show whether they were stored.
         let inserts =
             commit.tables.iter().flat_map(|it| it.steps.iter().flatten()).any(|rows| !rows.table.is_derived());
-        if draft.is_empty() && runs.is_empty() && fingerprint.is_none() && !inserts {
+        if draft.is_empty() && runs.is_empty() && fingerprint.is_none() && !inserts && !commit.erases {
             return Ok(commit);
         }
 
@@ -239,7 +239,7 @@ impl Calls {
     }
 
     /// Stores a commit, and then tells the waiting readers, the running tasks and the outbox.
-    /// Every commit of a turn goes through here.
+    /// Every commit of a turn goes through here. One that erases its object also [waits](Storage::await_erasure) for that.
     ///
     /// # Errors
     /// As [`Storage::commit`].
@@ -248,6 +248,9 @@ impl Calls {
         if matches!(committed, Ok(_) | Err(Error::OutcomeUnknown(_))) {
             self.owner.note_commit(commit);
             self.outbox.note_commit(lease.shard(), commit);
+        }
+        if commit.erases && committed.is_ok() {
+            self.storage.await_erasure(lease, &commit.id, deadline).boxed().await;
         }
         committed
     }

@@ -1,13 +1,16 @@
-//! Lets a turn notice that a method changes `self` after `delete`, a change that would not be stored.
+//! Lets a turn notice that a method changes `self` after `delete` or `erase`, a change that would not be stored.
 //!
 //! A method has its state and its `Effects` as two parameters, so `turn.delete()` cannot see the state. Each such call
 //! is therefore rewritten to pass `self` along.
 
 use crate::signature::last_segment;
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
-use quote::{ToTokens, quote};
+use quote::{ToTokens, format_ident, quote};
 use syn::token::SelfValue;
 use syn::{FnArg, Ident, ImplItemFn, Pat, Result, Type};
+
+/// The methods of `Effects` whose calls are rewritten.
+const METHODS: [&str; 2] = ["delete", "erase"];
 
 /// Rewrites the calls in a function that has both `&mut self` and `Effects`.
 pub fn pass_state(function: &mut ImplItemFn) -> Result<()> {
@@ -41,9 +44,9 @@ fn rewrite(tokens: TokenStream, turn: &Ident, state: SelfValue) -> TokenStream {
 
         let has_no_arguments = group.delimiter() == Delimiter::Parenthesis && group.stream().is_empty();
         let inner = if has_no_arguments && let Some(method) = delete_at_end(&mut output, turn) {
-            *method = Ident::new("delete_with_state", method.span());
+            *method = format_ident!("{}_with_state", *method);
             quote!(#state)
-        } else if group.to_string().contains("delete") {
+        } else if METHODS.iter().any(|name| group.to_string().contains(name)) {
             rewrite(group.stream(), turn, state)
         } else {
             // A group that is built anew loses the spans of its delimiters, to which the compiler's errors may point.
@@ -58,9 +61,10 @@ fn rewrite(tokens: TokenStream, turn: &Ident, state: SelfValue) -> TokenStream {
     output.into_iter().collect()
 }
 
-/// The last of `tokens`, if they end with `TURN.delete`, and `TURN` is no field of something else.
+/// The last of `tokens`, if they end with `TURN.delete` or `TURN.erase`, and `TURN` is no field of something else.
 fn delete_at_end<'a>(tokens: &'a mut [TokenTree], turn: &Ident) -> Option<&'a mut Ident> {
     let is_dot = |token: &TokenTree| matches!(token, TokenTree::Punct(it) if it.as_char() == '.');
     let [before @ .., TokenTree::Ident(name), dot, TokenTree::Ident(method)] = tokens else { return None };
-    (name == turn && is_dot(dot) && method == "delete" && !before.last().is_some_and(is_dot)).then_some(method)
+    let is_deletion = METHODS.iter().any(|it| method == it);
+    (name == turn && is_dot(dot) && is_deletion && !before.last().is_some_and(is_dot)).then_some(method)
 }

@@ -293,7 +293,8 @@ impl Serving {
             outcome_bytes += ended.outcome.as_ref().map_or(0, |it| it.len());
             group.outcomes.extend(pending.to_store(&ended, has_changed == Some(true)));
             group.runs.push(Uncommitted { pending, ended, has_changed });
-            if deletes || group.runs.len() >= most || outcome_bytes > MAX_OUTCOME_BYTES || Instant::now() > until {
+            let is_last = deletes || group.changes.is_erased;
+            if is_last || group.runs.len() >= most || outcome_bytes > MAX_OUTCOME_BYTES || Instant::now() > until {
                 break;
             }
         }

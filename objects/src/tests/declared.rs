@@ -311,6 +311,12 @@ async fn a2_a_method_may_change_self_before_delete_and_not_after_it() {
             self.0 = left;
             coins
         }
+
+        #[method]
+        fn break_up(&mut self, turn: &mut Effects<Self>, left: u32) {
+            turn.erase();
+            self.0 = left;
+        }
     }
 
     let test = Service::new("test").object::<Jar>().test().await.unwrap();
@@ -318,6 +324,7 @@ async fn a2_a_method_may_change_self_before_delete_and_not_after_it() {
     jar.empty(5).await.unwrap();
     let refused = jar.empty(7).await;
     assert!(matches!(&refused, Err(Error::InvalidState(why)) if why.contains("delete()")), "{refused:?}");
+    assert!(matches!(jar.break_up(7).await, Err(Error::InvalidState(_))));
     assert_eq!(jar.empty(0).await, Ok(5));
 }
 

@@ -15,6 +15,8 @@ pub(crate) struct Changes {
     pub is_state_changed: bool,
     /// Whether a turn has deleted the object, even if that had no row.
     pub is_deleted: bool,
+    /// Whether a turn has also erased it. That needs a commit even if it had no row.
+    pub is_erased: bool,
     /// The logs and maps that a turn has changed without publishing an event.
     pub unpublished: BTreeSet<Part>,
     pub draft: Draft,
@@ -27,13 +29,14 @@ impl Changes {
             is_alarm_set: false,
             is_state_changed: false,
             is_deleted: false,
+            is_erased: false,
             unpublished: BTreeSet::new(),
             draft: Draft::default(),
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.change == Change::Keep && self.draft.is_empty()
+        self.change == Change::Keep && self.draft.is_empty() && !self.is_erased
     }
 
     /// Adds the rows of each derived table, if these changes of one turn write the state.
@@ -65,12 +68,14 @@ impl Changes {
         row
     }
 
-    /// Adds the changes of the next turn, or fails and adds nothing. No turn may follow one that deletes the object.
+    /// Adds the changes of the next turn, or fails and adds nothing. No turn may follow one that deletes or erases
+    /// the object.
     pub fn add(&mut self, later: Self, committed: &Row) -> Result<(), TooMuch> {
         self.draft.add(later.draft)?;
         self.is_alarm_set |= later.is_alarm_set;
         self.is_state_changed |= later.is_state_changed;
         self.is_deleted |= later.is_deleted;
+        self.is_erased |= later.is_erased;
         self.unpublished.extend(later.unpublished);
         match later.change {
             Change::Save { state, alarm } => {

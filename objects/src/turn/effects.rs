@@ -23,6 +23,7 @@ pub struct Effects<T> {
     pub(super) alarm: Option<i64>,
     pub(super) is_alarm_set: bool,
     pub(super) is_deleted: bool,
+    pub(super) is_erased: bool,
     /// The state when the turn called `delete`, if that was at hand. It is an error if the state cannot be encoded.
     pub(super) deleted_state: Option<Result<Encoded, ()>>,
     /// Whether the turn has set an alarm after `delete`. That fails it at its end.
@@ -42,6 +43,7 @@ impl<T> Effects<T> {
             alarm: base.row.alarm,
             is_alarm_set: false,
             is_deleted: false,
+            is_erased: false,
             deleted_state: None,
             has_late_alarm: false,
             draft: Draft::default(),
@@ -100,6 +102,26 @@ impl<T> Effects<T> {
     {
         self.is_deleted = true;
         self.deleted_state.get_or_insert_with(|| state.encode().map_err(drop));
+    }
+
+    /// Like [`delete`](Self::delete), and also erases what that leaves for a while: the object's stored results, the
+    /// outputs of its tasks, its error texts, and the messages that are kept for it. It works on an object without a
+    /// row too.
+    ///
+    /// A request that has run before, this one included, fails with [`Error::ResultErased`] if it is repeated.
+    pub const fn erase(&mut self) {
+        self.is_deleted = true;
+        self.is_erased = true;
+    }
+
+    /// Like [`erase`](Self::erase), and remembers `state`, so that a later change of it is noticed.
+    #[doc(hidden)]
+    pub fn erase_with_state(&mut self, state: &T)
+    where
+        T: State,
+    {
+        self.delete_with_state(state);
+        self.is_erased = true;
     }
 
     /// The log with this name, whose entries are `V`. A name has 1 to 128 letters, digits, `.`, `_` or `-`.

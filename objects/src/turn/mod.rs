@@ -118,6 +118,14 @@ impl<T> Turn<T> {
         self.effects.delete_with_state(&self.state);
     }
 
+    /// See [`Effects::erase`].
+    pub fn erase(&mut self)
+    where
+        T: State,
+    {
+        self.effects.erase_with_state(&self.state);
+    }
+
     /// See [`Effects::log`].
     pub fn log<V>(&mut self, name: &str) -> Log<'_, V> {
         self.effects.log(name)
@@ -239,9 +247,10 @@ impl<T: State> Turn<T> {
             self.effects.draft.keep_messages();
         }
 
-        let Effects { is_alarm_set, is_deleted, draft, base, .. } = self.effects;
+        let Effects { is_alarm_set, is_deleted, is_erased, draft, base, .. } = self.effects;
         let unpublished = draft.unpublished();
-        Changes { change, is_alarm_set, is_state_changed, is_deleted, unpublished, draft }.with_derived_rows(&base)
+        Changes { change, is_alarm_set, is_state_changed, is_deleted, is_erased, unpublished, draft }
+            .with_derived_rows(&base)
     }
 
     /// Fails if the turn has changed the state or set an alarm after `delete`. Neither can be refused when it happens.

@@ -371,6 +371,11 @@ impl Storage {
         self.schedules().iter().any(|schedule| is_busy(&lock(&schedule.times)))
     }
 
+    /// Whether this process has a callback for the alarms of `kind`.
+    pub(super) fn runs_alarms_of(&self, kind: &str) -> bool {
+        self.schedules().iter().any(|schedule| *schedule.kind == *kind)
+    }
+
     fn schedules(&self) -> Vec<Arc<Schedule>> {
         let mut schedules = lock(&self.schedules);
         schedules.retain(|schedule| schedule.strong_count() > 0);

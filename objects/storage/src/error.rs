@@ -102,6 +102,10 @@ pub enum Error {
     /// trigger has failed.
     #[error("{0}")]
     TableUnavailable(String),
+    /// The request repeats one that has run, and the object was erased since. So nothing has run again, and the first
+    /// result is gone.
+    #[error("{0}")]
+    ResultErased(String),
 }
 
 /// Why a follower cannot go on.
@@ -137,6 +141,7 @@ impl Error {
             "BAD_SECRET" => Self::BadSecret(why),
             "NOT_FOUND" => Self::NotFound(why),
             "ATTEMPT_ENDED" => Self::AttemptEnded(why),
+            "RESULT_ERASED" => Self::ResultErased(why),
             "OBJECT_DELETED" => Self::CursorLost(CursorLoss::ObjectDeleted, why),
             "LOG_TRIMMED" => Self::CursorLost(CursorLoss::LogTrimmed, why),
             "LOG_REWOUND" => Self::CursorLost(CursorLoss::LogRewound, why),
@@ -189,6 +194,7 @@ impl Error {
             Self::AttemptEnded(_) => ("ATTEMPT_ENDED", StatusCode::CONFLICT),
             Self::ConstraintViolated(_) => ("CONSTRAINT_VIOLATED", StatusCode::CONFLICT),
             Self::TableUnavailable(_) => ("TABLE_UNAVAILABLE", StatusCode::SERVICE_UNAVAILABLE),
+            Self::ResultErased(_) => ("RESULT_ERASED", StatusCode::GONE),
             Self::CursorLost(CursorLoss::ObjectDeleted, _) => ("OBJECT_DELETED", StatusCode::GONE),
             Self::CursorLost(CursorLoss::LogTrimmed, _) => ("LOG_TRIMMED", StatusCode::GONE),
             Self::CursorLost(CursorLoss::LogRewound, _) => ("LOG_REWOUND", StatusCode::GONE),
@@ -274,7 +280,7 @@ impl<B: From<String>> From<Error> for Response<B> {
             Error::StoreUnavailable(_) => problem("the database is unavailable, and nothing was stored; try again"),
             Error::Overloaded(why) | Error::VersionConflict(why) | Error::InvalidField(why) => problem(why),
             Error::InvalidArgument(why) | Error::CursorLost(_, why) => problem(why),
-            Error::NotFound(why) | Error::AttemptEnded(why) => problem(why),
+            Error::NotFound(why) | Error::AttemptEnded(why) | Error::ResultErased(why) => problem(why),
             Error::Rejected { code, message } => {
                 problem_response(error.status(), error.code(), message, serde_json::json!({ "code": code }))
             }

@@ -34,6 +34,7 @@ mod deletions;
 mod draft;
 mod due;
 pub mod entries;
+mod erasures;
 pub mod error;
 mod failing_alarms;
 mod inbox;
@@ -44,7 +45,6 @@ mod marks;
 mod memos;
 mod messages;
 mod metrics;
-mod operations;
 mod outages;
 mod partitions;
 pub mod problems;
@@ -85,6 +85,7 @@ use leasehold_actors::extension::Membership;
 use leasehold_persistence::objects::entries::PageRead;
 use leasehold_persistence::objects::memos::MemoRead;
 use leasehold_persistence::objects::messages::EnvelopeRead;
+use leasehold_persistence::objects::operations::ERASED_OUTCOME;
 use leasehold_persistence::objects::{Error as StoreError, Fence, ObjectStore, Read, Wanted, Write};
 use leasehold_shards::{Lease, NotMine};
 use metrics::StorageMetrics;
@@ -286,6 +287,9 @@ impl Storage {
     }
 
     /// Reads the result that is stored under `idempotency_key`, as JSON text.
+    ///
+    /// # Errors
+    /// This and the next method fail with [`Error::ResultErased`] if the object was erased since.
     pub async fn result(
         self: &Arc<Self>,
         lease: &Lease,
@@ -315,8 +319,15 @@ impl Storage {
         wanted: Wanted,
         deadline: Instant,
     ) -> Result<Option<Arc<str>>, Error> {
-        let row = Request::new(self, lease, id, 0, deadline)?.read(wanted).await?;
-        Ok(if let Some(Encoded::Json(result)) = row.state { Some(result) } else { None })
+        let mut request = Request::new(self, lease, id, 0, deadline)?;
+        request.fence_after_wipe().await?;
+
+        let Some(Encoded::Json(json)) = request.read(wanted).await?.state else { return Ok(None) };
+        if *json == *ERASED_OUTCOME {
+            let why = "the request has run before, and its result was erased with the object";
+            return Err(Error::ResultErased(error::about(id, lease, why)));
+        }
+        Ok(Some(json))
     }
 
     /// Stores a commit, and returns the row's new stamp. The stamp is a fingerprint of the row, and is the base of the
@@ -363,7 +374,8 @@ impl Storage {
             &Commit { memos: [&commit.memos[..], &deletion_memos].concat(), ..commit.clone() }
         };
 
-        let stamp = Request::new(self, lease, &commit.id, commit.bytes(), deadline)?.write(commit).await?;
+        let mut request = Request::new(self, lease, &commit.id, commit.bytes(), deadline)?;
+        let stamp = if commit.erases { Box::pin(request.erase(commit)).await? } else { request.write(commit).await? };
         if let Some(Some(at)) = commit.change.alarm() {
             self.note_alarm(&commit.id.kind, lease.shard(), at);
         }
@@ -387,7 +399,14 @@ impl Storage {
                     storage.read_holds_for_shard().await;
                     own.knows_holds.set(()).ok();
                 };
-                tokio::join!(own.keep_acquired(&storage), read_holds);
+                let resume_wipes = async {
+                    tokio::select! {
+                        biased;
+                        _ = own.lease.over() => {}
+                        () = storage.resume_wipes(&own) => {}
+                    }
+                };
+                tokio::join!(own.keep_acquired(&storage), read_holds, resume_wipes);
                 lock(&storage.shards).remove(&place);
                 storage.partition(place.0).checks.note_departure(&own);
             });

@@ -122,6 +122,9 @@ pub(crate) fn check_values(commit: &Commit) -> Result<(), String> {
         check_time("alarm", at)?;
     }
 
+    if commit.erases && commit.version_after() > 0 {
+        return Err("erase: the commit must leave no row".to_owned());
+    }
     if let Some((_, result)) = &commit.result {
         check_json("result", result, MAX_VALUE_BYTES)?;
     }

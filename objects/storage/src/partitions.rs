@@ -10,7 +10,7 @@ use leasehold_persistence::objects::ObjectStore;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep};
 
 /// Once a partition has been away this long, its requests are refused at once. Waiting ones would fill the memory that
@@ -36,8 +36,10 @@ pub(crate) struct Partition {
     pub checks: Checks,
     /// Since when the partition is away.
     away_since: watch::Sender<Option<Instant>>,
-    /// Wakes the sweep when an operator has deleted an object, so that its entries and timers are removed at once.
+    /// Wakes the sweep when an erasure has left entries and timers, so that they are removed at once.
     pub erased: Notify,
+    /// Lets one step of an erasure run at a time, so that erasures leave database sessions for commits.
+    pub wiping: Mutex<()>,
 }
 
 impl Partition {
@@ -48,6 +50,7 @@ impl Partition {
             checks: Checks::default(),
             away_since: watch::Sender::default(),
             erased: Notify::new(),
+            wiping: Mutex::default(),
         };
         stores(whole).iter().cloned().zip(0..).map(partition).collect()
     }

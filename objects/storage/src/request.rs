@@ -6,12 +6,12 @@
 use super::Storage;
 use super::shard::{self, Shard};
 use crate::entries::Span;
+use crate::erasures::Wipe;
 use crate::limits::{MAX_BACKLOG, MAX_PAGE_BYTES, MAX_STATE_BYTES};
 use crate::tables::{RowError, Trouble};
 use crate::{Error, error, lock};
 use leasehold_model::backoff::jittered;
 use leasehold_persistence::objects::entries::{Page, PageRead};
-use leasehold_persistence::objects::operations::{Erased, Erasure};
 use leasehold_persistence::objects::{
     Change, Commit, Error as StoreError, Fence, Found, ObjectId, Read, Row, Stamp, Wanted, Written,
 };
@@ -27,11 +27,8 @@ pub(super) const MAX_BYTES: usize = 256 << 20;
 /// first read returns its size, and a second read fetches it with that size as the limit.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
 
-/// The rows of each sort that one statement erases.
-const ERASED_AT_ONCE: u32 = 2000;
-
 pub(super) struct Request<'a> {
-    storage: &'a Storage,
+    storage: &'a Arc<Storage>,
     shard: Arc<Shard>,
     id: &'a ObjectId,
     deadline: Instant,
@@ -125,11 +122,23 @@ impl<'a> Request<'a> {
         written
     }
 
+    /// Like [`write`](Self::write), for a commit that erases its object. It also begins the wipe.
+    pub async fn erase(&mut self, commit: &Commit) -> Result<Option<Stamp>, Error> {
+        let wipe = Wipe::new(self.id);
+        let mut commit = commit.clone();
+        wipe.add_to(&mut commit);
+
+        // If the outcome is unknown, the fence is retired, and the read under the next one finds the memo.
+        let stamp = self.write(&commit).await?;
+        self.storage.begin_wipe(&self.shard, wipe);
+        Ok(stamp)
+    }
+
     async fn keep_writing(&mut self, commit: &Commit) -> Result<Option<Stamp>, Error> {
         // The last generation under which the database is known to have had the commit's base.
         let mut checked = commit.base.map_or_else(|| self.shard.generation(), |base| base.generation);
         loop {
-            let fence = self.fence().await?;
+            let fence = self.fence_after_wipe().await?;
             if fence.generation != checked {
                 Box::pin(self.check_base(commit, checked)).await?;
                 checked = fence.generation;
@@ -209,32 +218,6 @@ impl<'a> Request<'a> {
         if fits { Ok(()) } else { Err(Error::VersionConflict(self.about(why))) }
     }
 
-    /// Removes the object's results and outcomes, step by step.
-    pub async fn erase(&mut self) -> Result<(), Error> {
-        let store = &self.storage.partition(self.shard.lease.shard()).store;
-        let mut after = Arc::from("");
-        while Instant::now() < self.deadline {
-            let erasure = Erasure { fence: self.fence().await?, id: self.id.clone(), after, limit: ERASED_AT_ONCE };
-            let answer = store.erase(&self.storage.namespace, &erasure).await;
-            after = erasure.after;
-            match answer {
-                Ok(Erased::All) => return Ok(()),
-                Ok(Erased::Until(last)) => after = last,
-                Ok(Erased::OtherFence) => self.acquire_again(&erasure.fence).await?,
-                Err(StoreError::Invalid(why)) => return Err(Error::InvalidState(self.about(why))),
-                Err(StoreError::Unavailable(why)) => self.pause(why).await?,
-                // The fence is retired so that this erasure cannot land later, and remove the results of later turns.
-                Err(StoreError::Unknown(why)) => {
-                    self.shard.retire(&erasure.fence);
-                    self.pause(why).await?;
-                }
-            }
-        }
-        Err(Error::Overloaded(
-            self.about(format!("it has more results than can be removed in {:?}", self.storage.timeout)),
-        ))
-    }
-
     /// Finds out whether a write without an answer was applied. Its fence, of `generation`, must be retired already.
     ///
     /// `None` if that cannot be found out in time, or somebody else has written the row.
@@ -279,9 +262,31 @@ impl<'a> Request<'a> {
     pub async fn fence(&self) -> Result<Fence, Error> {
         match timeout_at(self.deadline, self.shard.lease.guard(self.shard.acquired())).await {
             Ok(Ok(fence)) => Ok(fence),
-            Ok(Err(over)) => Err(Error::TurnCancelled(self.about(format!("nothing was stored, because {over}")))),
+            Ok(Err(over)) => Err(self.cancelled(over)),
             Err(_) => Err(self.unavailable(self.shard.failure())),
         }
+    }
+
+    /// Like [`fence`](Self::fence), and also waits for the wipe of an earlier erasure of the object.
+    pub async fn fence_after_wipe(&self) -> Result<Fence, Error> {
+        let fence = self.fence().await?;
+        if self.shard.is_wiped(self.id, fence.generation) {
+            return Ok(fence);
+        }
+
+        let wiped = self.shard.lease.guard(self.shard.wiped(self.id, fence.generation));
+        match Box::pin(timeout_at(self.deadline, wiped)).await {
+            Ok(Ok(())) => Ok(fence),
+            Ok(Err(over)) => Err(self.cancelled(over)),
+            Err(_) if self.shard.has_wipe(self.id) => {
+                Err(Error::Overloaded(self.about("nothing was stored, because it is still being erased; try again")))
+            }
+            Err(_) => Err(self.unavailable("the shard's erasures cannot be read")),
+        }
+    }
+
+    fn cancelled(&self, over: impl Display) -> Error {
+        Error::TurnCancelled(self.about(format!("nothing was stored, because {over}")))
     }
 
     async fn acquire_again(&mut self, refused: &Fence) -> Result<(), Error> {

@@ -5,6 +5,7 @@
 //! one.
 
 use super::Storage;
+use super::erasures::Wipes;
 use super::marks::Histories;
 use crate::lock;
 use leasehold_model::backoff::doubled;
@@ -53,6 +54,7 @@ pub(super) struct Shard {
     /// Whether the service has loaded the shard, so that its alarms can run.
     pub is_loaded: AtomicBool,
     pub histories: Histories,
+    pub wipes: watch::Sender<Wipes>,
     /// Set once the holds of its keys were read, or that has failed.
     pub knows_holds: SetOnce<()>,
     /// When this process began to hold it, in Unix milliseconds.
@@ -88,6 +90,7 @@ impl Shard {
             lease: lease.clone(),
             is_loaded: false.into(),
             histories: Histories::default(),
+            wipes: watch::Sender::default(),
             knows_holds: SetOnce::new(),
             since_ms,
             kinds_with_entries: Mutex::default(),
@@ -107,7 +110,13 @@ impl Shard {
 
     /// Waits until there is a fence, and returns it.
     pub async fn acquired(&self) -> Fence {
-        self.last.subscribe().wait_for(|last| !last.is_retired).await.expect("`self` is the sender").fence.clone()
+        self.acquired_after(0).await
+    }
+
+    /// Waits until there is a fence of a later generation than `generation`, and returns it.
+    pub async fn acquired_after(&self, generation: u64) -> Fence {
+        let is_later = |last: &Last| !last.is_retired && last.fence.generation > generation;
+        self.last.subscribe().wait_for(is_later).await.expect("`self` is the sender").fence.clone()
     }
 
     /// Notes that the shard's record in the database has counted a write under the fence `used`.

@@ -10,7 +10,7 @@ use crate::objects::memos::{Action, Memo, MemoChange, MemoRead, Sort};
 use crate::objects::messages::{
     EnvelopeRead, MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead, Waiting,
 };
-use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure};
+use crate::objects::operations::{ERASED_OUTCOME, Erasure, Wiped};
 use crate::objects::outputs::{self, Offset, OutputStatus};
 use crate::objects::tasks::{Swapped, TaskChange, TaskRead, TaskSwap};
 use crate::objects::{Alarm, Change, Encoded, Found, ObjectStore, Read, Row, SecretChange, Wanted, Write};
@@ -41,7 +41,7 @@ macro_rules! effects_conformance {
             m11_the_tables_are_made_by_the_first_commit_that_needs_them,
             m15_timers_are_found_by_time_and_method_and_so_are_paused_ones,
             m15_a_breaker_is_replaced_only_by_who_has_read_it,
-            u9_an_erasure_needs_the_fence_and_keeps_receipts_and_other_objects,
+            x9_a_wipe_needs_its_memo_and_keeps_ids_receipts_and_other_objects,
             u9_alarms_and_epochs_are_read_by_name,
         }
     };
@@ -305,44 +305,54 @@ pub async fn m11_the_tables_are_made_by_the_first_commit_that_needs_them(store: 
     assert!(store.has_effects());
 }
 
-pub async fn u9_an_erasure_needs_the_fence_and_keeps_receipts_and_other_objects(store: &dyn ObjectStore) {
-    let first = Erasure { fence: fence(0, 5), id: id("a"), after: "".into(), limit: 2 };
-    assert_eq!(
-        (store.erase(NAMESPACE, &first).await, store.erase("other", &first).await),
-        (Ok(Erased::All), Ok(Erased::OtherFence))
-    );
+pub async fn x9_a_wipe_needs_its_memo_and_keeps_ids_receipts_and_other_objects(store: &dyn ObjectStore) {
+    const PREFIXES: [&str; 4] = ["call:", "key:", "key:#", "output:"];
+    let put = || Action::Put { json: "1".into(), kept_ms: 60_000 };
+
     let mut receipt = Arc::from("");
     for (key, number) in ["b", "a"].into_iter().flat_map(|key| (0..5).map(move |number| (key, number))) {
-        let outcome = |sort| CallOutcome {
-            id: format!("{sort}:{number}").into(),
+        let outcome = |prefix| CallOutcome {
+            id: format!("{prefix}{number}").into(),
             outcome: "1".into(),
             expiry: Expiry::After(60_000),
         };
         let mut ends =
-            with(key, 0, Change::Keep, Effects { outcomes: ["key", "call"].map(outcome).into(), ..Effects::default() });
+            with(key, 0, Change::Keep, Effects { outcomes: PREFIXES.map(outcome).into(), ..Effects::default() });
         ends.1.result = Some((number.to_string().into(), "1".into()));
+        for sort in [Sort::KeptMessage, Sort::KeptArguments] {
+            ends.1.memos.push(MemoChange { sort, id: format!("{key}:{number}").into(), action: put() });
+        }
         receipt = ends.1.effects.as_ref().unwrap().receipt_id();
         assert_eq!(write(store, [ends]).await, [Applied]);
     }
     let stored = async |key, number: u32| {
-        let [keyed, call] = ["key", "call"].map(|sort| Wanted::Outcome(format!("{sort}:{number}").into()));
-        let result = read(store, key, Wanted::Result(number.to_string().into())).await;
-        [result.state, read(store, key, keyed).await.state, read(store, key, call).await.state]
+        let mut values = vec![read(store, key, Wanted::Result(number.to_string().into())).await.state];
+        for prefix in PREFIXES {
+            values.push(read(store, key, Wanted::Outcome(format!("{prefix}{number}").into())).await.state);
+        }
+        values
     };
     let json = |text: &str| Some(Encoded::Json(text.into()));
-    assert_eq!(store.erase(NAMESPACE, &Erasure { fence: fence(0, 4), ..first.clone() }).await, Ok(Erased::OtherFence));
-    assert_eq!(stored("a", 0).await, ["1"; 3].map(json));
-    let mut step = first;
-    for _ in 0..2 {
-        if let Erased::Until(after) = store.erase(NAMESPACE, &step).await.unwrap() {
-            step.after = after;
-        }
+
+    let mut step =
+        Erasure { shard: 0, id: id("a"), memo: "7".into(), receiver: "a".into(), after: Wiped::default(), limit: 2 };
+    assert_eq!(store.erase(NAMESPACE, &step).await, Ok(None));
+    assert_eq!(stored("a", 0).await, ["1"; 5].map(json));
+
+    assert_eq!(write(store, [with_memo(commit("a", 0, Change::Keep), Sort::Erasure, "7", put())]).await, [Applied]);
+    while let Some(after) = store.erase(NAMESPACE, &step).await.unwrap() {
+        step.after = after;
     }
-    assert_eq!(store.erase(NAMESPACE, &step).await, Ok(Erased::All));
     for number in 0..5 {
-        assert_eq!(stored("a", number).await, [None, None, json(ERASED_OUTCOME)]);
-        assert_eq!(stored("b", number).await, ["1"; 3].map(json));
+        let blank = || json(ERASED_OUTCOME);
+        assert_eq!(stored("a", number).await, [blank(), blank(), blank(), None, None]);
+        assert_eq!(stored("b", number).await, ["1"; 5].map(json));
     }
+    for sort in [Sort::KeptMessage, Sort::KeptArguments] {
+        let left = memos(store, sort, "", 99).await;
+        assert_eq!((left.len(), &*left[0].id), (5, "b:0"));
+    }
+    assert_eq!(memos(store, Sort::Erasure, "", 9).await, []);
     assert_eq!(read(store, "a", Wanted::Outcome(receipt)).await.state, json("null"));
 }
 

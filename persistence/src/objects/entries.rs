@@ -144,4 +144,7 @@ pub trait EntryStore {
     /// Removes up to `limit` entries, and as many timers, of lives that have ended. Returns whether more may be left. It
     /// also ends the lives of abandoned [stages](super::whole).
     async fn remove_ended_lives(&self, limit: u32) -> Result<bool, Error>;
+
+    /// The lowest id, from `from` on, of a life that has ended and may still have entries or timers.
+    async fn first_ended_life(&self, from: Receipt) -> Result<Option<Receipt>, Error>;
 }

@@ -23,6 +23,8 @@ pub enum Sort {
     Deletion,
     /// A deletion that the clients of a document must not undo.
     DeletedDocument,
+    /// An erasure whose wipe is not complete.
+    Erasure,
     /// How far a user's table is filled for the shard.
     Table,
 }
@@ -35,6 +37,7 @@ impl Sort {
             Self::KeptArguments => "#arguments",
             Self::Deletion => "#deletion",
             Self::DeletedDocument => "#document",
+            Self::Erasure => "#erasure",
             Self::Table => "#table",
         }
     }

@@ -306,13 +306,26 @@ pub struct Commit {
     pub memos: Vec<memos::MemoChange>,
     /// What it stores in the user's own tables.
     pub tables: Option<Arc<TableChanges>>,
+    /// Whether all other data of the object is wiped after the commit, which must leave it without a row. The owner
+    /// sees to that, and stores ignore this field.
+    pub erases: bool,
 }
 
 impl Commit {
     /// A commit that changes only the row.
     #[must_use]
     pub const fn new(id: ObjectId, version: u64, change: Change) -> Self {
-        Self { id, version, base: None, change, result: None, effects: None, memos: Vec::new(), tables: None }
+        Self {
+            id,
+            version,
+            base: None,
+            change,
+            result: None,
+            effects: None,
+            memos: Vec::new(),
+            tables: None,
+            erases: false,
+        }
     }
 
     /// The size of its state, result, effects, memos and rows.

@@ -1,12 +1,14 @@
-//! The calls by which an owner carries out an operator's commands, such as deleting an object's stored results.
+//! The calls by which an owner erases an object's data, and carries out an operator's commands.
 
 use super::evidence::Evidence;
-use super::{Alarm, Error, Fence, ObjectId};
+use super::{Alarm, Error, ObjectId};
 use async_trait::async_trait;
 use std::sync::Arc;
 
-/// The text that replaces an erased outcome. The outcome of a call without an idempotency key is replaced, not removed.
-/// Its caller may still repeat the call, and the method must not run twice.
+/// The text that replaces an erased result or outcome. Its row stays, because the request may still be repeated, and
+/// must not run twice.
+///
+/// The text must not change: an owner of 0.1.7 knows an erased outcome by it.
 pub const ERASED_OUTCOME: &str =
     r#"{"error":{"name":"ObjectDeleted","message":"the call has run, and an operator has deleted its outcome"}}"#;
 
@@ -18,49 +20,60 @@ pub const ARGUMENTS_PREFIX: &str = "key:#";
 /// The prefix of an outcome's id if the call had no idempotency key, and so is known by a random id.
 pub const CALL_PREFIX: &str = "call:";
 
-/// One step in the removal of an object's results and outcomes.
+/// One step of the wipe that follows a commit which [erases](super::Commit::erases) an object.
 #[derive(Debug, Clone)]
 pub struct Erasure {
-    /// The owner's fence.
-    pub fence: Fence,
+    /// The object's shard.
+    pub shard: u32,
     /// The object.
     pub id: ObjectId,
-    /// What the previous step has returned in [`Erased::Until`]. It is empty for the first step.
-    pub after: Arc<str>,
-    /// The most rows to change of each sort: results, keyed outcomes, and other outcomes.
+    /// The id of the [memo](super::memos::Sort::Erasure) that the commit has stored.
+    pub memo: Arc<str>,
+    /// What stands before the first `:` in the memo ids of the messages that are kept for the object.
+    pub receiver: Arc<str>,
+    /// What the previous step has returned, or the default for the first step.
+    pub after: Wiped,
+    /// The most rows to change of each sort.
     pub limit: u32,
 }
 
-/// The answer to an [`Erasure`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Erased {
-    /// Nothing is left.
-    All,
-    /// More may be left. The next step goes on from here.
-    Until(Arc<str>),
-    /// The fence is not the recorded one, so nothing was changed.
-    OtherFence,
+/// How far a wipe has come. Results and outcomes keep their rows, so the next step must be told where to go on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Wiped {
+    /// The last idempotency key of a result.
+    pub(super) result: Arc<str>,
+    /// The last id of an outcome.
+    pub(super) outcome: Arc<str>,
 }
 
-impl Erasure {
-    /// The answer to this step. `most` is the largest number of rows that it changed of any one sort, and `last` is the
-    /// highest id among the outcomes that it replaced with [`ERASED_OUTCOME`].
-    pub(super) fn answer(&self, most: u64, last: Option<Arc<str>>) -> Erased {
-        if most < self.limit.into() { Erased::All } else { Erased::Until(last.unwrap_or_else(|| self.after.clone())) }
+#[cfg(any(feature = "sqlite", feature = "postgres"))]
+impl Wiped {
+    /// The position after a step, from the last result and the last outcome that it has found.
+    pub(super) fn advanced(&self, result: Option<String>, outcome: Option<String>) -> Self {
+        Self {
+            result: result.map_or_else(|| self.result.clone(), Arc::from),
+            outcome: outcome.map_or_else(|| self.outcome.clone(), Arc::from),
+        }
     }
 }
 
 /// An alarm, and the evidence of its last failure without the traceback.
 pub type AlarmStatus = (Alarm, Option<Evidence>);
 
-/// The calls behind an operator's commands. None of them makes a table.
+/// The calls behind erasures and an operator's commands.
 #[async_trait]
 pub trait OperationStore {
-    /// Removes results and outcomes that have idempotency keys, and gives other outcomes the text [`ERASED_OUTCOME`].
-    /// Receipts are kept, because a writer needs them to find out whether an unanswered commit was applied.
+    /// Carries out one step of a wipe. Returns where the next step goes on, or `None` if the wipe is complete.
     ///
-    /// It may be repeated. However late it arrives, it touches nothing that was stored under a later fence.
-    async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Erased, Error>;
+    /// | The object's | Are |
+    /// | --- | --- |
+    /// | results, and outcomes of calls | replaced with [`ERASED_OUTCOME`] |
+    /// | hashes of arguments, statuses of outputs, evidence of its alarm, and kept messages | removed |
+    /// | receipts | kept, because a writer needs them to find out whether an unanswered commit was applied |
+    ///
+    /// The step that finds nothing left removes the erasure's memo, and without that memo a step changes nothing. So a
+    /// step needs no fence, and does no harm if it is repeated or arrives late.
+    async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Option<Wiped>, Error>;
 
     /// The alarm of each object, if it has one.
     async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<AlarmStatus>>, Error>;

@@ -15,7 +15,7 @@ use leasehold_persistence::objects::memos::{Action, MemoRead, Sort};
 use leasehold_persistence::objects::messages::{
     EnvelopeRead, MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead,
 };
-use leasehold_persistence::objects::operations::Erasure;
+use leasehold_persistence::objects::operations::{Erasure, Wiped};
 use leasehold_persistence::objects::outputs::{Offset, OutputStatus};
 use leasehold_persistence::objects::tasks::{NEVER, Swapped, TaskChange, TaskRead, TaskSwap};
 use leasehold_persistence::objects::whole::{self, Stage};
@@ -96,10 +96,12 @@ async fn rows(database: &Database, key: &str) {
 async fn erasure(database: &Database, key: &str) {
     let store = &database.store;
     apply(database, "create", commit(key, 0, save("1"))).await;
-    apply(database, "delete", commit(key, 1, Change::Delete)).await;
+    apply(database, "delete", with_memo(commit(key, 1, Change::Delete), Sort::Erasure, key, Action::PutTime)).await;
 
-    let erasure = Erasure { fence: fence(0, 5), id: cart(key), after: "".into(), limit: LIMIT };
+    let after = Wiped::default();
+    let erasure = Erasure { shard: 0, id: cart(key), memo: key.into(), receiver: key.into(), after, limit: LIMIT };
     database.measure("erase", store.erase(NAMESPACE, &erasure)).await;
+    database.measure("first_ended_life", store.first_ended_life(0)).await;
 }
 
 async fn effects(database: &Database, key: &str, last_id: MessageId) {

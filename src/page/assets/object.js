@@ -167,7 +167,7 @@ export function OneObject({ address: { kind, key } }) {
       <div class="line">
         <${Trail} kind=${kind}><${Key} of=${key} /><//>
         <span class="end actions">${(stored.data?.state || stored.data?.results > 0) && html`<${Action} what=${objectName(id)} change=${{ verb: 'delete', ...id }}
-          effect="Its state, alarm, entries, timers, tasks and stored results are deleted for good. Messages that it has sent still arrive." />`}</span>
+          effect="Its state, alarm, entries, timers, tasks, stored results and kept messages are deleted for good. Messages that it has sent still arrive." />`}</span>
       </div>
       <${Facts} stored=${stored.data} entries=${entries.data} live=${live} />
     </div>

@@ -36,6 +36,7 @@ async function block(counter, steps) {
   if ("text" in steps) counter.state.text = steps.text.repeat(steps.repeat ?? 1);
   if ("alarm" in steps) counter.alarm = steps.alarm ? new Date(steps.alarm) : null;
   if (steps.delete) counter.delete();
+  if (steps.erase) counter.erase();
   if ("tag" in steps) {
     log("begun", steps.tag);
     await released(steps.tag);

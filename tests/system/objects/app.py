@@ -32,6 +32,7 @@ Each POST has a JSON body with `key`. `NotMine` and the errors of objects get th
                    text: S         sets `text` to S, `repeat` times (default 1)
                    alarm: MS       sets the alarm, in Unix milliseconds; 0 clears it
                    delete: true    deletes the object; the result then does not matter
+                   erase: true     erases it
                    tag: TAG        prints its event, and waits while the file `hold-TAG` exists. Where a block can ignore
                                    its cancellation, it does, and goes on waiting.
                    nested: KEY     adds 1 to that counter in a turn, and passes the error on
@@ -72,6 +73,7 @@ MS is Unix milliseconds.
   ["due"] -> MS or null
   ["alarm", MS]
   ["delete"]
+  ["erase"]
   ["text", N] -> N times "x"
   ["times", N, STEP] -> the last value  STEP is none of the async ones
   ["say", TAG]                          prints its event
@@ -158,6 +160,8 @@ async def block(counter: Any, steps: dict[str, Any]) -> dict[str, Any]:
         counter.alarm = UNIX_EPOCH + steps["alarm"] * MILLISECOND if steps["alarm"] else None
     if steps.get("delete"):
         counter.delete()
+    if steps.get("erase"):
+        counter.erase()
     if "tag" in steps:
         log("begun", steps["tag"])
         with contextlib.suppress(asyncio.CancelledError):

@@ -72,6 +72,7 @@ struct Steps {
     repeat: Option<usize>,
     alarm: Option<u64>,
     delete: bool,
+    erase: bool,
     tag: Option<String>,
     nested: Option<String>,
     fail: bool,
@@ -119,6 +120,9 @@ async fn block(counters: &Counters, counter: &mut Turn<Counter>, steps: &Steps) 
     }
     if steps.delete {
         counter.delete();
+    }
+    if steps.erase {
+        counter.erase();
     }
     if let Some(tag) = &steps.tag {
         println!("event begun {tag}");

@@ -69,6 +69,7 @@ export function definePeople(tables) {
     if (change.sample) person.insert(inserted.samples, sampleOf(change.sample));
     if (change.send) person.send(edit, ...change.send);
     if (change.delete) person.delete();
+    if (change.erase) person.erase();
     return state.n;
   }
   const edit = kind.method("edit", apply);

@@ -19,6 +19,7 @@ It answers `n`, which counts the object's turns. A refusal by a constraint is pr
   sample: ROW            inserts into `samples`
   send: [KEY, CHANGE]    sends a message
   delete: true           deletes the object
+  erase: true            erases it
   tag: TAG               only in a block: prints `begun TAG`, and waits while the file `hold-TAG` exists
 """
 
@@ -139,6 +140,8 @@ class People:
             turns = person.state["n"]
             if change.get("delete"):
                 person.delete()
+            if change.get("erase"):
+                person.erase()
             return turns
 
         self.edit = edit

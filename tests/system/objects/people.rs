@@ -77,6 +77,7 @@ struct Change {
     sample: Option<Value>,
     send: Option<(String, Value)>,
     delete: bool,
+    erase: bool,
 }
 
 #[derive(Deserialize)]
@@ -171,6 +172,9 @@ fn apply(person: &mut Turn<Person>, change: &Value) -> Result<u64, Error> {
     }
     if change.delete {
         person.delete();
+    }
+    if change.erase {
+        person.erase();
     }
     Ok(turns)
 }

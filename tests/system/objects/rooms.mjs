@@ -77,6 +77,7 @@ const STEPS = {
     room.alarm = new Date(ms);
   },
   delete: (room) => room.delete(),
+  erase: (room) => room.erase(),
   text: (_, length) => "x".repeat(length),
   times: (room, count, step) => Array.from({ length: count }, () => take(room, step)).at(-1),
   say: (_, tag) => void log("ran", tag),

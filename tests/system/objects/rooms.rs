@@ -106,6 +106,7 @@ fn take(room: &mut Turn<Room>, step: &[Value]) -> Result<Value, Error> {
         ("due", []) => json!(room.due().and_then(|due| due.duration_since(UNIX_EPOCH).ok()).map(|it| it.as_millis())),
         ("alarm", [ms]) => json!(room.set_alarm(UNIX_EPOCH + Duration::from_millis(typed(ms)?))),
         ("delete", []) => json!(room.delete()),
+        ("erase", []) => json!(room.erase()),
         ("text", [length]) => json!("x".repeat(typed(length)?)),
         ("times", [count, Value::Array(inner)]) => {
             (0..typed::<u32>(count)?).try_fold(json!(null), |_, _| take(room, inner))?

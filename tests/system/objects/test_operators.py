@@ -71,17 +71,19 @@ def test_u9_delete_removes_a_whole_object_and_no_cache_or_follower_keeps_it(shar
     assert "xxx" in stored(shared, other)
     shared.delivers(key)
     assert report(shared, "delete", "room", key)["found"] is False
-    assert app.run(key, ["add", 2], note("new"), once="a") == [2, 1]
+    assert app.call(key, "run", [["add", 7], ["text", 9]], once="a").error == (410, "RESULT_ERASED")
+    assert app.run(key, ["add", 2], note("new"), once="b") == [2, 1]
 
 
-def test_u9_delete_tells_watchers_and_removes_the_results_of_blocks(shared: Cluster) -> None:
+def test_u9_delete_tells_watchers_and_erases_the_results_of_blocks(shared: Cluster) -> None:
     app, key = shared.owner, shared.key()
     assert app.change(key, add=5, once="a") == 5
     with app.send("watch", key).getresponse() as states:
         assert states.readline() == b"5\n"
         output(objects(shared, "delete", "counter", key))
         assert states.readline() == b"0\n"
-    assert (app.n(key), app.change(key, add=1, once="a"), shared.row(key)) == (0, 1, Row(1, 1))
+    assert app.turn(key, add=5, once="a").error == (410, "RESULT_ERASED")
+    assert (app.n(key), app.change(key, add=1, once="b"), shared.row(key)) == (0, 1, Row(1, 1))
 
 
 @pytest.mark.slow
@@ -135,9 +137,9 @@ def test_u9_an_erasure_that_arrives_late_keeps_the_results_of_later_turns(shared
     app.run(key, ["add", 1], once="a")
     fault = shared.relay.plan("withhold", "ObjectDeleted")
     output(objects(shared, "delete", "room", key))
-    assert app.run(key, ["add", 5], once="a") == [5]
+    assert app.run(key, ["add", 5], once="b") == [5]
     assert shared.relay.deliver(fault) == []
-    assert app.run(key, ["add", 5], once="a") == [5]
+    assert app.run(key, ["add", 5], once="b") == [5]
 
 
 @pytest.mark.slow
@@ -145,7 +147,7 @@ def test_u9_an_erasure_that_arrives_late_keeps_the_results_of_later_turns(shared
 def test_u9_a_deletion_without_an_answer_is_reported_as_unknown_and_can_be_repeated(fresh: Cluster) -> None:
     app = fresh.boot(store_timeout=2)
     app.run("a", ["add", 1], ["text", 9], once="a")
-    fault = fresh.relay.plan("withhold", "ObjectDeleted", outage=True)
+    fault = fresh.relay.plan("withhold", "#erasure", outage=True)
     unknown = objects(fresh, "delete", "room", "a")
     assert (unknown.returncode, "may have been deleted" in unknown.stderr) == (TRY_AGAIN, True), unknown.stderr
     fresh.relay.away = False

@@ -50,6 +50,7 @@ from ._objects.errors import (
     ObjectError,
     OutcomeUnknown,
     Rejected,
+    ResultErased,
     TableUnavailable,
 )
 from ._objects.live.connection import Connection
@@ -112,6 +113,7 @@ __all__ = [
     "RemoteMap",
     "RemoteObject",
     "Reservation",
+    "ResultErased",
     "Shards",
     "Socket",
     "Table",

@@ -46,6 +46,7 @@ const ALL_RESPONSES = {
   NOT_FOUND: [404, "the object does not exist"],
   ATTEMPT_ENDED: [409, "the task's attempt is over"],
   CONSTRAINT_VIOLATED: [409, "a constraint of the database has refused the change"],
+  RESULT_ERASED: [410, "the request has run before, and its result was erased"],
   TABLE_UNAVAILABLE: [503, "a table of the service is unavailable"],
 } as const;
 
@@ -365,6 +366,19 @@ export class TableUnavailable extends NotRun {
   }
 }
 
+/** The request has run before, and its object was erased since. It has not run again. The HTTP status is 410. */
+export class ResultErased extends ObjectError {
+  /** The name of the class. */
+  override name = "ResultErased";
+  /** `RESULT_ERASED` */
+  // biome-ignore lint/suspicious/noExplicitAny: A subclass cannot add a code.
+  declare readonly code: any;
+
+  constructor(message: string) {
+    super("RESULT_ERASED" as ObjectErrorCode, message);
+  }
+}
+
 /** A task's attempt is over, so let its function end. A call that was under way may have been stored before that. */
 export class AttemptEnded extends ObjectError {
   /** The name of the class. */
@@ -397,6 +411,7 @@ shareWithCopies({
   CursorLost,
   ConstraintViolated,
   TableUnavailable,
+  ResultErased,
 });
 
 /**

@@ -19,6 +19,7 @@ import {
   NotRun,
   ObjectError,
   OutcomeUnknown,
+  ResultErased,
   TableUnavailable,
 } from "./errors.js";
 import type { Answer, Answers, Notice, Outgoing, Question, Unnumbered } from "./wire.js";
@@ -249,6 +250,7 @@ function errorOfCode(failure: Failure, type: Question["type"]): ObjectError {
   const { code, message, violation } = failure;
   if (code === "CONSTRAINT_VIOLATED" && violation) return new ConstraintViolated(message, violation);
   if (code === "TABLE_UNAVAILABLE") return new TableUnavailable(message);
+  if (code === "RESULT_ERASED") return new ResultErased(message);
   if (isCursorLoss(code)) return new CursorLost(code, message);
   if (type === "follow" && code === "NOT_FOUND") return new NotFound(message);
   if (type === "attempt_call" && code !== "ATTEMPT_ENDED") return errorOfCode(failure, "call");

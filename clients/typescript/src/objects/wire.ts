@@ -96,6 +96,7 @@ export type RowsStep = Record<string, string>;
 export interface Change extends WireState {
   alarm?: number | null;
   delete?: true;
+  erase?: true;
   idempotency_key?: string;
   request_line?: string;
   result?: string;

@@ -81,8 +81,8 @@ impl<'a> Attempts<'a> {
         let Request { kind, key, wants, .. } = &self.request;
         let cause = ended.last.words().unwrap_or_else(|| ended.attempts.to_string());
         let refusal = self.refusal.take();
-        if let Some(Error::AttemptEnded(why)) = refusal {
-            return Error::AttemptEnded(why);
+        if let Some(certain @ (Error::AttemptEnded(_) | Error::ResultErased(_))) = refusal {
+            return certain;
         }
 
         // If an attempt may have changed something, a later refusal does not prove that the request has not run.

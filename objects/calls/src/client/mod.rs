@@ -158,7 +158,8 @@ impl Client {
     /// Runs a method once, and returns the text of its [`Outcome`](crate::Outcome).
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if the method may have run. After any other error, it has not run, and never will.
+    /// [`Error::OutcomeUnknown`] if the method may have run, and [`Error::ResultErased`] if it has. After any other
+    /// error, it has not run, and never will.
     pub async fn call(&self, call: Call) -> Result<Arc<str>, Error> {
         let Call { to, method, args, idempotency_key, timeout, holds, is_background, trace } = call;
         let began = Instant::now();

@@ -49,7 +49,7 @@ pub(crate) struct ByName {
     pub(super) durations: Family<Labels<2>, Times, WithBounds>,
     pub(super) waits: Family<Labels<2>, Times, WithBounds>,
     known: RwLock<HashMap<Name, Arc<Series>>>,
-    errors: LastErrors,
+    pub(super) errors: LastErrors,
 }
 
 impl ByName {

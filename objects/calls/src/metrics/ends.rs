@@ -5,7 +5,8 @@
 //! An *end* is final: the result, rejection or failure after which Leasehold does not run that call, message or task
 //! again. A try that is repeated is no end, and neither is a cancel.
 
-use leasehold_objects_storage::{Evidence, lock};
+use hashlink::LinkedHashMap;
+use leasehold_objects_storage::{Evidence, ObjectId, lock};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -20,6 +21,9 @@ const STEP: Duration = Duration::from_secs(10);
 const MAX_ERRORS_OF_ONE: usize = 5;
 /// The most errors in one [`LastErrors`]. Each has at most 16 KiB.
 const MAX_ERRORS: usize = 128;
+/// For this long after an erasure, no error of its object is kept. An error from before it may arrive that late,
+/// because the application reports once a second.
+const LATE_ERRORS: Duration = Duration::from_secs(5);
 
 /// How a call, a message or a task has ended for good.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -135,11 +139,18 @@ impl RecentEnds {
 
 /// The last errors of this process's methods, of its tasks, or of its blocks and live objects. The oldest is first.
 #[derive(Default)]
-pub(super) struct LastErrors(Mutex<VecDeque<(Subject, LastError)>>);
+pub(super) struct LastErrors {
+    errors: Mutex<VecDeque<(Subject, LastError)>>,
+    /// When each object was erased, for at least [`LATE_ERRORS`]. The earliest is first.
+    erased: Mutex<LinkedHashMap<ObjectId, Instant>>,
+}
 
 impl LastErrors {
     pub fn add(&self, subject: &Subject, error: LastError) {
-        let mut errors = lock(&self.0);
+        let mut errors = lock(&self.errors);
+        if self.is_just_erased(&ObjectId { kind: error.kind.clone(), key: error.key.clone() }) {
+            return;
+        }
 
         // A subject that fails often displaces only its own errors.
         if errors.iter().filter(|(of, _)| of == subject).count() >= MAX_ERRORS_OF_ONE {
@@ -154,7 +165,24 @@ impl LastErrors {
 
     /// The errors of `subject`. The latest is first.
     pub fn of(&self, subject: &Subject) -> Vec<LastError> {
-        lock(&self.0).iter().rev().filter(|(of, _)| of == subject).map(|(_, error)| error.clone()).collect()
+        lock(&self.errors).iter().rev().filter(|(of, _)| of == subject).map(|(_, error)| error.clone()).collect()
+    }
+
+    /// Removes the errors of `object`, including those that are still on their way.
+    pub fn erase(&self, object: &ObjectId) {
+        let mut errors = lock(&self.errors);
+        errors.retain(|(_, error)| error.kind != object.kind || error.key != object.key);
+
+        let mut erased = lock(&self.erased);
+        while erased.front().is_some_and(|(_, at)| at.elapsed() >= LATE_ERRORS) {
+            erased.pop_front();
+        }
+        erased.insert(object.clone(), Instant::now());
+    }
+
+    /// Whether an error of `object` that arrives now may be from before its erasure.
+    pub fn is_just_erased(&self, object: &ObjectId) -> bool {
+        lock(&self.erased).get(object).is_some_and(|at| at.elapsed() < LATE_ERRORS)
     }
 }
 
@@ -203,7 +231,7 @@ mod tests {
         for number in 0..1000 {
             errors.add(&method(&format!("m{number}")), error(number));
         }
-        assert_eq!(lock(&errors.0).len(), MAX_ERRORS);
+        assert_eq!(lock(&errors.errors).len(), MAX_ERRORS);
         assert_eq!(errors.of(&method("m999")), [error(999)]);
     }
 }

@@ -5,7 +5,7 @@
 
 use super::ends::{EndCounts, LastError, LastErrors, RecentEnds, Sort, Subject};
 use super::instances::{InstanceChange, Instances};
-use leasehold_objects_storage::{ErrorReport, Evidence, limits, lock, unix_ms};
+use leasehold_objects_storage::{ErrorReport, Evidence, ObjectId, limits, lock, unix_ms};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -69,7 +69,21 @@ impl Reported {
             self.add_ends(ends, at_ms, process);
         }
         self.instances.add_kinds(figures.live_kinds);
-        self.instances.apply(figures.live, at_ms);
+
+        let mut live = figures.live;
+        for InstanceChange { kind, key, ended, .. } in &mut live {
+            if let Some(end) = ended
+                && self.errors.is_just_erased(&ObjectId { kind: kind.clone(), key: key.clone() })
+            {
+                end.error = None;
+            }
+        }
+        self.instances.apply(live, at_ms);
+    }
+
+    pub(super) fn erase_errors(&self, object: &ObjectId) {
+        self.errors.erase(object);
+        self.instances.erase_error(object);
     }
 
     fn add_ends(&self, ends: StepEnds, at_ms: i64, process: &str) {

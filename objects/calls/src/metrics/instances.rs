@@ -191,6 +191,13 @@ impl Instances {
         }
     }
 
+    /// Removes the text of the error with which the last instance of `id` has ended.
+    pub(super) fn erase_error(&self, id: &ObjectId) {
+        if let Some(end) = lock(&self.0).last_ends.get_mut(id) {
+            end.error = None;
+        }
+    }
+
     /// Forgets the instances of an application that has disconnected. It has not reported how they ended.
     pub fn forget(&self, now_ms: i64) {
         *lock(&self.0) = Known { complete_since_ms: now_ms, ..Known::default() };

@@ -18,6 +18,7 @@ pub(crate) use methods::{MethodMetrics, MethodRun, Origin, RunTimes};
 use by_name::{ByName, Labels};
 use figures::Reported;
 use histogram::Bounds;
+use leasehold_objects_storage::ObjectId;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -101,6 +102,13 @@ impl Metrics {
         }
     }
 
+    /// Removes the texts of the errors of `object`. They still count as failures.
+    pub fn erase_errors(&self, object: &ObjectId) {
+        self.methods.0.errors.erase(object);
+        self.tasks.errors.erase(object);
+        self.reported.erase_errors(object);
+    }
+
     pub fn register(&self, registry: &mut Registry) {
         registry.register("leasehold_objects_calls", "Calls that this process made, by outcome", self.calls.clone());
         let help = "How long those calls took";
@@ -141,5 +149,60 @@ impl Metrics {
         registry.register_with_unit("leasehold_objects_task_wait", help, Unit::Seconds, waits.clone());
         let help = "Tasks that have ended for good, by name and outcome";
         registry.register("leasehold_objects_task_ends", help, self.task_ends.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use leasehold_objects_storage::{ErrorReport, Evidence};
+    use std::time::Duration;
+
+    const SORTS: [Sort; 3] = [Sort::Method, Sort::Task, Sort::Block];
+
+    fn room(key: &str) -> ObjectId {
+        ObjectId { kind: "room".into(), key: key.into() }
+    }
+
+    /// Lets a method, a task, a block and the live instance of `key` fail.
+    fn fail(metrics: &Metrics, key: &str) {
+        let ObjectId { kind, key } = room(key);
+        let report = ErrorReport::plain("private");
+
+        let evidence = Evidence { at_ms: 0, process: None, attempt: 1, report: report.clone() };
+        let error = LastError { kind: kind.clone(), key: key.clone(), evidence };
+        for by_name in [&metrics.methods.0, &*metrics.tasks] {
+            let series = by_name.series(&(kind.clone(), BLOCK_STEP.into()), true);
+            by_name.note_end(&series, FinalEnd::Failed(error.clone()));
+        }
+
+        let errors = vec![StepError { key: key.clone(), report }];
+        let ends = StepEnds { kind: kind.clone(), step: BLOCK_STEP.into(), counts: EndCounts::default(), errors };
+        let end = InstanceEnd { cause: "failed".to_owned(), step: None, error: Some("private".to_owned()), at_ms: 0 };
+        let live = InstanceChange { kind, key, counts: LiveCounts::default(), ended: Some(end) };
+        metrics.reported.add(Figures { ends: vec![ends], live: vec![live], live_kinds: Vec::new() }, "a");
+    }
+
+    fn count_texts(metrics: &Metrics, key: &str) -> usize {
+        let subjects = SORTS.map(|sort| Subject { sort, kind: "room".into(), name: BLOCK_STEP.into() });
+        let errors = subjects.iter().flat_map(|it| metrics.last_errors(it)).filter(|it| *it.key == *key);
+        let last_end = metrics.reported.instances.status(&room(key), 0).unwrap().last_end;
+        errors.count() + last_end.and_then(|it| it.error).iter().count()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn x9_an_erasure_removes_the_error_texts_of_its_object_also_those_that_arrive_late() {
+        let metrics = Metrics::default();
+        fail(&metrics, "ann");
+        fail(&metrics, "bob");
+
+        metrics.erase_errors(&room("ann"));
+        assert_eq!((count_texts(&metrics, "ann"), count_texts(&metrics, "bob")), (0, 4));
+        fail(&metrics, "ann");
+        assert_eq!(count_texts(&metrics, "ann"), 0);
+
+        tokio::time::advance(Duration::from_secs(5)).await;
+        fail(&metrics, "ann");
+        assert_eq!(count_texts(&metrics, "ann"), 4);
     }
 }

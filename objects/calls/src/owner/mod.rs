@@ -43,7 +43,7 @@ use leasehold_objects_storage::strikes::{KeyWork, Sort};
 use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Error, ObjectId, Routine, Storage, limits};
 use leasehold_persistence::objects::RESULTS_KEPT_MS;
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
-use leasehold_persistence::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, KEYED_PREFIX};
+use leasehold_persistence::objects::operations::{CALL_PREFIX, KEYED_PREFIX};
 use leasehold_shards::Lease;
 use long_turns::LongTurns;
 use runs::{Completion, Ended, Runs, Ticket};
@@ -328,11 +328,6 @@ impl Owner {
         if (run.keep || twin.has_waited)
             && let Some(outcome) = self.storage.outcome(&run.lease, &run.object, &id, self.storage.deadline()).await?
         {
-            if *outcome == *ERASED_OUTCOME {
-                return Err(Error::OutcomeUnknown(
-                    "an operator has deleted the object with the call's outcome".to_owned(),
-                ));
-            }
             if let Some(own) = &fingerprint {
                 let other = format!("{} with other arguments", run.method);
                 own.check(&self.storage, &run.lease, &run.object, &other, self.storage.deadline()).boxed().await?;
@@ -430,6 +425,9 @@ impl Owner {
         self.runs.withdraw_outdated(commit);
         self.watches.note_commit(commit);
         self.waits.wake(commit);
+        if commit.erases {
+            self.metrics.erase_errors(&commit.id);
+        }
     }
 
     /// Waits for restores of the database, which take it back to an earlier state. After each, it makes every long poll

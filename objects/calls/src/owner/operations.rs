@@ -9,7 +9,7 @@ use super::{Owner, Run};
 use crate::import::Import;
 use crate::wire::{Answer, Operation};
 use crate::{Calls, outcome};
-use leasehold_objects_storage::{Change, Commit, Error, ObjectId, Routine, Row, error};
+use leasehold_objects_storage::{Change, Commit, Draft, Error, ObjectId, Routine, Row, error};
 use leasehold_persistence::objects::messages::{MessageId, Note};
 use leasehold_shards::Lease;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -193,7 +193,7 @@ impl Owner {
         }
     }
 
-    /// Deletes the object if `deletes` is set, and otherwise clears its alarm. Returns whether the row or the alarm
+    /// Erases the object if `deletes` is set, and otherwise clears its alarm. Returns whether the row or the alarm
     /// existed, and the row afterwards.
     async fn change_row(
         &self,
@@ -210,20 +210,14 @@ impl Owner {
             (true, true) => Change::Delete,
             (true, false) => Change::Save { state: None, alarm: Some(None) },
         };
-        let commit = Commit { base: row.stamp, ..Commit::new(id.clone(), row.version, change) };
-        let stamp = if was_there { calls.commit(lease, &commit, deadline).await? } else { row.stamp };
+        let commit = Commit { base: row.stamp, erases: deletes, ..Commit::new(id.clone(), row.version, change) };
+        let commit = calls.prepare(commit, Draft::default(), Vec::new(), None)?;
+        let stamp = if was_there || deletes { calls.commit(lease, &commit, deadline).await? } else { row.stamp };
 
-        // The stored results are erased after the row. In the other order, a repeated request could miss its result,
-        // and be applied to the old state a second time.
-        let rest = async {
-            if deletes {
-                self.storage.erase(lease, id, deadline).await?;
-                self.storage.forget_strikes(id).await?;
-            }
-            self.storage.forget_crashes(lease, id).await
-        };
-        let left = if deletes { "the row is gone, and results" } else { "the alarm is gone, and its crash marks" };
-        rest.await.map_err(|why| Error::OutcomeUnknown(format!("{left} may be left ({})", why.code())))?;
+        if !deletes {
+            let left = |why: Error| format!("the alarm is gone, and its crash marks may be left ({})", why.code());
+            self.storage.forget_crashes(lease, id).await.map_err(|why| Error::OutcomeUnknown(left(why)))?;
+        }
         Ok((was_there, Row { stamp, ..commit.applied_to(&row) }))
     }
 

@@ -126,6 +126,10 @@ impl Scripts {
         self.boxes.open(key, async move |turn| self.play_async(turn, script).await).await
     }
 
+    pub async fn play_once(&self, key: &str, idempotency_key: &str, script: &Value) -> Result<Vec<Value>, Error> {
+        self.boxes.once(key, idempotency_key, async move |turn| self.play_async(turn, script).await).await
+    }
+
     pub async fn play_async(&self, turn: &mut Turn<Notes>, script: &Value) -> Result<Vec<Value>, Error> {
         let (state, turn) = turn.split();
         self.play_on(state, turn, script).await
@@ -198,6 +202,7 @@ impl Scripts {
             ("publish", _) => turn.publish(&first)?,
             // This is what `Turn::delete` and the attribute `object` do.
             ("delete", _) => turn.delete_with_state(state),
+            ("erase", _) => turn.erase_with_state(state),
             ("cancel", _) => turn.cancel(text(&first))?,
             ("alarm", _) => turn.set_alarm((!first.is_null()).then(|| turn.now() + millis(&first))),
             ("send", _) => {

@@ -179,7 +179,10 @@ impl Player {
                 let (method, parts) = (BOXES.method::<_, Vec<Bytes>>(name(&step["method"])), list(&step["parts"]));
                 client.call(method, key, (Vec::from_iter(parts.iter().map(from_hex)),)).await?.iter().map(hex).collect()
             }
-            ("open", _) => json!(self.scripts.play_block(key, script).await?),
+            ("open", _) => match step["idempotency_key"].as_str() {
+                Some(idempotency_key) => json!(self.scripts.play_once(key, idempotency_key, script).await?),
+                None => json!(self.scripts.play_block(key, script).await?),
+            },
             ("read", _) => json!(object.read().await?),
             ("blobs", _) => {
                 object.log::<Bytes>("blobs").page(Page::first(1000)).await?.iter().map(|it| hex(&it.1)).collect()

@@ -273,7 +273,7 @@ async fn survey(storage: &Storage, scopes: &[Scope]) -> Result<Vec<History>, Err
 }
 
 impl Storage {
-    /// Forgets the crashes of an alarm that an operator has removed, so that the object's next alarm is not stopped for them.
+    /// Forgets the crashes of an alarm that was dropped or erased, so that the object's next alarm is not stopped for them.
     ///
     /// # Errors
     /// The marks may still be there.
@@ -281,6 +281,12 @@ impl Storage {
         let shard = self.shard(lease);
         let work = Work::Alarm;
         let kind = id.kind.clone();
+
+        // A new owner may not have read the marks yet.
+        if self.runs_alarms_of(&kind) {
+            let surveyed = Marks::of(self, work, &kind, std::slice::from_ref(lease)).await;
+            surveyed.map_err(|why| crate::Error::StoreUnavailable(format!("crash marks: {why}")))?;
+        }
         let Some(history) = lock(&shard.histories.0).get(&(work, kind.clone())).cloned() else { return Ok(()) };
 
         let may_be_watched = history.borrow().is_watched();

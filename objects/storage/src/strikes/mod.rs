@@ -135,11 +135,11 @@ impl Storage {
         self.holds.known.borrow().explains(crash_ms)
     }
 
-    /// Forgets the strikes of an object that an operator has deleted.
+    /// Forgets the strikes of an object that is erased.
     ///
     /// # Errors
     /// They may still be there.
-    pub async fn forget_strikes(&self, object: &ObjectId) -> Result<(), Error> {
+    pub(crate) async fn forget_strikes(&self, object: &ObjectId) -> Result<(), Error> {
         let mut rest = self.holds.known.borrow().clone();
         rest.forget(object);
         if rest == *self.holds.known.borrow() {

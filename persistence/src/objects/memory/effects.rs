@@ -172,6 +172,10 @@ impl EntryStore for MemoryObjectStore {
     async fn remove_ended_lives(&self, _: u32) -> Result<bool, Error> {
         Ok(false)
     }
+
+    async fn first_ended_life(&self, _: Receipt) -> Result<Option<Receipt>, Error> {
+        Ok(None)
+    }
 }
 
 #[async_trait]

@@ -2,6 +2,7 @@
 
 use super::{PostgresObjectStore, each, fenced};
 use crate::objects::Error;
+use crate::objects::effects::Receipt;
 use crate::objects::entries::{Entry, EntryStore, Page, PageRead, Place};
 use async_trait::async_trait;
 use sqlx::query_as;
@@ -51,5 +52,13 @@ impl EntryStore for PostgresObjectStore {
         }
         let statement = query_as(include_str!("remove_lives.sql")).bind(i64::from(limit));
         Ok(self.run_on(&self.effects, &self.writers, statement, 0).await?.pop() == Some((true,)))
+    }
+
+    async fn first_ended_life(&self, from: Receipt) -> Result<Option<Receipt>, Error> {
+        if !self.is_there(&self.effects).await? {
+            return Ok(None);
+        }
+        let statement = query_as("SELECT life FROM ended_lives WHERE life >= $1 ORDER BY life LIMIT 1").bind(from);
+        Ok(self.run_on(&self.effects, &self.readers, statement, 0).await?.pop().map(|(life,)| life))
     }
 }

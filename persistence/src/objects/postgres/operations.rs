@@ -1,40 +1,31 @@
-//! The calls behind an operator's commands, in PostgreSQL.
+//! The calls behind erasures and an operator's commands, in PostgreSQL.
 
-use super::{PostgresObjectStore, each, fenced};
+use super::{PostgresObjectStore, each};
 use crate::objects::evidence::Evidence;
-use crate::objects::operations::{AlarmStatus, ERASED_OUTCOME, Erased, Erasure, OperationStore};
+use crate::objects::operations::{AlarmStatus, ERASED_OUTCOME, Erasure, OperationStore, Wiped};
 use crate::objects::{Error, ObjectId, RESULTS_KEPT_MS, columns};
 use async_trait::async_trait;
 use sqlx::query_as;
 
-/// One step of an erasure. Its parameters are the namespace and the fence ($1 to $5), the kind ($6), the key ($7) and
-/// the limit ($8). It returns:
-///
-/// - whether the fence is confirmed;
-/// - the most rows that it changed of any one sort;
-/// - the highest id of an outcome that it replaced.
-const ERASE: &str = concat!(
-    include_str!("erase.sql"),
-    "SELECT EXISTS (TABLE fence), (SELECT count(*) FROM erased_results), NULL::text"
-);
-/// As [`ERASE`], for a database with outcomes. It also takes the id after which to go on ($9), and the text that
-/// replaces an outcome ($10).
-const ERASE_WITH_OUTCOMES: &str = concat!(include_str!("erase.sql"), include_str!("erase_outcomes.sql"));
-
 #[async_trait]
 impl OperationStore for PostgresObjectStore {
-    async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Erased, Error> {
-        let Erasure { fence, id, after, limit } = erasure;
-        let about = |sql| fenced(sql, namespace, &[fence]).bind(&*id.kind).bind(&*id.key).bind(i64::from(*limit));
-        let mut rows: Vec<(bool, i64, Option<String>)> = if self.is_there(&self.effects).await? {
-            let statement = about(ERASE_WITH_OUTCOMES).bind(&**after).bind(ERASED_OUTCOME);
-            self.run_on(&self.effects, &self.writers, statement, 0).await?
-        } else {
-            self.run(&self.writers, about(ERASE)).await?
-        };
-        Ok(match rows.pop() {
-            Some((true, most, last)) => erasure.answer(most.unsigned_abs(), last.map(Into::into)),
-            Some((false, ..)) | None => Erased::OtherFence,
+    async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Option<Wiped>, Error> {
+        let Erasure { shard, id, memo, receiver, after, limit } = erasure;
+        let statement = query_as(include_str!("erase.sql"))
+            .bind(namespace)
+            .bind(shard.to_string())
+            .bind(&**memo)
+            .bind(&*id.kind)
+            .bind(&*id.key)
+            .bind(&**receiver)
+            .bind(&*after.result)
+            .bind(&*after.outcome)
+            .bind(i64::from(*limit))
+            .bind(ERASED_OUTCOME);
+
+        Ok(match self.run_on(&self.effects, &self.writers, statement, 0).await?.pop() {
+            Some((true, last_result, last_outcome)) => Some(after.advanced(last_result, last_outcome)),
+            Some((false, ..)) | None => None,
         })
     }
 

@@ -1,7 +1,9 @@
 -- A row that changed since this statement began has another ctid, and counts as locked.
+-- The lock on the life makes an erasure come wholly after the write of a status, so that its wipe finds the status.
 WITH given AS MATERIALIZED (
     SELECT g.*, m.place, m.kind, m.key, 'epoch'::timestamptz + g.time_ms * interval '1 ms' AS at,
-        coalesce(m.place = (SELECT ctid FROM messages WHERE ctid = m.place FOR UPDATE SKIP LOCKED), false) AS applies
+        coalesce(m.place = (SELECT ctid FROM messages WHERE ctid = m.place FOR UPDATE SKIP LOCKED)
+            AND (g.status IS NULL OR (SELECT true FROM lives WHERE life = m.life FOR KEY SHARE SKIP LOCKED)), false) AS applies
     FROM unnest($2::bigint[], $3::text[], $4::bigint[], $5::text[], $6::int[], $7::text[], $8::bigint[], $9::text[], $10::text[],
                 $11::text[], $12::bigint[])
         WITH ORDINALITY AS g (id, old_record, time_ms, record, failures, error, new_id, method, args, status, check_ms, n)

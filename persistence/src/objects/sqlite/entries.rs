@@ -168,4 +168,12 @@ impl EntryStore for SqliteObjectStore {
         }
         self.writer.transaction((), |db, ()| Box::pin(remove_ended(db, limit))).await
     }
+
+    async fn first_ended_life(&self, from: Receipt) -> Result<Option<Receipt>, Error> {
+        if !self.can_use_effects().await? {
+            return Ok(None);
+        }
+        let select = query_scalar("SELECT life FROM ended_lives WHERE life >= ? ORDER BY life LIMIT 1").bind(from);
+        self.reader.transaction((), |db, ()| Box::pin(select.fetch_optional(db))).await
+    }
 }

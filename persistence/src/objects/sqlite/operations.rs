@@ -1,49 +1,71 @@
-//! The calls behind an operator's commands, in SQLite.
+//! The calls behind erasures and an operator's commands, in SQLite.
 
-use super::{SqliteObjectStore, recorded};
+use super::SqliteObjectStore;
 use crate::objects::evidence::Evidence;
-use crate::objects::operations::{AlarmStatus, ERASED_OUTCOME, Erased, Erasure, OperationStore};
+use crate::objects::memos::Sort;
+use crate::objects::operations::{ARGUMENTS_PREFIX, AlarmStatus, ERASED_OUTCOME, Erasure, OperationStore, Wiped};
+use crate::objects::outputs::STATUS_PREFIX;
 use crate::objects::{Error, ObjectId, RESULTS_KEPT_MS, columns};
 use async_trait::async_trait;
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{query, query_as, query_scalar};
 
-async fn erase(
+/// Removes up to `limit` rows of `outcomes` whose ids begin with `prefix`. Returns how many.
+async fn remove_outcomes(
     db: &mut SqliteConnection,
     namespace: &str,
-    erasure: &Erasure,
-    has_effects: bool,
-) -> sqlx::Result<Erased> {
-    // In each statement, ?1 to ?3 name the object, and ?4 is the most rows to change.
-    const RESULTS: &str = "DELETE FROM results WHERE rowid IN \
-         (SELECT rowid FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 LIMIT ?4)";
-    // Removes the outcomes whose ids begin with `key:`. The range ends at `key;`, because `;` is the character after
-    // `:`.
-    const OUTCOMES: &str = "DELETE FROM outcomes WHERE rowid IN (SELECT rowid FROM outcomes \
-         WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id >= 'key:' AND id < 'key;' LIMIT ?4)";
-    // Replaces the text of other calls' outcomes with ?6, beginning after the id ?5.
-    const BLANK: &str = "UPDATE outcomes SET outcome = ?6 WHERE rowid IN (SELECT rowid FROM outcomes \
-         WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id > max(?5, 'call:') AND id < 'call;' AND outcome <> ?6 \
-         ORDER BY id LIMIT ?4) RETURNING id";
+    of: &ObjectId,
+    prefix: &str,
+    limit: u32,
+) -> sqlx::Result<u64> {
+    // Each prefix is followed by a character of ASCII that is below `~`.
+    const REMOVE: &str = "DELETE FROM outcomes WHERE rowid IN (SELECT rowid FROM outcomes \
+         WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id >= ?4 AND id < ?4 || '~' LIMIT ?5)";
 
-    let Erasure { fence, id, after, limit } = erasure;
-    if !fence.is_confirmed_by(recorded(db, namespace, fence.shard).await?.as_ref()) {
-        return Ok(Erased::OtherFence);
+    let remove = query(REMOVE).bind(namespace).bind(&*of.kind).bind(&*of.key).bind(prefix).bind(limit);
+    Ok(remove.execute(db).await?.rows_affected())
+}
+
+async fn erase(db: &mut SqliteConnection, namespace: &str, erasure: &Erasure) -> sqlx::Result<Option<Wiped>> {
+    // In each statement, ?1 to ?3 are the namespace, the kind and the key.
+    const FIND_MEMO: &str = "SELECT 1 FROM outcomes WHERE (namespace, kind, key, id) = (?1, ?2, ?3, ?4)";
+    const REMOVE_MEMO: &str = "DELETE FROM outcomes WHERE (namespace, kind, key, id) = (?1, ?2, ?3, ?4)";
+    const REMOVE_EVIDENCE: &str =
+        "DELETE FROM results WHERE (namespace, kind, key, idempotency_key) = (?1, ?2, ?3, '')";
+    // These two give the text ?6 to the ?5 rows that follow ?4. The outcomes are those whose ids begin with `call:` or
+    // `key:`. Their range ends at `key;`, because `;` is the character after `:`.
+    const BLANK_RESULTS: &str = "UPDATE results SET result = ?6 WHERE rowid IN (SELECT rowid FROM results \
+         WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND idempotency_key > ?4 ORDER BY idempotency_key LIMIT ?5) \
+         RETURNING idempotency_key";
+    const BLANK_OUTCOMES: &str = "UPDATE outcomes SET outcome = ?6 WHERE rowid IN (SELECT rowid FROM outcomes \
+         WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id > ?4 AND id < 'key;' ORDER BY id LIMIT ?5) RETURNING id";
+
+    let Erasure { shard, id, memo, receiver, after, limit } = erasure;
+    let memos = Sort::Erasure.in_shard(*shard);
+    let about_memo = |sql: &'static str| query(sql).bind(namespace).bind(&*memos.kind).bind(&*memos.key).bind(&**memo);
+    if about_memo(FIND_MEMO).fetch_optional(&mut *db).await?.is_none() {
+        return Ok(None);
     }
 
-    let about = |sql: &'static str| query(sql).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(limit);
-    let results = about(RESULTS).execute(&mut *db).await?.rows_affected();
-    if !has_effects {
-        return Ok(erasure.answer(results, None));
+    let blank = |sql: &'static str, after: &str| {
+        let statement = query_scalar(sql).bind(namespace).bind(&*id.kind).bind(&*id.key);
+        statement.bind(after.to_owned()).bind(limit).bind(ERASED_OUTCOME)
+    };
+    let results: Vec<String> = blank(BLANK_RESULTS, &after.result).fetch_all(&mut *db).await?;
+    let outcomes: Vec<String> = blank(BLANK_OUTCOMES, &after.outcome).fetch_all(&mut *db).await?;
+
+    query(REMOVE_EVIDENCE).bind(namespace).bind(&*id.kind).bind(&*id.key).execute(&mut *db).await?;
+    let mut removed = remove_outcomes(db, namespace, id, ARGUMENTS_PREFIX, *limit).await?;
+    removed += remove_outcomes(db, namespace, id, STATUS_PREFIX, *limit).await?;
+    for sort in [Sort::KeptMessage, Sort::KeptArguments] {
+        removed += remove_outcomes(db, namespace, &sort.in_shard(*shard), &format!("{receiver}:"), *limit).await?;
     }
 
-    let outcomes = about(OUTCOMES).execute(&mut *db).await?.rows_affected();
-    let blank = query_scalar(BLANK).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(limit);
-    let blanked: Vec<String> = blank.bind(&**after).bind(ERASED_OUTCOME).fetch_all(db).await?;
-
-    let most = results.max(outcomes).max(blanked.len() as u64);
-    let last = blanked.into_iter().max();
-    Ok(erasure.answer(most, last.map(Into::into)))
+    if results.is_empty() && outcomes.is_empty() && removed == 0 {
+        about_memo(REMOVE_MEMO).execute(db).await?;
+        return Ok(None);
+    }
+    Ok(Some(after.advanced(results.into_iter().max(), outcomes.into_iter().max())))
 }
 
 async fn alarms_of(
@@ -70,12 +92,10 @@ async fn alarms_of(
 
 #[async_trait]
 impl OperationStore for SqliteObjectStore {
-    async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Erased, Error> {
-        let has_effects = self.can_use_effects().await?;
+    async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Option<Wiped>, Error> {
+        self.prepare_effects().await?;
         self.writer
-            .transaction((namespace, erasure), |db, (namespace, erasure)| {
-                Box::pin(erase(db, namespace, erasure, has_effects))
-            })
+            .transaction((namespace, erasure), |db, (namespace, erasure)| Box::pin(erase(db, namespace, erasure)))
             .await
     }
 

@@ -84,7 +84,7 @@ pub(super) enum ObjectsCommand {
         #[arg(long, default_value = "10", value_parser = number(1_u32, 1000))]
         limit: u32,
     },
-    /// Delete an object with its alarm, entries, timers, tasks and stored results. Messages that it has sent still arrive
+    /// Delete an object with its alarm, entries, timers, tasks, stored results and kept messages. Messages that it has sent still arrive
     Delete(ObjectArgs),
     /// Remove an object's alarm, a message or timer that it has sent or rejected, or tasks, without running them
     Drop(drop::DropArgs),

@@ -33,6 +33,7 @@ RESPONSES = {
     "ATTEMPT_ENDED": (409, "the attempt of the task has ended"),
     "REJECTED": (422, "the method has refused"),
     "METHOD_ERROR": (500, "a method failed; see the service's log"),
+    "RESULT_ERASED": (410, "the request has run before, and its result was erased"),
     "OBJECT_DELETED": (410, "the object was deleted"),
     "LOG_TRIMMED": (410, "the entries after the cursor were removed"),
     "LOG_REWOUND": (410, "the cursor's entry was lost"),
@@ -113,6 +114,10 @@ class ObjectError(ErrorWithResponse):
 
 class OutcomeUnknown(ObjectError):
     """A commit was sent, and may or may not be stored. Retry under the same idempotency key."""
+
+
+class ResultErased(ObjectError):
+    """The request has run before, and its object was erased since. It has not run again. The HTTP response is a 410."""
 
 
 class NotRun(ObjectError):
@@ -268,6 +273,8 @@ def remote_error(answer: Message) -> ObjectError:
         return NotFound(code, message, "the output does not exist")
     if code == "TABLE_UNAVAILABLE":
         return TableUnavailable(code, message)
+    if code == "RESULT_ERASED":
+        return ResultErased(code, message)
     if code in LOST_CURSOR:
         return CursorLost(code, message)
     if answer.get("held"):
@@ -282,6 +289,8 @@ def object_error(answer: Message, message: str) -> ObjectError:
         return OutcomeUnknown(code, message)
     if code == "TABLE_UNAVAILABLE":
         return TableUnavailable(code, message)
+    if code == "RESULT_ERASED":
+        return ResultErased(code, message)
     if code == "CONSTRAINT_VIOLATED":
         return constraint_violated(message, answer["violation"])
     return ObjectError(code, message, _detail(code, message), too_large=answer.get("too_large", False))

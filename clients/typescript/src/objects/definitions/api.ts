@@ -93,6 +93,12 @@ export interface Turn<T, E = any> {
    * so does adding an entry or a task.
    */
   delete(): void;
+  /**
+   * Like `delete`, and also erases what that leaves for a while: the object's stored results, the outputs of its tasks,
+   * its error texts, and the messages that are kept for it. It works on an object without a row too. A request that has
+   * run before, this one included, throws `ResultErased` if it is repeated.
+   */
+  erase(): void;
   /** The time for which the timer was set, if one began this turn. */
   readonly due: Date | null;
   /** The current time on the clock of timers and alarms. The testkit moves it. */

@@ -15,7 +15,7 @@ import { isThenable } from "../../core/waiting.js";
 import type { Log } from "../definitions/turn.js";
 import { hasCode, NotFound, ObjectError, OutcomeUnknown } from "../errors.js";
 import type { Access } from "../owner/access.js";
-import { changeBetween, Draft, type Effect } from "../owner/draft.js";
+import { changeFor, Draft, type Effect } from "../owner/draft.js";
 import { queueFor } from "../owner/local.js";
 import type { CachedObject, Committed, Row } from "../owner/object.js";
 import { partName } from "../owner/writes.js";
@@ -262,7 +262,7 @@ export class Saver {
     // The messages that run now belong to the next save.
     instance.budget.onSaveBegun();
 
-    const change = changeBetween(row, effect.next, effect.writes);
+    const change = changeFor(row, effect);
     const changes = Object.keys(change).length > 0;
     // A probe that always writes might cause itself, for example through a task whose end changes the state.
     if (isOnlyProbe && (changes || hasEvents(effect))) this.#mayProbe = false;
@@ -280,7 +280,7 @@ export class Saver {
     write(draft.log(UPDATES_LOG));
 
     const effect = draft.finish();
-    if (this.#mayCommit(effect)) await this.#commit(access, changeBetween(row, effect.next, effect.writes), effect);
+    if (this.#mayCommit(effect)) await this.#commit(access, changeFor(row, effect), effect);
   }
 
   /** Ends the instance if `effect` would overwrite another turn's change. */

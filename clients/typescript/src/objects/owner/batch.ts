@@ -12,7 +12,7 @@
 import { OutcomeUnknown } from "../errors.js";
 import type { Change } from "../wire.js";
 import type { Access } from "./access.js";
-import { changeBetween, type Effect } from "./draft.js";
+import { changeFor, type Effect } from "./draft.js";
 import type { Execution, MethodRun } from "./method-run.js";
 import type { Row } from "./object.js";
 import { refusalFor } from "./verdicts.js";
@@ -47,6 +47,7 @@ export class Batch {
   #changesState = false;
   #alarmAssigned = false;
   #deletes = false;
+  #erases = false;
   #outcomesLength = 0;
   #isFull = false;
   /**
@@ -160,7 +161,7 @@ export class Batch {
   }
 
   /** Returns whether the turn has changed or sent anything. */
-  #apply({ next, writes, changesState, alarmAssigned, deletes }: Effect): boolean {
+  #apply({ next, writes, changesState, alarmAssigned, deletes, erases = false }: Effect): boolean {
     const before = this.#next;
     this.#next = next;
     if (writes) this.#writes?.add(writes);
@@ -168,8 +169,9 @@ export class Batch {
     this.#changesState ||= changesState;
     this.#alarmAssigned ||= alarmAssigned;
     this.#deletes ||= deletes;
+    this.#erases ||= erases;
     this.#isFull ||= deletes;
-    return writes !== undefined || next.state !== before.state || next.alarm !== before.alarm;
+    return erases || writes !== undefined || next.state !== before.state || next.alarm !== before.alarm;
   }
 
   #commit(): Promise<void> | undefined {
@@ -189,7 +191,7 @@ export class Batch {
       return undefined;
     }
 
-    const change = changeBetween(this.#row, this.#next, this.#writes);
+    const change = changeFor(this.#row, { next: this.#next, writes: this.#writes, erases: this.#erases });
     change.runs = runs;
     return this.#access.commit(change, this.#next);
   }

@@ -43,6 +43,8 @@ export interface Effect extends Committed {
   /** The row after the turn. It still has the version from before the turn. */
   readonly next: Row;
   readonly alarmAssigned: boolean;
+  /** Whether the turn has called `erase`. That needs a commit even if the object was not stored. */
+  readonly erases?: boolean;
 }
 
 export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
@@ -67,6 +69,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   #alarmAssigned = false;
   /** Set by `delete()`, with the state at that time and its encoding. */
   #deleted: { readonly state: T; readonly encoded: Encoded | undefined } | undefined;
+  #erases = false;
   #closed = false;
 
   constructor(access: Access, kind: LocalKind<T>, row: Row, cause?: Cause) {
@@ -115,6 +118,11 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   delete(): void {
     this.#checkOpen();
     this.#deleted ??= { state: this.state, encoded: this.#tryToEncode() };
+  }
+
+  erase(): void {
+    this.delete();
+    this.#erases = true;
   }
 
   log(name: string): Log<unknown> {
@@ -245,7 +253,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
       if (!Object.is(this.state, this.#deleted.state) || this.#differsFrom(this.#deleted.encoded))
         throw afterDelete("state");
       const next = { version, stamp, state: undefined, alarm: null, logs: undefined };
-      return { next, writes, changesState: false, alarmAssigned: false, deletes: true };
+      return { next, writes, changesState: false, alarmAssigned: false, deletes: true, erases: this.#erases };
     }
 
     const alarm = encodeAlarm(this.#alarm);
@@ -330,8 +338,9 @@ function newTaskId(): string {
   return String(randomBytes(8).readBigUInt64BE() >> 1n || 1n);
 }
 
-/** The change that a commit must make to get from `row` to `next`. It may be empty. */
-export function changeBetween(row: Row, next: Row, writes: Writes | undefined): Change {
+/** The change that a commit must make to `row`, so that it has `effect`. It may be empty. */
+export function changeFor(row: Row, effect: Pick<Effect, "next" | "writes" | "erases">): Change {
+  const { next, writes, erases } = effect;
   const change: Change = {};
   if (next.state) {
     if (next.alarm !== row.alarm) change.alarm = next.alarm;
@@ -339,6 +348,7 @@ export function changeBetween(row: Row, next: Row, writes: Writes | undefined): 
   } else if (row.state) {
     change.delete = true;
   }
+  if (erases) change.erase = true;
   writes?.addTo(change, next.state !== undefined);
   return change;
 }

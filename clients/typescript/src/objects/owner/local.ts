@@ -19,7 +19,7 @@ import { decodeResult, type Encoded, Encoding, encodeResult, storedForm } from "
 import { Access } from "./access.js";
 import { countError } from "./block-ends.js";
 import type { OwnerContext } from "./context.js";
-import { changeBetween, Draft, type Effect } from "./draft.js";
+import { changeFor, Draft, type Effect } from "./draft.js";
 import type { Tally } from "./figures.js";
 import type { MethodRun } from "./method-run.js";
 import type { TurnCounts } from "./metrics.js";
@@ -229,8 +229,8 @@ export class LocalKind<T> implements Objects<T> {
 
   async #commit<R>(access: Access, row: Row, effect: Effect, value: R, idempotencyKey: string | undefined): Promise<R> {
     const { object } = access;
-    const { next, writes, alarmAssigned } = effect;
-    const change = changeBetween(row, next, writes);
+    const { next, alarmAssigned } = effect;
+    const change = changeFor(row, effect);
     if (idempotencyKey) {
       change.idempotency_key = idempotencyKey;
       change.request_line = requestLine(idempotencyKey);

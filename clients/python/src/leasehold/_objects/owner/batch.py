@@ -268,9 +268,9 @@ class Batch(TurnAccess):
         self._alone = max(self._alone - 1, 0)
 
         def has_room() -> bool:
-            return (
-                len(begun) < most and not base.change.deletes and base.size <= MAX_OUTCOMES and now() <= began + SLICE_S
-            )
+            if base.change.deletes or base.change.erases:
+                return False
+            return len(begun) < most and base.size <= MAX_OUTCOMES and now() <= began + SLICE_S
 
         for number, run in list(self._waiting.items()):
             if run.is_overdue:

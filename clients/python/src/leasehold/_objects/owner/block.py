@@ -106,6 +106,7 @@ class Block:
         "deletes",
         "draft",
         "due",
+        "erases",
         "is_from_message",
         "is_over",
         "only_change",
@@ -120,6 +121,7 @@ class Block:
         self.draft: Draft | None = None
         self.origins: Origins | None = None
         self.deletes = False
+        self.erases = False
         # Whether the turn has called `cancel`. On an object without a row, that leaves nothing in the draft.
         self.cancels = False
         # The time of the timer that began the turn, if a timer did.
@@ -184,7 +186,7 @@ class Block:
             raise self._after_delete("state")
         if self.draft is not None:
             self.draft.keep_messages()
-        return Change(deletes=self.base.data is not None, draft=self.draft, calls_delete=True)
+        return Change(deletes=self.base.data is not None, draft=self.draft, calls_delete=True, erases=self.erases)
 
     def change(self, state: object, alarm: tuple[object] | None) -> Change:
         """What to store for the turn's final `state`. `alarm` is `(value,)` if the turn has assigned to it."""

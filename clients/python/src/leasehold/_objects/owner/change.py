@@ -34,6 +34,8 @@ class Change:
     changes_state: bool = False
     # Whether a turn has called `delete`. `deletes` is set only if there was a row to delete.
     calls_delete: bool = False
+    # Whether a turn has called `erase`. That needs a commit even if there was no row.
+    erases: bool = False
     # What `unpublished_parts` returns once turns were merged in, since the draft does not say whose events it has.
     _unpublished: set[Part] | None = None
 
@@ -56,9 +58,9 @@ class Change:
 
     def is_empty(self, alarm: int | None) -> bool:
         """Whether the change sends nothing, and leaves an object whose alarm is `alarm` as it is."""
-        return (
-            self.data is None and not self.deletes and not self.draft and (not self.sets_alarm or self.alarm == alarm)
-        )
+        if self.deletes or self.erases:
+            return False
+        return self.data is None and not self.draft and (not self.sets_alarm or self.alarm == alarm)
 
     def add(self, later: "Change") -> None:
         """Merges in the next turn's change.
@@ -73,6 +75,7 @@ class Change:
         self._unpublished = unpublished
         self.changes_state |= later.changes_state
         self.calls_delete |= later.calls_delete
+        self.erases |= later.erases
         if later.data is not None:
             self.data = later.data
         if later.sets_alarm:
@@ -96,6 +99,8 @@ class Change:
         size = len(self.data or "") + len(self.result)
         if self.deletes:
             commit["delete"] = True
+        if self.erases:
+            commit["erase"] = True
         if isinstance(self.data, str):
             commit["json"] = self.data
         elif self.data is not None:

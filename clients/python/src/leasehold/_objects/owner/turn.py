@@ -103,6 +103,16 @@ class Turn(Generic[T]):
         if hasattr(self, "_block"):
             self._block.delete(self._state)
 
+    def erase(self) -> None:
+        """Like `delete`, and also erases what that leaves for a while. It works on an object without a row too.
+
+        That is the object's stored results, the outputs of its tasks, its error texts, and the messages that are kept
+        for it. A request that has run before, this one included, raises `ResultErased` if it is repeated.
+        """
+        if hasattr(self, "_block"):
+            self._block.delete(self._state)
+            self._block.erases = True
+
     @overload
     def log(self, name: str, *, migrate: Callable[[Any], object] | None = None) -> Log[Any]: ...
     @overload
