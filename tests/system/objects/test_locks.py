@@ -39,8 +39,12 @@ def test_k2_an_open_insert_holds_up_only_its_key_which_then_builds_on_it(fresh: 
     app, shard = fresh.boot(), shard_of("a")
     app.run("other", note("makes the tables"))
     fresh.sql("BEGIN")
-    row = f"""'leasehold', 'room', 'a', {shard}, 1, '{{"n":5,"text":""}}', NULL, NULL, 0, NULL"""
-    fresh.sql(f"INSERT INTO objects VALUES ({row}{f', {shard}' if has_partitions else ''})")
+    row = f"""'leasehold', 'room', 'a', {shard}, 1, '{{"n":5,"text":""}}'"""
+    columns = "namespace, kind, key, shard, version, state"
+    if has_partitions:
+        columns += ", partition"
+        row += f", {shard}"
+    fresh.sql(f"INSERT INTO objects ({columns}) VALUES ({row})")
     waiting = app.begin_call("a", "run", [["add", 1]])
     others_commit(fresh)
     fresh.sql("COMMIT")

@@ -232,7 +232,8 @@ export class CachedObject {
       if (drops === cache.drops && !mustReconnect) this.#adopt(answer);
       else this.#set(undefined);
 
-      if (deletes || (answer.replaced && this.#document)) this.observer?.onCommit({ writes: undefined, changesState: false, deletes: true });
+      const endsAsDeleted = deletes || (answer.replaced && this.#document);
+      if (endsAsDeleted) this.observer?.onCommit({ writes: undefined, changesState: false, deletes: true });
     } catch (error) {
       this.#set(undefined);
       throw error;
