@@ -7,7 +7,7 @@ use crate::methods::outcome::evidence_of;
 use crate::methods::{Returned, migration};
 use crate::metrics::TurnCounters;
 use crate::turn::{Base, Current, while_served};
-use crate::{Encoded, Error, KindOptions, MethodError, State, Turn, alarm, format, limits, watch};
+use crate::{CodecError, Encoded, Error, KindOptions, MethodError, State, Turn, alarm, format, limits, watch};
 use futures::{FutureExt, Stream};
 use leasehold_objects_calls::BLOCK_STEP;
 use leasehold_objects_storage::{AnyShards, Due, ObjectId, system_time};
@@ -35,6 +35,8 @@ pub(crate) struct Declared {
     blocks: Arc<Tally>,
     /// The method that stores an object in its migrated form.
     pub store_migration: fn(Base) -> Returned,
+    /// Says whether a state needs that method.
+    pub needs_migration: fn(&Codec, &Encoded) -> Result<bool, CodecError>,
     has_callback: AtomicBool,
     callback_warning: Once,
 }
@@ -50,6 +52,7 @@ impl Declared {
             codec: Codec::new(options),
             cache: Arc::clone(cache),
             store_migration: migration::store::<T>,
+            needs_migration: migration::is_needed::<T>,
             has_callback: false.into(),
             callback_warning: Once::new(),
         }

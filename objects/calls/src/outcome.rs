@@ -106,6 +106,18 @@ pub fn is_too_large_outcome(text: &str) -> bool {
     outcome.into_result().is_err_and(|error| error.is_too_large())
 }
 
+/// Whether a method has returned, according to the text of its outcome. `false` means that it has found no object.
+pub(crate) fn has_run(text: &str) -> Result<bool, Error> {
+    let outcome = serde_json::from_str::<Outcome<IgnoredAny>>(text)
+        .map_err(|why| Error::InvalidState(format!("outcome: {why}")))?;
+    if let Outcome::Rejected { code, .. } = &outcome
+        && [NOT_FOUND_CODE, DELETED_CODE].contains(&code.as_str())
+    {
+        return Ok(false);
+    }
+    outcome.into_result().map(|_| true)
+}
+
 /// Reads the result of `#migrate` or `#would_migrate`, the two built-in methods of every kind, from the text of its
 /// outcome.
 pub(crate) fn of_migration<T: DeserializeOwned>(text: &str) -> Result<T, Error> {

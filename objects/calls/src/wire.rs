@@ -109,8 +109,13 @@ pub(crate) enum Wants {
     Stage(Part),
     /// Stores an object in the place of the present one.
     Import(Import),
-    /// Asks which of these states the kind's `migrate` would change. The request's key only selects an executor.
+    /// Asks which of these states need a migration. The request's key only selects an executor.
     WouldMigrate(Arc<[String]>),
+    /// Runs a method as a migration: behind callers, and only on an object that is stored.
+    MigrateBy {
+        method: Arc<str>,
+        args: Arc<str>,
+    },
     /// Compares the object's rows in a derived table with its state. With `fills`, the owner also corrects them.
     Rows {
         table: TableName,
@@ -224,7 +229,7 @@ pub enum Operation {
     RetryMessage(i64),
     /// Replaces the running attempts of its tasks. That uses no try.
     RestartTasks,
-    /// Stores what its kind's `migrate` makes of its state, if that differs.
+    /// Stores its state as the owner's code reads it, if that differs.
     Migrate,
 }
 

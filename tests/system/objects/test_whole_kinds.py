@@ -1,4 +1,4 @@
-"""All objects of a kind are listed, and migrated (J11)."""
+"""All objects of a kind are listed, and migrated (J11, X11)."""
 
 import json
 import signal
@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from system.objects.cluster import SHARDS, Cluster
-from system.objects.test_operators import FAILED, TRY_AGAIN, begin, objects, report
+from system.objects.cluster import SHARDS, Cluster, note
+from system.objects.test_operators import FAILED, TRY_AGAIN, USAGE, begin, objects, report
 from system.objects.test_rollbacks import profile
 from system.objects.test_secret import secret_of
 from testbed.calls import answer
@@ -98,3 +98,93 @@ def test_j11_migrate_stops_at_an_owner_that_does_not_declare_the_kind(shared: Cl
     for kind in ("undeclared", "misspelt"):
         refused = objects(shared, "migrate", kind)
         assert (refused.returncode, "must declare the kind" in refused.stderr) == (FAILED, True), refused
+
+
+def test_x11_migrate_stores_defaults_once_and_keeps_unknown_fields(fresh: Cluster) -> None:
+    fresh.boot(release=2)
+    old = {"name": "Ada", "address": {"city": "Bonn"}, "phones": [{"number": "1", "later": 2}], "later": [1]}
+    fresh.insert("ada", json.dumps(old), "profile")
+    read = old | {
+        "visits": 0,
+        "email": None,
+        "address": {"city": "Bonn", "zip": None},
+        "phones": [{"number": "1", "label": None, "later": 2}],
+        "devices": {},
+    }
+
+    assert output(objects(fresh, "migrate", "profile")) == "profile: 1 migrated, 0 unchanged, 0 failed\n"
+    assert fresh.sql("SELECT key FROM objects WHERE state->>'visits' IS NOT NULL") == [("ada",)]
+    assert output(objects(fresh, "migrate", "profile")) == "profile: 0 migrated, 1 unchanged, 0 failed\n"
+    assert profiles(fresh) == {"ada": (read, 2)}
+
+
+@pytest.mark.slow
+@pytest.mark.only("sqlite")
+def test_x11_older_code_stores_no_defaults_during_a_rollout(fresh: Cluster) -> None:
+    fresh.boot(release=2)
+    fresh.app(release=3).holds(SHARDS // 2)
+    for shard in range(SHARDS):
+        fresh.insert(fresh.key(shard), json.dumps(profile(0, 3)), "profile")
+    fresh.insert("bad", '{"phones":7}', "profile")
+    before = profiles(fresh)
+
+    assert objects(fresh, "migrate", "profile").returncode == TRY_AGAIN
+    assert profiles(fresh) == before
+
+
+@pytest.mark.slow
+@pytest.mark.only("sqlite")
+def test_x11_a_state_that_no_owner_can_decode_is_not_taken_for_a_rollout(fresh: Cluster) -> None:
+    fresh.boot(release=2)
+    fresh.app(release=2).holds(SHARDS // 2)
+    for key, state in {"a": profile(0, 1), "bad": {"phones": 7}, "c": profile(0, 1)}.items():
+        fresh.insert(key, json.dumps(state), "profile")
+
+    done = objects(fresh, "migrate", "profile")
+    assert (done.returncode, done.stdout) == (FAILED, "profile: 2 migrated, 0 unchanged, 1 failed\n"), done.stderr
+
+
+def test_x11_a_method_runs_on_every_object_and_goes_on_after_one_that_fails(fresh: Cluster) -> None:
+    app = fresh.boot()
+    for key in "ac":
+        app.run(key, ["add", 1])
+    fresh.insert("b", '{"n":"many"}' if fresh.language != "node" else "null", "room")
+
+    done = objects(fresh, "migrate", "room", "--method", "run", "--args", json.dumps([[["add", 2], note("seen")]]))
+    assert (done.returncode, done.stdout) == (FAILED, "room: 2 migrated, 0 unchanged, 1 failed\n"), done.stderr
+    assert "room b is not migrated" in done.stderr
+    assert [(fresh.room(key).n, fresh.notes(key)) for key in "ac"] == [(3, ["seen"])] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.only("sqlite")
+def test_x11_a_method_does_not_create_an_object_that_was_deleted_meanwhile(fresh: Cluster) -> None:
+    app = fresh.boot()
+    for key in "ab":
+        app.run(key, ["add", 1])
+    with fresh.busy("a"):
+        migration = begin(fresh, "migrate", "room", "--method", "add", "--args", "[2]", "--concurrency", "1")
+        app.reports("waiting_turns", 1)
+        app.run("b", ["delete"])
+
+    assert (migration.exit_code(), fresh.room("a").n, fresh.room("b")) == (0, 3, None)
+    assert "room: 1 migrated, 1 unchanged, 0 failed\n" in migration.log_tail()
+
+
+@pytest.mark.slow
+@pytest.mark.only("sqlite")
+def test_x11_a_wrong_method_or_wrong_arguments_stop_the_command(fresh: Cluster) -> None:
+    fresh.boot().run("a", ["add", 1])
+    cases = [
+        (["--method", "misspelt"], FAILED, "misspelt"),
+        (["--method", "#migrate"], USAGE, "method"),
+        (["--method", "add", "--args", "2"], USAGE, "JSON array"),
+        (["--args", "[2]"], USAGE, "--method"),
+    ]
+    # JavaScript has no types that arguments could fail to fit.
+    if fresh.language != "node":
+        cases.append((["--method", "add", "--args", '["two"]'], USAGE, "--args do not fit"))
+    for words, code, text in cases:
+        refused = objects(fresh, "migrate", "room", *words)
+        assert (refused.returncode, text in refused.stderr) == (code, True), refused
+    assert fresh.room("a").n == 1

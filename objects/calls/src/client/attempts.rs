@@ -235,7 +235,12 @@ impl Call for Attempts<'_> {
             | Wants::LiveSummary => 1,
             // These are never repeated. A second deletion, for example, could remove what a turn has stored after the
             // first.
-            Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Import(_) | Wants::Retry { .. } => 0,
+            Wants::Delivery(_)
+            | Wants::Collect(_)
+            | Wants::Operation(_)
+            | Wants::Import(_)
+            | Wants::MigrateBy { .. }
+            | Wants::Retry { .. } => 0,
             Wants::Query(_)
             | Wants::Turn
             | Wants::LiveStatus

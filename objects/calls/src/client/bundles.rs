@@ -77,6 +77,7 @@ impl Shared {
             | Wants::Operation(_)
             | Wants::Stage(_)
             | Wants::WouldMigrate(_)
+            | Wants::MigrateBy { .. }
             | Wants::Turn
             | Wants::Statistics
             | Wants::Ends

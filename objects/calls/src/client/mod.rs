@@ -290,11 +290,28 @@ impl Client {
         Ok(has_any)
     }
 
-    /// Asks each owner in `table` which of the JSON `states` its `migrate` for `kind` would change.
-    /// An owner that lacks the kind gives `None`.
+    /// Has the owner run `method` on `object`, behind its callers. Returns `false` if the object is not stored, and the
+    /// method has therefore not run.
     ///
     /// # Errors
-    /// An owner has not answered, or its `migrate` has failed.
+    /// The method has failed or rejected. After [`Error::OutcomeUnknown`] it may have taken effect.
+    pub async fn migrate_by(
+        &self,
+        object: ObjectId,
+        method: Arc<str>,
+        args: Arc<str>,
+        timeout: Duration,
+    ) -> Result<bool, Error> {
+        limits::check_call(&object, &method, &args, None)?;
+        let answer = self.send(&self.0.calls, object, Wants::MigrateBy { method, args }, checked(timeout)?).await?;
+        crate::outcome::has_run(&outcome_in(answer)?)
+    }
+
+    /// Asks each owner in `table` which of the JSON `states` of `kind` need a migration. An owner that lacks the kind
+    /// gives `None`.
+    ///
+    /// # Errors
+    /// An owner has not answered. [`Error::InvalidState`] has the decoder's message for a state that no turn could read.
     pub async fn would_migrate(
         &self,
         table: &RoutingTable,

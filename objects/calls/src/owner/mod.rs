@@ -171,6 +171,7 @@ impl Owner {
                 | Wants::Delivery(_)
                 | Wants::Operation(_)
                 | Wants::Import(_)
+                | Wants::MigrateBy { .. }
         );
         if is_leaving && is_for_next_owner {
             return Err(not_here());
@@ -265,6 +266,14 @@ impl Owner {
                 self.detached(check.boxed()).await
             }
             Wants::WouldMigrate(states) => self.would_migrate(lease, object, &states, deadline).boxed().await,
+            Wants::MigrateBy { method, args } => {
+                limits::check_call(&object, &method, &args, None)?;
+
+                // The object was stored when the command listed it. If it has no row now, it was deleted since.
+                let run = Run { precedes_deletion: true, ..Run::new(lease, object, method, args) };
+                self.detached(async move { owner.run_migration(run, deadline).await.map(Answer::Outcome) }.boxed())
+                    .await
+            }
             Wants::Retry { method, messages } => {
                 self.retry(Routine { kind: object.kind.clone(), method }, messages, deadline).boxed().await
             }

@@ -129,8 +129,8 @@ impl Owner {
         self.run_migration(run, deadline).await.map(Answer::Outcome)
     }
 
-    /// Runs a built-in method of migration. It is queued like a message, so that callers go first.
-    async fn run_migration(&self, run: Run, deadline: Instant) -> Result<Arc<str>, Error> {
+    /// Runs a method of migration. It is queued like a message, so that callers go first.
+    pub(super) async fn run_migration(&self, run: Run, deadline: Instant) -> Result<Arc<str>, Error> {
         let ticket = self.runs.open(&run.object, Completion::Migration)?;
         let (ended, _) = ticket.run(Run { is_message: true, ..run }, deadline).await;
         ended.ok_or_else(super::crashed)?

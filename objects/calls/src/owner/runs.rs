@@ -185,7 +185,7 @@ pub(super) enum Completion {
     Message(Arc<Mutex<Consumed>>),
     /// An operator's retry of a rejected message. The commit removes that, unless it is rejected again.
     Kept(Box<KeptMessage>),
-    /// Its commit stores only the state.
+    /// Its commit stores only what the turn has changed.
     Migration,
     /// A read of the state in the application's memory. It has no commit.
     Peek(Arc<OnceLock<Option<Encoded>>>),

@@ -1,11 +1,12 @@
 //! `shard-manager objects migrate`: brings every stored object of a kind up to date.
 //!
-//! The command reads the keys from the database, page by page. It asks each object's owner to run the kind's `migrate`
-//! on the object's state, and to store the result. After each page, [`RolloutCheck`] makes sure that all owners run the
-//! same code.
+//! The command reads the keys from the database, page by page. It asks each object's owner to store the state as its
+//! code reads it. Before and after each page, [`RolloutCheck`] makes sure that all owners run the same code.
+//!
+//! With `--method`, each owner runs that method instead. An owner that lacks it stops the command.
 
 use super::NamespaceArgs;
-use super::rollout::RolloutCheck;
+use super::rollout::{RolloutCheck, Stage};
 use super::walk::{self, Walk, WalkArgs};
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, show};
@@ -19,11 +20,21 @@ use leasehold_objects_storage::{Error, ObjectId, limits};
 use serde::Serialize;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The key where any will do.
+const ANY_KEY: &str = "any";
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli::manager) struct MigrateArgs {
     /// The kind
     kind: String,
+    /// Run this method on each object instead
+    #[arg(long, value_name = "NAME")]
+    method: Option<String>,
+    /// The method's arguments, as a JSON array
+    #[arg(long, value_name = "JSON", default_value = "[]", requires = "method")]
+    args: String,
     #[command(flatten)]
     walk: WalkArgs,
     #[command(flatten)]
@@ -54,8 +65,12 @@ impl Report {
                 let why = line(&why, MAX_REASON);
                 return Err(Failure::new(
                     Exit::Failed,
-                    format!("the owner of {what} cannot migrate: it must declare the kind ({why})"),
+                    format!("the owner of {what} cannot migrate: it must declare the kind, and any --method ({why})"),
                 ));
+            }
+            Err(Error::InvalidArgument(why)) => {
+                let why = line(&why, MAX_REASON);
+                return Err(Failure::new(Exit::Usage, format!("--args do not fit the method: {why}")));
             }
             Err(error) => {
                 let has_answered = self.walk.note_error(&key, &what, "migrated", &error)?;
@@ -69,21 +84,31 @@ impl Report {
         Ok(())
     }
 
+    /// Earlier pages may have passed the check only because all owners still ran the older code. So a later run must
+    /// start from the beginning.
+    fn stop_for_rollout(&mut self) -> Failure {
+        self.walk.after = None;
+        let why = "the executors run different code, so some objects may not be migrated; \
+             let the rollout finish, and run the command again from the start";
+        Failure::new(Exit::TryAgain, why)
+    }
+
     fn counts(&self) -> String {
         format!("{}: {} migrated, {} unchanged, {} failed", self.kind, self.migrated, self.unchanged, self.walk.failed)
     }
 }
 
 pub(super) async fn run(args: MigrateArgs, options: &ConfigOptions) -> Result<Exit, Failure> {
-    let MigrateArgs { kind, walk: WalkArgs { after, concurrency }, https, namespace } = args;
+    let MigrateArgs { kind, method, args, walk: WalkArgs { after, concurrency }, https, namespace } = args;
     limits::check_name("kind", &kind).map_err(usage)?;
+    let method = method.map(|name| Method::new(&kind, &name, &args)).transpose()?;
     let namespace = namespace.open(options).await?;
     let start = after.clone().unwrap_or_default();
     let total = namespace.inspector.count_keys(&namespace.name, &kind, &start).await.map_err(unread)?;
     let owners = namespace.reach_owners(https).await?;
 
     let report = RefCell::new(Report { kind: kind.clone(), walk: Walk::after(after), ..Report::default() });
-    let migration = Migration { namespace, owners, kind, concurrency };
+    let migration = Migration { namespace, owners, kind, method, concurrency };
     let progress = || {
         let report = report.borrow();
         report.walk.progress(&report.counts(), total)
@@ -97,10 +122,26 @@ pub(super) async fn run(args: MigrateArgs, options: &ConfigOptions) -> Result<Ex
     if report.walk.failed == 0 { shown.map(|()| Exit::Fine) } else { Ok(Exit::Failed) }
 }
 
+/// What `--method` and `--args` say.
+struct Method {
+    name: Arc<str>,
+    args: Arc<str>,
+}
+
+impl Method {
+    fn new(kind: &str, name: &str, args: &str) -> Result<Self, Failure> {
+        let args = args.trim();
+        let any = ObjectId { kind: kind.into(), key: ANY_KEY.into() };
+        limits::check_call(&any, name, args, None).map_err(usage)?;
+        Ok(Self { name: name.into(), args: args.into() })
+    }
+}
+
 struct Migration {
     namespace: Namespace,
     owners: Client,
     kind: String,
+    method: Option<Method>,
     concurrency: usize,
 }
 
@@ -112,22 +153,52 @@ impl Migration {
             // key. That fails if the kind is unknown, and creates no object otherwise.
             if page.is_empty()
                 && after.is_empty()
-                && let unknown @ Err(Error::UnknownMethod(_)) = self.visit("any").await
+                && let unknown @ Err(Error::UnknownMethod(_)) = self.visit(ANY_KEY, None).await
             {
-                return report.borrow_mut().note("any".to_owned(), unknown);
+                return report.borrow_mut().note(ANY_KEY.to_owned(), unknown);
             }
 
-            self.visit_page(after, page, report).await?;
+            if self.method.is_some() {
+                self.visit_page(page, report).await?;
+            } else {
+                self.visit_checked_page(&after, page, report).await?;
+            }
             let Some(next) = next else { return Ok(()) };
             after = next;
         }
     }
 
-    async fn visit_page(&self, after: String, keys: Vec<String>, report: &RefCell<Report>) -> Result<(), Failure> {
+    /// Visits `keys`, which follow `after`, unless the executors run different code.
+    async fn visit_checked_page(
+        &self,
+        after: &str,
+        keys: Vec<String>,
+        report: &RefCell<Report>,
+    ) -> Result<(), Failure> {
         let check = RolloutCheck::begin(&self.namespace, &self.owners, &self.kind).await?;
         let resume_after = report.borrow().walk.after.clone();
 
-        let visits = stream::iter(keys).map(|key| async move { (self.visit(&key).await, key) });
+        // Older code would store its own defaults, also for fields that the newer code has removed or renamed.
+        if check.finds_other_code(after, &BTreeSet::from_iter(keys.clone()), Stage::Before).await? {
+            return Err(report.borrow_mut().stop_for_rollout());
+        }
+
+        let done = self.visit_page(keys, report).await?;
+
+        let finds_other_code = check.finds_other_code(after, &done, Stage::After).await;
+        if finds_other_code.is_err() {
+            // This page is not checked, so a later run must visit it again.
+            report.borrow_mut().walk.after = resume_after;
+        }
+        if finds_other_code? {
+            return Err(report.borrow_mut().stop_for_rollout());
+        }
+        Ok(())
+    }
+
+    /// Returns the keys that have not failed.
+    async fn visit_page(&self, keys: Vec<String>, report: &RefCell<Report>) -> Result<BTreeSet<String>, Failure> {
+        let visits = stream::iter(keys).map(|key| async move { (self.visit(&key, self.method.as_ref()).await, key) });
         let mut visits = visits.buffered(self.concurrency);
         let mut done = BTreeSet::new();
         while let Some((answer, key)) = visits.next().await {
@@ -136,26 +207,16 @@ impl Migration {
             }
             report.borrow_mut().note(key, answer)?;
         }
-
-        let finds_other_code = check.finds_other_code(after, &done).await;
-        if finds_other_code.is_err() {
-            // This page is not checked, so a later run must visit it again.
-            report.borrow_mut().walk.after = resume_after;
-        }
-        if finds_other_code? {
-            // Earlier pages may have passed the check only because all owners still ran the older code. So a later run
-            // must start from the beginning.
-            report.borrow_mut().walk.after = None;
-            let why = "the executors run different code, so some objects may not be migrated; \
-                 let the rollout finish, and run the command again from the start";
-            return Err(Failure::new(Exit::TryAgain, why));
-        }
-        Ok(())
+        Ok(done)
     }
 
-    /// Has the owner migrate one object.
-    async fn visit(&self, key: &str) -> Result<bool, Error> {
+    /// Has the owner migrate one object, by `method` if there is one.
+    async fn visit(&self, key: &str, method: Option<&Method>) -> Result<bool, Error> {
         let object = ObjectId { kind: self.kind.as_str().into(), key: key.into() };
-        walk::ask_owner(|| self.owners.operate(object.clone(), Operation::Migrate, self.namespace.ask.timeout)).await
+        let timeout = self.namespace.ask.timeout;
+        let Some(Method { name, args }) = method else {
+            return walk::ask_owner(|| self.owners.operate(object.clone(), Operation::Migrate, timeout)).await;
+        };
+        walk::ask_owner(|| self.owners.migrate_by(object.clone(), name.clone(), args.clone(), timeout)).await
     }
 }

@@ -90,7 +90,7 @@ pub(super) enum ObjectsCommand {
     Drop(drop::DropArgs),
     /// Run stopped, held, failing or rejected work again now: that of one object, or all of a method or a task
     Retry(retry::RetryArgs),
-    /// Store what the kind's `migrate` makes of each object's state; exit code 1 if that fails for any
+    /// Store each object's state as the running code reads it, or run a method on each; exit code 1 if that fails for any
     Migrate(migrate::MigrateArgs),
     /// Write whole objects as JSON lines, each as it was at one moment
     Export(transfer::export::ExportArgs),

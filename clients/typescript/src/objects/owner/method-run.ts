@@ -13,7 +13,7 @@ import { NotMine } from "../../responses/not-mine.js";
 import type { MethodDefinition } from "../definitions/definition.js";
 import { hasCode, ObjectError, plainDataOf, type Reason, Rejected } from "../errors.js";
 import { type RunTrace, traceRun } from "../traces.js";
-import { encoded } from "../values/encoding.js";
+import { type Encoded, type Encoding, encoded } from "../values/encoding.js";
 import {
   DELETED_CODE,
   MIGRATE_METHOD,
@@ -260,17 +260,14 @@ function notFound({ kind, key }: RunLine): Rejected {
   return new Rejected(`${kind} ${JSON.stringify(key)} does not exist`, { code: NOT_FOUND_CODE });
 }
 
-/**
- * The turn of `objects migrate`, which applies the kind's `migrate` to the state, and stores the result. It creates no
- * object.
- */
+/** The turn of `objects migrate`, which stores the state as this code reads it. It creates no object. */
 function migrate({ object }: Access, kind: LocalKind<unknown>, row: Row): Execution {
   const { encoding } = kind;
   // Decode first. That throws if the state is unreadable even after `migrate`, which the operator must learn.
   if (row.state) object.decode(encoding, row.state);
   const state = row.state && encoding.afterMigration(row.state);
   const isWritten = state !== undefined && state !== row.state;
-  // Every reader has applied `migrate` already, so none of them sees a change.
+  // Every reader has applied `migrate` and the defaults already, so none of them sees a change.
   const effect = {
     next: { ...row, state },
     writes: isWritten ? kind.withDerivedRows(undefined, object.address.key, state, row.logs) : undefined,
@@ -281,9 +278,19 @@ function migrate({ object }: Access, kind: LocalKind<unknown>, row: Row): Execut
   return { effect, verdict: returned(String(isWritten)) };
 }
 
-/** Says for each of `states` whether a migration would change it. It stores nothing. */
+/** Says for each of `states` whether it needs a migration, and throws if one cannot be decoded. It stores nothing. */
 function wouldMigrate({ encoding }: LocalKind<unknown>, row: Row, states: string[]): Execution {
-  const changes = states.map((text) => encoding.afterMigration(encoded("json", text)).text !== text);
+  const changes = states.map((text) => needsMigration(encoding, encoded("json", text)));
   const effect = { next: row, writes: undefined, changesState: false, alarmAssigned: false, deletes: false };
   return { effect, verdict: returned(JSON.stringify(changes)) };
+}
+
+function needsMigration(encoding: Encoding<unknown>, state: Encoded): boolean {
+  encoding.decode(state);
+  try {
+    return encoding.afterMigration(state) !== state;
+  } catch {
+    // Turns can read it. Only its migration fails, and says why.
+    return true;
+  }
 }

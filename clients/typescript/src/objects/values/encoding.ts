@@ -12,6 +12,7 @@ import { ObjectError } from "../errors.js";
 import type { WireState } from "../wire.js";
 import { escapesToMarks, fromBase64, marksToEscapes, tagBytes, toBase64 } from "./bytes.js";
 import { Carry, type Field, markOrigins } from "./carry.js";
+import { fieldPaths, hasSameContent } from "./content.js";
 import { fromJson, fromJsonWithBytes, toJson, toJsonWithBytes } from "./json.js";
 import { canonical, findUnknown, type Node, outline, walk } from "./outline.js";
 import { checkReadBack } from "./stripped.js";
@@ -132,12 +133,16 @@ export class ValueEncoding<T = unknown> {
     return row;
   }
 
-  /**
-   * Applies `migrate` to a row. Returns `row` itself if that changes nothing. `parse` does not run, so no field is
-   * stripped.
-   */
+  /** What `objects migrate` stores in place of `row`. Returns `row` itself if it stays as it is. */
   afterMigration(row: Encoded): Encoded {
-    if (!this.#migrate || row.format === "bytes") return row;
+    if (row.format === "bytes") return row;
+    const next = this.#withDefaults(this.#afterMigrate(row));
+    return isSame(next, row) ? row : next;
+  }
+
+  /** Applies `migrate` to a row. `parse` does not run, so no field is stripped. */
+  #afterMigrate(row: Encoded): Encoded {
+    if (!this.#migrate) return row;
     try {
       const next = this.#migrateOnce(row);
       if (next === row) return row;
@@ -149,6 +154,35 @@ export class ValueEncoding<T = unknown> {
     } catch (cause) {
       throw invalid("state", "its migration cannot be stored", cause);
     }
+  }
+
+  /** The state of `row` as this code reads it, or `row` if that is the same. It throws if a field would be lost. */
+  #withDefaults(row: Encoded): Encoded {
+    const read = this.#rewritten(row);
+    if (read.format === "bytes" || hasSameContent(read.text, row.text)) return row;
+
+    const storedFields = fieldPaths(row.text);
+    const readFields = fieldPaths(read.text);
+    const lost = [...storedFields].find((path) => !readFields.has(path));
+    if (lost !== undefined) {
+      const why = "this code would not write it back; to drop it, use migrate";
+      throw invalid("state", `state${lost.slice(0, 200)} would be lost: ${why}`);
+    }
+
+    const again = this.#rewritten(read);
+    if (again.format === "json" && hasSameContent(again.text, read.text)) return read;
+    // The encoding differs each time, as with a nonce, so every run would store it again.
+    if (readFields.size === storedFields.size) return row;
+    throw invalid("state", "it is encoded differently each time; add its new fields with migrate");
+  }
+
+  /** What a turn would store if it wrote the state of `row` back. */
+  #rewritten(row: Encoded): Encoded {
+    const state = this.decode(row);
+    const known = this.encode(state);
+    if (isSame(known, row)) return row;
+    const unknown = this.unknownFields(row, known);
+    return this.rowFor(unknown ? (unknown.source as T) : state, known, unknown);
   }
 
   /** A JSON value of the usual shape, if there is one. The outline uses it to tell records from maps. */

@@ -16,6 +16,7 @@ from ..._core.callbacks import is_failure
 from ..._core.errors import InvalidOption
 from ..errors import ObjectError, mark_too_large
 from ..values.codec import Codec, RecordCodec, codec_of
+from ..values.content import field_paths, has_same_content
 from ..values.json import SURROGATE, BadValue, from_json, is_same_json, size_of, to_json
 from ..values.outline import Node, unknown_fields
 from ..values.rules import Rules, check_strict, parser, with_unknown_fields
@@ -163,14 +164,21 @@ class Definition:
         return data
 
     def migrated(self, key: str, row: Encoded | None) -> str | None:
-        """What `migrate` makes of a row, if that differs from it. It bypasses the codec, and so loses no field."""
-        if self._migrate is None or not isinstance(row, str):
+        """What `objects migrate` stores in place of `row`, or `None` if the row stays as it is."""
+        if not isinstance(row, str):
             return None
+        data = self._with_defaults(key, self._after_migrate(key, row))
+        return None if data == row else data
+
+    def _after_migrate(self, key: str, row: str) -> str:
+        """What `migrate` makes of a row. It bypasses the codec, and so loses no field."""
+        if self._migrate is None:
+            return row
 
         try:
             data = to_json(self._parse(row))
             if is_same_json(data, row):
-                return None
+                return row
             if not is_same_json(to_json(self._parse(data)), data):
                 raise BadValue("migrate changes its own result; it must leave a new row as it is")
         except BaseException as error:
@@ -179,6 +187,35 @@ class Definition:
         self._check_size(key, "state", data, MAX_STATE_BYTES)
         self.decode(key, data)
         return data
+
+    def _with_defaults(self, key: str, row: str) -> str:
+        """The state of `row` as this code reads it, or `row` if that is the same. Raises if a field would be lost."""
+        read = self._rewritten(key, row)
+        if not isinstance(read, str) or has_same_content(read, row):
+            return row
+
+        stored_fields = field_paths(row)
+        read_fields = field_paths(read)
+        if lost := stored_fields - read_fields:
+            why = "this code would not write it back; to drop it, use migrate"
+            raise self.invalid(key, "state", f"{min(lost):.200} would be lost: {why}")
+
+        again = self._rewritten(key, read)
+        if isinstance(again, str) and has_same_content(again, read):
+            return read
+        # The encoding differs each time, as with a nonce, so every run would store it again.
+        if read_fields == stored_fields:
+            return row
+        raise self.invalid(key, "state", " is encoded differently each time; add its new fields with migrate")
+
+    def _rewritten(self, key: str, row: str) -> Encoded:
+        """What a turn would store if it wrote the state of `row` back."""
+        state = self.decode(key, row)
+        data = self.encode(key, state)
+        if data == row:
+            return row
+        unknown = self.unknown_fields(key, state, data, row) if self.has_records else None
+        return self.row_for(key, state, data, unknown)
 
     def check_read_back(self, key: str, state: object, data: Encoded, *, is_written: bool = False) -> None:
         """Raises unless `state` is the same after decoding `data`. With `is_written`, it also checks constraints."""
