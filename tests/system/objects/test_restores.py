@@ -14,6 +14,7 @@ from system.objects.cluster import SHARDS, App, Cluster, Row, note, now_ms
 from system.objects.test_holder import Client
 from testbed.calls import answer
 from testbed.pages import block
+from testbed.paths import BIN
 from testbed.processes import Child
 from testbed.stores.postgres import PROGRAMS, postgres_server
 from testbed.stores.sql import Sqlite
@@ -82,7 +83,7 @@ def test_k12_a_block_that_began_on_a_lost_state_stores_nothing(shared: Cluster) 
 
 
 def follow_guide(cluster: Cluster, words: str) -> Child:
-    variables = {"DATABASE_URL": cluster.store, "PATH": f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}"}
+    variables = {"DATABASE_URL": cluster.store, "PATH": os.pathsep.join([str(PROGRAMS), str(BIN), os.environ["PATH"]])}
     return Child(cluster, f"guide-{next(cluster.numbers)}", ["sh", "-ec", block("docs/run/backup.md", words)], variables)
 
 
@@ -109,6 +110,78 @@ def test_k12_the_guides_restore_succeeds_beside_a_statement_that_locks_in_anothe
     wait_for("the owner to notice", lambda: app.metric("restores_total"), 0.1)
     app.run("a", note("new"))
     assert fresh.notes("a") == ["kept", "new"]
+
+
+# What a user may add to our schema, by a part of the name with which the restore reports it.
+ADDITIONS = {
+    "one_count": "CREATE UNIQUE INDEX one_count ON objects (namespace, (state::text)) WHERE kind = 'counter'",
+    "short_key": "ALTER TABLE objects ADD CONSTRAINT short_key CHECK (length(key) < 99)",
+    "objects.remark": "ALTER TABLE objects ADD COLUMN remark text",
+    "own_rows": "CREATE POLICY own_rows ON objects USING (true)",
+    "skips": "CREATE TRIGGER skips BEFORE UPDATE ON objects FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+    "leasehold_objects.remarks": "CREATE TABLE leasehold_objects.remarks (remark text)",
+}
+# A dump of our schema never has these.
+OUTSIDE = {
+    "public.counters": "CREATE VIEW public.counters AS SELECT key FROM objects",
+    "of_a_counter": "CREATE TABLE public.bill (namespace text, kind text, key text, "
+    "CONSTRAINT of_a_counter FOREIGN KEY (namespace, kind, key) REFERENCES objects)",
+}
+
+
+def schema_of(cluster: Cluster) -> list[str]:
+    dump = subprocess.check_output([PROGRAMS / "pg_dump", "--schema-only", cluster.store], text=True, timeout=PATIENCE)
+    # Each dump has a random key in a command of psql.
+    return [line for line in dump.splitlines() if not line.startswith("\\")]
+
+
+@pytest.mark.only("python", "postgres")
+def test_x11_the_guides_restore_stops_and_names_what_the_dump_lacks(fresh: Cluster) -> None:
+    app = fresh.boot()
+    app.change("a", add=1)
+    assert follow_guide(fresh, "--file=objects.dump").exit_code() == 0
+    app.change("a", add=1)
+    for statement in (ADDITIONS | OUTSIDE).values():
+        fresh.sql(statement)
+    before = schema_of(fresh)
+
+    restore = follow_guide(fresh, "restore.sql objects.dump")
+    assert restore.exit_code() != 0
+    _, _, named = restore.log.read_text().partition("the dump lacks:")
+    assert [name for name in ADDITIONS | OUTSIDE if name not in named] == [], restore.log_tail()
+    assert (set(before) - set(schema_of(fresh)), fresh.row("a")) == (set(), Row(2, 2))
+
+
+@pytest.mark.slow
+@pytest.mark.only("python", "postgres")
+def test_x11_the_guides_restore_keeps_what_the_dump_has_and_ignores_our_newer_tables(fresh: Cluster) -> None:
+    app = fresh.boot()
+    app.change("a", add=1)
+    app.kill()
+    # As in the dump of an earlier release.
+    fresh.sql("DROP TABLE IF EXISTS lives, stored_entries, messages, outcomes, calls_versions CASCADE")
+    fresh.sql("DROP FUNCTION IF EXISTS end_lives CASCADE")
+    for statement in ADDITIONS.values():
+        fresh.sql(statement)
+    dumped = schema_of(fresh)
+    assert follow_guide(fresh, "--file=objects.dump").exit_code() == 0
+    fresh.apply_schema()
+    fresh.sql("DELETE FROM objects")
+
+    restore = follow_guide(fresh, "restore.sql objects.dump")
+    assert restore.exit_code() == 0, restore.log_tail()
+    assert (schema_of(fresh), fresh.row("a")) == (dumped, Row(1, 1))
+
+
+@pytest.mark.slow
+@pytest.mark.only("python", "postgres")
+def test_x11_the_guides_restore_works_without_a_schema(fresh: Cluster) -> None:
+    app = fresh.boot()
+    app.change("a", add=1)
+    app.kill()
+    assert follow_guide(fresh, "--file=objects.dump").exit_code() == 0
+    fresh.sql("DROP SCHEMA leasehold_objects CASCADE")
+    assert (follow_guide(fresh, "restore.sql objects.dump").exit_code(), fresh.row("a")) == (0, Row(1, 1))
 
 
 @pytest.mark.slow
