@@ -187,6 +187,9 @@ pub trait Membership<L, R>: Send + Sync {
     /// Records that the service has declared this kind of object. A unit identifies the service by its kinds.
     fn declare(&self, kind: &str);
 
+    /// The kinds of object that the service has declared.
+    fn kinds(&self) -> watch::Receiver<BTreeSet<String>>;
+
     /// Records that the service has the layer that answers calls, which checks their signatures.
     fn declare_call_layer(&self);
 

@@ -161,6 +161,8 @@ struct Session<'a> {
     failure: Option<Failure>,
     /// Why the application must not hold shards. This is set if its last claim gave a reason, or if it has ended.
     unfit: Option<String>,
+    /// The kinds of the latest claim, until they are declared. That needs a membership.
+    kinds: BTreeSet<String>,
     has_left: bool,
     /// The line number of the latest claim.
     last_claim: u64,
@@ -194,6 +196,7 @@ impl<'a> Session<'a> {
             seeks_culprit: false,
             failure: None,
             unfit: None,
+            kinds: BTreeSet::new(),
             has_left: false,
             last_claim: 0,
             unanswered_since: None,
@@ -412,17 +415,12 @@ impl<'a> Session<'a> {
             self.membership.leaving.set(()).ok();
         }
 
-        if let Some(shards) = self.shards() {
-            if !claim.kinds.is_empty() {
-                let membership = shards.membership();
-                for kind in &claim.kinds {
-                    membership.declare(kind);
-                }
-            }
-            if let Some(text) = claim.metrics {
-                shards.note_metrics(text);
-            }
+        if let Some(shards) = self.shards()
+            && let Some(text) = claim.metrics
+        {
+            shards.note_metrics(text);
         }
+        self.kinds = claim.kinds;
         self.unfit = claim.unfit;
     }
 
@@ -549,6 +547,14 @@ impl<'a> Session<'a> {
 
         let mut answer = Answer { answer: self.answers, to: self.last_claim, status, ..Answer::default() };
         if let Some(shards) = self.shards() {
+            // The application listens once it hears that it has joined, and by then its unit must know the kinds.
+            if !self.kinds.is_empty() {
+                let membership = shards.membership();
+                for kind in std::mem::take(&mut self.kinds) {
+                    membership.declare(&kind);
+                }
+            }
+
             let left = shards.valid_for();
             let left = if self.is_debugging && !left.is_zero() { self.stall_timeout } else { left };
             self.assignments.tell(now, read, left, &mut answer);

@@ -12,6 +12,8 @@ use std::fmt::{self, Write};
 
 /// The most problems that a renewal or a status lists. The others are counted.
 pub const MAX_LISTED: usize = 32;
+/// The sort of [`Problem::undeclared_kind`].
+const UNDECLARED_KIND: &str = "kind not declared";
 
 /// Names one object of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
@@ -88,6 +90,19 @@ impl Problem {
     #[must_use]
     pub fn note(what: &str, object: Option<ObjectName>, advice: &str) -> Self {
         Self { is_note: true, ..Self::new(what, object, advice, false) }
+    }
+
+    /// The note of a host that does not declare `kind`, which has stored objects. It is shown only if all hosts report it.
+    #[must_use]
+    pub fn undeclared_kind(kind: &str) -> Self {
+        let advice = format!(
+            "{kind} has stored objects, and no running release declares it. If you have renamed it, go back to that name"
+        );
+        Self::note(UNDECLARED_KIND, None, &advice)
+    }
+
+    pub(crate) fn is_undeclared_kind(&self) -> bool {
+        self.is_note && self.what == UNDECLARED_KIND
     }
 }
 

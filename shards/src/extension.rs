@@ -20,6 +20,7 @@ use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::{End, MAX_KINDS};
 use leasehold_model::{Address, ExecutorId, ShardId};
 use prometheus_client::registry::Registry;
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
@@ -240,10 +241,17 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
     }
 
     fn declare(&self, kind: &str) {
-        let mut kinds = lock(&self.0.host.member.kinds);
-        if kinds.len() < MAX_KINDS && !kinds.contains(kind) {
-            kinds.insert(kind.to_owned());
-        }
+        self.0.host.member.kinds.send_if_modified(|kinds| {
+            let is_new = kinds.len() < MAX_KINDS && !kinds.contains(kind);
+            if is_new {
+                kinds.insert(kind.to_owned());
+            }
+            is_new
+        });
+    }
+
+    fn kinds(&self) -> watch::Receiver<BTreeSet<String>> {
+        self.0.host.member.kinds.subscribe()
     }
 
     fn metrics(&self) -> MutexGuard<'_, Registry> {

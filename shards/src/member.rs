@@ -90,7 +90,7 @@ pub(crate) struct Member {
     /// How many partitions the service's database of objects has, once that is known.
     pub(crate) partitions: watch::Sender<Option<NonZeroU32>>,
     /// The kinds of object that the service has declared.
-    pub(crate) kinds: Mutex<BTreeSet<String>>,
+    pub(crate) kinds: watch::Sender<BTreeSet<String>>,
     /// Set while this process is unfit because the process that its shards are delegated to hangs or has ended.
     pub(crate) failed: Mutex<Option<Failed>>,
     pub(crate) problems: Mutex<OpenProblems>,
@@ -189,7 +189,7 @@ impl Member {
             blocked_by: Mutex::default(),
             heartbeats: Heartbeats::default(),
             partitions: watch::Sender::new(None),
-            kinds: Mutex::default(),
+            kinds: watch::Sender::default(),
             failed: Mutex::default(),
             problems: Mutex::default(),
             has_leader: AtomicBool::new(false),

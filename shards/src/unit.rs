@@ -145,6 +145,7 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
     let member = &host.member;
     member.joined.wait().await;
 
+    let mut kinds = member.kinds.subscribe();
     let mut last_sent = None;
     let mut heartbeat = last_heartbeat(host);
     let mut read_at = Instant::now();
@@ -160,9 +161,10 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
         // The unit kills a Rust service once it has no culprit, so that report must have the strike too.
         let has_culprit = member.has_culprit.load(Ordering::Acquire);
         let is_struck = member.struck.initialized();
+        let declared = kinds.borrow_and_update().clone();
         let report = Report {
             member: member.as_owner(),
-            service: Service { kinds: lock(&member.kinds).clone(), ..service.clone() },
+            service: Service { kinds: declared, ..service.clone() },
             ready: member.is_ready(),
             settled: member.settled.initialized(),
             heartbeat: Some(heartbeat),
@@ -184,10 +186,12 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             last_sent = Some(report);
         }
 
-        // The holder of a crashed application leaves before the next look.
+        // The holder of a crashed application leaves before the next look. And the unit should know the kinds by the
+        // time that the application listens.
         tokio::select! {
             () = sleep(LOOK_EVERY) => {}
             _ = member.struck.wait(), if !is_struck => {}
+            Ok(()) = kinds.changed() => {}
         }
     }
 }

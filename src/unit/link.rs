@@ -14,6 +14,7 @@ use leasehold_gateway::probe_service;
 use leasehold_model::message::Owner;
 use leasehold_model::unit::{ADMITTED, LISTEN_FIRST, Order, Report};
 use leasehold_rpc::channel::Dialer;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -115,6 +116,10 @@ impl Link {
     /// An executor that callers cannot reach, or that belongs to another service, is never admitted.
     async fn admit(&self, mut writer: WriteHalf<'_>, refuse: impl Fn(Failure)) -> io::Result<Infallible> {
         self.wait_until_listening().await;
+
+        // An application that has listened before has only got a new holder, and may have declared more kinds since.
+        let is_starting = !self.status.borrow().has_listened;
+        let first_kinds = if is_starting { Some(self.report().await.service.kinds) } else { None };
         self.status.send_modify(|status| status.has_listened = true);
 
         // Waiting for a second worker costs time, and there may be none. So only the first start under `up` waits.
@@ -137,7 +142,7 @@ impl Link {
         let Some(service) = &self.service else { return std::future::pending().await };
         tokio::select! {
             failure = self.give_orders(writer, &service.clearance) => failure,
-            never = self.keep_recording(service) => match never {},
+            never = self.keep_recording(service, first_kinds) => match never {},
         }
     }
 
@@ -171,12 +176,16 @@ impl Link {
 
     /// Stores the application's description of its service (name, program and kinds) in the database, whenever that
     /// changes and every [`RECORD_EVERY`].
-    async fn keep_recording(&self, service: &ServiceCheck) -> Infallible {
+    ///
+    /// `first_kinds` are those with which it began to listen. They are stored once, so that during a rollout the units of
+    /// the old release do not replace those of the new one.
+    async fn keep_recording(&self, service: &ServiceCheck, mut first_kinds: Option<BTreeSet<String>>) -> Infallible {
         let mut status = self.status.subscribe();
         loop {
             let recorded = self.report().await.service;
-            if let Err(error) = service.record(&recorded).await {
-                tracing::debug!(%error, "the service is not recorded; trying again");
+            match service.record(&recorded, first_kinds.as_ref()).await {
+                Ok(()) => first_kinds = None,
+                Err(error) => tracing::debug!(%error, "the service is not recorded; trying again"),
             }
             let has_changed = |status: &Status| status.report.as_ref().is_some_and(|it| it.service != recorded);
             timeout(RECORD_EVERY, status.wait_for(has_changed)).await.ok();
@@ -214,8 +223,8 @@ impl Link {
             let verdict = service.judge(&self.report().await.service).await;
             let may_declare_more_kinds = began.elapsed() < KINDS_PATIENCE;
             match verdict {
-                Ok(Verdict::SameProgram | Verdict::Other(_)) if may_declare_more_kinds => sleep(4 * PROBE_PAUSE).await,
-                Ok(Verdict::Same | Verdict::SameProgram) => return Ok(()),
+                Ok(Verdict::SameSoFar | Verdict::Other(_)) if may_declare_more_kinds => sleep(4 * PROBE_PAUSE).await,
+                Ok(Verdict::Same | Verdict::SameSoFar) => return Ok(()),
                 Ok(Verdict::Other(why)) => return Err(why),
                 Err(error) => {
                     self.note_obstacle(Obstacle::ServiceUnchecked { error: error.to_string() });

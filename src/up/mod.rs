@@ -352,6 +352,7 @@ impl Plan {
             service: Some(ServiceCheck {
                 values: Arc::clone(&self.values),
                 cluster: cluster.clone(),
+                store: self.store.clone(),
                 allows_change: options.allow_service_change,
                 clearance: Clearance { verdict: contact.verdict(), copy: copy.into() },
             }),

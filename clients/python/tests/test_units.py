@@ -105,9 +105,9 @@ async def u7_claims_name_the_kinds_from_the_first_one_and_a_new_kind_at_once():
         await holder.claim(kinds=["cart", "order", "stock"])
 
 
-async def u7_claims_have_no_kinds_without_a_unit():
+async def x10_claims_name_the_kinds_without_a_unit_too():
     async with joined(store="sqlite:x.db", kinds=[leasehold.Kind("order", initial=int)]) as (holder, _):
-        assert "kinds" not in await holder.claim()
+        assert (await holder.claim())["kinds"] == ["order"]
 
 
 async def u8_a_breakpoint_costs_neither_the_turn_nor_a_shard_with_a_task(variable, monkeypatch):

@@ -31,6 +31,8 @@ pub(super) struct Noted {
     set_aside: (usize, usize),
     /// When the executors' problems were last sent to the metrics. `None` if there were no problems.
     pub problems_at: Option<Tick>,
+    /// What the log has last said of stored kinds that no executor declares.
+    pub undeclared_kinds: Vec<String>,
 }
 
 impl Leader {

@@ -88,6 +88,8 @@ pub enum Note {
     },
     /// The problems that `status` lists now.
     Problems(Vec<ProblemStatus>),
+    /// No executor declares a kind that has stored objects. This is the sentence that `status` shows.
+    UndeclaredKind(String),
     /// A shard or a host has failed.
     Found(Finding),
     /// The configured definition of this resource cannot be applied.

@@ -31,9 +31,26 @@ pub(super) fn listed(records: &Records, state: &ClusterState) -> Vec<ProblemStat
     first_reported(records, state, |problem| !problem.is_note)
 }
 
-/// Like [`listed`], for the notes.
+/// Like [`listed`], for the notes. Those about kinds are left to [`undeclared_kinds`].
 pub(super) fn listed_notes(records: &Records, state: &ClusterState) -> Vec<ProblemStatus> {
-    first_reported(records, state, |problem| problem.is_note)
+    first_reported(records, state, |problem| problem.is_note && !problem.is_undeclared_kind())
+}
+
+/// One sentence for each stored kind that no executor declares. Only each executor knows its own kinds, so all of them
+/// must report it.
+pub(super) fn undeclared_kinds(records: &Records, state: &ClusterState) -> Vec<String> {
+    let notes_of = |id: ExecutorId| {
+        let listed = records.problems.get(&id).into_iter().flat_map(|it| &it.problems.listed);
+        listed.map(|(_, problem)| problem).filter(|problem| problem.is_undeclared_kind())
+    };
+
+    let mut executors = state.executors.iter().map(|(id, _)| id);
+    let Some(first) = executors.next() else { return Vec::new() };
+    let mut common = Vec::from_iter(notes_of(first));
+    for id in executors {
+        common.retain(|note| notes_of(id).any(|it| it == *note));
+    }
+    common.iter().map(|note| format!("{}: {}", note.what, note.advice)).collect()
 }
 
 fn first_reported(records: &Records, state: &ClusterState, is_meant: fn(&Problem) -> bool) -> Vec<ProblemStatus> {
@@ -63,7 +80,19 @@ impl Leader {
         if is_due {
             self.noted.problems_at = if has_problems { Some(now) } else { None };
             out.push(Effect::Note(Note::Problems(listed(&self.records, &self.state))));
+            self.note_undeclared_kinds(out);
         }
+    }
+
+    /// Logs each kind once, for as long as no executor declares it.
+    fn note_undeclared_kinds(&mut self, out: &mut Vec<Effect>) {
+        let sentences = undeclared_kinds(&self.records, &self.state);
+        for sentence in &sentences {
+            if !self.noted.undeclared_kinds.contains(sentence) {
+                out.push(Effect::Note(Note::UndeclaredKind(sentence.clone())));
+            }
+        }
+        self.noted.undeclared_kinds = sentences;
     }
 
     /// Records the problems in a renewal, unless a newer renewal has arrived first. Renewals are ordered by the

@@ -95,3 +95,26 @@ fn a4_a_reported_note_is_shown_as_a_note_and_is_no_trouble() {
     assert_eq!(status.notes, ["message kept: cart \"k7\" on e1: see the list"]);
     assert_eq!((status.troubles, status.problems), (Vec::new(), Vec::new()));
 }
+
+#[test]
+fn x10_a_kind_is_named_and_logged_once_only_if_all_executors_report_it() {
+    let mut w = two_executors();
+    let lacks = |w: &mut World, n, kinds: &[&str]| {
+        w.pass_time(Duration::from_secs(1));
+        let notes = Vec::from_iter((0..).zip(kinds.iter().copied().map(Problem::undeclared_kind)));
+        let problems = Problems::new(notes.into_iter());
+        w.ask_to_renew(Renewal { problems, ..w.renewal(n, w.up_to_date_claim(n), u64::MAX) });
+    };
+
+    lacks(&mut w, 1, &["person", "user"]);
+    assert_eq!(w.full_status().notes, [""; 0]);
+
+    for _ in 0..3 {
+        lacks(&mut w, 2, &["person"]);
+    }
+    let status = w.full_status();
+    assert_eq!((status.notes.len(), status.troubles.len()), (1, 0));
+    assert!(status.notes[0].starts_with("kind not declared: person has stored objects"));
+    let logged = w.other.iter().filter(|it| matches!(it, Effect::Note(Note::UndeclaredKind(_))));
+    assert_eq!(logged.count(), 1);
+}

@@ -69,7 +69,7 @@ impl Settings {
         }
 
         let store = self.retry(|| objects::open_with_timeout(&self.store, self.store_timeout)).await?;
-        Ok(Database { store, settings: self, looks_for_restores: true })
+        Ok(Database { store, settings: self, is_shared: true })
     }
 
     /// Repeats `call` while the database is unavailable, for up to `connect_timeout`.
@@ -102,7 +102,8 @@ impl Settings {
 pub struct Database {
     store: Arc<dyn ObjectStore>,
     settings: Settings,
-    looks_for_restores: bool,
+    /// Whether others may change it, by a restore or as another release. That is not so in a testkit.
+    is_shared: bool,
 }
 
 impl Database {
@@ -111,7 +112,7 @@ impl Database {
     #[must_use]
     pub fn for_test(store: Arc<dyn ObjectStore>) -> Self {
         let settings = Settings { holds_keys: false, ..Settings::new(String::new()) };
-        Self { store, settings, looks_for_restores: false }
+        Self { store, settings, is_shared: false }
     }
 
     /// The store itself, for work that needs no shard.
@@ -131,7 +132,7 @@ impl Database {
     /// # Errors
     /// The namespace has data of another shard count, or the database has gone away.
     pub async fn start(self, shards: &AnyShards) -> Result<Arc<Storage>, Error> {
-        let Self { store, settings, looks_for_restores } = self;
+        let Self { store, settings, is_shared } = self;
         let count = shards.shard_count();
         let namespace = settings.namespace.as_deref().unwrap_or(shards.cluster());
         store.follow(shards.timeline());
@@ -145,8 +146,9 @@ impl Database {
         }
 
         let storage = Storage::start(store, namespace.into(), &settings, shards).await;
-        if looks_for_restores {
+        if is_shared {
             tokio::spawn(select(Arc::clone(&storage).look_for_restores().boxed(), shards.left()));
+            tokio::spawn(select(Arc::clone(&storage).report_undeclared_kinds(shards.clone()).boxed(), shards.left()));
         }
         Ok(storage)
     }

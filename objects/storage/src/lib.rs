@@ -40,6 +40,7 @@ mod failing_alarms;
 mod inbox;
 mod kept;
 mod keys;
+mod kinds;
 pub mod limits;
 mod marks;
 mod memos;

@@ -27,6 +27,7 @@ macro_rules! effects_conformance {
             j2_only_the_recorded_attempt_commits_and_none_after_a_deletion,
             j3_a_task_ends_once_and_only_a_cancel_stops_its_result,
             j11_keys_are_listed_by_pages_in_byte_order,
+            x10_each_kind_with_objects_is_listed_once,
             j13_an_output_needs_the_attempt_but_no_version_and_is_swept_once_it_has_expired,
             m2_an_outcome_is_stored_once_and_not_after_its_expiry,
             m2_the_error_of_a_failed_alarm_is_no_outcome_of_a_call,
@@ -493,6 +494,18 @@ pub async fn j11_keys_are_listed_by_pages_in_byte_order(store: &dyn ObjectStore)
     for (kind, after, expected) in [(&*own, "", "Zab"), (&own, "b", "é"), (&own, "é", ""), ("0", "", "")] {
         assert_eq!(store.keys(NAMESPACE, kind, after, 3).await.unwrap().concat(), expected);
     }
+}
+
+pub async fn x10_each_kind_with_objects_is_listed_once(store: &dyn ObjectStore) {
+    assert_eq!(store.kinds(NAMESPACE, 9).await.unwrap().concat(), "");
+    let of = |(kind, key): (&str, &str)| {
+        let mut write = commit(key, 0, save("1"));
+        write.1.id.kind = kind.into();
+        write
+    };
+    assert_eq!(write(store, [("b", "1"), ("b", "2"), ("a", "3"), ("Z", "4")].map(of)).await, vec![Applied; 4]);
+    assert_eq!(store.kinds(NAMESPACE, 9).await.unwrap().concat(), "Zab");
+    assert_eq!(store.kinds(NAMESPACE, 2).await.unwrap().concat(), "Za");
 }
 
 pub async fn j13_an_output_needs_the_attempt_but_no_version_and_is_swept_once_it_has_expired(store: &dyn ObjectStore) {

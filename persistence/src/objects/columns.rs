@@ -225,6 +225,14 @@ pub(super) fn recorded(change: &TaskChange) -> RecordParameters<'_> {
 pub(super) const KEYS: &str =
     "SELECT key FROM objects WHERE namespace = $1 AND kind = $2 AND key > $3 ORDER BY key LIMIT $4";
 
+/// Skips from each kind to the next by the primary key. `DISTINCT` would read every object.
+pub(super) const KINDS: &str = "WITH RECURSIVE found (name) AS ( \
+         SELECT (SELECT kind FROM objects WHERE namespace = $1 ORDER BY kind LIMIT 1) \
+         UNION ALL \
+         SELECT (SELECT kind FROM objects WHERE namespace = $1 AND kind > found.name ORDER BY kind LIMIT 1) \
+         FROM found WHERE name IS NOT NULL \
+     ) SELECT name FROM found WHERE name IS NOT NULL LIMIT $2";
+
 /// The parameters that store a [`Note`].
 pub(super) struct NoteParameters<'a> {
     pub action: &'static str,

@@ -334,6 +334,15 @@ impl ObjectStore for MemoryObjectStore {
         Err(Error::Unknown("the connection broke".to_owned()))
     }
 
+    async fn kinds(&self, namespace: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
+        self.within(namespace, |it| {
+            let mut kinds = Vec::from_iter(it.objects.keys().map(|id| id.kind.clone()));
+            kinds.dedup();
+            kinds.truncate(limit as usize);
+            kinds
+        })
+    }
+
     async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
         let later = (Bound::Excluded(ObjectId { kind: kind.into(), key: after.into() }), Bound::Unbounded);
         self.within(namespace, |it| {

@@ -525,6 +525,9 @@ pub trait ObjectStore:
     /// applied is counted in its shard's record.
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error>;
 
+    /// The first `limit` kinds that have objects, in byte order. It costs one index lookup for each kind.
+    async fn kinds(&self, namespace: &str, limit: u32) -> Result<Vec<Arc<str>>, Error>;
+
     /// The first `limit` keys of `kind` that come after `after`, in byte order.
     async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error>;
 

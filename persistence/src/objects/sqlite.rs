@@ -545,6 +545,12 @@ impl ObjectStore for SqliteObjectStore {
         Ok(written.await?.unwrap_or_else(|error| Written::all_refused(error, writes.len())))
     }
 
+    async fn kinds(&self, namespace: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
+        let select = query_scalar(columns::KINDS).bind(namespace.to_owned()).bind(limit);
+        let kinds: Vec<String> = self.reader.transaction((), |db, ()| Box::pin(select.fetch_all(db))).await?;
+        Ok(kinds.into_iter().map(Into::into).collect())
+    }
+
     async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
         let select = query_scalar(columns::KEYS).bind(namespace.to_owned()).bind(kind.to_owned());
         let select = select.bind(after.to_owned()).bind(limit);

@@ -192,6 +192,7 @@ async fn reads(database: &Database) {
         let read = PageRead { id: cart(BUSY_KEY), of, reverse, limit: LIMIT, ..whole(true) };
         database.measure("pages", store.pages(NAMESPACE, &[&read])).await;
     }
+    database.measure("kinds", store.kinds(NAMESPACE, LIMIT)).await;
     database.measure("keys", store.keys(NAMESPACE, "cart", "k5", LIMIT)).await;
     database.measure("secret", store.secret(NAMESPACE, SecretChange::Create("a"))).await;
     database.measure("secret", store.secret(NAMESPACE, SecretChange::None)).await;

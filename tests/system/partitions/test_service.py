@@ -58,3 +58,12 @@ def test_d8_each_partition_has_one_executor_also_after_a_rollout(shop):
         shop.stop(old)
     with shop.bank():
         shop.await_grouping(3, pairs=3)
+
+
+@pytest.mark.slow
+def test_x10_a_kind_that_is_not_declared_is_found_in_any_partition(shop):
+    distribute(shop.store)
+    shop.start("a")
+    assert call(shop.units["a"].public, f"POST /counters/{shop.new_key([PARTITIONS - 1])}").value == 1
+    shop.sql("UPDATE leasehold_partitions.objects SET kind = 'former' WHERE kind = 'counter'")
+    wait_for("status to name it", lambda: any("declared: former" in it for it in shop.report("status")["notes"]), 1)

@@ -7,6 +7,7 @@
     GET /hang/HOW                 blocks the process: `now`, or in a `message` or an `alarm` of the object `poison`
     GET /subprocess               answers with the exit code of one that takes three seconds
     GET /task?who=NAME            starts a task with one try, whose first attempt ignores its signal and never ends
+    GET /declare?kind=NAME        declares that kind, and stores an object of it
     GET any other path            describes the process and the request
 
 With the argument `worker` it only calls the object `from-worker`.
@@ -137,7 +138,14 @@ def build() -> ShardMiddleware:
     service = {"service": os.environ["APP_SERVICE"]} if "APP_SERVICE" in os.environ else {}
     stall_timeout = float(os.environ.get("APP_STALL_S", "10"))
     shards = leasehold.join(kinds=KINDS, handler=Handler(), stall_timeout=stall_timeout, **service)
+
+    async def declare(request: Request) -> JSONResponse:
+        async with shards.objects(request.query_params["kind"], initial=int).open("any") as turn:
+            turn.state += 1
+        return JSONResponse("done")
+
     routes = [
+        Route("/declare", declare),
         Route("/visits/{name}", visit),
         Route("/calls/{name}", call_add, methods=["GET", "POST"]),
         Route("/visits/{name}/stream", stream),

@@ -5,7 +5,10 @@ import shutil
 import pytest
 
 from system.up.programs import KEY, SOURCE, visit
+from testbed.calls import call
+from testbed.clusters.units import LocalUnits, Unit
 from testbed.paths import PYTHON
+from testbed.waiting import wait_for
 
 
 def start(units, name, *flags, file="main.py", **variables):
@@ -60,3 +63,53 @@ def test_u7_an_operator_can_allow_a_change(units):
     later = [start(units, f"later-{it}", APP_SERVICE=it) for it in ("shop", "store")]
     assert [visit(it.await_ready().public, "ann") for it in later] == [2, 3]
     start(units, "third", APP_SERVICE="chat").refusal(78)
+
+
+def release(units: LocalUnits, name: str, kinds: str, *flags: str) -> Unit:
+    """Its visits are objects of the first kind."""
+    return start(units, name, *flags, APP_SERVICE="shop", APP_KINDS=kinds)
+
+
+def test_x10_a_renamed_kind_is_refused_with_both_cures(units: LocalUnits) -> None:
+    old = release(units, "old", "person,room").await_ready()
+    assert visit(old.public, "ann") == 1
+    message = release(units, "renamed", "user,room").refusal(78)
+    assert all(it in message for it in ("(person)", "(user)", "keep the stored name", "--allow-service-change")), message
+    assert visit(old.public, "ann") == 2
+
+
+@pytest.mark.slow
+def test_x10_an_allowed_renaming_is_named_and_can_be_rolled_back(units: LocalUnits) -> None:
+    assert visit(release(units, "old", "person,room").await_ready().public, "ann") == 1
+    units.stop("old")
+    new = release(units, "new", "user,room", "--allow-service-change").await_ready()
+    assert visit(new.public, "ann") == 1
+
+    new.await_output("kind not declared: person")
+    wait_for("a green status", lambda: (it := units.run("status")).returncode == 0 and "declared: person" in it.stdout)
+    units.stop("new")
+    assert visit(release(units, "back", "person,room").await_ready().public, "ann") == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "later",
+    [
+        pytest.param(["person,room,order"], id="adds a kind"),
+        pytest.param(["person,order"], id="renames a kind without objects"),
+        pytest.param(["room", "room,order"], id="drops a kind, and later adds one"),
+    ],
+)
+def test_x10_a_healthy_release_is_admitted(units: LocalUnits, later: list[str]) -> None:
+    """The first release keeps running, as in a slow rollout."""
+    assert visit(release(units, "first", "person,room").await_ready().public, "ann") == 1
+    for number, kinds in enumerate(later):
+        release(units, f"later-{number}", kinds).await_ready()
+
+
+@pytest.mark.slow
+def test_x10_a_kind_that_is_declared_late_does_not_count_as_dropped(units: LocalUnits) -> None:
+    first = release(units, "first", "person").await_ready()
+    assert call(first.public, "GET /declare?kind=late").value == "done"
+    wait_for("its record", lambda: "late" in units.sql("SELECT value FROM leasehold.cluster_values WHERE name = 'service'"))
+    release(units, "second", "person,order").await_ready()

@@ -134,6 +134,7 @@ impl Leader {
             Note::Moving { loading, preparing } => self.metrics.moving(*loading, *preparing),
             Note::SetAside { parked, bad } => self.metrics.set_aside(*parked, *bad),
             Note::Problems(listed) => self.metrics.problems(listed),
+            Note::UndeclaredKind(sentence) => tracing::warn!("{sentence}"),
             Note::Found(finding) => self.found(finding),
             Note::QuotaRefused(resource, refusal) => {
                 tracing::error!(%resource, %refusal, "a configured quota was not applied; correct the configuration");

@@ -71,7 +71,7 @@ export class Member<S, L> {
   metrics: () => string = () => "";
   #metricsAt = Number.NEGATIVE_INFINITY;
   readonly #hasUnit: boolean;
-  /** The names of the declared kinds, by which a unit recognises the service. */
+  /** The names of the declared kinds, by which a unit recognises the service, and the holder finds lost kinds. */
   #kinds: readonly string[] | undefined;
   /** The id of the holder that greeted last. */
   #holder: string | undefined;

@@ -1,7 +1,7 @@
 //! How the problems that hosts report are shown.
 
 use super::View;
-use crate::leader::problems::{listed, listed_notes};
+use crate::leader::problems::{listed, listed_notes, undeclared_kinds};
 use crate::problem::ProblemStatus;
 
 impl View {
@@ -11,7 +11,9 @@ impl View {
 
     /// One sentence for each note that hosts report.
     pub(super) fn reported_notes(&self) -> Vec<String> {
-        listed_notes(&self.records, &self.state).iter().map(ToString::to_string).collect()
+        let mut notes = undeclared_kinds(&self.records, &self.state);
+        notes.extend(listed_notes(&self.records, &self.state).iter().map(ToString::to_string));
+        notes
     }
 
     /// One sentence for each of `listed`, and one for the rest.

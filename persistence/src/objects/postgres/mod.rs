@@ -518,6 +518,11 @@ impl ObjectStore for PostgresObjectStore {
         }
     }
 
+    async fn kinds(&self, namespace: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
+        let statement = query_as(columns::KINDS).bind(namespace).bind(i64::from(limit));
+        Ok(self.run::<(String,)>(&self.readers, statement).await?.into_iter().map(|(kind,)| kind.into()).collect())
+    }
+
     async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
         let statement = query_as(columns::KEYS).bind(namespace).bind(kind).bind(after).bind(i64::from(limit));
         Ok(self.run::<(String,)>(&self.readers, statement).await?.into_iter().map(|(key,)| key.into()).collect())

@@ -480,11 +480,11 @@ class Member:
             "unfit": self.unfit,
             "leave": self.leave,
             "resume": self.stall.asking,
+            "kinds": self.service.kinds(),
         }
 
         claim = {"type": "claim", "seen": self._seen, "have": self._have}
         if "unit" in self._options:
-            claim["kinds"] = self.service.kinds()
             optional["metrics"] = self._due_metrics()
         return claim | {name: value for name, value in optional.items() if value}
 
